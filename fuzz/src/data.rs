@@ -1,5 +1,6 @@
 //! Data commands with any arguments, on databases in memory. Each writes one reply, and leaves records that agree with each other.
 
+use aidb::command::bloom::format::Chain;
 use aidb::command::db::{Executed, find_command};
 use aidb::command::replica::{StreamApplier, Target};
 use aidb::command::{Context, Databases, MemoryStore, Plan};
@@ -10,10 +11,12 @@ use aidb::resp::{Encoder, Protocol};
 use std::sync::Arc;
 
 /// Commands for which a large number rightly means hundreds of megabytes.
-const SIZED: [&str; 6] = ["setrange", "setbit", "bitfield", "srandmember", "hrandfield", "zrandmember"];
+const SIZED: [&str; 8] =
+    ["bf.reserve", "bf.insert", "setrange", "setbit", "bitfield", "srandmember", "hrandfield", "zrandmember"];
 /// Requests that read and change a key of each type.
 const USES: &str = "dump k\nmemory usage k\ncopy k c\nget k\nappend k x\nlrange k 0 -1\nlpop k\nhgetall k\nhset k f v\nsmembers k\nspop k\n\
-                    zrange k 0 -1 withscores\nzpopmin k\nxinfo stream k full\nxadd k * f v\nxtrim k maxlen 1\nxautoclaim k g c 0 0\ndel k";
+                    zrange k 0 -1 withscores\nzpopmin k\nxinfo stream k full\nxadd k * f v\nxtrim k maxlen 1\nxautoclaim k g c 0 0\n\
+                    json.get k $..*\nbf.add k a\nbf.scandump k 1\ndel k";
 
 fn open() -> Databases<StdEnv> {
     Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).expect("memory takes all")
@@ -73,6 +76,44 @@ pub fn hyperloglog(input: &[u8]) {
         &databases,
         b"pfcount s\npfcount d\npfcount s d\npfadd s a b c\npfadd d a\npfmerge m s\npfmerge s d\npfcount m",
     );
+}
+
+/// Uses `input` as a document, as a patch, and as a value in another document.
+pub fn json_document(input: &[u8]) {
+    let databases = open();
+    execute(&databases, &[b"json.set", b"k", b"$", input], 1);
+    execute(&databases, &[b"json.merge", b"k", b"$..*", input], 1);
+    execute(&databases, &[b"json.arrappend", b"k", b"$..*", input], 1);
+    execute_lines(
+        &databases,
+        b"json.get k indent x $..*\njson.resp k\njson.nummultby k $..* 7\ndump k\njson.del k $..[0]",
+    );
+}
+
+/// Uses `input` as the path of each kind of command.
+pub fn json_path(input: &[u8]) {
+    let databases = open();
+    execute(
+        &databases,
+        &[b"json.set", b"k", b"$", br#"{"a":[1,2.5,{"a":[true,null]},[[]]],"b":{"a":"x.*","c-d":{}}}"#],
+        1,
+    );
+    for name in ["json.set", "json.merge", "json.arrappend"] {
+        execute(&databases, &[b"copy", b"k", b"c", b"replace"], 1);
+        execute(&databases, &[name.as_bytes(), b"c", input, b"[{}]"], 1);
+    }
+    for name in ["json.get", "json.arrpop", "json.clear", "json.del"] {
+        execute(&databases, &[name.as_bytes(), b"k", input], 1);
+    }
+    execute_lines(&databases, b"");
+}
+
+/// Uses `input` as the parameters of a Bloom filter.
+pub fn bloom(input: &[u8]) {
+    assert!(Chain::decode(input).is_none_or(|chain| chain.encode() == input));
+    let databases = open();
+    execute(&databases, &[b"bf.loadchunk", b"k", b"1", input], 1);
+    execute_lines(&databases, b"bf.madd k a b c\nbf.exists k a\nbf.info k\nbf.loadchunk k 4 abc\nbf.scandump k 2");
 }
 
 /// Reads the lines of `input` as annotations of a command log. Then it applies `input` as the stream of a master.

@@ -28,7 +28,7 @@ pub use model::{eviction, format, glob, limits, long_double, number, slot};
 pub use store::{EngineStore, MemoryStore, Store};
 pub use transfer::replay::Replayer;
 pub use transfer::{append_only, dump, replica};
-pub use types::{hyperloglog, list, member_table, stream, string, zset};
+pub use types::{bloom, hyperloglog, list, member_table, modules, stream, string, zset};
 
 use crate::base::Result;
 use crate::env::Env;

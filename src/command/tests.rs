@@ -24,6 +24,8 @@ mod in_place;
 mod large;
 mod later;
 mod logged;
+#[cfg(feature = "json")]
+mod modules;
 mod orders;
 mod overlap;
 mod parts;

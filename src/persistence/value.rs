@@ -11,6 +11,7 @@
 //! | hash | `Field` for each field |
 //! | stream | `Entry` for each entry, `Stream`, then for each group `Group`, the `Pending` of no consumer, and its `Consumer`s, each followed by its `Pending` |
 
+use super::rdb::module::{Field, ModuleHead};
 use crate::base::Error;
 
 /// Names of the first release.
@@ -184,6 +185,16 @@ pub trait Content {
     fn key(&mut self, head: Head<'_>) -> PieceResult;
     /// Receives a piece of its value. A collection without pieces is empty, so its key does not exist.
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult;
+    /// Starts a key whose value belongs to a module of Redis. By default it is refused.
+    #[doc(hidden)]
+    fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {
+        Err(head.refusal())
+    }
+    /// Receives a field of such a value.
+    #[doc(hidden)]
+    fn module_field(&mut self, _: Field<'_>) -> PieceResult {
+        Ok(())
+    }
     /// Ends the key.
     fn end_key(&mut self) -> PieceResult;
 }

@@ -14,6 +14,7 @@ use crate::command::{Context, Databases};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode};
 use crate::log::sealed::format::unseal;
 use crate::lsm::{Engine, Options};
+use crate::persistence::rdb::module::ModuleHead;
 use crate::persistence::rdb::{Input, read_front};
 use crate::persistence::value::{Content, Head, Piece, PieceResult};
 use std::cell::RefCell;
@@ -208,6 +209,10 @@ impl Content for KeyCount {
     }
 
     fn key(&mut self, _: Head<'_>) -> PieceResult {
+        Ok(())
+    }
+
+    fn module_key(&mut self, _: ModuleHead<'_>) -> PieceResult {
         Ok(())
     }
 

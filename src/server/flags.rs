@@ -186,7 +186,7 @@ fn refusal(name: &str) -> String {
     names.extend(DIRECTIVES.iter().chain(&["help", "version"]));
     match nearest(name, &names) {
         _ if name == "loadmodule" => {
-            "--loadmodule: modules of Redis cannot be loaded here; take the flag out".to_owned()
+            "--loadmodule: modules of Redis cannot be loaded here, and JSON and Bloom filters are built in; take the flag out".to_owned()
         }
         Some(near) => format!("unknown flag --{name}; did you mean --{near}? See --help"),
         None => format!("unknown flag --{name}: {}", unknown(name)),

@@ -129,8 +129,8 @@ fn a_password_is_asked_for_and_checked() {
     assert!(client.line().starts_with("-NOAUTH HELLO must be called with the client already authenticated"));
     client.send("HELLO 3 AUTH default 'open sesame' SETNAME me\r\nCLIENT GETNAME\r\n");
     assert_eq!(client.line(), "%7\r\n");
-    while client.line() != "modules\r\n" {}
-    client.expect("*0\r\n$2\r\nme\r\n");
+    client.end_hello();
+    client.expect("$2\r\nme\r\n");
 
     // Authentication and its use in one pipeline.
     let mut client = server.connect();
@@ -161,8 +161,7 @@ fn resp3_is_spoken_after_hello() {
     client.expect(
         "%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:",
     );
-    while client.line() != "modules\r\n" {}
-    client.expect("*0\r\n");
+    client.end_hello();
     client.ask("GET nothing", "_\r\n");
     client.ask("CONFIG GET databases", "%1\r\n$9\r\ndatabases\r\n$2\r\n16\r\n");
     client.ask("RESET", "+RESET\r\n");

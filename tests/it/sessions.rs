@@ -337,8 +337,8 @@ fn who_waits_for_a_stream_gets_what_comes_behind_its_id() {
     client.expect(":1\r\n$3\r\n2-0\r\n");
     waiter.expect(format!("*1\r\n*2\r\n$1\r\ns\r\n{}", entry("2-0")));
     client.send("DEL s\r\nRPUSH s x\r\nDEL s\r\nMULTI\r\nXADD s 3 a 1\r\nXADD s 4 a 1\r\nEXEC\r\n");
-    while !other.line().contains("modules") {}
-    other.expect(format!("*0\r\n%1\r\n$1\r\ns\r\n{}", entry("3-0")));
+    other.end_hello();
+    other.expect(format!("%1\r\n$1\r\ns\r\n{}", entry("3-0")));
     waiter.ask("XREAD BLOCK 10 STREAMS s $", "*-1\r\n");
 }
 

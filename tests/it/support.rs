@@ -149,6 +149,12 @@ impl Raw {
         String::from_utf8(line).expect("text")
     }
 
+    /// Reads the rest of a reply to `HELLO`, which ends with the modules.
+    pub(crate) fn end_hello(&mut self) {
+        while self.line() != "bf\r\n" {}
+        while self.line() != "*0\r\n" {}
+    }
+
     /// Sends a line and reads one; empty when the server closed the connection.
     pub(crate) fn line_after(&mut self, line: &str) -> String {
         let _ = self.try_send(format!("{line}\r\n"));

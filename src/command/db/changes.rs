@@ -25,6 +25,8 @@ pub enum Class {
     Zset = b'z',
     /// Commands on streams.
     Stream = b't',
+    /// Commands on the types that are modules in Redis.
+    Module = b'd',
     /// A key has expired.
     Expired = b'x',
     /// A key was evicted.

@@ -29,6 +29,12 @@ const OF_DATA: &[&str] = &[
     "can't be converted",
     "exceeds maximum allowed size",
     "smaller than",
+    "ERR Path does not exist",
+    "key that doesn't exist",
+    "created at the root",
+    "index out of bounds",
+    "ERR not found",
+    "ERR item exists",
     "exhausted the last possible ID",
 ];
 

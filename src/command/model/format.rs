@@ -19,7 +19,7 @@
 //!
 //! | offset | size | field |
 //! |---|---|---|
-//! | 0 | 1 | type: 1 string, 2 list, 3 set, 4 sorted set, 5 hash, 6 stream; others are reserved and refused |
+//! | 0 | 1 | type: 1 string, 2 list, 3 set, 4 sorted set, 5 hash, 6 stream, 7 JSON, 8 Bloom filter; others are reserved and refused |
 //! | 1 | 1 | flags: 1 EXPIRY, 2 SPLIT, 12 (two bits) encoding, 16 FIELDS; the other three are reserved, zero, and refused |
 //! | 2 | 8 | if EXPIRY: milliseconds since 1970 at which the key is gone |
 //! | . | 8 | if FIELDS (hashes only): milliseconds since 1970 at which the next field is gone |
@@ -80,14 +80,27 @@ pub enum Kind {
     Zset = 4,
     Hash = 5,
     Stream = 6,
+    #[cfg(feature = "json")]
+    Json = 7,
+    Bloom = 8,
 }
 
 impl Kind {
     /// Decodes the stored number.
     pub fn from_u8(number: u8) -> Option<Kind> {
-        [Kind::String, Kind::List, Kind::Set, Kind::Zset, Kind::Hash, Kind::Stream]
-            .into_iter()
-            .find(|kind| *kind as u8 == number)
+        [
+            Kind::String,
+            Kind::List,
+            Kind::Set,
+            Kind::Zset,
+            Kind::Hash,
+            Kind::Stream,
+            #[cfg(feature = "json")]
+            Kind::Json,
+            Kind::Bloom,
+        ]
+        .into_iter()
+        .find(|kind| *kind as u8 == number)
     }
 
     /// Returns the reply of `TYPE`.
@@ -99,6 +112,9 @@ impl Kind {
             Kind::Zset => "zset",
             Kind::Hash => "hash",
             Kind::Stream => "stream",
+            #[cfg(feature = "json")]
+            Kind::Json => "ReJSON-RL",
+            Kind::Bloom => "MBbloom--",
         }
     }
 }
@@ -365,7 +381,7 @@ mod tests {
             &b""[..],
             b"\x01",
             b"\x00\x00",
-            b"\x07\x00",
+            b"\x09\x00",
             b"\x01\x20",
             b"\x01\x12",
             b"\x01\x02",

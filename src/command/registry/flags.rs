@@ -111,6 +111,10 @@ pub const BITMAP: Group = group("bitmap", acl::BITMAP);
 pub const HYPERLOGLOG: Group = group("hyperloglog", acl::HYPERLOGLOG);
 /// Commands on geographic points.
 pub const GEO: Group = group("geo", acl::GEO);
+/// Commands on JSON documents.
+pub const JSON: Group = group("json", acl::JSON);
+/// Commands on Bloom filters.
+pub const BLOOM: Group = group("bf", acl::BLOOM);
 /// Messages to subscribers.
 pub const MESSAGES: Group = group("pubsub", acl::PUBSUB);
 /// Transactions.
@@ -153,9 +157,11 @@ pub mod acl {
     pub const CONNECTION: Categories = 1 << 18;
     pub const TRANSACTION: Categories = 1 << 19;
     pub const SCRIPTING: Categories = 1 << 20;
+    pub const JSON: Categories = 1 << 21;
+    pub const BLOOM: Categories = 1 << 22;
 }
 
-const CATEGORY_NAMES: [&str; 21] = [
+const CATEGORY_NAMES: [&str; 23] = [
     "keyspace",
     "read",
     "write",
@@ -177,6 +183,8 @@ const CATEGORY_NAMES: [&str; 21] = [
     "connection",
     "transaction",
     "scripting",
+    "json",
+    "bloom",
 ];
 
 /// Lists the names of categories, without their `@`.

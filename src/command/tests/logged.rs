@@ -49,7 +49,7 @@ impl Client {
                     "+zset" => ask("ZRANGE", "0 -1 WITHSCORES"),
                     "+hash" => ask("HGETALL", ""),
                     "+stream" => ask("XINFO STREAM", "FULL COUNT 0"),
-                    other => panic!("{other} is new here"),
+                    _ => ask("DUMP", ""),
                 };
                 let value = match value {
                     Reply::Array(mut members) if kind == "+set" => {
@@ -86,7 +86,7 @@ impl Client {
 }
 
 /// Compares the loaded log with the original data, now and after more keys have expired.
-fn assert_reloads(mut before: Client, dir: &tempfile::TempDir) {
+pub(super) fn assert_reloads(mut before: Client, dir: &tempfile::TempDir) {
     // Expiries from here on are not logged.
     before.databases.change_log(|log| *log = None);
     for _ in 0..3 {
@@ -98,7 +98,7 @@ fn assert_reloads(mut before: Client, dir: &tempfile::TempDir) {
 }
 
 /// Rewrites the log with the current data: as an RDB file, or as commands.
-fn write_anew(client: &Client, has_snapshot: bool) {
+pub(super) fn write_anew(client: &Client, has_snapshot: bool) {
     let (databases, now_ms) = (&client.databases, client.context.now_ms);
     let log = databases.command_log().expect("there is one");
     let prepared = log.prepare().expect("room");

@@ -10,9 +10,12 @@
 //! | `transfer` | the form in which every type exports and imports its values |
 
 mod bit;
+pub mod bloom;
 mod geo;
 pub(super) mod hash;
 pub mod hyperloglog;
+#[cfg(feature = "json")]
+mod json;
 pub mod list;
 mod member;
 pub mod member_table;
@@ -27,10 +30,9 @@ pub mod zset;
 use super::db::{Object, Upkeep};
 use super::model::format::Kind;
 use super::{Command, Ctx, Failure, Outcome};
-use crate::persistence::value;
-use transfer::{Importer, Receiver};
+use transfer::{FileForm, Importer, Module, Receiver};
 
-/// The registry of types, in the order of their numbers.
+/// The registry of types.
 #[rustfmt::skip]
 pub(super) const ALL: &[ValueType] = &[
     string::TYPE,
@@ -39,12 +41,14 @@ pub(super) const ALL: &[ValueType] = &[
     zset::TYPE,
     hash::TYPE,
     stream::TYPE,
+    #[cfg(feature = "json")] json::TYPE,
+    bloom::TYPE,
 ];
 
 /// Everything that the other layers need of a type.
 pub(super) struct ValueType {
-    /// The type in files and payloads.
-    pub(super) file_kind: value::Kind,
+    kind: Kind,
+    file_form: FileForm,
     pub(super) commands: &'static [&'static [Command]],
     pub(super) upkeep: Upkeep,
     /// Returns the encoding that Redis would choose.
@@ -55,9 +59,20 @@ pub(super) struct ValueType {
     pub(super) importer: fn() -> Box<dyn Importer>,
 }
 
+impl ValueType {
+    pub(super) fn module(&self) -> Option<&Module> {
+        if let FileForm::Module(module) = &self.file_form { Some(module) } else { None }
+    }
+}
+
+/// Lists the modules of Redis whose types are built in, each with its release.
+pub fn modules() -> impl Iterator<Item = (&'static str, u32)> {
+    ALL.iter().filter_map(ValueType::module).map(|module| (module.name, module.release))
+}
+
 /// Returns the type of a record.
 pub(super) fn of(kind: Kind) -> &'static ValueType {
-    &ALL[kind as usize - 1]
+    ALL.iter().find(|known| known.kind == kind).expect("every kind has a type")
 }
 
 pub(super) fn upkeep_of(kind: Kind) -> &'static Upkeep {

@@ -7,11 +7,30 @@
 use crate::base::Result;
 use crate::command::model::format;
 use crate::command::{Ctx, Failure, Outcome};
+use crate::persistence::rdb::module::{Field, ModuleId};
 use crate::persistence::value::{Kind, Piece, Shape};
 
 /// The limits at which collected pieces are written.
 const PARTS_MAX: usize = if cfg!(test) { 100 } else { 4096 };
 pub(super) const GATHERED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 1 << 20 };
+
+/// The form of a type in files and payloads.
+pub(in crate::command) enum FileForm {
+    Pieces(Kind),
+    Module(Module),
+}
+
+/// The module that has a type in Redis.
+pub(in crate::command) struct Module {
+    /// The name and the release by which clients know it.
+    pub(in crate::command) name: &'static str,
+    pub(in crate::command) release: u32,
+    pub(in crate::command) id: ModuleId,
+    /// Emits the commands that create a value.
+    pub(in crate::command) rewrite: fn(&mut Ctx<'_>, key: &[u8], Emit<'_>) -> Outcome,
+}
+
+pub(in crate::command) type Emit<'e> = &'e mut dyn FnMut(&[&[u8]]) -> Result<()>;
 
 /// Receives the value of a key.
 pub(in crate::command) trait Receiver {
@@ -19,6 +38,10 @@ pub(in crate::command) trait Receiver {
     fn begin(&mut self, shape: Shape);
     /// Receives the next piece.
     fn piece(&mut self, piece: Piece<'_>) -> Result<()>;
+    /// Receives the next field. The value of a [`Module`] has only these.
+    fn field(&mut self, field: Field<'_>) -> Result<()> {
+        unreachable!("{field:?} is not expected here")
+    }
 }
 
 /// Exports the value of a key, which must exist and have this type.
@@ -29,7 +52,14 @@ pub(in crate::command) fn export(ctx: &mut Ctx<'_>, key: &[u8], kind: format::Ki
 /// Collects the pieces of one value, and writes them.
 pub(in crate::command) trait Importer: Send + Sync {
     /// Adds a piece. Returns whether the caller should now [`put`](Self::put) the collected pieces.
-    fn gather(&mut self, piece: Piece<'_>) -> bool;
+    fn gather(&mut self, piece: Piece<'_>) -> bool {
+        unreachable!("a module has no {piece:?}")
+    }
+
+    /// As [`gather`](Self::gather), for the value of a [`Module`]. It fails if the field does not belong there.
+    fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
+        unreachable!("only a module has a {field:?}")
+    }
 
     /// Returns the size of the collected pieces.
     fn gathered(&self) -> usize;
@@ -60,8 +90,21 @@ pub(in crate::command) struct ValueBuilder {
 
 impl ValueBuilder {
     pub(in crate::command) fn new(kind: Kind, expiry: Option<u64>) -> ValueBuilder {
-        let of_kind = super::ALL.iter().find(|known| known.file_kind == kind).expect("every kind has a type");
+        let of_kind = super::ALL
+            .iter()
+            .find(|known| matches!(known.file_form, FileForm::Pieces(of) if of == kind))
+            .expect("every kind has a type");
         ValueBuilder { importer: (of_kind.importer)(), expiry, has_begun: false }
+    }
+
+    /// Returns `None` if no type reads this form.
+    pub(in crate::command) fn of_module(id: ModuleId, expiry: Option<u64>) -> Option<ValueBuilder> {
+        let of_id = super::ALL.iter().find(|known| known.module().is_some_and(|module| module.id == id))?;
+        Some(ValueBuilder { importer: (of_id.importer)(), expiry, has_begun: false })
+    }
+
+    pub(in crate::command) fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
+        self.importer.gather_field(field)
     }
 
     pub(in crate::command) fn gather(&mut self, piece: Piece<'_>) -> bool {

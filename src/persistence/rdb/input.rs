@@ -179,8 +179,25 @@ impl<'i> Input<'i> {
 
     /// Reads a string.
     pub(super) fn string(&mut self) -> Result<Vec<u8>> {
-        let offset = self.offset();
-        let special = match self.first()? {
+        let (offset, first) = (self.offset(), self.first()?);
+        self.string_after(offset, first)
+    }
+
+    /// Reads a string in parts, unless it is compressed. `give` gets its length, and each part with its offset.
+    pub(super) fn string_in_parts(&mut self, give: &mut dyn FnMut(u64, u64, &[u8]) -> PieceResult) -> Result<()> {
+        let (offset, first) = (self.offset(), self.first()?);
+        let First::Len(len @ 1..) = first else {
+            let whole = self.string_after(offset, first)?;
+            return self.explain(offset, give(whole.len() as u64, 0, &whole));
+        };
+        (0..len).step_by(BUFFER_BYTES as usize).try_for_each(|at| {
+            let part = self.bytes(BUFFER_BYTES.min(len - at))?;
+            self.explain(offset, give(len, at, &part))
+        })
+    }
+
+    fn string_after(&mut self, offset: u64, first: First) -> Result<Vec<u8>> {
+        let special = match first {
             First::Len(len) => return self.bytes(len),
             First::Special(special) => special,
             _ => unreachable!("first reads lengths whole"),

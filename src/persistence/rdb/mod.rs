@@ -7,6 +7,7 @@
 //! | `read` | reads files section by section, and payloads |
 //! | `parallel` | reads a file on a thread of its own |
 //! | `body`, `stream`, `packed`, `lzf` | read values in all encodings of the Redis family |
+//! | `module` | reads and writes the values of modules |
 //! | `write`, `save` | encode a snapshot, and write the file |
 //! | `strings` | files for programs: maps of strings |
 //!
@@ -14,6 +15,8 @@
 
 #[doc(hidden)]
 pub mod format;
+#[doc(hidden)]
+pub mod module;
 
 mod body;
 mod input;
@@ -33,6 +36,8 @@ pub use input::{Input, ReadAt};
 pub use parallel::read_beside;
 pub(crate) use read::payload_version;
 pub use read::{is_whole, open, payload_kind, read_file, read_front, read_libraries, read_opened, read_payload};
+#[doc(hidden)]
+pub use read::{payload_module, read_module_payload};
 pub use save::{SaveOptions, Saver, Sink};
 pub use strings::{DatabaseData, load_rdb, save_rdb};
 pub use write::{Body, end_payload, put_about, put_database, put_library, put_string};

@@ -3,6 +3,7 @@
 //! Decoding, checksums and reading take about as long as storing the keys. The thread collects the content in parts of a few thousand items,
 //! of which [`PARTS_MAX`] may wait. Their order is that of the file.
 
+use super::module::{Field, ModuleHead, ModuleId};
 use crate::base::{Error, Result};
 use crate::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
 use crate::persistence::value::{Content, Head, KeyUse, Kind, Piece, PieceError, PieceResult, StreamId, StreamState};
@@ -27,6 +28,9 @@ enum Call {
     Offset(u64),
     Key { db: u64, key: Span, expiry: Option<u64>, kind: Kind },
     KeyUse(KeyUse),
+    ModuleKey { db: u64, key: Span, expiry: Option<u64>, id: ModuleId },
+    ModuleField(Field<'static>),
+    ModuleBytes { len: u64, at: u64, part: Span },
     EndKey,
     Text(Span),
     Item(Span),
@@ -87,6 +91,13 @@ impl Part {
             Call::Offset(_) => return Ok(()),
             Call::Key { db, key, expiry, kind } => {
                 return content.key(Head { db: *db, key: of(key), expiry: *expiry, kind: *kind });
+            }
+            Call::ModuleKey { db, key, expiry, id } => {
+                return content.module_key(ModuleHead { db: *db, key: of(key), expiry: *expiry, id: *id });
+            }
+            Call::ModuleField(field) => return content.module_field(*field),
+            Call::ModuleBytes { len, at, part } => {
+                return content.module_field(Field::Bytes { len: *len, at: *at, part: of(part) });
             }
             Call::EndKey => return content.end_key(),
             Call::Text(text) => Piece::Text(of(text)),
@@ -189,6 +200,22 @@ impl<E: Env, R> Content for Sender<E, R> {
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult {
         self.part.put_piece(piece);
         self.send(false)
+    }
+
+    fn module_key(&mut self, ModuleHead { db, key, expiry, id }: ModuleHead<'_>) -> PieceResult {
+        let key = self.part.put(key);
+        self.add(Call::ModuleKey { db, key, expiry, id })
+    }
+
+    fn module_field(&mut self, field: Field<'_>) -> PieceResult {
+        let item = match field {
+            Field::Begin(id) => Call::ModuleField(Field::Begin(id)),
+            Field::Integer(number) => Call::ModuleField(Field::Integer(number)),
+            Field::Double(number) => Call::ModuleField(Field::Double(number)),
+            Field::Bytes { len, at, part } => Call::ModuleBytes { len, at, part: self.part.put(part) },
+            Field::End => Call::ModuleField(Field::End),
+        };
+        self.add(item)
     }
 
     fn end_key(&mut self) -> PieceResult {

@@ -3,9 +3,10 @@
 use super::body::{self, Give};
 use super::format::{self, VALKEY_VERSION, VERSION_WITH_CHECKSUM};
 use super::input::Input;
+use super::module::{self, Field, ModuleHead, ModuleId};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
-use crate::persistence::value::{Content, Head, KeyUse, Kind};
+use crate::persistence::value::{Content, Head, KeyUse, Kind, PieceResult};
 use std::path::Path;
 
 /// Attributes of the next key.
@@ -179,6 +180,16 @@ fn read_checksum(input: &mut Input<'_>) -> Result<()> {
 
 fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn Content) -> Result<()> {
     let offset = input.offset() - 1;
+    if form == format::types::MODULE {
+        let (key, id) = (input.string()?, ModuleId(input.len()?));
+        content.offset(offset);
+        input.explain(
+            offset,
+            content.module_key(ModuleHead { db: next.db, key: &key, expiry: next.expiry.take(), id }),
+        )?;
+        module::read(input, &mut |field| content.module_field(field))?;
+        return input.explain(offset, content.end_key());
+    }
     let Some(kind) = known_kind(input, form) else { return Err(unknown_type(input, form, offset)) };
     let key = input.string()?;
     content.offset(offset);
@@ -195,35 +206,34 @@ fn known_kind(input: &Input<'_>, form: u8) -> Option<Kind> {
 
 /// Returns the error for the key that follows, whose value has the unknown encoding `form`.
 fn unknown_type(input: &mut Input<'_>, form: u8, offset: u64) -> Error {
-    const SHOWN_BYTES_MAX: usize = 256;
     let Ok(key) = input.string() else {
         return input.wrong(offset, format_args!("a section of the unknown type {form}"));
     };
-    let key = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES_MAX)]);
     let what = match form {
-        format::types::MODULE | format::types::MODULE_OLD => match input.len() {
-            Ok(id) => format!("a value of the module type {}", module_name(id)),
+        format::types::MODULE_OLD => match input.len() {
+            Ok(id) => format!("a value of the {}", ModuleId(id)),
             Err(error) => return error,
         },
         format::types::ARRAY if !input.is_valkey => "an array of Redis 8".to_owned(),
         _ => format!("a value of the unknown type {form}"),
     };
-    input.wrong(offset, format_args!("key {key:?} has {what}: remove such keys before the dump is made"))
+    input.wrong(offset, unreadable(&key, &what))
 }
 
-/// Returns the name in a module's id: nine letters of six bits each, before a version of ten bits.
-fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).rev().map(|at| char::from(LETTERS[(id >> (10 + 6 * at) & 63) as usize])).collect()
+/// Returns the text of the error for a key that has `what`.
+pub(super) fn unreadable(key: &[u8], what: &str) -> String {
+    const SHOWN_BYTES_MAX: usize = 256;
+    let key = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES_MAX)]);
+    format!("key {key:?} has {what}: remove such keys before the dump is made")
 }
 
 /// Skips data that a module has stored outside of the keys: its id, two lengths that state whether it loads before or after the keys, and
 /// values up to a 0.
 fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
-    let module = module_name(input.len()?);
+    let module = ModuleId(input.len()?);
     skip_lens(input, 2)?;
     skip_module_values(input)?;
-    tracing::warn!("the RDB file has data of the module {module}, which is left out");
+    tracing::warn!("the RDB file has data of the {module}, which is left out");
     Ok(())
 }
 
@@ -234,21 +244,42 @@ fn skip_key_data(input: &mut Input<'_>) -> Result<()> {
 
 /// Skips tagged values up to a 0.
 fn skip_module_values(input: &mut Input<'_>) -> Result<()> {
-    const SIGNED: u64 = 1;
-    const UNSIGNED: u64 = 2;
-    const FLOAT: u64 = 3;
-    const DOUBLE: u64 = 4;
-    const STRING: u64 = 5;
-    loop {
-        let offset = input.offset();
-        match input.len()? {
-            0 => return Ok(()),
-            SIGNED | UNSIGNED => skip_lens(input, 1)?,
-            FLOAT => skip_bytes(input, 4)?,
-            DOUBLE => skip_bytes(input, 8)?,
-            STRING => drop(input.string()?),
-            other => return Err(input.wrong(offset, format_args!("data of a module of the unknown form {other}"))),
-        }
+    module::read(input, &mut |_| Ok(()))
+}
+
+/// Returns the type of the value in a payload, if it belongs to a module.
+pub fn payload_module(payload: &[u8]) -> Option<ModuleId> {
+    read_within(payload, read_module_id).ok()
+}
+
+fn read_module_id(input: &mut Input<'_>) -> Result<ModuleId> {
+    match read_encoding(input)? {
+        format::types::MODULE => input.len().map(ModuleId),
+        _ => Err(input.wrong(0, "the value belongs to no module")),
+    }
+}
+
+/// As [`read_payload`], for the value of a module.
+///
+/// # Errors
+/// As [`read_payload`].
+pub fn read_module_payload(payload: &[u8], give: &mut dyn FnMut(Field<'_>) -> PieceResult) -> Result<()> {
+    read_within(payload, |input| {
+        read_module_id(input)?;
+        module::read(input, give)?;
+        expect_end(input)
+    })
+}
+
+fn expect_end(input: &Input<'_>) -> Result<()> {
+    if input.left() == 0 { Ok(()) } else { Err(input.wrong(input.offset(), "something follows the value")) }
+}
+
+/// Reads a payload up to its value.
+fn read_encoding(input: &mut Input<'_>) -> Result<u8> {
+    match input.byte()? {
+        format::KEY_DATA if !input.is_valkey => skip_key_data(input).and_then(|()| input.byte()),
+        form => Ok(form),
     }
 }
 
@@ -259,11 +290,7 @@ pub fn payload_kind(payload: &[u8]) -> Option<Kind> {
 
 /// Reads a payload up to its value. Returns the encoding and the type.
 fn read_form(input: &mut Input<'_>) -> Result<(u8, Kind)> {
-    let mut form = input.byte()?;
-    if form == format::KEY_DATA && !input.is_valkey {
-        skip_key_data(input)?;
-        form = input.byte()?;
-    }
+    let form = read_encoding(input)?;
     let kind =
         known_kind(input, form).ok_or_else(|| input.wrong(0, format_args!("a value of the unknown type {form}")))?;
     Ok((form, kind))
@@ -277,7 +304,7 @@ pub fn read_payload(payload: &[u8], give: &mut Give<'_>) -> Result<()> {
     read_within(payload, |input| {
         let (form, _) = read_form(input)?;
         body::read(input, form, give)?;
-        if input.left() == 0 { Ok(()) } else { Err(input.wrong(input.offset(), "something follows the value")) }
+        expect_end(input)
     })
 }
 

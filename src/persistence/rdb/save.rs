@@ -1,6 +1,7 @@
 //! [`Saver`]: writes a snapshot to disk, or passes it on as it grows. A file gets its name only once it is complete and durable.
 
 use super::format::{self, VERSION};
+use super::module::Field;
 use super::write::{Body, put_about, put_front, put_key_front, temporary};
 use crate::base::checksum::Crc64;
 use crate::base::coding::put_u64;
@@ -108,6 +109,14 @@ impl<E: Env> Saver<E> {
     pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, used: KeyUse, shape: Shape) -> Body {
         put_key_front(&mut self.out, expiry, used);
         Body::of_key_in(&mut self.out, self.version, key, None, shape, self.options.compresses)
+    }
+
+    /// Adds a field of a module's value. The first one starts the key.
+    pub(crate) fn put_field(&mut self, key: &[u8], expiry: Option<u64>, used: KeyUse, field: Field<'_>) {
+        if matches!(field, Field::Begin(_)) {
+            put_key_front(&mut self.out, expiry, used);
+        }
+        field.put(&mut self.out, Some(key), self.options.compresses);
     }
 
     /// Writes the collected bytes once they are large enough. Call it after every few pieces.

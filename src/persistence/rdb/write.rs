@@ -21,7 +21,7 @@ pub fn put_string(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// As [`put_string`]. Only compresses a long string with `compresses`.
-fn put_string_as(out: &mut Vec<u8>, text: &[u8], compresses: bool) {
+pub(super) fn put_string_as(out: &mut Vec<u8>, text: &[u8], compresses: bool) {
     const DIGITS_MAX: usize = 11;
     if text.len() <= DIGITS_MAX
         && let Some(number) = std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok())

@@ -5,6 +5,7 @@ use super::{Command, Flow, SYNTAX, SessionState, integer};
 use crate::command::registry::{
     ADMIN, ALLOW_BUSY, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, READONLY, SERVER, STALE, help,
 };
+use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::table::REDIS_VERSION;
 
@@ -26,9 +27,9 @@ pub(super) const COMMANDS: &[Command] = &[
 const MODULE: &[Command] = &[
     Command::new("module|help", |_, state, _| { help(&mut state.out, MODULE); Flow::Continue }, "", Keys::NONE, LOADING | STALE)
         .docs(SERVER, "5.0.0", "O(1)", "Lists the subcommands."),
-    Command::new("module|list", |_, state, _| { state.out.array(0); Flow::Continue }, "", Keys::NONE, ADMIN | NOSCRIPT)
+    Command::new("module|list", |_, state, _| { list_modules(&mut state.out); Flow::Continue }, "", Keys::NONE, ADMIN | NOSCRIPT)
         .docs(SERVER, "4.0.0", "O(1)",
-            "Returns an empty list: this server loads no modules.").tips(&["nondeterministic_output_order"]),
+            "Lists the modules of Redis whose types are built in.").tips(&["nondeterministic_output_order"]),
 ];
 
 /// For some versions Redis draws a picture above this line.
@@ -79,4 +80,16 @@ fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
     server.stop();
     Flow::Close
+}
+
+/// Writes the reply of `MODULE LIST`.
+pub(super) fn list_modules(out: &mut Encoder) {
+    out.array(crate::command::modules().count());
+    for (name, release) in crate::command::modules() {
+        out.map(4);
+        ["name", name, "ver"].iter().for_each(|word| out.bulk(word.as_bytes()));
+        out.integer(release.into());
+        ["path", "", "args"].iter().for_each(|word| out.bulk(word.as_bytes()));
+        out.array(0);
+    }
 }

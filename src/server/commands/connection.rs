@@ -196,5 +196,5 @@ fn greet(server: &Server, state: &mut SessionState) {
         out.bulk(value.as_bytes());
     }
     out.bulk(b"modules");
-    out.array(0);
+    super::admin::list_modules(out);
 }

@@ -37,7 +37,7 @@ const SECTIONS: &[Section] = &[
     ("Stats", stats_section),
     ("Replication", replication_section),
     ("CPU", cpu_section),
-    ("Modules", |_, _| {}),
+    ("Modules", modules_section),
     ("Commandstats", command_section),
     ("Errorstats", error_section),
     ("Latencystats", latency_section),
@@ -302,10 +302,16 @@ fn replication_section(server: &Server, list: &mut FigureList) {
 }
 
 #[rustfmt::skip]
+fn modules_section(_: &Server, list: &mut FigureList) {
+for (name, release) in crate::command::modules() { list.field("module", format!("name={name},ver={release},api=1,filters=0,usedby=[],using=[],options=[]")); }
+}
+
 fn cpu_section(server: &Server, list: &mut FigureList) {
     let (user, system) = cpu_seconds(server).unwrap_or((0.0, 0.0));
-    list.counter("used_cpu_sys", Decimal(system, 6), "Processor seconds in the kernel.").named(&["cpu_sys_seconds_total"]);
-    list.counter("used_cpu_user", Decimal(user, 6), "Processor seconds outside the kernel.").named(&["cpu_user_seconds_total"]);
+    list.counter("used_cpu_sys", Decimal(system, 6), "Processor seconds in the kernel.")
+        .named(&["cpu_sys_seconds_total"]);
+    list.counter("used_cpu_user", Decimal(user, 6), "Processor seconds outside the kernel.")
+        .named(&["cpu_user_seconds_total"]);
     list.counter("used_cpu_sys_children", Decimal(0.0, 6), "Always 0, since the server has no child processes.")
         .named(&["cpu_sys_children_seconds_total"]);
     list.counter("used_cpu_user_children", Decimal(0.0, 6), "Always 0, since the server has no child processes.")

@@ -22,7 +22,7 @@ const COMMANDS: &[&str] = &[
 /// The prefixes of the commands of modules that come with Redis 8, each before a dot.
 const MODULES: &[&str] = &["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
 
-const CATEGORIES: &[&str] = &["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+const CATEGORIES: &[&str] = &["array", "cms", "cuckoo", "search", "tdigest", "timeseries", "topk"];
 
 /// Returns whether `name`, in lower case, is such a command.
 pub(super) fn is_command(name: &str) -> bool {

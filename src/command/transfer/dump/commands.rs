@@ -2,8 +2,8 @@
 
 use super::{Receiver, export};
 use crate::base::Result;
-use crate::command::Failure;
 use crate::command::db::DatabaseSnapshot;
+use crate::command::{Failure, types};
 use crate::env::Env;
 use crate::persistence::append_only::CommandFile;
 use crate::persistence::value::{Piece, Shape};
@@ -44,6 +44,12 @@ pub fn save_commands<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) 
             let Some(header) = ctx.header(key)? else { return Ok(()) };
             if std::mem::take(&mut is_first) {
                 file.command(&[b"SELECT", db.to_string().as_bytes()])?;
+            }
+            if let Some(module) = types::of(header.kind).module() {
+                (module.rewrite)(ctx, key, &mut |args| file.command(args))?;
+                return Ok(header
+                    .expiry
+                    .map_or(Ok(()), |at| file.command(&[b"PEXPIREAT", key, at.to_string().as_bytes()]))?);
             }
             export(ctx, key, header.kind, &mut Writer { file: &mut file, key, expiry: header.expiry })?;
             Ok(file.end_key()?)

@@ -4,6 +4,7 @@ use super::{Receiver, export};
 use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::{DatabaseSnapshot, VisitKeyOf};
+use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult, Shape};
 use std::collections::BTreeMap;
 
@@ -24,6 +25,16 @@ impl Receiver for Key<'_> {
     fn begin(&mut self, shape: Shape) {
         let head = Head { db: self.db, key: self.name, expiry: self.expiry, kind: shape.kind };
         self.begun = Some(self.content.key(head));
+    }
+
+    fn field(&mut self, field: Field<'_>) -> Result<()> {
+        self.begun = Some(Ok(()));
+        accepted(match field {
+            Field::Begin(id) => {
+                self.content.module_key(ModuleHead { db: self.db, key: self.name, expiry: self.expiry, id })
+            }
+            field => self.content.module_field(field),
+        })
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {

@@ -8,6 +8,7 @@ use crate::base::Result;
 use crate::command::db::{Ctx, DatabaseSnapshot};
 use crate::command::{Context, Databases, Failure, Plan};
 use crate::env::Env;
+use crate::persistence::rdb::module::Field;
 use crate::persistence::value::{Kind, Piece, Shape};
 use sha2::{Digest as _, Sha256};
 
@@ -24,6 +25,14 @@ struct Value {
 impl Receiver for Value {
     fn begin(&mut self, shape: Shape) {
         self.is_ordered = matches!(shape.kind, Kind::List | Kind::Stream);
+    }
+
+    fn field(&mut self, field: Field<'_>) -> Result<()> {
+        match field {
+            Field::Bytes { part, .. } => self.in_order.update(part),
+            field => self.in_order.update(format!("{field:?}\n")),
+        }
+        Ok(())
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {

@@ -10,6 +10,7 @@ use crate::command::model::format::key_hash;
 use crate::command::model::number::parse_integer;
 use crate::command::model::slot::{part_of, slot};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
+use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened};
 use crate::persistence::value::{Content, Head, KeyUse, Piece, PieceError, PieceResult};
 use crate::planted;
@@ -315,6 +316,47 @@ impl<'d, E: Env> Loader<'d, E> {
         }
     }
 
+    /// Starts a key in the database with this `number`, unless it is skipped.
+    fn begin_key(&mut self, number: u64, key: &[u8], expiry: Option<u64>, builder: ValueBuilder) -> PieceResult {
+        if expiry.is_some_and(|expiry| expiry <= self.now_ms) {
+            self.loaded.expired += 1;
+            return Ok(());
+        }
+        let part = if self.parts.len() == 1 { 0 } else { part_of(slot(key), self.parts.len()) };
+        let db = number as usize;
+        if db >= self.count {
+            let keys = match self.keys {
+                0 => "keys".to_owned(),
+                1 => "1 key".to_owned(),
+                keys => format!("{keys} keys"),
+            };
+            return Err(PieceError::Wrong(format!(
+                "database {db} has {keys}, and a cluster has database 0 alone, unless it has --cluster-groups 1"
+            )));
+        }
+        if self.parts[part].is_none() {
+            self.skipped += 1;
+            return Ok(());
+        }
+        let seen = self.seen.entry(number).or_insert_with(|| SeenKeys::expecting(0));
+        let exists = |loading: &mut Loading<'_, E>| Ok(loading.ctx(db).header(key).map_err(refusal)?.is_some());
+        if seen.add(key_hash(key)) && self.with_part(part, exists)? {
+            return Err(PieceError::Wrong(format!("key {:?} is there twice", String::from_utf8_lossy(key))));
+        }
+        self.gathered += key.len() + 16;
+        self.key = Some((part, db, key.to_vec(), builder));
+        Ok(())
+    }
+
+    /// Adds the collected pieces to the value of the current key.
+    fn put_gathered(&mut self) -> PieceResult {
+        let Some((part, db, key, mut builder)) = self.key.take() else { return Ok(()) };
+        self.gathered += builder.gathered();
+        self.with_part(part, |loading| builder.put(&mut loading.ctx(db), &key).map_err(refusal))?;
+        self.key = self.parts[part].is_some().then_some((part, db, key, builder));
+        self.settle()
+    }
+
     /// Writes the collected data once it is large enough.
     fn settle(&mut self) -> PieceResult {
         if self.gathered < self.batch_bytes {
@@ -383,45 +425,21 @@ impl<E: Env> Content for Loader<'_, E> {
     }
 
     fn key(&mut self, head: Head<'_>) -> PieceResult {
-        if head.expiry.is_some_and(|expiry| expiry <= self.now_ms) {
-            self.loaded.expired += 1;
-            return Ok(());
-        }
-        let part = if self.parts.len() == 1 { 0 } else { part_of(slot(head.key), self.parts.len()) };
-        let db = head.db as usize;
-        if db >= self.count {
-            let keys = match self.keys {
-                0 => "keys".to_owned(),
-                1 => "1 key".to_owned(),
-                keys => format!("{keys} keys"),
-            };
-            return Err(PieceError::Wrong(format!(
-                "database {db} has {keys}, and a cluster has database 0 alone, unless it has --cluster-groups 1"
-            )));
-        }
-        if self.parts[part].is_none() {
-            self.skipped += 1;
-            return Ok(());
-        }
-        let seen = self.seen.entry(head.db).or_insert_with(|| SeenKeys::expecting(0));
-        let exists = |loading: &mut Loading<'_, E>| Ok(loading.ctx(db).header(head.key).map_err(refusal)?.is_some());
-        if seen.add(key_hash(head.key)) && self.with_part(part, exists)? {
-            return Err(PieceError::Wrong(format!("key {:?} is there twice", String::from_utf8_lossy(head.key))));
-        }
-        self.gathered += head.key.len() + 16;
-        self.key = Some((part, db, head.key.to_vec(), ValueBuilder::new(head.kind, head.expiry)));
-        Ok(())
+        self.begin_key(head.db, head.key, head.expiry, ValueBuilder::new(head.kind, head.expiry))
+    }
+
+    fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {
+        let builder = ValueBuilder::of_module(head.id, head.expiry).ok_or_else(|| head.refusal())?;
+        self.begin_key(head.db, head.key, head.expiry, builder)
+    }
+
+    fn module_field(&mut self, field: Field<'_>) -> PieceResult {
+        let is_due = self.key.as_mut().map_or(Ok(false), |(.., builder)| builder.gather_field(field));
+        if is_due.map_err(refusal)? { self.put_gathered() } else { Ok(()) }
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult {
-        if !self.key.as_mut().is_some_and(|(.., builder)| builder.gather(piece)) {
-            return Ok(());
-        }
-        let Some((part, db, key, mut builder)) = self.key.take() else { return Ok(()) };
-        self.gathered += builder.gathered();
-        self.with_part(part, |loading| builder.put(&mut loading.ctx(db), &key).map_err(refusal))?;
-        self.key = self.parts[part].is_some().then_some((part, db, key, builder));
-        self.settle()
+        if self.key.as_mut().is_some_and(|(.., builder)| builder.gather(piece)) { self.put_gathered() } else { Ok(()) }
     }
 
     fn end_key(&mut self) -> PieceResult {

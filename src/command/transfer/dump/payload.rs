@@ -10,6 +10,7 @@ use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, WRITE, acl};
 use crate::command::types::hash;
 use crate::command::{Command, Failure, Outcome};
+use crate::persistence::rdb::module::Field;
 use crate::persistence::rdb::{self, format::VERSION_CHECKED};
 use crate::persistence::value::{Piece, PieceError, Shape};
 use crate::resp::Encoder;
@@ -36,6 +37,11 @@ impl Receiver for Payload {
         self.body = Some(rdb::Body::of_payload(&mut self.out, shape));
     }
 
+    fn field(&mut self, field: Field<'_>) -> Result<()> {
+        field.put(&mut self.out, None, true);
+        Ok(())
+    }
+
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
         self.body.iter_mut().for_each(|body| body.piece(&mut self.out, piece));
         Ok(())
@@ -47,9 +53,11 @@ fn payload_of(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure>
     let Some(header) = ctx.header(key)? else { return Ok(None) };
     let mut payload = Payload::default();
     export(ctx, key, header.kind, &mut payload)?;
-    // Without a body, the last fields of the hash have just expired.
-    let Some(body) = payload.body else { return Ok(None) };
-    if !body.end(&mut payload.out) {
+    if payload.out.is_empty() {
+        // The last fields of the hash have just expired.
+        return Ok(None);
+    }
+    if payload.body.is_some_and(|body| !body.end(&mut payload.out)) {
         return Err(damaged("a value has other elements than it counts").into());
     }
     rdb::end_payload(&mut payload.out);
@@ -174,6 +182,10 @@ const BAD_DATA: Failure = Failure::Text("ERR Bad data format");
 
 /// Creates a key from a payload. Returns whether the value has any content.
 fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
+    if let Some(id) = rdb::payload_module(payload) {
+        let unknown = || Failure::Message(format!("ERR Bad data format: this server does not read the {id}"));
+        return take_module(ctx, key, payload, ValueBuilder::of_module(id, expiry).ok_or_else(unknown)?);
+    }
     let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
     let read = rdb::read_payload(payload, &mut |piece| {
         if builder.gather(piece) {
@@ -189,6 +201,18 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> R
         Failure::Text(_) => BAD_DATA,
         failure => failure,
     })
+}
+
+/// As [`take`], for the value of a module. The client gets the error of its type.
+fn take_module(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], mut builder: ValueBuilder) -> Result<bool, Failure> {
+    let mut taken = Ok(());
+    let read = rdb::read_module_payload(payload, &mut |field| {
+        taken = builder.gather_field(field).and_then(|is_due| if is_due { builder.put(ctx, key) } else { Ok(()) });
+        taken.clone().map_err(refusal)
+    });
+    taken?;
+    read.map_err(|_| BAD_DATA)?;
+    builder.end(ctx, key)
 }
 
 /// Converts the failure into an error for the reader of a file.

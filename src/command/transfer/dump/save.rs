@@ -6,6 +6,7 @@ use crate::command::Failure;
 use crate::command::db::{DatabaseSnapshot, damaged};
 use crate::env::Env;
 use crate::persistence::rdb::format::{VALKEY_VERSION, VERSION, VERSION_CHECKED, VERSION_TIMED};
+use crate::persistence::rdb::module::Field;
 use crate::persistence::rdb::{Body, SaveOptions, Saver, Sink, put_about, put_database, put_library};
 use crate::persistence::value::{KeyUse, Piece, Shape};
 use crate::replication::{ReplicationId, StreamPosition};
@@ -27,11 +28,18 @@ struct Writer<'s, E: Env> {
     expiry: Option<u64>,
     used: KeyUse,
     body: Option<Body>,
+    has_fields: bool,
 }
 
 impl<E: Env> Receiver for Writer<'_, E> {
     fn begin(&mut self, shape: Shape) {
         self.body = Some(self.saver.begin_key(self.key, self.expiry, self.used, shape));
+    }
+
+    fn field(&mut self, field: Field<'_>) -> Result<()> {
+        self.has_fields = true;
+        self.saver.put_field(self.key, self.expiry, self.used, field);
+        self.saver.spill()
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
@@ -332,10 +340,13 @@ fn write_keys<E: Env>(
         if *keys == before {
             begin(saver);
         }
-        let mut writer = Writer { saver, key, expiry: header.expiry, used: ctx.saved_use(key)?, body: None };
+        let mut writer =
+            Writer { saver, key, expiry: header.expiry, used: ctx.saved_use(key)?, body: None, has_fields: false };
         export(ctx, key, header.kind, &mut writer)?;
-        let Some(body) = writer.body else { return Ok(()) };
-        if !body.end(&mut saver.out) {
+        if writer.body.is_none() && !writer.has_fields {
+            return Ok(());
+        }
+        if writer.body.is_some_and(|body| !body.end(&mut saver.out)) {
             return Err(damaged("a value has other elements than it counts").into());
         }
         saver.spill()?;

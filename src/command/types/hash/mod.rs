@@ -23,15 +23,17 @@ pub(in crate::command) use transfer::log_fields;
 
 use super::ValueType;
 use super::member_table;
-use super::transfer::Parts;
+use super::transfer::{FileForm, Parts};
 use crate::command::Command;
 use crate::command::db::Upkeep;
 use crate::command::model::expiry::When;
+use crate::command::model::format::Kind;
 use crate::command::registry::{DENYOOM, FAST, HASH, Keys, READONLY, WRITE};
-use crate::persistence::value::Kind;
+use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
-    file_kind: Kind::Hash,
+    kind: Kind::Hash,
+    file_form: FileForm::Pieces(value::Kind::Hash),
     commands: &[COMMANDS],
     upkeep: Upkeep {
         delete_elements: |ctx, id, size| ctx.delete_members(id, size),

@@ -12,12 +12,11 @@ const RUN_BITS: usize = 64 - INDEX_BITS as usize;
 /// With the precision of Redis, so that both round alike.
 const HALF_OVER_LN_2: f64 = 0.721_347_520_444_481_7;
 
-/// Hashes an element as Redis does.
-fn hash(element: &[u8]) -> u64 {
-    const SEED: u64 = 0xadc8_3b19;
+/// Hashes an element as Redis does, with MurmurHash64A.
+pub(in crate::command) fn murmur64(element: &[u8], seed: u64) -> u64 {
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
     const SHIFT: u32 = 47;
-    let mut hash = SEED ^ (element.len() as u64).wrapping_mul(FACTOR);
+    let mut hash = seed ^ (element.len() as u64).wrapping_mul(FACTOR);
     let (words, rest) = element.as_chunks::<8>();
     for word in words {
         let word = get_u64(word, 0).unwrap_or_default().wrapping_mul(FACTOR);
@@ -33,7 +32,7 @@ fn hash(element: &[u8]) -> u64 {
 
 /// Returns the register of an element, and its value: the number of trailing zeros in the rest of its hash, plus one.
 pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
-    let hash = hash(element);
+    let hash = murmur64(element, 0xadc8_3b19);
     let run = (hash >> INDEX_BITS | 1 << RUN_BITS).trailing_zeros() + 1;
     (hash as usize % REGISTERS, run as u8)
 }

@@ -16,6 +16,8 @@ mod estimate;
 pub mod format;
 mod sketch;
 
+pub(super) use estimate::murmur64;
+
 use self::format::REGISTERS;
 use self::sketch::Sketch;
 use super::string::Body;

@@ -35,14 +35,15 @@ pub(in crate::command) use handle::List;
 pub(in crate::command) use span::End;
 
 use super::ValueType;
-use super::transfer::Parts;
+use super::transfer::{FileForm, Parts};
 use crate::command::Failure;
 use crate::command::db::Upkeep;
-use crate::command::model::format::Encoding;
-use crate::persistence::value::Kind;
+use crate::command::model::format::{Encoding, Kind};
+use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
-    file_kind: Kind::List,
+    kind: Kind::List,
+    file_form: FileForm::Pieces(value::Kind::List),
     commands: &[blocking::COMMANDS, ends::COMMANDS, inside::COMMANDS],
     // Even a short list is deleted as a range, since the tombstones of a long queue may lie before it.
     upkeep: Upkeep { check: check::check, ..Upkeep::PLAIN },

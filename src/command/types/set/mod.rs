@@ -16,15 +16,17 @@ mod transfer;
 
 use super::ValueType;
 use super::member_table;
-use super::transfer::Parts;
+use super::transfer::{FileForm, Parts};
 use crate::command::Command;
 use crate::command::db::Upkeep;
+use crate::command::model::format::Kind;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, SET, WRITE};
-use crate::persistence::value::Kind;
+use crate::persistence::value;
 use combine::SetOperation;
 
 pub(super) const TYPE: ValueType = ValueType {
-    file_kind: Kind::Set,
+    kind: Kind::Set,
+    file_form: FileForm::Pieces(value::Kind::Set),
     commands: &[COMMANDS],
     upkeep: Upkeep {
         delete_elements: |ctx, id, size| ctx.delete_members(id, size),

@@ -40,13 +40,16 @@ mod tests;
 mod transfer;
 mod trim;
 
+use super::transfer::FileForm;
 use super::{SizeQuery, ValueType};
 use crate::command::db::Upkeep;
+use crate::command::model::format::Kind;
 use crate::command::{Ctx, Failure};
-use crate::persistence::value::Kind;
+use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
-    file_kind: Kind::Stream,
+    kind: Kind::Stream,
+    file_form: FileForm::Pieces(value::Kind::Stream),
     commands: &[
         entries::COMMANDS,
         read::COMMANDS,

@@ -35,13 +35,15 @@ pub(in crate::command) use pieces::{Text, UPKEEP};
 pub(in crate::command) use whole::counted_pairs;
 
 use super::ValueType;
+use super::transfer::FileForm;
 use crate::command::db::Object;
-use crate::command::model::format::Encoding;
+use crate::command::model::format::{Encoding, Kind};
 use crate::command::model::number::parse_integer;
-use crate::persistence::value::Kind;
+use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
-    file_kind: Kind::String,
+    kind: Kind::String,
+    file_form: FileForm::Pieces(value::Kind::String),
     commands: &[
         whole::COMMANDS,
         part::COMMANDS,

@@ -35,13 +35,19 @@ impl<'o> Text<'o> {
     /// The key has another type.
     #[inline]
     pub(in crate::command) fn of(object: &'o Object<'_>) -> Result<Text<'o>, Failure> {
-        match object.header() {
-            Header { kind: Kind::String, split: None, .. } => Ok(Text::Whole(object.payload())),
-            Header { kind: Kind::String, split: Some((id, len)), .. } => {
+        Text::of_kind(object, Kind::String)
+    }
+
+    /// As [`of`](Self::of), for any type that is stored as a string.
+    #[inline]
+    pub(in crate::command) fn of_kind(object: &'o Object<'_>, kind: Kind) -> Result<Text<'o>, Failure> {
+        match object.header().split {
+            _ if object.header().kind != kind => Err(Failure::WRONG_TYPE),
+            None => Ok(Text::Whole(object.payload())),
+            Some((id, len)) => {
                 let width = parse_width(object.payload()).ok_or_else(|| damaged("an unknown kind of string"))?;
-                Ok(Text::Pieces(Pieces { id: *id, len: *len, width }))
+                Ok(Text::Pieces(Pieces { id, len, width }))
             }
-            _ => Err(Failure::WRONG_TYPE),
         }
     }
 

@@ -40,14 +40,15 @@ pub(in crate::command) use bounds::parse_score;
 pub(in crate::command) use handle::{ScoredMember, Zset};
 pub(in crate::command) use range::store;
 
-use super::transfer::Parts;
+use super::transfer::{FileForm, Parts};
 use super::{SizeQuery, ValueType};
 use crate::command::db::Upkeep;
-use crate::command::model::format::Encoding;
-use crate::persistence::value::Kind;
+use crate::command::model::format::{Encoding, Kind};
+use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
-    file_kind: Kind::Zset,
+    kind: Kind::Zset,
+    file_form: FileForm::Pieces(value::Kind::Zset),
     commands: &[
         add::COMMANDS,
         blocking::COMMANDS,

@@ -132,7 +132,7 @@ impl<E: Env> Reader<'_, E> {
     fn apply(&mut self, name: &str, values: &[String]) -> Result<(), ServerError> {
         match name {
             "loadmodule" => {
-                return Err("loadmodule: modules of Redis cannot be loaded here; take the line out".into());
+                return Err("loadmodule: modules of Redis cannot be loaded here, and JSON and Bloom filters are built in; take the line out".into());
             }
             "rename-command" => {
                 let [old, new] = values else {

@@ -1,0 +1,212 @@
+//! Tests JSON documents and Bloom filters: replies, limits, costs, and every way in which they are copied.
+
+use super::logged::{assert_reloads, logged, write_anew};
+use super::*;
+use crate::command::db::Common;
+use crate::command::testing::Counted;
+use crate::command::transfer::dump;
+use crate::persistence::rdb::end_payload;
+use crate::persistence::rdb::module::{Field, ModuleId};
+
+fn flat(reply: &Reply) -> String {
+    match reply {
+        Reply::Line(line) => line.clone(),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Null => "nil".to_owned(),
+        Reply::Array(parts) => format!("({})", parts.iter().map(flat).collect::<Vec<_>>().join(" ")),
+    }
+}
+
+impl Client {
+    fn reply_to(&mut self, args: &[&[u8]]) -> Reply {
+        Reply::parse(&self.batch(&[args.iter().map(|arg| arg.to_vec()).collect()])[0])
+    }
+
+    /// Runs lines of the form `request => reply`. An error needs only its beginning.
+    fn expect(&mut self, lines: &str) {
+        for (request, expected) in lines.lines().map(|line| line.trim().split_once(" => ").expect("an arrow")) {
+            let reply = flat(&self.reply_to(&request.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
+            assert!(
+                reply == expected || reply.starts_with('-') && reply.starts_with(expected),
+                "{request:.200}: {reply:.200}"
+            );
+        }
+        self.check();
+    }
+}
+
+#[test]
+fn paths_select_as_in_redis() {
+    memory().expect(
+        r#"JSON.SET k $ {"z":2.0,"a-b":[1,2,3],"u":[{"id":9007199254740993,"n":"Al","t":[1,5]},{"id":9007199254740992,"n":"b7"}]} => +OK
+        JSON.OBJKEYS k => (z a-b u)
+        JSON.GET k z a-b[-1] => {"z":2.0,"a-b[-1]":3}
+        JSON.GET k $.a-b[::2] .none => {"$.a-b[::2]":[1,3],".none":[]}
+        JSON.GET k .none => -ERR Path does not exist
+        JSON.GET k $.u[*]['n',"t"] => ["Al",[1,5],"b7"]
+        JSON.GET k $..[?(@.id==9007199254740992)].n => ["b7"]
+        JSON.GET k $.u[?(@.t[-1]>$.z&&!(@.n!='Al'))].n => ["Al"]
+        JSON.GET k $.u[?(5==@.t[*]||@.n=~"\d$")].n => ["Al","b7"]
+        JSON.GET k $.u[?(!@.t)].n => ["b7"]
+        JSON.GET k INDENT _ NEWLINE | SPACE ~ a-b z => {|_"a-b":~[|__1,|__2,|__3|_],|_"z":~2.0|}
+        JSON.GET k $.u[?(@.id*2>1)] => -ERR invalid JSON path at position 11
+        JSON.MGET k none $.z => ([2.0] nil)
+        JSON.TYPE k $.* => (number array array)
+        JSON.ARRINDEX k $.* 3 => (nil :2 :-1)"#,
+    );
+}
+
+#[test]
+fn writes_change_all_matches_or_none() {
+    memory().expect(
+        r#"JSON.SET k $.a 1 => -ERR new objects
+        JSON.SET k . {"a":[[1],2],"b":{"a":"x"},"c":true} NX => +OK
+        EXPIRE k 100 => :1
+        JSON.ARRINSERT k $..* 0 7 => (:3 nil nil :2 nil nil nil)
+        JSON.ARRINSERT k $..* 3 8 => -ERR index out of bounds
+        JSON.NUMINCRBY k $.a[*] 9223372036854775801 => -ERR numeric overflow
+        JSON.MSET k $.c 1 other $.c 1 => -ERR new objects
+        JSON.NUMMULTBY k $.a[*] 0.5 => [3.5,null,1.0]
+        JSON.STRAPPEND k ..a "y" => :2
+        JSON.TOGGLE k c => false
+        JSON.SET k $.b.d.e 1 => nil
+        JSON.SET k $.b.d 1 => +OK
+        JSON.GET k => {"a":[3.5,[7,1],1.0],"b":{"a":"xy","d":1},"c":false}
+        JSON.ARRPOP k $.a 1 => ([7,1])
+        JSON.ARRTRIM k a -1 9 => :1
+        JSON.MERGE k $ {"a":null,"b":{"d":{"e":2,"f":null}}} => +OK
+        JSON.CLEAR k $..e => :1
+        JSON.GET k => {"b":{"a":"xy","d":{"e":0}},"c":false}
+        TTL k => :100
+        GET k => -WRONGTYPE
+        JSON.DEL k $..* => :2
+        EXISTS k => :0"#,
+    );
+}
+
+#[test]
+fn documents_and_paths_beyond_the_limits_are_refused() {
+    let (deep, zeros) = ("[".repeat(128) + &"]".repeat(128), vec!["0"; 3000].join(","));
+    let (filters, long) = ("[?@".repeat(5) + &"]".repeat(5), "x".repeat(1000));
+    memory().expect(&format!(
+        r#"JSON.SET k $ [{deep}] => -ERR recursion limit
+        JSON.SET k $ {deep} => +OK
+        JSON.ARRAPPEND k $..* [] => -ERR recursion limit
+        JSON.GET k $..*..*..*..* => -ERR this JSON path may take too long
+        JSON.GET k ${filters} => -ERR the filters
+        JSON.GET k INDENT {long} => -ERR a JSON document or reply has at most
+        JSON.GET k => {deep}
+        JSON.SET k $ [{zeros}] => +OK
+        JSON.GET k $[?$[?$[*]]] => -ERR this JSON path may take too long
+        JSON.GET k $[?@=~"(a?){{9999}}"] => -ERR invalid JSON path
+        JSON.SET k $[*] "{long}" => -ERR a JSON document or reply has at most
+        JSON.SET k $ [1,] => -ERR invalid JSON"#
+    ));
+}
+
+#[test]
+fn a_filter_grows_unless_it_is_fixed_or_lacks_the_space() {
+    let mut client = memory();
+    client.databases.measure_free_bytes(|| 1 << 20);
+    client.expect(
+        "BF.INSERT k CAPACITY 2 ITEMS a b a c => (:1 :1 :0 :1)
+        BF.MEXISTS k a c d => (:1 :1 :0)
+        BF.INFO k CAPACITY => (:6)
+        BF.RESERVE k 0.1 1 => -ERR item exists
+        BF.RESERVE fixed 0.01 1 NONSCALING => +OK
+        BF.MADD fixed a b c => (:1 -ERR non scaling filter is full)
+        BF.CARD fixed => :1
+        BF.RESERVE huge 0.01 1000000 => -ERR the filter needs 1378472 bytes
+        BF.INSERT none NOCREATE ITEMS a => -ERR not found",
+    );
+}
+
+/// RedisBloom has computed these bytes.
+#[test]
+fn a_filter_has_the_bits_of_redis() {
+    let mut client = memory();
+    client.expect("BF.INSERT k CAPACITY 5 ITEMS a longer-than-a-word => (:1 :1)");
+    assert_eq!(
+        client.run(&["BF.SCANDUMP", "k", "1"]),
+        format!("*2\n  :9\n  {}\n", quote(b"\x22\x66\x00\x88\x88\x18\x01\x20"))
+    );
+}
+
+#[test]
+fn an_add_costs_the_same_in_a_megabyte_and_in_a_gigabyte() {
+    for capacity in [750_000, 750_000_000] {
+        let mut client = Counted::new();
+        assert!(client.words(&format!("BF.RESERVE k 0.01 {capacity}")).1.bytes < 300);
+        let (_, cost) = client.words("BF.ADD k a");
+        assert!(cost.gets <= 11 && cost.walks == 0 && cost.bytes <= 8 * 600, "{cost:?}");
+    }
+}
+
+/// Creates small and large values of both types.
+fn fill(client: &mut Client) {
+    let items: Vec<String> = (0..150).map(|item| item.to_string()).collect();
+    client.run(&["BF.RESERVE", "wide", "0.001", "50000"]);
+    for key in ["grown", "wide"] {
+        client.run(&["BF.MADD", key].into_iter().chain(items.iter().map(String::as_str)).collect::<Vec<_>>());
+    }
+    client.run(&["BF.INSERT", "full", "CAPACITY", "1", "NONSCALING", "ITEMS", "a", "b"]);
+    client.run(&["JSON.MSET", "number", "$", "7", "long", "$", &format!("[\"{}\"]", "x".repeat(40_000))]);
+    client.expect(
+        "JSON.ARRAPPEND long . 0.1 => :2\nCOPY long copy => :1\nPEXPIRE copy 1000 => :1\nPEXPIRE grown 1000 => :1",
+    );
+}
+
+#[test]
+fn both_types_come_back_from_a_log_and_its_rewrites() {
+    for has_snapshot in [None, Some(false), Some(true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut client = logged(&dir, START_MS);
+        fill(&mut client);
+        has_snapshot.into_iter().for_each(|has_snapshot| write_anew(&client, has_snapshot));
+        assert_reloads(client, &dir);
+    }
+}
+
+#[test]
+fn both_types_move_to_other_databases() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut source, mut target) = (memory(), engine(&dir));
+    fill(&mut source);
+    let snapshot = source.databases.freeze(START_MS).unwrap();
+    let from = dump::Source::Databases(&snapshot);
+    dump::load_parts(&StdEnv, [&target.databases], from, target.context, &mut |_, _| ()).unwrap();
+    for key in [b"wide", b"long"] {
+        let Reply::Bulk(payload) = target.reply_to(&[b"DUMP", key]) else { panic!("a payload") };
+        assert_eq!(flat(&target.reply_to(&[b"RESTORE", key, b"0", &payload, b"REPLACE"])), "+OK");
+    }
+    assert_eq!(dump::digest(&target.databases.freeze(START_MS).unwrap()).unwrap(), dump::digest(&snapshot).unwrap());
+    target.expect("BF.EXISTS wide 149 => :1\nDEL wide grown long => :3");
+}
+
+#[test]
+fn other_forms_are_refused_by_name() {
+    let early = [0, 1, 4, 2].map(Field::Integer);
+    for (name, version, named) in
+        [(b"ReJSON-RL", 4, "ReJSON-RL (version 4)"), (b"bloomfltr", 1, "bloomfltr"), (b"MBbloom--", 4, "options 4")]
+    {
+        let (mut client, mut payload) = (memory(), Vec::new());
+        let fields = [Field::Begin(ModuleId::new(name, version))].into_iter().chain(early).chain([Field::End]);
+        fields.for_each(|field| field.put(&mut payload, None, false));
+        end_payload(&mut payload);
+        assert!(flat(&client.reply_to(&[b"RESTORE", b"k", b"0", &payload])).contains(named));
+        client.expect("DBSIZE => :0");
+    }
+}
+
+#[test]
+fn a_cluster_takes_both_types_once_all_nodes_know_them() {
+    let common = Arc::<Common>::default();
+    let databases = Databases::open_part(Arc::new(MemoryStore::<StdEnv>::new()), 1, common.clone(), 0..16384).unwrap();
+    let mut client = Client { databases, ..memory() };
+    common.set_cluster_version(6);
+    client.expect(
+        "JSON.SET j $ 1 => -ERR a node of this cluster\nBF.ADD b a => -ERR a node of this cluster\nDBSIZE => :0",
+    );
+    common.set_cluster_version(7);
+    client.expect("JSON.SET j $ 1 => +OK\nBF.ADD b a => :1");
+}

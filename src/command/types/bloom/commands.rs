@@ -1,0 +1,275 @@
+//! The commands on Bloom filters.
+
+use super::filter::{BloomFilter, TOO_LARGE};
+use super::format::{Chain, FIXED, Layer, SCALING};
+use crate::command::model::number::{integer, parse_integer};
+use crate::command::model::propagation::words;
+use crate::command::registry::{BLOOM, DENYOOM, FAST, Keys, READONLY, WRITE};
+use crate::command::{Class, Command, Ctx, Failure, Outcome};
+use crate::resp::{Encoder, Protocol};
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("bf.add", add, "key item", Keys::FIRST, WRITE | DENYOOM)
+        .docs(BLOOM, "8.0.0", "O(probes)", "Adds an item to a Bloom filter, and returns whether it is new.").key_flags(&["RW access insert"]),
+    Command::new("bf.card", card, "key", Keys::FIRST, READONLY | FAST)
+        .docs(BLOOM, "8.0.0", "O(1)", "Counts the items that a Bloom filter has taken as new."),
+    Command::new("bf.debug", debug, "key", Keys::FIRST, READONLY)
+        .docs(BLOOM, "8.0.0", "O(layers)", "Describes the layers of a Bloom filter."),
+    Command::new("bf.exists", exists, "key item", Keys::FIRST, READONLY | FAST)
+        .docs(BLOOM, "8.0.0", "O(probes)", "Returns whether a Bloom filter probably has an item."),
+    Command::new("bf.info", info, "key [CAPACITY|SIZE|FILTERS|ITEMS|EXPANSION]", Keys::FIRST, READONLY | FAST)
+        .docs(BLOOM, "8.0.0", "O(layers)", "Returns the parameters and counts of a Bloom filter."),
+    Command::new("bf.insert", insert, "key [CAPACITY capacity:integer] [ERROR error-rate:double] [EXPANSION expansion:integer] [NOCREATE] [NONSCALING] (ITEMS (item)+)", Keys::FIRST, WRITE | DENYOOM)
+        .docs(BLOOM, "8.0.0", "O(items * probes)", "Adds items to a Bloom filter, with parameters for a new one.").key_flags(&["RW access insert"]),
+    Command::new("bf.loadchunk", loadchunk, "key iterator:integer data", Keys::FIRST, WRITE | DENYOOM)
+        .docs(BLOOM, "8.0.0", "O(bytes)", "Restores a chunk that BF.SCANDUMP has returned.").key_flags(&["RW update"]),
+    Command::new("bf.madd", add, "key (item)+", Keys::FIRST, WRITE | DENYOOM)
+        .docs(BLOOM, "8.0.0", "O(items * probes)", "Adds several items to a Bloom filter.").key_flags(&["RW access insert"]),
+    Command::new("bf.mexists", exists, "key (item)+", Keys::FIRST, READONLY)
+        .docs(BLOOM, "8.0.0", "O(items * probes)", "Tests several items against a Bloom filter."),
+    Command::new("bf.reserve", reserve, "key error-rate:double capacity:integer [EXPANSION expansion:integer] [NONSCALING]", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(BLOOM, "8.0.0", "O(1)", "Creates an empty Bloom filter.").key_flags(&["RW insert"]),
+    Command::new("bf.scandump", scandump, "key iterator:integer", Keys::FIRST, READONLY)
+        .docs(BLOOM, "8.0.0", "O(bytes)", "Returns the next chunk of a Bloom filter, for BF.LOADCHUNK."),
+];
+
+const NOT_FOUND: Failure = Failure::Text("ERR not found");
+/// The bounds of Redis. It lowers a higher error rate without an error.
+const ERROR_RATE_MAX: f64 = 0.25;
+const CAPACITY_MAX: i64 = 1 << 30;
+const EXPANSION_MAX: i64 = 1 << 15;
+
+/// The parameters of a new filter.
+struct Parameters {
+    error_rate: f64,
+    capacity: u64,
+    expansion: u32,
+    is_fixed: bool,
+}
+
+const DEFAULTS: Parameters = Parameters { error_rate: 0.01, capacity: 100, expansion: 2, is_fixed: false };
+
+fn error_rate(text: &[u8]) -> Result<f64, Failure> {
+    let rate = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
+    let rate = rate.ok_or(Failure::Text("ERR bad error rate"))?;
+    if rate > 0.0 && rate < 1.0 {
+        Ok(rate.min(ERROR_RATE_MAX))
+    } else {
+        Err(Failure::Text("ERR error rate must be in the range (0, 1)"))
+    }
+}
+
+fn bounded(name: &str, text: &[u8], min: i64, max: i64) -> Result<u32, Failure> {
+    match parse_integer(text) {
+        Some(number) if (min..=max).contains(&number) => Ok(number as u32),
+        Some(_) => Err(Failure::Message(format!("ERR {name} must be in the range [{min}, {max}]"))),
+        None => Err(Failure::Message(format!("ERR bad {name}"))),
+    }
+}
+
+impl Parameters {
+    /// Creates and logs an empty filter.
+    fn create(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<BloomFilter, Failure> {
+        let is_fixed = self.is_fixed || self.expansion == 0;
+        let expansion = if is_fixed { DEFAULTS.expansion } else { self.expansion };
+        // The rates of all layers together stay below the given one.
+        let (options, error_rate) = if is_fixed { (FIXED, self.error_rate) } else { (SCALING, self.error_rate / 2.0) };
+        let layers = vec![Layer::new(self.capacity, error_rate).ok_or(TOO_LARGE)?];
+        let filter = BloomFilter::new(ctx, key, Chain { options, expansion, layers })?;
+        filter.store(ctx, key)?;
+        let growth = if is_fixed { "NONSCALING".to_owned() } else { format!("EXPANSION {expansion}") };
+        let parameters = format!("{:?} {} {growth}", self.error_rate, self.capacity);
+        ctx.instead(&words(b"BF.RESERVE", key, parameters.split(' ').map(str::as_bytes)));
+        Ok(filter)
+    }
+}
+
+fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (error_rate, capacity) = (error_rate(args[2])?, bounded("capacity", args[3], 1, CAPACITY_MAX)?.into());
+    let (mut expansion, mut is_fixed, mut rest) = (None, false, args[4..].iter());
+    while let Some(option) = rest.next() {
+        match &option.to_ascii_lowercase()[..] {
+            b"nonscaling" => is_fixed = true,
+            b"expansion" => {
+                expansion = Some(bounded("expansion", rest.next().ok_or(Failure::SYNTAX)?, 0, EXPANSION_MAX)?)
+            }
+            _ => return Err(Failure::SYNTAX),
+        }
+    }
+    if is_fixed && expansion > Some(0) {
+        return Err(Failure::Text("ERR Nonscaling filters cannot expand"));
+    }
+    if BloomFilter::open(ctx, args[1])?.is_some() {
+        return Err(Failure::Text("ERR item exists"));
+    }
+    Parameters { error_rate, capacity, expansion: expansion.unwrap_or(DEFAULTS.expansion), is_fixed }
+        .create(ctx, args[1])?;
+    ctx.note(args[1], Class::Module, "bf.reserve");
+    out.ok();
+    Ok(())
+}
+
+fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (mut parameters, mut creates, mut rest) = (DEFAULTS, true, args[2..].iter());
+    let mut next = || rest.next().ok_or(Failure::SYNTAX);
+    loop {
+        match &next()?.to_ascii_lowercase()[..] {
+            b"capacity" => parameters.capacity = bounded("capacity", next()?, 1, CAPACITY_MAX)?.into(),
+            b"error" => parameters.error_rate = error_rate(next()?)?,
+            b"expansion" => parameters.expansion = bounded("expansion", next()?, 0, EXPANSION_MAX)?,
+            b"nocreate" => creates = false,
+            b"nonscaling" => parameters.is_fixed = true,
+            b"items" => break,
+            _ => return Err(Failure::SYNTAX),
+        }
+    }
+    match rest.as_slice() {
+        [] => Err(Failure::SYNTAX),
+        items => add_items(ctx, args[1], creates.then_some(parameters), items, out),
+    }
+}
+
+fn add(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    add_items(ctx, args[1], Some(DEFAULTS), &args[2..], out)
+}
+
+/// Adds items until the filter is full. The reply then ends with an error, and the earlier items stay.
+fn add_items(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    parameters: Option<Parameters>,
+    items: &[&[u8]],
+    out: &mut Encoder,
+) -> Outcome {
+    let mut filter = match BloomFilter::open(ctx, key)? {
+        Some(filter) => filter,
+        None => parameters.ok_or(NOT_FOUND)?.create(ctx, key)?,
+    };
+    let (start, is_single, mut added, mut replies) = (out.len(), ctx.command == "bf.add", Vec::new(), 0);
+    for item in items {
+        replies += 1;
+        let is_new = !filter.contains(ctx, item)?;
+        if is_new && let Err(full) = filter.grow(ctx) {
+            match is_single {
+                // Redis logs the requests that a full filter has refused.
+                _ if ctx.is_replayed() => out.boolean(false),
+                true => return Err(full),
+                false => out.error(full.text().as_bytes()),
+            }
+            break;
+        }
+        if is_new {
+            filter.add(ctx, item)?;
+            added.push(*item);
+        }
+        out.boolean(is_new);
+    }
+    if !is_single {
+        out.before(start, |out| out.array(replies));
+    }
+    if !added.is_empty() {
+        filter.store(ctx, key)?;
+        ctx.note(key, Class::Module, "bf.add");
+        ctx.instead(&words(b"BF.MADD", key, added));
+    }
+    Ok(())
+}
+
+fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let filter = match BloomFilter::open(ctx, args[1]) {
+        // As in Redis, a key of another type has no items.
+        Err(failure) if failure.text() == Failure::WRONG_TYPE.text() => None,
+        opened => opened?,
+    };
+    if ctx.command == "bf.mexists" {
+        out.array(args.len() - 2);
+    }
+    for item in &args[2..] {
+        out.boolean(filter.as_ref().map_or(Ok(false), |filter| filter.contains(ctx, item))?);
+    }
+    Ok(())
+}
+
+fn card(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    out.integer(BloomFilter::open(ctx, args[1])?.map_or(0, |filter| filter.chain.items() as i64));
+    Ok(())
+}
+
+fn info(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let chain = BloomFilter::open(ctx, args[1])?.ok_or(NOT_FOUND)?.chain;
+    let layers = chain.layers.len() as u64;
+    let mut figures = vec![
+        ("capacity", "Capacity", Some(chain.layers.iter().map(|layer| layer.capacity).sum())),
+        // With the bytes that Redis counts for the filter and for each layer.
+        ("size", "Size", Some(chain.bytes() + 32 + 64 * layers)),
+        ("filters", "Number of filters", Some(layers)),
+        ("items", "Number of items inserted", Some(chain.items())),
+        ("expansion", "Expansion rate", (chain.options == SCALING).then_some(chain.expansion.into())),
+    ];
+    figures.retain(|(option, ..)| args.get(2).is_none_or(|wanted| wanted.eq_ignore_ascii_case(option.as_bytes())));
+    if figures.is_empty() || args.len() > 3 {
+        return Err(Failure::Text("ERR Invalid information value"));
+    }
+    let has_names = args.len() == 2 || out.protocol == Protocol::Resp3;
+    if has_names {
+        out.map(figures.len())
+    } else {
+        out.array(1)
+    }
+    for (_, name, figure) in figures {
+        if has_names {
+            out.simple(name);
+        }
+        match figure {
+            Some(figure) => out.integer(figure as i64),
+            None => out.null(),
+        }
+    }
+    Ok(())
+}
+
+fn debug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let chain = BloomFilter::open(ctx, args[1])?.ok_or(NOT_FOUND)?.chain;
+    out.array(1 + chain.layers.len());
+    out.bulk(format!("size:{}", chain.items()).as_bytes());
+    for Layer { capacity, error_rate, probes, bits, items, .. } in chain.layers {
+        let sizes = format!("bytes:{} bits:{bits} hashes:{probes} hashwidth:64", bits / 8);
+        out.bulk(format!("{sizes} capacity:{capacity} size:{items} ratio:{error_rate}").as_bytes());
+    }
+    Ok(())
+}
+
+/// The iterator is 0 before the parameters and after the end. In between it is the offset of the next byte, plus 1.
+fn scandump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (filter, iterator) = (BloomFilter::open(ctx, args[1])?.ok_or(NOT_FOUND)?, integer(args[2])?);
+    let chunk = if iterator == 0 { filter.chain.encode() } else { filter.read_chunk(ctx, iterator as u64 - 1)? };
+    out.array(2);
+    out.integer(match (iterator, chunk.len()) {
+        (0, _) => 1,
+        (_, 0) => 0,
+        (_, len) => iterator + len as i64,
+    });
+    out.bulk(&chunk);
+    Ok(())
+}
+
+fn loadchunk(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    const BAD_CHUNK: Failure =
+        Failure::Text("ERR received bad data: pass each iterator and chunk of BF.SCANDUMP, in order");
+    let (key, iterator, chunk) = (args[1], integer(args[2])?, args[3]);
+    let filter = match BloomFilter::open(ctx, key)? {
+        None if iterator == 1 => BloomFilter::new(ctx, key, Chain::decode(chunk).ok_or(BAD_CHUNK)?)?,
+        None => return Err(NOT_FOUND),
+        Some(filter) => {
+            let at = u64::try_from(iterator.saturating_sub(chunk.len() as i64 + 1)).ok();
+            let rest = at.and_then(|at| filter.rest_of_layer(at)).filter(|rest| iterator as u64 - 1 <= rest.end);
+            filter.write_chunk(ctx, rest.ok_or(BAD_CHUNK)?.start, chunk)?;
+            filter
+        }
+    };
+    filter.store(ctx, key)?;
+    ctx.note(key, Class::Module, "bf.loadchunk");
+    out.ok();
+    Ok(())
+}

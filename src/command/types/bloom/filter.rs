@@ -1,0 +1,174 @@
+//! [`BloomFilter`]: tests and adds items, and reads and writes ranges of bits.
+
+use super::format::{Chain, FIXED, LAYERS_MAX, Layer, PIECE_BYTES, piece_key, piece_start};
+use crate::base::Result;
+use crate::command::db::{Report, StoredValue, damaged};
+use crate::command::model::format::{Header, Kind};
+use crate::command::types::hyperloglog::murmur64;
+use crate::command::{Ctx, Failure, Outcome};
+use crate::lsm::Value;
+use std::ops::Range;
+
+/// A smaller filter is not worth measuring the free space.
+const MEASURED_BYTES_MIN: u64 = 1 << 20;
+/// The most bytes of a chunk in `BF.SCANDUMP` and in exports.
+const CHUNK_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
+pub(super) const TOO_LARGE: Failure =
+    Failure::Text("ERR the filter would be too large: choose a lower capacity or a higher error rate");
+
+/// The filter of a key.
+pub(super) struct BloomFilter {
+    pub(super) chain: Chain,
+    id: u64,
+    expiry: Option<u64>,
+}
+
+/// The two hashes of an item, from which all its probes follow.
+#[derive(Clone, Copy)]
+struct Hashes(u64, u64);
+
+impl Hashes {
+    fn of(item: &[u8]) -> Hashes {
+        let first = murmur64(item, 0xc6a4_a793_5bd1_e995);
+        Hashes(first, murmur64(item, first))
+    }
+
+    /// Lists the bits of the item in a layer that begins at byte `start`: piece, byte in it, and mask.
+    fn probes(self, start: u64, layer: Layer) -> impl Iterator<Item = (u64, usize, u8)> {
+        (0..u64::from(layer.probes)).map(move |probe| {
+            let bit = self.0.wrapping_add(probe.wrapping_mul(self.1)) % layer.bits;
+            let byte = start + bit / 8;
+            (byte / PIECE_BYTES, (byte % PIECE_BYTES) as usize, 1 << (bit % 8))
+        })
+    }
+}
+
+/// Fails unless there is space for `bytes` further bytes of a filter.
+fn check_space(ctx: &Ctx<'_>, bytes: u64) -> Outcome {
+    let free = if bytes < MEASURED_BYTES_MIN { bytes } else { ctx.free_bytes() };
+    if bytes <= free {
+        return Ok(());
+    }
+    Err(Failure::Message(format!(
+        "ERR the filter needs {bytes} bytes, and there is space for {free}: choose a lower capacity or a higher error rate"
+    )))
+}
+
+impl BloomFilter {
+    pub(super) fn open(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<BloomFilter>, Failure> {
+        let Some((header, payload)) = ctx.collection(key, Kind::Bloom)? else { return Ok(None) };
+        let (chain, (id, _)) =
+            Chain::decode(&payload).zip(header.split).ok_or_else(|| damaged("an unknown kind of Bloom filter"))?;
+        Ok(Some(BloomFilter { chain, id, expiry: header.expiry }))
+    }
+
+    /// Begins a filter without set bits, for a key that does not exist.
+    pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8], chain: Chain) -> Result<BloomFilter, Failure> {
+        check_space(ctx, chain.bytes())?;
+        super::FEATURE.mark(ctx)?;
+        Ok(BloomFilter { chain, id: ctx.new_id(key)?, expiry: None })
+    }
+
+    pub(super) fn store(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        let header =
+            Header { expiry: self.expiry, split: Some((self.id, self.chain.bytes())), ..Header::new(Kind::Bloom) };
+        ctx.put_record(key, header, &[&self.chain.encode()])
+    }
+
+    /// Returns whether the item was probably added.
+    pub(super) fn contains(&self, ctx: &Ctx<'_>, item: &[u8]) -> Result<bool, Failure> {
+        let (hashes, prefix) = (Hashes::of(item), ctx.element_prefix(self.id));
+        'layers: for (start, layer) in self.chain.placed() {
+            for (number, at, mask) in hashes.probes(start, *layer) {
+                let piece = ctx.element(&piece_key(prefix, number))?.unwrap_or_default();
+                if piece.get(at).is_none_or(|byte| byte & mask == 0) {
+                    continue 'layers;
+                }
+            }
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Makes sure that the last layer takes another item. The filter is unchanged if that fails.
+    pub(super) fn grow(&mut self, ctx: &Ctx<'_>) -> Outcome {
+        let Some(full) = self.chain.layers.last().filter(|last| last.items >= last.capacity) else { return Ok(()) };
+        if self.chain.options == FIXED {
+            return Err(Failure::Text("ERR non scaling filter is full"));
+        }
+        let next = Layer::new(full.capacity.saturating_mul(self.chain.expansion.into()), full.error_rate / 2.0);
+        let next = next.filter(|_| self.chain.layers.len() < LAYERS_MAX).ok_or(TOO_LARGE)?;
+        check_space(ctx, next.bits / 8).map(|()| self.chain.layers.push(next))
+    }
+
+    /// Adds a new item to the last layer.
+    pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, item: &[u8]) -> Outcome {
+        let end = self.chain.bytes();
+        let last = self.chain.layers.last_mut().expect("a filter has a layer");
+        last.items += 1;
+        let mut probes = Hashes::of(item).probes(end - last.bits / 8, *last);
+        probes.try_for_each(|(number, at, mask)| self.change_piece(ctx, number, |piece| piece[at] |= mask))
+    }
+
+    /// Changes a piece, and writes it if it then differs.
+    fn change_piece(&self, ctx: &mut Ctx<'_>, number: u64, change: impl FnOnce(&mut [u8])) -> Outcome {
+        let (raw, mut piece) = (piece_key(ctx.element_prefix(self.id), number), [0; PIECE_BYTES as usize]);
+        let old: Value = ctx.element(&raw)?.unwrap_or_default();
+        piece
+            .get_mut(..old.len())
+            .ok_or_else(|| damaged("a piece of a Bloom filter is too long"))?
+            .copy_from_slice(&old);
+        change(&mut piece);
+        let new = piece.iter().rposition(|byte| *byte != 0).map(|last| &piece[..=last]);
+        if new.unwrap_or_default() != &old[..] {
+            ctx.set_element(&raw, new);
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes from `at` to the end of their layer; `None` after the last layer.
+    pub(super) fn rest_of_layer(&self, at: u64) -> Option<Range<u64>> {
+        self.chain.placed().map(|(start, layer)| at..start + layer.bits / 8).find(|rest| !rest.is_empty())
+    }
+
+    /// Reads the chunk that begins at byte `at`, and lies in one layer. It is empty at the end of the filter.
+    pub(super) fn read_chunk(&self, ctx: &Ctx<'_>, at: u64) -> Result<Vec<u8>, Failure> {
+        let Some(end) = self.rest_of_layer(at).map(|rest| rest.end.min(at + CHUNK_BYTES)) else {
+            return Ok(Vec::new());
+        };
+        let (prefix, mut chunk) = (ctx.element_prefix(self.id), vec![0; (end - at) as usize]);
+        let mut walk =
+            ctx.elements(&piece_key(prefix, at / PIECE_BYTES), &piece_key(prefix, end.div_ceil(PIECE_BYTES)), false)?;
+        while let Some((raw, piece)) = walk.next()? {
+            let start = piece_start(raw).ok_or_else(|| damaged("an unknown piece of a Bloom filter"))?;
+            let wanted = piece.iter().skip(at.saturating_sub(start) as usize);
+            chunk[start.saturating_sub(at) as usize..].iter_mut().zip(wanted).for_each(|(to, from)| *to = *from);
+        }
+        Ok(chunk)
+    }
+
+    /// Replaces the bytes from `at` on.
+    pub(super) fn write_chunk(&self, ctx: &mut Ctx<'_>, mut at: u64, mut chunk: &[u8]) -> Outcome {
+        while !chunk.is_empty() {
+            let offset = (at % PIECE_BYTES) as usize;
+            let (part, rest) = chunk.split_at(chunk.len().min(PIECE_BYTES as usize - offset));
+            self.change_piece(ctx, at / PIECE_BYTES, |piece| piece[offset..][..part.len()].copy_from_slice(part))?;
+            (at, chunk) = (at + part.len() as u64, rest);
+        }
+        Ok(())
+    }
+}
+
+/// Checks that the record has the size of its layers, and that every piece lies within them.
+pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
+    let bytes = Chain::decode(value.payload).map(|chain| chain.bytes());
+    if bytes.is_none() || bytes != value.header.split.map(|(_, size)| size) {
+        report(format!("layers of {bytes:?} bytes in {:?}", value.header));
+    }
+    value.visit_elements(|raw, piece| {
+        let len = piece.len() as u64;
+        if !(1..=PIECE_BYTES).contains(&len) || piece_start(raw).is_none_or(|start| Some(start + len) > bytes) {
+            report(format!("a piece of no layer: {raw:?}"));
+        }
+    })
+}

@@ -1,0 +1,138 @@
+//! Format of a Bloom filter.
+//!
+//! **The record** is SPLIT, and its size is the bytes of all layers. Its payload is the first chunk of `BF.SCANDUMP`, little-endian:
+//!
+//! | size | field |
+//! |---|---|
+//! | 8 | items of all layers |
+//! | 4 | layers, at least one |
+//! | 4 | options: 1 bits are not rounded to a power of two, 4 hashes have 64 bits, 8 no layer is added. The first two must be set |
+//! | 4 | expansion: the capacity of a layer, divided by that of the one before |
+//! | 53 each | a layer: bytes u64, bits u64, items u64, error rate f64, bits per item f64, probes u32, capacity u64, a zero byte |
+//!
+//! **The bits** of all layers follow each other, and bit 0 is the lowest of a byte. They are cut into pieces of 512 bytes. A piece is an
+//! element of part 1, named by its number (u64, big-endian). A missing piece, and the missing end of one, are zeros.
+//!
+//! Example: `BF.RESERVE k 0.01 100` makes one layer with the error rate 0.005, 8 probes and 1,152 bits, all in piece 0.
+
+use crate::base::coding::{Decoder, put_u32, put_u64};
+use crate::command::model::format::ELEMENT_PREFIX_BYTES;
+
+pub(super) const PIECE_BYTES: u64 = 512;
+const PIECES: u8 = 1;
+/// The options of a filter that grows, and of one that does not.
+pub(super) const SCALING: u32 = 1 | 4;
+pub(super) const FIXED: u32 = SCALING | 8;
+/// The smallest double needs fewer probes, and can be halved less often.
+const PROBES_MAX: u32 = 1100;
+pub(super) const LAYERS_MAX: usize = 1100;
+/// The most bits, items and capacity of a layer. No sum over the layers overflows.
+const COUNT_MAX: u64 = 1 << 48;
+
+/// The parameters and counts of a filter.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Chain {
+    pub(super) options: u32,
+    pub(super) expansion: u32,
+    pub(super) layers: Vec<Layer>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Layer {
+    pub(super) capacity: u64,
+    pub(super) error_rate: f64,
+    pub(super) probes: u32,
+    pub(super) bits_per_item: f64,
+    pub(super) bits: u64,
+    pub(super) items: u64,
+}
+
+impl Layer {
+    /// Sizes an empty layer; `None` if it would be too large.
+    #[expect(clippy::approx_constant, reason = "with the digits of Redis, so that both round alike")]
+    pub(super) fn new(capacity: u64, error_rate: f64) -> Option<Layer> {
+        const LN_2: f64 = 0.693_147_180_559_945;
+        const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
+        let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
+        let bits = ((capacity as f64 * bits_per_item) as u64).max(1).checked_next_multiple_of(64)?;
+        let probes = (LN_2 * bits_per_item).ceil() as u32;
+        Some(Layer { capacity, error_rate, probes, bits_per_item, bits, items: 0 }).filter(Layer::is_valid)
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        [self.capacity, self.bits, self.items.max(1)].iter().all(|count| (1..=COUNT_MAX).contains(count))
+            && self.bits.is_multiple_of(8)
+            && (1..=PROBES_MAX).contains(&self.probes)
+            && self.error_rate > 0.0
+            && self.error_rate < 1.0
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Option<Layer> {
+        let bytes = from.u64()?;
+        let layer = Layer {
+            bits: from.u64()?,
+            items: from.u64()?,
+            error_rate: f64::from_bits(from.u64()?),
+            bits_per_item: f64::from_bits(from.u64()?),
+            probes: from.u32()?,
+            capacity: from.u64()?,
+        };
+        (from.u8()? == 0 && bytes == layer.bits / 8 && layer.is_valid()).then_some(layer)
+    }
+}
+
+impl Chain {
+    pub(super) fn items(&self) -> u64 {
+        self.layers.iter().map(|layer| layer.items).sum()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.layers.iter().map(|layer| layer.bits / 8).sum()
+    }
+
+    /// Lists the layers, each with the offset of its first byte.
+    pub(super) fn placed(&self) -> impl Iterator<Item = (u64, &Layer)> {
+        self.layers.iter().scan(0, |start, layer| Some((std::mem::replace(start, *start + layer.bits / 8), layer)))
+    }
+
+    /// Returns the payload of the record.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(128);
+        put_u64(&mut out, self.items());
+        [self.layers.len() as u32, self.options, self.expansion].into_iter().for_each(|word| put_u32(&mut out, word));
+        for layer in &self.layers {
+            let words =
+                [layer.bits / 8, layer.bits, layer.items, layer.error_rate.to_bits(), layer.bits_per_item.to_bits()];
+            words.into_iter().for_each(|word| put_u64(&mut out, word));
+            put_u32(&mut out, layer.probes);
+            put_u64(&mut out, layer.capacity);
+            out.push(0);
+        }
+        out
+    }
+
+    /// Reads a payload; `None` if it is malformed, or has other options.
+    pub fn decode(payload: &[u8]) -> Option<Chain> {
+        let mut from = Decoder::new(payload);
+        let (items, count, options, expansion) = (from.u64()?, from.u32()? as usize, from.u32()?, from.u32()?);
+        if !(1..=LAYERS_MAX).contains(&count) || !matches!(options, SCALING | FIXED) {
+            return None;
+        }
+        let layers = (0..count).map(|_| Layer::decode(&mut from)).collect::<Option<_>>()?;
+        Some(Chain { options, expansion, layers }).filter(|chain| from.is_empty() && chain.items() == items)
+    }
+}
+
+/// Returns the store key of a piece.
+pub(super) fn piece_key(prefix: [u8; ELEMENT_PREFIX_BYTES], number: u64) -> [u8; ELEMENT_PREFIX_BYTES + 9] {
+    let mut raw = [PIECES; _];
+    raw[..ELEMENT_PREFIX_BYTES].copy_from_slice(&prefix);
+    raw[ELEMENT_PREFIX_BYTES + 1..].copy_from_slice(&number.to_be_bytes());
+    raw
+}
+
+/// Reads the offset of a piece's first byte from its store key.
+pub(super) fn piece_start(raw: &[u8]) -> Option<u64> {
+    let number = raw.get(ELEMENT_PREFIX_BYTES..)?.strip_prefix(&[PIECES])?;
+    u64::from_be_bytes(number.try_into().ok()?).checked_mul(PIECE_BYTES)
+}

@@ -1,0 +1,132 @@
+//! The values of Redis modules: an id, then tagged fields up to a 0. Only the module's type knows what the fields mean.
+//!
+//! The id and each tag are lengths. The tags 1 and 2 precede an integer, which is a length too, 3 a float, 4 a double, and 5 a string.
+
+use super::format;
+use super::input::Input;
+use super::write::put_string_as;
+use crate::base::Result;
+use crate::base::coding::{get_u32, put_u64};
+use crate::persistence::value::{PieceError, PieceResult};
+
+const END: u64 = 0;
+const SIGNED: u64 = 1;
+const UNSIGNED: u64 = 2;
+const FLOAT: u64 = 3;
+const DOUBLE: u64 = 4;
+const STRING: u64 = 5;
+const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const VERSION_BITS: u64 = 10;
+
+/// Names a type: nine letters of six bits each, then the version of its fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ModuleId(pub(super) u64);
+
+impl ModuleId {
+    /// Returns the id of a type. It panics unless the name has only letters, digits, `-` and `_`.
+    pub const fn new(name: &[u8; 9], version: u64) -> ModuleId {
+        let (mut id, mut at) = (0, 0);
+        while at < name.len() {
+            let mut letter = 0;
+            while LETTERS[letter] != name[at] {
+                letter += 1;
+            }
+            (id, at) = (id << 6 | letter as u64, at + 1);
+        }
+        ModuleId(id << VERSION_BITS | version)
+    }
+}
+
+impl std::fmt::Display for ModuleId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let name: String =
+            (0..9).rev().map(|at| char::from(LETTERS[(self.0 >> (VERSION_BITS + 6 * at) & 63) as usize])).collect();
+        write!(f, "module type {name} (version {})", self.0 % (1 << VERSION_BITS))
+    }
+}
+
+/// A key in a snapshot whose value belongs to a module.
+#[expect(missing_docs, reason = "as in `Head`")]
+#[derive(Clone, Copy, Debug)]
+pub struct ModuleHead<'h> {
+    pub db: u64,
+    pub key: &'h [u8],
+    pub expiry: Option<u64>,
+    pub id: ModuleId,
+}
+
+impl ModuleHead<'_> {
+    /// Returns the error of a reader that lacks the type.
+    pub(crate) fn refusal(&self) -> PieceError {
+        PieceError::Wrong(super::read::unreadable(self.key, &format!("a value of the {}", self.id)))
+    }
+}
+
+/// A part of a module's value.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Field<'f> {
+    /// The first field.
+    Begin(ModuleId),
+    /// A signed integer has the same bits.
+    Integer(u64),
+    /// A float becomes a double.
+    Double(f64),
+    /// A string, or the next part of a long one.
+    Bytes {
+        /// The length of the whole string.
+        len: u64,
+        /// The offset of this part.
+        at: u64,
+        /// Its bytes.
+        part: &'f [u8],
+    },
+    /// The last field.
+    End,
+}
+
+impl Field<'_> {
+    /// Appends the field to the value of `key` in a file, or without a key to a payload. Only a string in one part is compressed.
+    pub fn put(self, out: &mut Vec<u8>, key: Option<&[u8]>, compresses: bool) {
+        match self {
+            Field::Begin(id) => {
+                out.push(format::types::MODULE);
+                key.into_iter().for_each(|key| put_string_as(out, key, compresses));
+                format::put_len(out, id.0);
+            }
+            Field::Integer(number) => [UNSIGNED, number].into_iter().for_each(|len| format::put_len(out, len)),
+            Field::Double(number) => {
+                format::put_len(out, DOUBLE);
+                put_u64(out, number.to_bits());
+            }
+            Field::Bytes { len, at: 0, part } => {
+                format::put_len(out, STRING);
+                if part.len() as u64 == len {
+                    return put_string_as(out, part, compresses);
+                }
+                format::put_len(out, len);
+                out.extend_from_slice(part);
+            }
+            Field::Bytes { part, .. } => out.extend_from_slice(part),
+            Field::End => format::put_len(out, END),
+        }
+    }
+}
+
+/// Reads the fields after the id.
+pub(super) fn read(input: &mut Input<'_>, give: &mut dyn FnMut(Field<'_>) -> PieceResult) -> Result<()> {
+    loop {
+        let offset = input.offset();
+        let field = match input.len()? {
+            END => return input.explain(offset, give(Field::End)),
+            SIGNED | UNSIGNED => Field::Integer(input.len()?),
+            FLOAT => Field::Double(f32::from_bits(get_u32(&input.array::<4>()?, 0).expect("four bytes")).into()),
+            DOUBLE => Field::Double(f64::from_bits(input.u64()?)),
+            STRING => {
+                input.string_in_parts(&mut |len, at, part| give(Field::Bytes { len, at, part }))?;
+                continue;
+            }
+            other => return Err(input.wrong(offset, format_args!("data of a module of the unknown form {other}"))),
+        };
+        input.explain(offset, give(field))?;
+    }
+}
