@@ -5,7 +5,7 @@ use aidb::{ColdStorage, DB, Durability, KeyspaceOptions, Options, WriteBatch};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::image;
+use crate::support::{Process, image};
 
 /// Runs `aidb`; returns its output, or its one-line error.
 fn aidb(words: &[&str]) -> Result<String, String> {
@@ -29,6 +29,48 @@ fn a_complaint_that_nobody_reads_is_no_panic() {
     let mut aidb = Command::new(env!("CARGO_BIN_EXE_aidb"));
     let status = aidb.args(["get", "/nowhere", "key"]).stderr(writer).status().expect("aidb runs");
     assert_eq!(status.code(), Some(1));
+}
+
+#[test]
+fn get_and_scan_show_the_keys_of_a_server() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Process::start(dir.path(), &["--appendfsync", "always"]);
+    let mut client = server.connect();
+    for request in ["MSET a 1 b 2", "RPUSH l x y", "JSON.SET j $ [1]", "SELECT 2", "SET a other"] {
+        assert!(!client.line_after(request).starts_with('-'));
+    }
+    let run = |command, rest: &[&str]| aidb(&[&[command, dir.path().to_str().expect("text")], rest].concat());
+    assert_eq!(["a", "l", "j"].map(|key| run("get", &[key]).unwrap()), ["1\n", "x\ny\n", "[1]\n"]);
+    assert_eq!(run("get", &["a", "--db", "2"]).unwrap(), "other\n");
+    assert!(
+        run("get", &["c"]).is_err()
+            && run("get", &["a", "--db", "16"]).is_err()
+            && run("get", &["a", "--raw"]).is_err()
+    );
+    assert_eq!(run("scan", &[]).unwrap(), "a\t1\nb\t2\nj\t(ReJSON-RL)\nl\t(list)\n");
+    assert_eq!(run("scan", &["--to", "l", "--reverse", "--limit", "2", "--keys"]).unwrap(), "j\nb\n");
+}
+
+#[test]
+fn a_directory_of_another_kind_is_named() {
+    for (files, kind) in [
+        ("cluster/CURRENT", "a node of a cluster"),
+        ("node/CURRENT", "a replicated map"),
+        ("dump.rdb", "a server in memory"),
+        ("manifest 00000000000000000001.log", "a record log"),
+        ("000001.sst", "aidb repair"),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        for file in files.split(' ').map(|name| dir.path().join(name)) {
+            std::fs::create_dir_all(file.parent().expect("a parent"))
+                .and_then(|()| std::fs::write(file, ""))
+                .expect("written");
+        }
+        for command in ["verify", "compact"] {
+            let error = aidb(&[command, dir.path().to_str().expect("text")]).unwrap_err();
+            assert!(error.contains(kind), "{error}");
+        }
+    }
 }
 
 fn small() -> Options {

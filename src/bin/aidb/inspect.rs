@@ -2,17 +2,20 @@
 
 use crate::keys::KeyFile;
 use crate::output::{Output, escape, unescape};
+use crate::server_keys::{ServerKeys, ServerView};
 use aidb::{DB, ReadOnly};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub(crate) const GET_HELP: &str = "Examples:
   aidb get /srv/db user:7                  print the raw value
+  aidb get /var/lib/aikv queue --db 2      a key of a server; a collection has a line for each part
   aidb get /srv/db --keyspace events '\\x00\\x07'
                                            a binary key in a keyspace";
 
 pub(crate) const SCAN_HELP: &str =
     "Each line is a key, a tab and a value, both escaped as `\\x00`. Keys in arguments take the same escapes.
+For the keys of a server, a value that is no string is shown as its type.
 
 Examples:
   aidb scan /srv/db                        every key
@@ -29,6 +32,8 @@ pub(crate) struct Get {
     /// The keyspace to read instead of the default one.
     #[arg(long)]
     keyspace: Option<String>,
+    #[command(flatten)]
+    server: ServerView,
     #[command(flatten)]
     key_file: KeyFile,
 }
@@ -60,11 +65,14 @@ pub(crate) struct Scan {
     #[arg(long)]
     keyspace: Option<String>,
     #[command(flatten)]
+    server: ServerView,
+    #[command(flatten)]
     key_file: KeyFile,
 }
 
 /// Opens the database in `dir` read-only.
 fn look(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadOnly, String> {
+    crate::directory::expect_database(dir)?;
     let view = DB::open_read_only(dir, keys.options()?).map_err(|error| error.to_string())?;
     match keyspace {
         Some(name) => view.keyspace(name).map_err(|error| error.to_string()),
@@ -75,7 +83,12 @@ fn look(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadOnly, 
 /// Prints the value of a key, and fails if it has none.
 pub(crate) fn get(options: &Get) -> Result<(), String> {
     let view = look(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
-    let value = view.get(unescape(&options.key)?).map_err(|error| error.to_string())?;
+    let key = unescape(&options.key)?;
+    let of_server = ServerKeys::open(&view, &options.server)?.map_or(Ok(None), |server| server.get(&key))?;
+    let value = match of_server {
+        Some(value) => Some(value),
+        None => view.get(key).map_err(|error| error.to_string())?.map(|value| value.to_vec()),
+    };
     let value = value.ok_or_else(|| format!("there is no key {:?}", options.key))?;
     let mut out = Output::new();
     out.bytes(&value)?;
@@ -88,6 +101,21 @@ pub(crate) fn scan(options: &Scan) -> Result<(), String> {
     let view = look(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
     let key = |key: &Option<String>| key.as_deref().map(unescape).transpose();
     let (from, to, prefix) = (key(&options.from)?, key(&options.to)?, key(&options.prefix)?);
+    let (mut out, limit) = (Output::new(), options.limit.unwrap_or(usize::MAX));
+    if let Some(server) = ServerKeys::open(&view, &options.server)? {
+        let wanted = |key: &[u8]| {
+            key.starts_with(prefix.as_deref().unwrap_or_default())
+                && from.as_deref() <= Some(key)
+                && to.as_deref().is_none_or(|to| key < to)
+        };
+        for (key, kind) in server.list(wanted, limit, options.reverse)? {
+            match options.keys || !out.is_open() {
+                true => out.line(&escape(&key))?,
+                false => out.line(&format!("{}\t{}", escape(&key), escape(&server.summary(&key, kind)?)))?,
+            }
+        }
+        return out.flush();
+    }
     let mut entries = match (prefix, from, to) {
         (Some(prefix), ..) => view.prefix(prefix),
         (None, None, None) => view.iter(),
@@ -95,8 +123,7 @@ pub(crate) fn scan(options: &Scan) -> Result<(), String> {
         (None, None, Some(to)) => view.range(..to),
         (None, Some(from), Some(to)) => view.range(from..to),
     };
-    let mut out = Output::new();
-    for _ in 0..options.limit.unwrap_or(usize::MAX) {
+    for _ in 0..limit {
         let Some(entry) = (if options.reverse { entries.next_back() } else { entries.next() }) else { break };
         let entry = entry.map_err(|error| error.to_string())?;
         match options.keys {

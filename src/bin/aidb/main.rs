@@ -8,6 +8,7 @@ mod aof;
 mod bench;
 #[path = "../aikv/commit.rs"]
 mod commit;
+mod directory;
 mod dump;
 mod inspect;
 mod keys;
@@ -17,6 +18,7 @@ mod operate;
 mod output;
 mod rdb;
 mod repository;
+mod server_keys;
 mod signals;
 
 use clap::{Parser, Subcommand};

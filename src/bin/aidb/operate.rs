@@ -17,12 +17,7 @@ fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
     let cold = ColdStorage::of(dir).map_err(|error| error.to_string())?;
     let options = Options { create_if_missing: false, cold, ..keys.options()? };
     // Otherwise the engine would create and lock an empty directory.
-    if !dir.join("CURRENT").is_file() {
-        let dir = dir.display();
-        return Err(format!(
-            "{dir} has no file CURRENT: it is not a database, or one that `aidb repair {dir}` may mend"
-        ));
-    }
+    crate::directory::expect_database(dir)?;
     DB::open(dir, options).map_err(|error| error.to_string())
 }
 

@@ -156,23 +156,33 @@ impl DatabaseSnapshot {
         Ok(texts)
     }
 
+    /// Visits one key of database `db`, which need not exist.
+    #[doc(hidden)]
+    pub fn look(&self, db: usize, key: &[u8], visit: &mut VisitKeyOf<'_>) -> Outcome {
+        self.look_with(&mut BatchOverlay::default(), db, key, visit)
+    }
+
+    fn look_with(&self, work: &mut BatchOverlay, db: usize, key: &[u8], visit: &mut VisitKeyOf<'_>) -> Outcome {
+        work.reset();
+        let shared = Unwritten(AtomicU64::new(1 << 47), Limits::default());
+        let mut ctx =
+            Ctx::unlocked(&*self.store, &shared, &self.state, work, Context { now_ms: self.now_ms, seed: 0 }, db);
+        (ctx.command, ctx.uses) = ("save", self.uses);
+        visit(&mut ctx, key)
+    }
+
     /// Visits the keys of database `db`.
     ///
     /// # Errors
     /// The store or `visit` fails.
     pub fn visit(&self, db: usize, visit: &mut VisitKeyOf<'_>) -> Outcome {
         let epoch = self.state.dbs[db].epoch;
-        let shared = Unwritten(AtomicU64::new(1 << 47), Limits::default());
         let mut work = BatchOverlay::default();
         let (low, high) = records::epoch_range(Zone::Record, epoch);
         let mut walk = self.store.walk(&low, &high, false)?;
         while let Some(raw) = walk.key() {
             let (_, key) = records::parse_record_key(raw).ok_or_else(|| damaged("unknown store key"))?;
-            work.reset();
-            let context = Context { now_ms: self.now_ms, seed: 0 };
-            let mut ctx = Ctx::unlocked(&*self.store, &shared, &self.state, &mut work, context, db);
-            (ctx.command, ctx.uses) = ("save", self.uses);
-            visit(&mut ctx, key)?;
+            self.look_with(&mut work, db, key, visit)?;
             walk.next()?;
         }
         Ok(())

@@ -1,0 +1,121 @@
+//! [`ServerKeys`]: the keys of a server for `aidb get` and `scan`, as its clients see them.
+
+use aidb::ReadOnly;
+use aidb::command::Failure;
+use aidb::command::db::format::LAYOUT_KEY;
+use aidb::command::db::{DatabaseSnapshot, find_command};
+use aidb::command::format::Kind;
+use aidb::command::store::StoppedEngine;
+use aidb::env::{Env, StdEnv};
+use aidb::resp::{Encoder, Protocol};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The options for the data of a server.
+#[derive(clap::Args)]
+pub(crate) struct ServerView {
+    /// Of a server: the number of its database.
+    #[arg(long, default_value_t = 0)]
+    db: usize,
+    /// Of a server: reads its internal records instead of its keys.
+    #[arg(long, conflicts_with = "db")]
+    raw: bool,
+}
+
+/// One database of a server.
+pub(crate) struct ServerKeys {
+    snapshot: DatabaseSnapshot,
+    db: usize,
+}
+
+fn words(failure: Failure) -> String {
+    failure.into_error().to_string()
+}
+
+impl ServerKeys {
+    /// Returns `None` if `view` has the data of another program, or the user asks for the records.
+    pub(crate) fn open(view: &ReadOnly, &ServerView { db, raw }: &ServerView) -> Result<Option<ServerKeys>, String> {
+        if raw || !view.contains_key(LAYOUT_KEY).is_ok_and(|has| has) {
+            return Ok(None);
+        }
+        let snapshot = DatabaseSnapshot::of(Arc::new(StoppedEngine(view.clone())), StdEnv.wall().millis());
+        let snapshot = snapshot.map_err(|error| format!("{error}; --raw reads the records"))?;
+        match snapshot.sizes().count() {
+            count if db < count => Ok(Some(ServerKeys { snapshot, db })),
+            count => Err(format!("there is no database {db}: the server has {count}, from 0 on")),
+        }
+    }
+
+    /// Returns a string or a document as it is, and the parts of another value on a line each.
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
+        let mut reply = Encoder::new(Protocol::Resp2);
+        let read = self.snapshot.look(self.db, key, &mut |ctx, key| {
+            let request: &[&[u8]] = match ctx.header(key)?.map(|header| header.kind) {
+                None => return Ok(()),
+                Some(Kind::String) => &[b"get", key],
+                Some(Kind::List) => &[b"lrange", key, b"0", b"-1"],
+                Some(Kind::Set) => &[b"smembers", key],
+                Some(Kind::Zset) => &[b"zrange", key, b"0", b"-1", b"withscores"],
+                Some(Kind::Hash) => &[b"hgetall", key],
+                Some(Kind::Stream) => &[b"xrange", key, b"-", b"+"],
+                Some(Kind::Json) => &[b"json.get", key],
+                Some(Kind::Bloom) => &[b"bf.info", key],
+            };
+            let (run, spec) = find_command(request).expect("a valid request");
+            ctx.command = spec.name;
+            run(ctx, request, &mut reply)
+        });
+        read.map_err(words).map(|()| (!reply.is_empty()).then(|| leaves(reply.bytes()).join(&b'\n')))
+    }
+
+    /// Lists the first `limit` keys that are `wanted`, in order. A server stores keys by their hashes, so all of them are read.
+    pub(crate) fn list(
+        &self,
+        wanted: impl Fn(&[u8]) -> bool,
+        limit: usize,
+        reverse: bool,
+    ) -> Result<Vec<(Vec<u8>, Kind)>, String> {
+        let mut keys = BTreeMap::new();
+        let visited = self.snapshot.visit(self.db, &mut |ctx, key| {
+            if wanted(key)
+                && let Some(header) = ctx.header(key)?
+            {
+                keys.insert(key.to_vec(), header.kind);
+            }
+            if keys.len() > limit {
+                if reverse {
+                    keys.pop_first()
+                } else {
+                    keys.pop_last()
+                };
+            }
+            Ok(())
+        });
+        visited.map_err(words)?;
+        Ok(if reverse { keys.into_iter().rev().collect() } else { keys.into_iter().collect() })
+    }
+
+    /// Returns a string, or the type of another value.
+    pub(crate) fn summary(&self, key: &[u8], kind: Kind) -> Result<Vec<u8>, String> {
+        Ok(if kind == Kind::String { self.get(key)?.unwrap_or_default() } else { format!("({})", kind.name()).into() })
+    }
+}
+
+/// Lists the strings and numbers of a reply.
+fn leaves(mut reply: &[u8]) -> Vec<&[u8]> {
+    let mut leaves = Vec::new();
+    while let Some(end) = reply.iter().position(|byte| *byte == b'\r') {
+        let (kind, line) = (reply[0], &reply[1..end]);
+        reply = &reply[end + 2..];
+        match (kind, String::from_utf8_lossy(line).parse::<usize>()) {
+            (b'*', _) => {}
+            (b'$', Ok(len)) => {
+                leaves.push(&reply[..len]);
+                reply = &reply[len + 2..];
+            }
+            (b'$', Err(_)) => leaves.push(b""),
+            _ => leaves.push(line),
+        }
+    }
+    leaves
+}
