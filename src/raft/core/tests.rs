@@ -104,13 +104,13 @@ fn elected() -> Alone {
 }
 
 #[test]
-fn a_node_that_lost_entries_stops_with_a_reason() {
+fn a_node_that_lost_entries_reports_damage() {
     let mut node = core(3);
     node.step(Message { commit: 4, ..message(MessageKind::Heartbeat, 2) }).unwrap();
     let beyond = Message { commit: 5, ..message(MessageKind::Heartbeat, 2) };
     let error = node.step(beyond.clone()).unwrap_err();
     assert!(error.to_string().contains("data was lost here"), "{error}");
-    assert!(error.to_string().ends_with("start it with an empty one"), "{error}");
+    assert!(error.is_corruption(), "a node repairs only damage: {error}");
     let crate_alone = catch_unwind(AssertUnwindSafe(|| node.node.step(message_to_proto(beyond))));
     assert!(crate_alone.is_err(), "the crate ends the thread");
 }
