@@ -145,7 +145,7 @@ impl<'a> Translator<'a> {
         let (quote, mut text) = (letters.next().filter(|quote| matches!(quote, '"' | '\''))?, String::new());
         loop {
             match letters.next()? {
-                '\\' if letters.as_str().starts_with([quote, '\\']) => text.push(letters.next()?),
+                '\\' => text.push(letters.next().filter(|letter| [quote, '\\'].contains(letter))?),
                 letter if letter == quote => break,
                 letter => text.push(letter),
             }
