@@ -58,12 +58,7 @@ fn store(dir: &Path) -> Arc<ReplicaStore<StdEnv>> {
     ReplicaStore::all(&engine, 1, 0, 3).remove(0)
 }
 
-fn walked(
-    store: &dyn Store,
-    (from, to): (&[u8], &[u8]),
-    seek: Option<&[u8]>,
-    backward: bool,
-) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn walked(store: &dyn Store, from: &[u8], to: &[u8], seek: Option<&[u8]>, backward: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut walk, mut found) = (store.walk(from, to, backward).unwrap(), Vec::new());
     if let Some(seek) = seek {
         walk.seek(seek).unwrap();
@@ -120,10 +115,10 @@ proptest! {
                     let range: Vec<_> = range.map(|(key, value)| (key.clone(), value.clone())).collect();
                     let behind = |key: &[u8]| seek.as_deref().is_none_or(|seek| key >= seek);
                     let up: Vec<_> = range.iter().filter(|(key, _)| behind(key)).cloned().collect();
-                    prop_assert_eq!(walked(&*store, (&from, &to), seek.as_deref(), false), up);
+                    prop_assert_eq!(walked(&*store,&from, &to, seek.as_deref(), false), up);
                     let before = |key: &[u8]| seek.as_deref().is_none_or(|seek| key <= seek);
                     let down: Vec<_> = range.iter().rev().filter(|(key, _)| before(key)).cloned().collect();
-                    prop_assert_eq!(walked(&*store, (&from, &to), seek.as_deref(), true), down);
+                    prop_assert_eq!(walked(&*store,&from, &to, seek.as_deref(), true), down);
                 }
             }
             if !writes.is_empty() {

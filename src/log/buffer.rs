@@ -379,7 +379,7 @@ impl LogBuffer {
             return Ok(Some(appended));
         }
         self.close_frame(env);
-        let Some((appended, header)) = self.begin_frame(env, append, (first_id, len), durable) else { return Ok(None) };
+        let Some((appended, header)) = self.begin_frame(env, append, first_id, len, durable) else { return Ok(None) };
         self.records += u64::from(append.count);
         for part in append.parts {
             self.bytes.extend_from_slice(part);
@@ -457,7 +457,7 @@ impl LogBuffer {
         assert!(self.key.is_none(), "a payload is encrypted where it is staged");
         let first_id = self.admit(append)?;
         self.close_frame(env);
-        let begun = self.begin_frame(env, append, (first_id, append.payload_len()), durable);
+        let begun = self.begin_frame(env, append, first_id, append.payload_len(), durable);
         Ok(begun.map(|(appended, header)| {
             self.put_header(env, FrameHeader { payload_crc, ..header }, appended.lsn.0);
             appended
@@ -497,7 +497,8 @@ impl LogBuffer {
         &mut self,
         env: &E,
         append: &Append<'_>,
-        (first_id, len): (u64, usize),
+        first_id: u64,
+        len: usize,
         durable: u64,
     ) -> Option<(Appended, FrameHeader)> {
         let is_mark = append.kind == FrameKind::Mark;

@@ -118,8 +118,7 @@ impl<E: Env> LogInner<E> {
         loop {
             let mut io = self.io.lock();
             self.check()?;
-            let pushed =
-                self.write_batch(&mut io).and_then(|()| self.push_through(&mut io, append, (len, crc), carries));
+            let pushed = self.write_batch(&mut io).and_then(|()| self.push_through(&mut io, append, len, crc, carries));
             drop(io);
             match pushed {
                 Ok(Pushed::Done(appended)) => return Ok(appended),
@@ -145,7 +144,8 @@ impl<E: Env> LogInner<E> {
         &self,
         io: &mut ActiveSegment<E>,
         append: &Append<'_>,
-        (len, crc): (usize, u32),
+        len: usize,
+        crc: u32,
         carries: bool,
     ) -> Result<Pushed> {
         let direct = len >= DIRECT_BYTES && !self.encrypts();

@@ -470,7 +470,7 @@ impl<E: Env> Opening<'_, E> {
         };
         planted!(self.env, "aof_append_after_torn_tail" => {
             let full = Error::io("copy", &last.segment.path, std::io::ErrorKind::StorageFull.into());
-            rewrite(segments, &last.segment, (seen.durable, end), full)?;
+            rewrite(segments, &last.segment,seen.durable, end, full)?;
             let segment =
                 SegmentFile { file: last.segment.file.clone(), path: last.segment.path.clone(), header: *old };
             let crc = Crc64::new();
@@ -493,7 +493,7 @@ impl<E: Env> Opening<'_, E> {
             Err(error) if *error.kind() == ErrorKind::NoSpace => {
                 // The copy is already durable.
                 if !seen.copied {
-                    rewrite(segments, &last.segment, (copy_from, end), error)?;
+                    rewrite(segments, &last.segment, copy_from, end, error)?;
                 }
                 let header = self.successor(old, end, seen, false);
                 self.follow(last, &header, segments);

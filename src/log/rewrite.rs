@@ -32,14 +32,15 @@ const BEFORE_PIECE: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
 pub(super) fn rewrite<E: Env>(
     segments: &mut Segments<E>,
     segment: &SegmentFile<E>,
-    (from, end): (u64, u64),
+    from: u64,
+    end: u64,
     full: Error,
 ) -> Result<()> {
     if from == end {
         return Ok(());
     }
     planted!(segments.env, "aof_rewrite_unsaved" => {
-        return each_piece(segment, (from, end), PIECE_BYTES_MAX, |_, _| Ok(()));
+        return each_piece(segment,from, end, PIECE_BYTES_MAX, |_, _| Ok(()));
     });
     let spare = segments.spares.iter().copied().max_by_key(|(_, bytes)| *bytes);
     let Some((number, bytes)) = spare.filter(|(_, bytes)| *bytes >= BEFORE_PIECE + ALIGN) else { return Err(full) };
@@ -49,7 +50,7 @@ pub(super) fn rewrite<E: Env>(
     let opened = segments.env.disk().open(&path, OpenMode::ReadWrite);
     let spare = opened.map_err(|error| Error::io("open", &path, error))?;
     let step = ((bytes - BEFORE_PIECE) / ALIGN * ALIGN).min(PIECE_BYTES_MAX);
-    each_piece(segment, (from, end), step, |at, piece| {
+    each_piece(segment, from, end, step, |at, piece| {
         save(&segments.env, &spare, &segment.header, at, piece).map_err(|error| Error::io("write", &path, error))
     })?;
     segments.env.reached("aof.tail_rewritten");
@@ -59,7 +60,8 @@ pub(super) fn rewrite<E: Env>(
 /// Rewrites `from..end` of `segment` in place, in pieces of `step` bytes. Each piece is passed to `save` first.
 fn each_piece<E: Env>(
     segment: &SegmentFile<E>,
-    (from, end): (u64, u64),
+    from: u64,
+    end: u64,
     step: u64,
     mut save: impl FnMut(u64, &[u8]) -> Result<()>,
 ) -> Result<()> {

@@ -322,7 +322,7 @@ impl<E: Env> Segments<E> {
         let blank = self.blank(use_reserve)?;
         let header = SegmentHeader { first_no: self.first_no().unwrap_or(header.segment_no), ..*header };
         let mut segment = blank.segment(header);
-        let (file_bytes, end_lsn, crc) = match self.fill(&segment, (blank.file_bytes, use_reserve), fill) {
+        let (file_bytes, end_lsn, crc) = match self.fill(&segment, blank.file_bytes, use_reserve, fill) {
             Ok(filled) => filled,
             Err(error) => {
                 self.put_back(blank);
@@ -448,7 +448,8 @@ impl<E: Env> Segments<E> {
     fn fill(
         &self,
         segment: &SegmentFile<E>,
-        (file_bytes, is_full): (u64, bool),
+        file_bytes: u64,
+        is_full: bool,
         fill: Fill<'_, E>,
     ) -> Result<(u64, u64, Crc64)> {
         let at = |error| Error::io("write", &segment.path, error);

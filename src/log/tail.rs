@@ -106,7 +106,7 @@ impl<E: Env> ReadOnlyChain<E> {
     /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame before the last segment; errors of the disk or
     /// of `replay`.
     pub fn replay(&self, from: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
-        self.replay_spans(&self.spans()?, (from, Lsn(0)), replay)
+        self.replay_spans(&self.spans()?, from, Lsn(0), replay)
     }
 
     /// Continues a [`replay`](Self::replay) of this chain that has ended at `end`, without reading earlier frames again.
@@ -118,14 +118,15 @@ impl<E: Env> ReadOnlyChain<E> {
         if self.opening() != before {
             return Err(Error::not_found(format_args!("the log in {} was opened again", self.dir().display())));
         }
-        self.replay_spans(&spans, (end, end), replay)
+        self.replay_spans(&spans, end, end, replay)
     }
 
     /// Replays the frames that end after `from`. It reads nothing before `first`, where a frame begins.
     fn replay_spans(
         &self,
         spans: &[SegmentMeta],
-        (from, first): (Lsn, Lsn),
+        from: Lsn,
+        first: Lsn,
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Lsn> {
         if let Some(first) = spans.first().filter(|first| first.base_lsn > from) {
@@ -135,7 +136,7 @@ impl<E: Env> ReadOnlyChain<E> {
         let written = self.seen_to(Visibility::Written);
         let mut end = Lsn(0);
         for span in spans.iter().filter(|span| span.end_lsn.is_none_or(|end| end > from)) {
-            end = self.replay_segment(span, (from, first), replay)?;
+            end = self.replay_segment(span, from, first, replay)?;
         }
         if end < written {
             let dir = self.dir().display();
@@ -147,7 +148,8 @@ impl<E: Env> ReadOnlyChain<E> {
     fn replay_segment(
         &self,
         span: &SegmentMeta,
-        (from, first): (Lsn, Lsn),
+        from: Lsn,
+        first: Lsn,
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Lsn> {
         let reader = self.open(span)?;

@@ -538,7 +538,7 @@ impl<E: Env> Core<E> {
             }
         }
         let through = commits().any(|commit| commit.durability == Durability::Os);
-        let (begin, lsn) = self.append_record((first, operations), &own.batch, group, through)?;
+        let (begin, lsn) = self.append_record(first, operations, &own.batch, group, through)?;
         self.tell_log_thread(leader, lsn);
         planted!(self.env, "visible_before_batch_complete" => self.visible.store(last.0, Ordering::Release));
         let position = CommitPosition { lsn: begin, seq: before };
@@ -658,7 +658,8 @@ impl<E: Env> Core<E> {
     /// log's buffer. Without a log all records have the position of its end.
     fn append_record(
         &self,
-        (first, operations): (SeqNum, u64),
+        first: SeqNum,
+        operations: u64,
         own: &WriteBatch,
         group: &[Arc<Waiter<E>>],
         through: bool,
@@ -750,7 +751,7 @@ impl<E: Env> Core<E> {
         if !(self.has_room(&state, keyspace) || self.is_way_out(&state, keyspace)) {
             state = self.wait_for_room(state, keyspace)?;
         }
-        self.put_empty_memtable((leader, end), keyspace, state);
+        self.put_empty_memtable(leader, end, keyspace, state);
         Ok(())
     }
 
@@ -762,7 +763,8 @@ impl<E: Env> Core<E> {
     /// Replaces the leader's memtable of `keyspace`, which has entries, by an empty one. The last commit ends at `end`.
     pub(super) fn put_empty_memtable(
         &self,
-        (leader, end): (&mut Leader<E>, CommitPosition),
+        leader: &mut Leader<E>,
+        end: CommitPosition,
         keyspace: u32,
         mut state: MutexGuard<'_, E, State<E>>,
     ) {

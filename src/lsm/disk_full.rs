@@ -108,7 +108,8 @@ impl<E: Env> Core<E> {
     /// Creates table `number` at `path`. If the device is full and the table `frees_space`, it overwrites the reserve.
     pub(super) fn create_table(
         &self,
-        (path, number): (&Path, u64),
+        path: &Path,
+        number: u64,
         options: TableOptions,
         frees_space: bool,
     ) -> Result<TableBuilder<E>> {
@@ -172,7 +173,7 @@ impl<E: Env> Core<E> {
             let state = self.state.lock();
             if is_filled && (self.has_room(&state, *keyspace) || self.is_way_out(&state, *keyspace)) {
                 self.env.reached("lsm.flush_for_space");
-                self.put_empty_memtable((leader, end), *keyspace, state);
+                self.put_empty_memtable(leader, end, *keyspace, state);
             }
         }
     }

@@ -115,7 +115,7 @@ impl<E: Env> Core<E> {
         values: &mut Separator<'_, E>,
     ) -> Result<Table<E>> {
         let path = table_path(&self.dir, number);
-        let written = self.fill_table(tree, full, (&path, number), values)?;
+        let written = self.fill_table(tree, full, &path, number, values)?;
         let table = self.open_table(&written)?;
         assert_eq!(*table.info(), written, "a table reads as it was written");
         assert!(full.iter().any(|full| written.seq_max <= full.end.seq), "a memtable holds entries past its end");
@@ -126,7 +126,8 @@ impl<E: Env> Core<E> {
         &self,
         tree: &Tree<E>,
         full: &[Arc<ImmutableMemtable>],
-        (path, number): (&Path, u64),
+        path: &Path,
+        number: u64,
         values: &mut Separator<'_, E>,
     ) -> Result<TableInfo> {
         let options = table_options(&tree.options(), 0);
@@ -143,7 +144,7 @@ impl<E: Env> Core<E> {
         // A few entries may hold back all of the caller's own log.
         let is_short = || self.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
         let frees_space = !sets.is_empty() || !self.options.wal && self.space.is_full() && is_short();
-        let mut builder = self.create_table((path, number), options, frees_space)?;
+        let mut builder = self.create_table(path, number, options, frees_space)?;
         builder.set_keyspace(tree.id, &tree.name);
         builder.warm(&self.cache);
         let mut iter = match full {

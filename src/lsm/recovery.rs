@@ -531,7 +531,7 @@ impl Replayed {
         for record in records_of(frame) {
             let (frame, record) = record.map_err(|what| Error::corruption(wal_dir, frame.lsn.0, what))?;
             if frame.lsn >= self.from {
-                self.apply_record(env, (frame, record), options, wal_dir)?;
+                self.apply_record(env, frame, record, options, wal_dir)?;
             }
         }
         Ok(())
@@ -540,7 +540,8 @@ impl Replayed {
     fn apply_record<E: Env>(
         &mut self,
         env: &E,
-        (frame, record): (Frame<'_>, Record<'_>),
+        frame: Frame<'_>,
+        record: Record<'_>,
         options: &Options,
         wal_dir: &Path,
     ) -> Result<()> {

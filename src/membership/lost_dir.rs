@@ -80,7 +80,8 @@ fn contacts<P: Platform>(dir: &NodeDir<P>, settings: &dyn NodeSettings) -> Resul
 
 /// Joins the cluster as a new node, and moves the files of the former one aside. Blocks.
 pub(super) fn replace<P: Platform>(
-    (dir, aside): (&NodeDir<P>, &SetAside<P>),
+    dir: &NodeDir<P>,
+    aside: &SetAside<P>,
     finding: &str,
     settings: &Arc<dyn NodeSettings>,
     applicant: &Applicant<'_, P>,

@@ -68,7 +68,7 @@ impl Place {
             Some(finding) => {
                 let aside = SetAside::of(P::current(), &dir.0, options);
                 let applicant = join::Applicant::new(settings.clone(), guard, passwords()?);
-                Some(lost_dir::replace((dir, &aside), &finding, &settings, &applicant, stopping)?)
+                Some(lost_dir::replace(dir, &aside, &finding, &settings, &applicant, stopping)?)
             }
             None => join::admission(settings.clone(), dir, guard, passwords, stopping)?,
         };

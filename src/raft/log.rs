@@ -154,7 +154,7 @@ impl<E: Env> NodeLog<E> {
             let (group, has_begun) =
                 (GroupId::at(location), found.is_some() || location < log_config.groups - log_config.later);
             let (state, entries) = found.unwrap_or_else(|| (first(group), EntryIndex::new(base)));
-            GroupLog { has_begun, ..GroupLog::new((env, &log, dir), group, state, entries) }
+            GroupLog { has_begun, ..GroupLog::new(env, &log, dir, group, state, entries) }
         };
         let mut groups: Vec<GroupLog<E>> = found.into_iter().enumerate().map(group).collect();
         let needed = (0..log_config.workers).map(|_| AtomicU64::new(0)).collect();
@@ -368,7 +368,7 @@ impl<E: Env> NodeLog<E> {
 }
 
 impl<E: Env> GroupLog<E> {
-    fn new((env, log, dir): (&E, &Log<E>, &Path), group: GroupId, state: State, entries: EntryIndex) -> GroupLog<E> {
+    fn new(env: &E, log: &Log<E>, dir: &Path, group: GroupId, state: State, entries: EntryIndex) -> GroupLog<E> {
         GroupLog {
             env: env.clone(),
             log: log.clone(),
@@ -389,13 +389,13 @@ impl<E: Env> GroupLog<E> {
         assert!(generation > self.state.life && self.staged.is_none(), "{generation:?} behind {:?}", self.state);
         let state = State::tombstone(replica, generation);
         format::put_state(frame, self.group, &state);
-        GroupLog::new((&self.env, &self.log, &self.dir), self.group, state, EntryIndex::new(state.base))
+        GroupLog::new(&self.env, &self.log, &self.dir, self.group, state, EntryIndex::new(state.base))
     }
 
     /// Moves the log out, and leaves one without entries.
     pub(super) fn take(&mut self) -> GroupLog<E> {
         let empty =
-            GroupLog::new((&self.env, &self.log, &self.dir), self.group, self.state, EntryIndex::new(self.state.base));
+            GroupLog::new(&self.env, &self.log, &self.dir, self.group, self.state, EntryIndex::new(self.state.base));
         std::mem::replace(self, empty)
     }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 #[cfg(doc)]
 use super::Replicated;
+use super::call_queue::{CallQueue, Charge};
 use super::cluster::address;
 use super::data::{check_size, checked};
 use super::format::{NEVER, Reply, Request, USER_KEYS, numbered, split_number, user_key};
-use super::lane::{Charge, Lane};
 use super::node::MapNode;
 use super::promise::{Call, Promise};
 use super::runner::guarded;
@@ -92,21 +92,22 @@ impl<P: Platform> AsyncReplicated<P> {
         AsyncReplicated { time: Some(time), ..self.clone() }
     }
 
-    /// Puts a request into a lane. `finish` gets its reply, and holds `more_bytes` until then.
+    /// Puts a request into a queue. `finish` gets its reply, and holds `more_bytes` until then.
     fn enqueue<T: Send + 'static>(
         &self,
-        lane: &Arc<Lane<P>>,
-        (request, more_bytes): (Vec<u8>, usize),
+        queue: &Arc<CallQueue<P>>,
+        request: Vec<u8>,
+        more_bytes: usize,
         finish: impl FnOnce(Reply, Charge, Promise<T, P>) + Send + 'static,
     ) -> Call<T, P> {
         let charge = check_size(request.len())
-            .and_then(|()| lane.backlog.charge(request.capacity() + more_bytes, self.waiting_bytes_max));
+            .and_then(|()| queue.backlog.charge(request.capacity() + more_bytes, self.waiting_bytes_max));
         let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
-        let (promise, mut call) = if lane.writes { Call::new() } else { Call::or_else(stopped) };
+        let (promise, mut call) = if queue.writes { Call::new() } else { Call::or_else(stopped) };
         match charge {
             Ok(charge) => {
-                let ticket = lane.push(request, self.time, Box::new(move |reply| finish(reply, charge, promise)));
-                call.place = ticket.map(|ticket| (Arc::downgrade(lane), ticket));
+                let ticket = queue.push(request, self.time, Box::new(move |reply| finish(reply, charge, promise)));
+                call.place = ticket.map(|ticket| (Arc::downgrade(queue), ticket));
             }
             Err(error) => promise.keep(Err(error)),
         }
@@ -124,8 +125,8 @@ impl<P: Platform> AsyncReplicated<P> {
             drop(charge);
             promise.keep(reply.map(convert));
         };
-        let lane = if writes { &self.shared.writes } else { &self.shared.reads };
-        request.map_or_else(Call::failed, |request| self.enqueue(lane, (request, 0), finish))
+        let queue = if writes { &self.shared.writes } else { &self.shared.reads };
+        request.map_or_else(Call::failed, |request| self.enqueue(queue, request, 0, finish))
     }
 
     /// Begins a [`get`](Replicated::get).
@@ -212,28 +213,23 @@ impl<P: Platform> AsyncReplicated<P> {
     ) -> Call<T, P> {
         let (shared, time, since) = (self.shared.clone(), self.time, P::current().now());
         shared.node().iter().for_each(|node| node.ask_for_promptness());
-        self.enqueue(
-            &self.shared.reads,
-            (Request::Index.encode(), bytes + TASK_BYTES),
-            move |reply, charge, promise| {
-                let index =
-                    reply.map(|index| index.as_deref().and_then(split_number).map_or(u64::MAX, |(index, _)| index));
-                let (index, node) = match index.and_then(|index| Ok((index, shared.node()?))) {
-                    Ok(found) => found,
-                    Err(error) => return promise.keep(Err(error)),
+        self.enqueue(&self.shared.reads, Request::Index.encode(), bytes + TASK_BYTES, move |reply, charge, promise| {
+            let index = reply.map(|index| index.as_deref().and_then(split_number).map_or(u64::MAX, |(index, _)| index));
+            let (index, node) = match index.and_then(|index| Ok((index, shared.node()?))) {
+                Ok(found) => found,
+                Err(error) => return promise.keep(Err(error)),
+            };
+            node.clone().spawn("view", async move {
+                let left = time.map(|time| time.saturating_sub(P::current().now().since(since)));
+                let work = async {
+                    let view = node.view_at(index, left.unwrap_or(node.cluster.timeout)).await?;
+                    read(node.clone(), view).await
                 };
-                node.clone().spawn("view", async move {
-                    let left = time.map(|time| time.saturating_sub(P::current().now().since(since)));
-                    let work = async {
-                        let view = node.view_at(index, left.unwrap_or(node.cluster.timeout)).await?;
-                        read(node.clone(), view).await
-                    };
-                    let outcome = within::<P, _>(left, work).await;
-                    drop(charge);
-                    promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read has passed its deadline"))));
-                });
-            },
-        )
+                let outcome = within::<P, _>(left, work).await;
+                drop(charge);
+                promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read has passed its deadline"))));
+            });
+        })
     }
 
     /// As [`watch`](Replicated::watch).

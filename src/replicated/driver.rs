@@ -1,9 +1,9 @@
-//! [`Driver`]: takes the calls of a [`Lane`] to the leader, in their order, until each has an outcome.
+//! [`Driver`]: takes the calls of a [`CallQueue`] to the leader, in their order, until each has an outcome.
 //!
-//! A lane has one attempt under way, with the calls that waited when it began. So busy callers share messages and syncs. An attempt without
+//! A queue has one attempt under way, with the calls that waited when it began. So busy callers share messages and syncs. An attempt without
 //! an answer is repeated, at whichever node leads then. The session makes that harmless: see `leader`.
 //!
-//! When the leader executes only a part of an attempt, the next ones are shorter. So slow commands wait in the lane, where their callers
+//! When the leader executes only a part of an attempt, the next ones are shorter. So slow commands wait in the queue, where their callers
 //! can still withdraw them.
 //!
 //! **Invariant:** a call that may have been executed is never sent under another session. **Tripped by** `replicated_repeated_after_expiry`.
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::call_queue::CallQueue;
 use super::format::{Answer, Attempt, CALLS_MAX, Reply, Request, Verdict, decode_reply, split_number};
-use super::lane::Lane;
 use super::node::MapNode;
 use super::supervisor::Shared;
 use crate::base::{Error, Result};
@@ -32,13 +32,13 @@ const PATIENCE_FACTOR_MAX: u32 = 4;
 /// The pause after an answer that has ended no call.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The task that empties a lane.
+/// The task that empties a queue.
 pub(super) struct Driver<'s, P: Platform> {
     shared: &'s Shared<P>,
-    lane: &'s Lane<P>,
+    queue: &'s CallQueue<P>,
     /// The session of the writes, 0 for none.
     session: u64,
-    /// The number of the lane's first call in the session.
+    /// The number of the queue's first call in the session.
     first_call: u64,
     /// The most calls of the next attempt.
     window: usize,
@@ -47,24 +47,24 @@ pub(super) struct Driver<'s, P: Platform> {
 }
 
 impl<'s, P: Platform> Driver<'s, P> {
-    /// Runs until the lane is closed, and all its calls have an outcome.
-    pub(super) async fn run(shared: &'s Shared<P>, lane: &'s Lane<P>) {
+    /// Runs until the queue is closed, and all its calls have an outcome.
+    pub(super) async fn run(shared: &'s Shared<P>, queue: &'s CallQueue<P>) {
         let driver =
-            Driver { shared, lane, session: 0, first_call: 1, window: CALLS_MAX, attempt: P::current().rand_u64() };
+            Driver { shared, queue, session: 0, first_call: 1, window: CALLS_MAX, attempt: P::current().rand_u64() };
         tokio::select! {
             biased;
-            () = lane.keep_time(|time| shared.timed_out(time)) => {}
+            () = queue.keep_time(|time| shared.timed_out(time)) => {}
             () = driver.drive() => {}
-            () = lane.deserted() => {}
+            () = queue.deserted() => {}
         }
     }
 
     async fn drive(mut self) {
         let shared = self.shared;
-        while let Some(first) = self.lane.first().await {
+        while let Some(first) = self.queue.first().await {
             match (shared.failure(), shared.leader()) {
-                _ if self.lane.pop_ended() => self.first_call += 1,
-                (Some(failure), _) => _ = self.lane.withdraw(first, failure, true),
+                _ if self.queue.pop_ended() => self.first_call += 1,
+                (Some(failure), _) => _ = self.queue.withdraw(first, failure, true),
                 (None, Some((node, leader))) => {
                     if !self.attempt(&node, leader, first).await {
                         // A leader that is stepping down gives up each attempt at once.
@@ -81,11 +81,11 @@ impl<'s, P: Platform> Driver<'s, P> {
     async fn attempt(&mut self, node: &Arc<MapNode<P>>, leader: NodeId, first: u64) -> bool {
         self.attempt = self.attempt.wrapping_add(1);
         let (mut body, mut tickets) = (Attempt::head(self.attempt, self.session, self.first_call), Vec::new());
-        if self.lane.writes && self.session == 0 {
+        if self.queue.writes && self.session == 0 {
             body.extend(Request::Begin.encode());
         } else {
             let upgraded = node.check_upgraded(leader);
-            self.lane.begin_attempt(|ticket, request| {
+            self.queue.begin_attempt(|ticket, request| {
                 let fits =
                     tickets.is_empty() || tickets.len() < self.window && body.len() + request.len() <= ATTEMPT_BYTES;
                 let is_taken = fits && (upgraded.is_ok() || !Request::needs_expiry(request));
@@ -96,23 +96,23 @@ impl<'s, P: Platform> Driver<'s, P> {
                 is_taken
             });
             if tickets.is_empty() {
-                upgraded.unwrap_or_else(|error| _ = self.lane.withdraw(first, error, true));
+                upgraded.unwrap_or_else(|error| _ = self.queue.withdraw(first, error, true));
                 return true;
             }
         }
         let answer = self.exchange(node, leader, body).await;
         if answer.as_ref().is_none_or(|answer| answer.verdict == Verdict::Lost) {
-            self.lane.leave_open();
+            self.queue.leave_open();
         }
         let goes_on = answer.is_none_or(|answer| self.conclude(answer, first, &tickets));
-        self.lane.end_attempt();
+        self.queue.end_attempt();
         goes_on
     }
 
     /// Sends an attempt, and repeats it while its answer can still come. The answer to any of the copies counts.
     async fn exchange(&self, node: &Arc<MapNode<P>>, leader: NodeId, body: Vec<u8>) -> Option<Answer> {
         let ((sender, mut answer), shared) = (oneshot::channel(), self.shared);
-        *self.lane.awaited.lock() = Some((self.attempt, sender));
+        *self.queue.awaited.lock() = Some((self.attempt, sender));
         let connection = node.connection(leader);
         // A leader that hands over still answers, so only another one is a reason to stop waiting.
         let is_lost = || {
@@ -123,7 +123,7 @@ impl<'s, P: Platform> Driver<'s, P> {
         };
         let (patience, mut factor) = (PATIENCE * (1 + (body.len() / PATIENCE_BYTES) as u32), 1);
         loop {
-            node.send(leader, self.lane.writes, body.clone());
+            node.send(leader, self.queue.writes, body.clone());
             tokio::select! {
                 biased;
                 answer = timeout::<P, _>(patience * factor, &mut answer) => if let Ok(answer) = answer {
@@ -131,7 +131,7 @@ impl<'s, P: Platform> Driver<'s, P> {
                 },
                 () = shared.changes.until(is_lost) => return None,
             }
-            self.lane.leave_open();
+            self.queue.leave_open();
             factor = (factor * 2).min(PATIENCE_FACTOR_MAX);
         }
     }
@@ -150,18 +150,18 @@ impl<'s, P: Platform> Driver<'s, P> {
         let next = tickets.get(replies.len()).copied().unwrap_or(first);
         for (ticket, reply) in tickets.iter().zip(replies) {
             self.first_call += 1;
-            self.lane.reply(*ticket, reply);
+            self.queue.reply(*ticket, reply);
         }
-        self.lane.end_attempt();
+        self.queue.end_attempt();
         match (verdict, refusal) {
             (Verdict::Expired, _) => {
                 self.session = 0;
                 planted!(P::current(), "replicated_repeated_after_expiry" => return true);
                 let error = Error::timed_out("the cluster has forgotten this handle's earlier calls");
-                self.lane.open().into_iter().for_each(|ticket| _ = self.lane.withdraw(ticket, error.clone(), true));
+                self.queue.open().into_iter().for_each(|ticket| _ = self.queue.withdraw(ticket, error.clone(), true));
                 true
             }
-            (_, Some(refusal)) => self.lane.withdraw(next, refusal, false),
+            (_, Some(refusal)) => self.queue.withdraw(next, refusal, false),
             (verdict, None) => verdict == Verdict::Done,
         }
     }

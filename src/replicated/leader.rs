@@ -162,7 +162,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                     encode_reply(Ok(self.store.get(key)?.as_deref()))
                 }
                 Request::Index => Vec::new(),
-                write => self.record(state, &mut session, (attempt.first_call, call), write)?,
+                write => self.record(state, &mut session, attempt.first_call, call, write)?,
             };
             bytes += reply.len();
             replies.push(reply);
@@ -212,7 +212,8 @@ impl<'n, P: Platform> Leader<'n, P> {
         &self,
         mut state: MutexGuard<'n, P, TermState>,
         session: &mut OpenSession,
-        (first_call, call): (u64, u64),
+        first_call: u64,
+        call: u64,
         request: Request<'_>,
     ) -> Result<Vec<u8>> {
         let (now_ms, mut staging) = (state.now_ms, Staging::new(&self.store, state.schedule.due_ms() != NEVER));

@@ -26,6 +26,7 @@
 // production, and no second transport exists. The leader executes a `get`, which then waits for no follower to learn of a commit.
 
 mod backup;
+mod call_queue;
 mod calls;
 mod cluster;
 mod data;
@@ -36,7 +37,6 @@ mod feed;
 #[doc(hidden)]
 pub mod format;
 mod full_disk;
-mod lane;
 mod leader;
 mod node;
 mod promise;

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
-use super::lane::Lane;
+use super::call_queue::CallQueue;
 use crate::base::{Error, Result};
 use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
 use crate::runtime::Platform;
@@ -21,8 +21,8 @@ struct Slot<T, P: Platform> {
 #[must_use = "the call runs anyway, and may fail"]
 pub struct Call<T, P: Platform = StdEnv> {
     slot: Arc<Slot<T, P>>,
-    /// Its lane, and its ticket there.
-    pub(super) place: Option<(Weak<Lane<P>>, u64)>,
+    /// Its queue, and its ticket there.
+    pub(super) place: Option<(Weak<CallQueue<P>>, u64)>,
 }
 
 /// The other end of a [`Call`].
@@ -54,8 +54,8 @@ impl<T, P: Platform> Call<T, P> {
     /// Withdraws the call, unless it has ended or may have reached the leader. If this returns true, the call never takes effect, and
     /// fails with [`TimedOut`](crate::ErrorKind::TimedOut). Otherwise it goes on.
     pub fn cancel(&self) -> bool {
-        let Some((lane, ticket)) = &self.place else { return false };
-        lane.upgrade().is_some_and(|lane| lane.withdraw(*ticket, Error::timed_out("the call was cancelled"), false))
+        let Some((queue, ticket)) = &self.place else { return false };
+        queue.upgrade().is_some_and(|queue| queue.withdraw(*ticket, Error::timed_out("the call was cancelled"), false))
     }
 
     /// Takes the outcome, if the call has ended.

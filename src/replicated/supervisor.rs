@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::Cluster;
+use super::call_queue::CallQueue;
 use super::driver::Driver;
 use super::feed::Feed;
-use super::lane::Lane;
 use super::node::{GROUP, MapNode};
 use super::promise::Promise;
 use super::wakeup::Wakeup;
@@ -27,8 +27,8 @@ pub(super) struct Shared<P: Platform> {
     pub(super) cluster: Arc<Cluster>,
     pub(super) dir: PathBuf,
     pub(super) options: Options,
-    pub(super) writes: Arc<Lane<P>>,
-    pub(super) reads: Arc<Lane<P>>,
+    pub(super) writes: Arc<CallQueue<P>>,
+    pub(super) reads: Arc<CallQueue<P>>,
     pub(super) feed: Arc<Feed<P>>,
     state: Mutex<P, State<P>>,
     /// Announces changes of the state, of leaders and of connections.
@@ -42,7 +42,7 @@ struct State<P: Platform> {
     node: Option<Arc<MapNode<P>>>,
     /// Ends the present opening.
     stopping: Arc<Latch>,
-    /// The lanes are closed and empty.
+    /// The call queues are closed and empty.
     is_drained: bool,
     /// The reason why the last opening has ended.
     setback: Option<Error>,
@@ -53,8 +53,8 @@ struct State<P: Platform> {
 impl<P: Platform> Shared<P> {
     pub(super) fn new(dir: &Path, cluster: Cluster, options: Options) -> Shared<P> {
         Shared {
-            writes: Lane::new(true, cluster.timeout),
-            reads: Lane::new(false, cluster.timeout),
+            writes: CallQueue::new(true, cluster.timeout),
+            reads: CallQueue::new(false, cluster.timeout),
             cluster: Arc::new(cluster),
             dir: P::current().disk().absolute(dir),
             options,
@@ -102,7 +102,7 @@ impl<P: Platform> Shared<P> {
 
     /// Refuses further calls. The node stops when the earlier ones have ended.
     pub(super) fn close(&self) {
-        [&self.writes, &self.reads].into_iter().for_each(|lane| lane.close(Error::closed()));
+        [&self.writes, &self.reads].into_iter().for_each(|queue| queue.close(Error::closed()));
     }
 
     /// Ends the node for good, and all calls with `error`, unless it has ended before.
@@ -110,7 +110,7 @@ impl<P: Platform> Shared<P> {
         let mut state = self.state.lock();
         let (error, stopping) = (state.failure.get_or_insert(error).clone(), state.stopping.clone());
         drop(state);
-        [&self.writes, &self.reads].into_iter().for_each(|lane| lane.close(error.clone()));
+        [&self.writes, &self.reads].into_iter().for_each(|queue| queue.close(error.clone()));
         stopping.set();
         self.notify();
     }

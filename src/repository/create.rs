@@ -268,7 +268,7 @@ impl<E: Env> Upload<E> {
             }
             Ok(())
         };
-        save_to_sink(&self.repository.env, (snapshots, remote), Box::new(sink))?;
+        save_to_sink(&self.repository.env, snapshots, remote, Box::new(sink))?;
         let (mut pieces, rest) = written.take();
         pieces.push(self.put(&self.seal(rest))?);
         Ok(pieces)

@@ -203,13 +203,13 @@ impl ObjectCheck<'_> {
             self.found[at].what.push_str("; this byte was changed");
         }
         if self.found.is_empty() {
-            self.sums(&trailer, (stored_crc, image_crc), &last);
+            self.sums(&trailer, stored_crc, image_crc, &last);
         }
         Ok(())
     }
 
     /// Compares the checksums of an object without other damage.
-    fn sums(&mut self, trailer: &Trailer, (mut stored, image): (Crc64, Crc64), last: &[u8]) {
+    fn sums(&mut self, trailer: &Trailer, mut stored: Crc64, image: Crc64, last: &[u8]) {
         let trailer_at = self.entry.archived_bytes - TRAILER_BYTES as u64;
         if stored.value() != trailer.stored_crc64 {
             self.damage(trailer_at, "the object fails the checksum in its trailer");

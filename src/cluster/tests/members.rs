@@ -21,7 +21,7 @@ impl Net for Running {
 const GROUPS: usize = 2;
 
 /// Starts a node with its data in `dir`. `initial` is 0 for one that joins, and `later` groups may begin later.
-fn start(net: &Running, dir: &TempDir, (number, initial): (u64, u64), later: usize) -> Served {
+fn start(net: &Running, dir: &TempDir, number: u64, initial: u64, later: usize) -> Served {
     let member = NodeConfig { nodes: initial, ..member(number) };
     let (options, net) = (Options::default(), Arc::new(net.clone()));
     let node = Node::open_with_later(StdEnv, dir.path(), options, (GROUPS, later), member, net.clone()).unwrap();
@@ -55,10 +55,10 @@ fn change(nodes: &[Served], target: &[u64]) {
 #[test]
 fn a_dead_node_is_replaced_while_a_majority_serves() {
     let (dirs, net) = ([(); 5].map(|()| tempfile::tempdir().unwrap()), Running::default());
-    let mut nodes: Vec<Served> = (1..=3).map(|number| start(&net, &dirs[number as usize], (number, 3), 0)).collect();
+    let mut nodes: Vec<Served> = (1..=3).map(|number| start(&net, &dirs[number as usize], number, 3, 0)).collect();
     let last = (0..50).fold(0, |last, _| count(&nodes).max(last + 1));
     stop(&net, &nodes.remove(2));
-    nodes.push(start(&net, &dirs[4], (4, 0), 0));
+    nodes.push(start(&net, &dirs[4], 4, 0, 0));
     assert!(nodes[2].0.members(0).is_empty() && nodes[2].0.is_new());
     change(&nodes, &[1, 2, 4]);
     assert!(!nodes[2].0.is_new());
@@ -68,7 +68,7 @@ fn a_dead_node_is_replaced_while_a_majority_serves() {
     assert!(now > last, "{now} after {last}");
     // It keeps the members over a restart.
     stop(&net, &nodes.remove(1));
-    nodes.push(start(&net, &dirs[4], (4, 0), 0));
+    nodes.push(start(&net, &dirs[4], 4, 0, 0));
     assert!(count(&nodes) > now);
     let voters: Vec<u64> = nodes[1].0.members(1).voters().map(|replica| replica.0).collect();
     assert_eq!(voters, [1, 2, 4]);
@@ -80,7 +80,7 @@ fn a_dead_node_is_replaced_while_a_majority_serves() {
 fn a_group_begins_later_than_the_others() {
     let (dirs, net) = ([(); 4].map(|()| tempfile::tempdir().unwrap()), Running::default());
     let all = |later| -> Vec<Served> {
-        (1..=3).map(|number| start(&net, &dirs[number as usize], (number, 3), later)).collect()
+        (1..=3).map(|number| start(&net, &dirs[number as usize], number, 3, later)).collect()
     };
     let nodes = all(0);
     let last = count(&nodes);

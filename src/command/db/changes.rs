@@ -150,7 +150,7 @@ impl Changes {
         for Noted { db, class, event, modifies, key } in self.noted.split_off(from) {
             let key = &keys[key.start - start..key.end - start];
             if seen.insert((db, key, class, modifies)) {
-                self.note(db as usize, key, (class, event), modifies);
+                self.note(db as usize, key, class, event, modifies);
             }
         }
     }
@@ -180,7 +180,7 @@ impl Changes {
     }
 
     #[inline]
-    pub(super) fn note(&mut self, db: usize, key: &[u8], (class, event): (Class, &'static str), modifies: bool) {
+    pub(super) fn note(&mut self, db: usize, key: &[u8], class: Class, event: &'static str, modifies: bool) {
         let start = self.keys.len();
         self.keys.extend_from_slice(key);
         self.noted.push(Noted { db: db as u32, class, event, modifies, key: start..self.keys.len() });
@@ -189,7 +189,7 @@ impl Changes {
     /// Records that a key is new, before the other changes of the running command to it.
     pub(super) fn note_new(&mut self, db: usize, key: &[u8]) {
         let mut at = self.noted.len();
-        self.note(db, key, (Class::New, "new"), false);
+        self.note(db, key, Class::New, "new", false);
         for earlier in (self.call_start..at).rev() {
             let Change { db: other, key: name, class, event, .. } = self.show(&self.noted[earlier]);
             if other == db && name == key {

@@ -253,7 +253,7 @@ impl<'c> Ctx<'c> {
 
     /// Records that the command has changed `key`, for notifications.
     pub fn note(&mut self, key: &[u8], class: Class, event: &'static str) {
-        self.work.output.changes.note(self.db, key, (class, event), true);
+        self.work.output.changes.note(self.db, key, class, event, true);
     }
 
     /// Counts expired fields of a hash.
@@ -294,12 +294,12 @@ impl<'c> Ctx<'c> {
 
     /// Records an event that does not modify `key` for watchers and clients that cache it.
     pub fn announce(&mut self, key: &[u8], class: Class, event: &'static str) {
-        self.work.output.changes.note(self.db, key, (class, event), false);
+        self.work.output.changes.note(self.db, key, class, event, false);
     }
 
     /// Records a modification of `key` for watchers and clients that cache it, without an event.
     pub fn modified(&mut self, key: &[u8]) {
-        self.work.output.changes.note(self.db, key, (Class::Generic, ""), true);
+        self.work.output.changes.note(self.db, key, Class::Generic, "", true);
     }
 
     // --- keys ---------------------------------------------------------------------------------------------------------
@@ -489,7 +489,7 @@ impl<'c> Ctx<'c> {
         let (db, epoch) = (self.db, self.epoch);
         self.select(to_db);
         let split = match header.split {
-            Some((id, size)) if copies => self.copy_elements((epoch, id), to).map(|id| Some((id, size))),
+            Some((id, size)) if copies => self.copy_elements(epoch, id, to).map(|id| Some((id, size))),
             split => Ok(split),
         };
         let result = split.and_then(|split| self.put(to, Header { split, ..header }, &[&payload]));

@@ -21,7 +21,7 @@ const PART_BYTES: u64 = 1 << 20;
 
 impl Ctx<'_> {
     /// Copies the elements of an epoch and an id to a new id for `key`, in the selected database. Returns that id.
-    pub(super) fn copy_elements(&mut self, (epoch, id): (u32, u64), key: &[u8]) -> Result<u64, Failure> {
+    pub(super) fn copy_elements(&mut self, epoch: u32, id: u64, key: &[u8]) -> Result<u64, Failure> {
         let (new, (low, high)) = (self.new_id(key)?, records::element_range(epoch, id));
         let (prefix, mark) = (self.element_key(new), copy_key(self.epoch, new));
         let in_parts = self.shared.copies_in_parts();

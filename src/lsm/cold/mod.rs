@@ -165,7 +165,7 @@ impl<E: Env> Pair<E> {
             _ => Error::io("lock", &cold.dir, error),
         })?;
         let (own, theirs) = (Said::read(env, dir)?, Said::read(env, &cold.dir)?);
-        check(env, (dir, &own), (&cold.dir, &theirs), named)?;
+        check(env, dir, &own, &cold.dir, &theirs, named)?;
         let (own, theirs) = (own.mark(), theirs.mark());
         let known = own.as_ref().or(theirs.as_ref()).map(|mark| mark.pair);
         let pair = known.unwrap_or_else(|| env.rand_u64());
@@ -220,7 +220,7 @@ fn is_in_use<E: Env>(env: &E, dir: &Path) -> Result<bool> {
 }
 
 /// Checks with the files `COLD` that the locked directory `cold` belongs to the engine in `dir`.
-fn check<E: Env>(env: &E, (dir, own): (&Path, &Said), (cold, theirs): (&Path, &Said), named: usize) -> Result<()> {
+fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, named: usize) -> Result<()> {
     let is_known = match (own, theirs) {
         (Said::Mark(own), Said::Mark(theirs)) if own.pair == theirs.pair => true,
         (Said::Damage(_), Said::Mark(theirs)) if theirs.other == dir => true,

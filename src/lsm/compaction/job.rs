@@ -326,7 +326,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             let options = table_options(&self.options, self.compaction.output_level);
             let path = table_path(core.table_dir(self.is_cold), number);
             let frees_space = self.done.is_empty() && !self.is_cold && self.compaction.version.has_ranges();
-            let mut builder = core.create_table((&path, number), options, frees_space)?;
+            let mut builder = core.create_table(&path, number, options, frees_space)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
             builder.warm(&core.cache);
             self.builder = Some(builder);

@@ -121,8 +121,8 @@ impl AnyMemtable {
         }
         self.ranges.before_entry(key);
         match &self.entries {
-            Entries::Wide(table) => insert(table, &table.filter, (key, tag, value)),
-            Entries::SkipList(list) => insert(list, &list.filter, (key, tag, value)),
+            Entries::Wide(table) => insert(table, &table.filter, key, tag, value),
+            Entries::SkipList(list) => insert(list, &list.filter, key, tag, value),
             Entries::Sorted(_) => unreachable!("a batch is full: the leader puts another memtable in its place first"),
         }
     }
@@ -218,7 +218,7 @@ impl AnyMemtable {
 
 /// Adds an entry to `memtable`, whose filter is `filter`.
 #[inline]
-fn insert<M: Memtable>(memtable: &Arc<M>, filter: &Option<MemtableFilter>, (key, tag, value): (&[u8], Tag, &[u8])) {
+fn insert<M: Memtable>(memtable: &Arc<M>, filter: &Option<MemtableFilter>, key: &[u8], tag: Tag, value: &[u8]) {
     memtable.insert(key, tag, value);
     if let Some(filter) = filter {
         filter.fill_if_due(memtable.bytes(), || memtable.iter());

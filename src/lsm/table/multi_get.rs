@@ -48,7 +48,7 @@ impl<E: Env> Table<E> {
         let wanted: Vec<_> = found_in.map(|(sought, (tag, at))| InBlock { at, tag, sought: *sought }).collect();
         let mut search = |keys: &[InBlock<'_>], block: &bytes::Bytes| {
             for InBlock { at, tag, sought } in keys {
-                if let Some(entry) = self.search(*at, block, (sought.key, sought.hash, *tag))? {
+                if let Some(entry) = self.search(*at, block, sought.key, sought.hash, *tag)? {
                     found(sought.index, entry);
                 }
             }

@@ -128,7 +128,7 @@ impl<E: Env> Table<E> {
     pub(in crate::lsm) fn get_hashed(&self, key: &[u8], hash: u64, seq: SeqNum) -> Result<Option<(Tag, Value)>> {
         let Some((tag, at)) = self.find(key, seq) else { return Ok(None) };
         let bytes = self.block(at, true)?;
-        self.search(at, &bytes, (key, hash, tag))
+        self.search(at, &bytes, key, hash, tag)
     }
 
     /// Returns the tag to search for, and the block that may hold the newest entry of `key` at or below `seq`.
@@ -149,7 +149,9 @@ impl<E: Env> Table<E> {
         &self,
         at: usize,
         bytes: &Bytes,
-        (key, hash, tag): (&[u8], u64, Tag),
+        key: &[u8],
+        hash: u64,
+        tag: Tag,
     ) -> Result<Option<(Tag, Value)>> {
         let found = Block::decode(bytes).and_then(|block| block.get(key, hash, tag));
         let found = found.map_err(|damage| self.damaged(at, damage))?;

@@ -85,7 +85,7 @@ fn read(layers: &[Entries], at: ReadPoint) -> [Option<String>; 2] {
 
 /// Rewrites `layers` into one, for `readers`. There are no newer layers if `top` is set, and no older ones if `bottom` is set. A value in older
 /// layers expires as `below` tells.
-fn rewritten(layers: &[Entries], readers: &[ReadPoint], (top, bottom): (bool, bool), below: Expiry) -> Entries {
+fn rewritten(layers: &[Entries], readers: &[ReadPoint], top: bool, bottom: bool, below: Expiry) -> Entries {
     let (mut iter, mut written) = (iterator(layers), Entries::new());
     let mut rewrite =
         Rewrite::new(&StdEnv, readers.to_vec(), None, merger(), None, Arc::default()).between(|_, _| below, |_| !top);
@@ -150,15 +150,15 @@ proptest! {
         check(&layers, "as written");
         for layer in (0..layers.len()).rev() {
             let (below, bottom) = (expiry_in(&layers[layer + 1..], exactly), layer + 1 == layers.len());
-            layers[layer] = rewritten(&layers[layer..=layer], &readers, (layer == 0, bottom), below);
+            layers[layer] = rewritten(&layers[layer..=layer], &readers,layer == 0, bottom, below);
             check(&layers, "flushed");
         }
         let upper = layers.len().min(2);
         let (below, bottom) = (expiry_in(&layers[upper..], exactly), layers.len() == upper);
-        let joined = rewritten(&layers[..upper], &readers, (true, bottom), below);
+        let joined = rewritten(&layers[..upper], &readers,true, bottom, below);
         layers.splice(..upper, [joined]);
         check(&layers, "compacted in part");
-        check(&[rewritten(&layers, &readers, (true, true), Expiry::NEVER)], "compacted");
+        check(&[rewritten(&layers, &readers,true, true, Expiry::NEVER)], "compacted");
     }
 }
 
@@ -177,6 +177,6 @@ fn an_operand_without_a_time_outlives_the_value() {
         let at = ReadPoint { seq: SeqNum(4), time };
         let wanted = [Some(wanted.to_owned()), Some(wanted.to_owned())];
         assert_eq!(read(std::slice::from_ref(&entries), at), wanted);
-        assert_eq!(read(&[rewritten(std::slice::from_ref(&entries), &[at], (true, true), Expiry::NEVER)], at), wanted);
+        assert_eq!(read(&[rewritten(std::slice::from_ref(&entries), &[at], true, true, Expiry::NEVER)], at), wanted);
     }
 }

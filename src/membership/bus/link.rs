@@ -485,7 +485,7 @@ impl<P: Platform> Links<P> {
         loop {
             let peers = self.peers.read().clone();
             for (node, peer) in peers.into_iter().filter(|(_, peer)| !peer.has_task.swap(true, Ordering::Relaxed)) {
-                self.spawn("link", self.clone().keep_connected(network.clone(), (node, peer), changed.clone()));
+                self.spawn("link", self.clone().keep_connected(network.clone(), node, peer, changed.clone()));
             }
             self.members_changed.notified().await;
         }
@@ -532,7 +532,8 @@ impl<P: Platform> Links<P> {
     async fn keep_connected<N: Network>(
         self: Arc<Self>,
         network: Arc<N>,
-        (node, peer): (NodeId, Arc<Peer<P>>),
+        node: NodeId,
+        peer: Arc<Peer<P>>,
         changed: impl Fn(),
     ) {
         let mut pause = PAUSE_MIN;
@@ -693,7 +694,7 @@ impl<P: Platform> Links<P> {
         receive: impl Fn(&[u8]) -> bool,
     ) {
         let result = match self.guard.accept(stream, from.ip()).await {
-            Ok(wire) => self.receive(wire, (from.ip(), local), receive).await,
+            Ok(wire) => self.receive(wire, from.ip(), local, receive).await,
             Err(error) => Err(error),
         };
         self.log_refusal(result, format!("refused a connection from {}", from.ip()));
@@ -702,7 +703,8 @@ impl<P: Platform> Links<P> {
     async fn receive(
         &self,
         wire: Wire,
-        (from, local): (IpAddr, Option<SocketAddr>),
+        from: IpAddr,
+        local: Option<SocketAddr>,
         receive: impl Fn(&[u8]) -> bool,
     ) -> io::Result<()> {
         let (reader, mut writer) = split(wire);

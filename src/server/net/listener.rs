@@ -63,7 +63,7 @@ pub(super) async fn accept_for<C, F: Future<Output = io::Result<C>>>(
 /// Starts the session of a new connection, or refuses it.
 pub(crate) fn welcome<L: Listener>(server: &Arc<Server>, listener: &L, stream: L::Stream, peer: SocketAddr) {
     match admit(server, listener, &stream, peer) {
-        Ok(local) => begin(server, stream, (peer.to_string(), local), None, |stream, why| refuse(server, stream, why)),
+        Ok(local) => begin(server, stream, peer.to_string(), local, None, |stream, why| refuse(server, stream, why)),
         Err(why) => refuse(server, stream, why),
     }
 }
@@ -93,7 +93,8 @@ pub(super) fn admit<L: Listener>(
 pub(super) fn begin<IO>(
     server: &Arc<Server>,
     stream: IO,
-    (peer, local): (String, String),
+    peer: String,
+    local: String,
     user: Option<String>,
     refused: impl FnOnce(IO, &'static [u8]),
 ) where

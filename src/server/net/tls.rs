@@ -42,7 +42,7 @@ pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpS
         };
         match handshaken.and_then(|stream| Ok((certified_user(&server, &stream)?, stream))) {
             Ok((user, stream)) => match admitted {
-                Ok(local) => listener::begin(&server, stream, (peer.to_string(), local), user, |stream, why| {
+                Ok(local) => listener::begin(&server, stream, peer.to_string(), local, user, |stream, why| {
                     listener::refuse(&server, stream, why);
                 }),
                 Err(why) => listener::refuse(&server, stream, why),

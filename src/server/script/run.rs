@@ -332,12 +332,12 @@ impl Calls<'_, '_, '_, '_> {
         }
         let db = self.ctx.db();
         let result = self.carry_out(command, args, out);
-        self.observe(command, args, (db, HostEnv.now().since(began)));
+        self.observe(command, args, db, HostEnv.now().since(began));
         result
     }
 
     /// Records a call if `MONITOR` or `SLOWLOG` needs it.
-    fn observe(&mut self, command: &Registered, args: &[&[u8]], (db, took): (usize, Duration)) {
+    fn observe(&mut self, command: &Registered, args: &[&[u8]], db: usize, took: Duration) {
         if self.scripts.sessions().is_some_and(|sessions| sessions.is_observed(command, took)) {
             let args = args.iter().map(|arg| arg.to_vec()).collect();
             self.ctx.note_call(Called { db, command: command.name, args, took });

@@ -19,7 +19,7 @@ impl<E: Env> LockedTrees for MemoryStore<E> {
     fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, Option<Value>) {
         let shard = Partition::of(key).shard();
         let log = logs.iter().rfind(|log| log.shard() == shard).copied();
-        self.change_tree(shard, |undo, tree| undo.change((shard, log), tree, key, edit))
+        self.change_tree(shard, |undo, tree| undo.change(shard, log, tree, key, edit))
     }
 
     fn commit(&self, writes: &mut WriteBatch, logs: &[LogId]) -> Result<Position> {

@@ -101,7 +101,8 @@ impl UndoLogs {
     #[inline]
     pub(super) fn change(
         &mut self,
-        (shard, id): (usize, Option<LogId>),
+        shard: usize,
+        id: Option<LogId>,
         tree: &mut Tree,
         key: &[u8],
         edit: Edit<'_>,

@@ -159,26 +159,28 @@ pub fn save_with_remote<E: Env>(
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
     let begin = |version| Ok(Saver::create_as(env, path, version)?.with_options(options));
-    write_with_remote(begin, (snapshots, remote), progress)
+    write_with_remote(begin, snapshots, remote, progress)
 }
 
 /// Passes a file to `sink` as it grows. It names no replication stream. With `remote` keys, all keys are in database 0.
 pub(crate) fn save_to_sink<E: Env>(
     env: &E,
-    (snapshots, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
+    snapshots: &[DatabaseSnapshot],
+    remote: &mut [Box<dyn RemoteKeys + Send>],
     sink: Sink,
 ) -> Result<Saved> {
     let begin = |version| Saver::<E>::to_sink(sink, version, env.wall().millis() / 1000);
     match remote.is_empty() {
         true => write(begin(version(snapshots, VERSION_CHECKED)?), snapshots, &mut |_| Ok(())),
-        false => write_with_remote(|plain| Ok(begin(plain.max(VERSION_CHECKED))), (snapshots, remote), &mut |_| Ok(())),
+        false => write_with_remote(|plain| Ok(begin(plain.max(VERSION_CHECKED))), snapshots, remote, &mut |_| Ok(())),
     }
 }
 
 /// Writes the keys of this process and of others. `begin` gets the version of the file.
 fn write_with_remote<E: Env>(
     begin: impl FnOnce(u16) -> Result<Saver<E>>,
-    (snapshots, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
+    snapshots: &[DatabaseSnapshot],
+    remote: &mut [Box<dyn RemoteKeys + Send>],
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
     let all: Vec<KeySummary> = remote.iter().map(|part| part.summary()).chain([KeySummary::of(snapshots)?]).collect();
@@ -208,7 +210,7 @@ fn write_first_database<E: Env>(
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<u64> {
     let mut keys = 0;
-    snapshots.iter().try_for_each(|snapshot| write_keys(saver, snapshot, (0, 0), &mut keys, &|_| (), progress))?;
+    snapshots.iter().try_for_each(|snapshot| write_keys(saver, snapshot, 0, 0, &mut keys, &|_| (), progress))?;
     Ok(keys)
 }
 
@@ -317,7 +319,7 @@ fn write_databases<E: Env>(
         let ((sized, expires), before) = (sizes(snapshots, db), keys);
         for snapshot in snapshots.iter().filter(|snapshot| db < snapshot.sizes().count()) {
             let begin = |saver: &mut Saver<E>| put_database(&mut saver.out, db as u64, sized, expires);
-            write_keys(saver, snapshot, (db, before), &mut keys, &begin, progress)?;
+            write_keys(saver, snapshot, db, before, &mut keys, &begin, progress)?;
         }
     }
     progress(keys)?;
@@ -329,7 +331,8 @@ fn write_databases<E: Env>(
 fn write_keys<E: Env>(
     saver: &mut Saver<E>,
     snapshot: &DatabaseSnapshot,
-    (db, before): (usize, u64),
+    db: usize,
+    before: u64,
     keys: &mut u64,
     begin: &dyn Fn(&mut Saver<E>),
     progress: &mut dyn FnMut(u64) -> Result<()>,

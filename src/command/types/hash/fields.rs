@@ -109,12 +109,7 @@ pub(super) fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 }
 
 /// `HGETALL`, `HKEYS` and `HVALS`: replies with fields, values or both.
-pub(super) fn reply_all(
-    ctx: &mut Ctx<'_>,
-    args: &[&[u8]],
-    (fields, values): (bool, bool),
-    out: &mut Encoder,
-) -> Outcome {
+pub(super) fn reply_all(ctx: &mut Ctx<'_>, args: &[&[u8]], fields: bool, values: bool, out: &mut Encoder) -> Outcome {
     let hash = Hash::read(ctx, args[1])?;
     let len = hash.as_ref().map_or(Ok(0), |hash| hash.shown_len(ctx))? as usize;
     if fields && values {

@@ -61,7 +61,7 @@ const COMMANDS: &[Command] = &[
         .docs(HASH, "7.4.0", "O(fields)", "Returns the Unix times in seconds at which hash fields expire."),
     Command::new("hget", fields::hget, "key field", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "2.0.0", "O(1)", "Returns the value of one hash field."),
-    Command::new("hgetall", |ctx, args, out| fields::reply_all(ctx, args, (true, true), out), "key", Keys::FIRST, READONLY)
+    Command::new("hgetall", |ctx, args, out| fields::reply_all(ctx, args,true, true, out), "key", Keys::FIRST, READONLY)
         .docs(HASH, "2.0.0", "O(fields of the hash)",
             "Returns every field of a hash with its value.").tips(&["nondeterministic_output_order"]),
     Command::new("hgetdel", with_expiry::hgetdel, "key (FIELDS numfields:integer (field)+)", Keys::FIRST, WRITE | FAST)
@@ -75,7 +75,7 @@ const COMMANDS: &[Command] = &[
         .docs(HASH, "2.0.0", "O(1)", "Adds an integer to a hash field.").key_flags(&["RW access update"]),
     Command::new("hincrbyfloat", numbers::hincrbyfloat, "key field increment:double", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HASH, "2.6.0", "O(1)", "Adds a floating-point number to a hash field.").key_flags(&["RW access update"]),
-    Command::new("hkeys", |ctx, args, out| fields::reply_all(ctx, args, (true, false), out), "key", Keys::FIRST, READONLY)
+    Command::new("hkeys", |ctx, args, out| fields::reply_all(ctx, args,true, false, out), "key", Keys::FIRST, READONLY)
         .docs(HASH, "2.0.0", "O(fields of the hash)",
             "Returns the field names of a hash.").tips(&["nondeterministic_output_order"]),
     Command::new("hlen", fields::hlen, "key", Keys::FIRST, READONLY | FAST)
@@ -114,7 +114,7 @@ const COMMANDS: &[Command] = &[
     Command::new("httl", |ctx, args, out| expire::answer(ctx, When::InSeconds, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "7.4.0", "O(fields)",
             "Returns the remaining time to live of hash fields in seconds.").tips(&["nondeterministic_output"]),
-    Command::new("hvals", |ctx, args, out| fields::reply_all(ctx, args, (false, true), out), "key", Keys::FIRST, READONLY)
+    Command::new("hvals", |ctx, args, out| fields::reply_all(ctx, args,false, true, out), "key", Keys::FIRST, READONLY)
         .docs(HASH, "2.0.0", "O(fields of the hash)",
             "Returns the value of every field of a hash.").tips(&["nondeterministic_output_order"]),
 ];

@@ -49,7 +49,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     out.array(told as usize * if valued && !pairs { 2 } else { 1 });
     if count < 0 {
         let start = out.len();
-        return hash.draw_any(ctx, &mut chances, (told, valued), &mut |field, value| {
+        return hash.draw_any(ctx, &mut chances, told, valued, &mut |field, value| {
             answer(field, value, out);
             check_reply(out.len() - start)
         });

@@ -163,7 +163,7 @@ impl Span {
                 let next = self.locate(ctx, count)?;
                 let (low, high) = (self.key(ctx, ElementPosition::at(self.first)), self.key(ctx, next.location));
                 let even = next.stored.is_none() && next.passed == 0;
-                self.delete(ctx, (&low, &high), even.then_some(self.first), count)?;
+                self.delete(ctx, &low, &high, even.then_some(self.first), count)?;
                 let stretch = next.location.position / self.limits.stretch;
                 if let Some(stored) = next.stored.filter(|_| next.offset > 0) {
                     self.put_count(ctx, stretch, stored - next.offset);
@@ -176,7 +176,7 @@ impl Span {
                 let (low, high) =
                     (self.key_behind(ctx, next.location), self.key_behind(ctx, ElementPosition::last(self.last)));
                 let even = next.stored.is_none() && next.passed == self.uneven;
-                self.delete(ctx, (&low, &high), even.then_some(next.location.position + 1), count)?;
+                self.delete(ctx, &low, &high, even.then_some(next.location.position + 1), count)?;
                 let stretch = next.location.position / self.limits.stretch;
                 if next.stored.is_some() {
                     self.put_count(ctx, stretch, next.offset + 1);
@@ -194,7 +194,7 @@ impl Span {
     pub(super) fn clear(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
         let (low, high) =
             (self.key(ctx, ElementPosition::at(self.first)), self.key_behind(ctx, ElementPosition::last(self.last)));
-        self.delete(ctx, (&low, &high), Some(self.first).filter(|_| self.uneven == 0), self.len)?;
+        self.delete(ctx, &low, &high, Some(self.first).filter(|_| self.uneven == 0), self.len)?;
         let stretches = (self.first / self.limits.stretch, self.last / self.limits.stretch + 1);
         self.forget_counts(ctx, stretches.0, stretches.1, self.uneven)?;
         (self.first, self.len) = (self.last + 1, 0);
@@ -202,13 +202,7 @@ impl Span {
     }
 
     /// Deletes the `count` elements between two store keys. `even` is the position of the first one if their stretches are even.
-    fn delete(
-        &self,
-        ctx: &mut Ctx<'_>,
-        (low, high): (&[u8], &[u8]),
-        even: Option<u64>,
-        count: u64,
-    ) -> Result<(), Failure> {
+    fn delete(&self, ctx: &mut Ctx<'_>, low: &[u8], high: &[u8], even: Option<u64>, count: u64) -> Result<(), Failure> {
         if count > self.limits.singles {
             ctx.delete_elements(low, high);
         } else if let Some(first) = even {

@@ -84,7 +84,7 @@ impl Table<'_> {
             return Ok(());
         };
         for _ in 0..DRAWS_MAX {
-            let (low, high) = window(ctx, id, (len, WINDOW_MEMBERS), chances);
+            let (low, high) = window(ctx, id, len, WINDOW_MEMBERS, chances);
             let mut number = chances.below(NUMBERS);
             let mut walk = ctx.elements(&low, &high, false)?;
             while let Some((raw, stored)) = walk.next()? {
@@ -164,7 +164,8 @@ impl Table<'_> {
         &self,
         ctx: &Ctx<'_>,
         chances: &mut Chances,
-        (count, valued): (u64, bool),
+        count: u64,
+        valued: bool,
         take: &mut dyn FnMut(&[u8], &[u8]) -> Outcome,
     ) -> Outcome {
         if self.header.split.is_some() && self.len()? > count {
@@ -190,7 +191,7 @@ impl Table<'_> {
 }
 
 /// Returns the range of the store keys in a random window of hashes, which holds `members` of the `len` members on average.
-pub(super) fn window(ctx: &Ctx<'_>, id: u64, (len, members): (u64, u64), chances: &mut Chances) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn window(ctx: &Ctx<'_>, id: u64, len: u64, members: u64, chances: &mut Chances) -> (Vec<u8>, Vec<u8>) {
     // Windows may extend beyond both edges, so that each hash is in the same number of windows.
     let window = (HASHES * members / len).clamp(1, HASHES);
     let edge = |hash: u64| {

@@ -169,7 +169,7 @@ impl Table<'_> {
             width => width,
         };
         for _ in 0..DRAWS_MAX {
-            let (low, high) = window(ctx, id, (len, sample.width), chances);
+            let (low, high) = window(ctx, id, len, sample.width, chances);
             sample.members.clear();
             let mut walk = ctx.elements(&low, &high, false)?;
             while let Some((raw, stored)) = walk.next()? {

@@ -82,7 +82,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
     if count < 0 {
         out.array(told as usize);
         let start = out.len();
-        return set.draw_any(ctx, &mut chances, (told, false), &mut |member, _| {
+        return set.draw_any(ctx, &mut chances, told, false, &mut |member, _| {
             out.bulk(member);
             check_reply(out.len() - start)
         });

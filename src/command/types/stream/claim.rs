@@ -65,7 +65,8 @@ impl Claim<'_> {
     fn claim(
         &self,
         ctx: &mut Ctx<'_>,
-        (stream, group): (&Stream<'_>, &mut Group<'_>),
+        stream: &Stream<'_>,
+        group: &mut Group<'_>,
         id: Id,
         out: &mut Encoder,
     ) -> Result<Claimed, Failure> {
@@ -154,7 +155,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     group.see_consumer(ctx, args[1], claim.consumer, now_ms)?;
     let (start, mut told) = (out.len(), 0);
     for id in ids {
-        told += usize::from(claim.claim(ctx, (&stream, &mut group), id, out)? == Claimed::Yes);
+        told += usize::from(claim.claim(ctx, &stream, &mut group, id, out)? == Claimed::Yes);
     }
     out.before(start, |out| out.array(told));
     group.log(ctx, args[1]);
@@ -188,7 +189,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     while (told + deleted.len()) < count as usize
         && let Some(id) = candidates.take(ctx, &group, count - (told + deleted.len()) as u64)?
     {
-        match claim.claim(ctx, (&stream, &mut group), id, out)? {
+        match claim.claim(ctx, &stream, &mut group, id, out)? {
             Claimed::Yes => told += 1,
             Claimed::Deleted => deleted.push(id),
             Claimed::No => {}

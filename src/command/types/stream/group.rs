@@ -67,7 +67,7 @@ impl<'g> Group<'g> {
     pub(super) fn log(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) {
         ctx.instead_nothing();
         if ctx.is_logged() {
-            self.done.log(ctx, (key, self.name), &self.head, &self.consumers);
+            self.done.log(ctx, key, self.name, &self.head, &self.consumers);
         }
     }
 

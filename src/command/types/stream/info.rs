@@ -161,7 +161,7 @@ fn export_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
         out.before(start, |out| out.array(told as usize));
         out.bulk(b"consumers");
         out.array(group.head.consumers as usize);
-        group.walk_consumers(ctx, &mut |name, consumer| reply_consumer(ctx, group, (name, consumer), count, out))
+        group.walk_consumers(ctx, &mut |name, consumer| reply_consumer(ctx, group, name, consumer, count, out))
     })
 }
 
@@ -174,7 +174,8 @@ fn delivered(out: &mut Encoder, pending: &Pending) {
 fn reply_consumer(
     ctx: &Ctx<'_>,
     group: &Group<'_>,
-    (name, consumer): (&[u8], &Consumer),
+    name: &[u8],
+    consumer: &Consumer,
     count: Option<u64>,
     out: &mut Encoder,
 ) -> Outcome {

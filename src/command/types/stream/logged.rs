@@ -38,7 +38,8 @@ impl Done {
     pub(super) fn log(
         &mut self,
         ctx: &mut Ctx<'_>,
-        (key, name): (&[u8], &[u8]),
+        key: &[u8],
+        name: &[u8],
         after: &Group,
         consumers: &BTreeMap<Vec<u8>, Consumer>,
     ) {

@@ -305,12 +305,12 @@ fn deliver(
 ) -> Result<bool, Failure> {
     let (start, count) = (out.len(), asked.count.unwrap_or(u64::MAX));
     let claimed =
-        asked.min_idle.map_or(Ok(0), |min_idle| claim_idle(ctx, (stream, group), name, (min_idle, count), out))?;
+        asked.min_idle.map_or(Ok(0), |min_idle| claim_idle(ctx, stream, group, name, min_idle, count, out))?;
     let (mut ids, mut outcome) = (Vec::new(), Ok(()));
     if let Some(from) = group.head.last.next().filter(|_| claimed < count) {
         stream.walk(ctx, (from, Id::MAX), false, &mut |id, value| {
             outcome = if asked.min_idle.is_some() {
-                reply_claimed(out, id, value, (0, 0))
+                reply_claimed(out, id, value, 0, 0)
             } else {
                 reply_entry(out, id, value)
             };
@@ -344,9 +344,11 @@ fn deliver(
 /// Gives a consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with each. Returns their number.
 fn claim_idle(
     ctx: &mut Ctx<'_>,
-    (stream, group): (&Stream<'_>, &mut Group<'_>),
+    stream: &Stream<'_>,
+    group: &mut Group<'_>,
     name: &[u8],
-    (min_idle, count): (u64, u64),
+    min_idle: u64,
+    count: u64,
     out: &mut Encoder,
 ) -> Result<u64, Failure> {
     let (now_ms, mut idle, mut claimed) = (ctx.now_ms, Vec::new(), 0);
@@ -357,7 +359,7 @@ fn claim_idle(
     idle.sort_unstable();
     for (delivered_ms, id) in idle {
         let (Some(entry), Some(old)) = (stream.get(ctx, id)?, group.pending(ctx, id)?) else { continue };
-        reply_claimed(out, id, &entry, (now_ms.saturating_sub(delivered_ms), old.count))?;
+        reply_claimed(out, id, &entry, now_ms.saturating_sub(delivered_ms), old.count)?;
         group.hand(ctx, id, Some(&old), &Pending { time: now_ms, count: old.next_count(), consumer: name.to_vec() })?;
         claimed += 1;
         if claimed == count {
@@ -368,7 +370,7 @@ fn claim_idle(
 }
 
 /// Replies with an entry, its idle time and the number of its earlier deliveries.
-fn reply_claimed(out: &mut Encoder, id: Id, value: &[u8], (idle_ms, deliveries): (u64, u64)) -> Outcome {
+fn reply_claimed(out: &mut Encoder, id: Id, value: &[u8], idle_ms: u64, deliveries: u64) -> Outcome {
     out.array(4);
     reply_id_and_fields(out, id, value)?;
     out.integer(idle_ms as i64);

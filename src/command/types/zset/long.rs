@@ -86,7 +86,8 @@ impl Zset<'_, '_> {
     pub(super) fn walk_part(
         &mut self,
         part: &Part,
-        (skip, limit): (u64, u64),
+        skip: u64,
+        limit: u64,
         backward: bool,
         visit: &mut dyn FnMut(f64, &[u8]),
     ) -> Outcome {

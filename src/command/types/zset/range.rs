@@ -116,7 +116,7 @@ impl Query<'_> {
                 let part = bounds.part(zset)?;
                 let Ok(skip) = u64::try_from(offset) else { return Ok(()) };
                 let limit = u64::try_from(count).unwrap_or(u64::MAX);
-                zset.walk_part(&part, (skip, limit), backward, visit)
+                zset.walk_part(&part, skip, limit, backward, visit)
             }
         }
     }

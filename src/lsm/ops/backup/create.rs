@@ -115,7 +115,7 @@ impl<E: Env> Core<E> {
         planted!(self.env, "backup_manifest_first" => {
             let tables = self.checksums(&live)?;
             let values = self.value_checksums(&live)?;
-            self.write_manifest(store, number, &live, None, (tables, values))?;
+            self.write_manifest(store, number, &live, None,tables, values)?;
         });
         let tables = self.backup_tables(store, &live, &mut report)?;
         let values = self.backup_values(store, &live, &mut report)?;
@@ -130,7 +130,7 @@ impl<E: Env> Core<E> {
         }
         self.sync_tables(store)?;
         store.sync_dir(&store.logs_dir())?;
-        self.write_manifest(store, number, &live, log, (tables, values))?;
+        self.write_manifest(store, number, &live, log, tables, values)?;
         self.env.reached("lsm.backup");
         if report.tables_new < report.tables {
             self.env.reached("lsm.backup_shared");
@@ -149,7 +149,8 @@ impl<E: Env> Core<E> {
         number: u64,
         live: &LiveFiles<E>,
         log: Option<LogFile>,
-        (tables, values): (Vec<TableFile>, Vec<TableFile>),
+        tables: Vec<TableFile>,
+        values: Vec<TableFile>,
     ) -> Result<()> {
         let (created, seq, manifest_no) = (self.env.wall().0, live.seq, live.next_file);
         let manifest = Manifest { created, seq, log, tables, values, manifest_no, state: live.as_edit() };

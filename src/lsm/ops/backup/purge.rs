@@ -74,7 +74,7 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
         report.backups += u64::from(store.remove(&store.manifest_path(*number))?);
     }
     store.sync_dir(store.dir())?;
-    remove_unnamed(&store, (&tables, &values), &logs, &mut report)?;
+    remove_unnamed(&store, &tables, &values, &logs, &mut report)?;
     store.remove_temporary()?;
     if report.backups > 0 {
         env.reached("lsm.backup_purged");
@@ -88,7 +88,8 @@ type Named = BTreeSet<(u64, u64)>;
 /// Removes the tables, files of values and logs that these sets do not contain.
 fn remove_unnamed<E: Env>(
     store: &Store<'_, E>,
-    (tables, values): (&Named, &Named),
+    tables: &Named,
+    values: &Named,
     logs: &BTreeSet<u64>,
     report: &mut PurgeReport,
 ) -> Result<()> {

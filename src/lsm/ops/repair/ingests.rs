@@ -42,7 +42,8 @@ impl Ingests {
         &mut self,
         env: &E,
         dir: &Path,
-        (number, after): (u64, SeqNum),
+        number: u64,
+        after: SeqNum,
         report: &mut RepairReport,
     ) -> Result<bool> {
         let told = match self.told {

@@ -207,7 +207,8 @@ impl DamageScan {
     fn take_known_trees<E: Env>(
         &mut self,
         dirs: &Dirs<'_, E>,
-        (state, tables): (&State, &BTreeSet<u64>),
+        state: &State,
+        tables: &BTreeSet<u64>,
         report: &mut RepairReport,
     ) {
         for (keyspace, tree) in state.durable.iter().flat_map(|durable| &durable.trees) {
@@ -233,7 +234,7 @@ impl DamageScan {
         report.notes.extend(told_at_first(state, options));
         let mut ingests = Ingests::new(options.encryption.clone());
         let mut nameless = Vec::new();
-        self.take_known_trees(dirs, (state, tables), report);
+        self.take_known_trees(dirs, state, tables, report);
         for number in tables.iter().filter(|number| !state.removed.contains(number)) {
             let named = state.durable.iter().flat_map(|durable| &durable.trees);
             let of = named.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
@@ -263,7 +264,7 @@ impl DamageScan {
             let named = named_seq(state, *number);
             let ingested = salvage.properties().and_then(|properties| properties.ingested_after);
             if let Some(after) = ingested.filter(|_| named.is_none())
-                && !ingests.counts(env, dirs.main, (*number, after), report)?
+                && !ingests.counts(env, dirs.main, *number, after, report)?
             {
                 continue;
             }

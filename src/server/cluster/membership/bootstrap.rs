@@ -102,7 +102,7 @@ impl BootstrapListener {
                 Some(address) = named.0.recv(), if seed.is_none() => Next::Join(address),
                 Ok(accepted) = self.listener.accept() => {
                     let from = accepted.1.ip();
-                    answer_request((&applicant, config), seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
+                    answer_request(&applicant, config, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
                         reason(&error).into_iter().for_each(|why| tracing::warn!("refused a connection from {from}: {why}"));
                         Next::Stay
                     })
@@ -119,7 +119,8 @@ impl BootstrapListener {
 
 /// Answers the request of another server. `seed` is the server that this one has asked to admit it.
 async fn answer_request(
-    (applicant, config): (&Applicant<'_, HostEnv>, &Config),
+    applicant: &Applicant<'_, HostEnv>,
+    config: &Config,
     seed: Option<&ListedNode>,
     listener: &Sockets,
     (stream, from): (TcpStream, SocketAddr),

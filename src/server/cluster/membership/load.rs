@@ -109,7 +109,7 @@ pub(crate) fn load(config: &Config, members: &NodeList, progress: Progress<'_>) 
         return Ok(());
     }
     open(config, Path::new(&name))
-        .and_then(|source| found(config, members, (&name, source), progress))
+        .and_then(|source| found(config, members, &name, source, progress))
         .map_err(|why| failure!("cluster-load: {why}; nothing was changed there, and there is no cluster yet"))
 }
 
@@ -151,14 +151,15 @@ fn restore(
     let backup = repository.backup(Some(number))?;
     tracing::info!("all nodes are empty: restoring {}", backup.manifest);
     let origin = backup.manifest.origin;
-    found(config, members, (&target, Found::Backup(Box::new(backup), origin)), progress)
+    found(config, members, &target, Found::Backup(Box::new(backup), origin), progress)
 }
 
 /// Creates the data of this node from a source with its name.
 fn found(
     config: &Config,
     members: &NodeList,
-    (name, source): (&str, Found),
+    name: &str,
+    source: Found,
     progress: Progress<'_>,
 ) -> Result<(), ServerError> {
     let groups = groups_in(&NodeDir::within(&config.data_dir), config)?;

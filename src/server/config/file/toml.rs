@@ -123,7 +123,7 @@ pub(super) fn rewritten(
         if section.get_ref() == USERS && before.sources.users != config.sources.users {
             table.iter().for_each(|(name, rules)| {
                 ends.push((USERS, rules.span().end));
-                edits.extend(edit_user(old, config, (name.get_ref(), name.span()), rules.span()));
+                edits.extend(edit_user(old, config, name.get_ref(), name.span(), rules.span()));
             });
         }
         for (key, value) in table {
@@ -173,7 +173,8 @@ pub(super) fn rewritten(
 fn edit_user(
     old: &str,
     config: &Config,
-    (name, key): (&str, Range<usize>),
+    name: &str,
+    key: Range<usize>,
     rules: Range<usize>,
 ) -> Option<(Range<usize>, String)> {
     match config.sources.users.get(name.as_bytes()) {

@@ -94,7 +94,7 @@ async fn serve_at_leader<IO>(
         Ok(Leader::Here(lead)) => {
             serve_under(server, cluster, lead, registration, Replayed::new(first, io), None).await
         }
-        Ok(Leader::There(node, wire)) => forward(&cluster, &client, (first, io), (node, wire)).await,
+        Ok(Leader::There(node, wire)) => forward(&cluster, &client, first, io, node, wire).await,
         Err(_) => {
             // Ignore the result: the client may be gone.
             let _ = io.write_all(NO_LEADER).await;
@@ -227,7 +227,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
             }
             (None, Some(leader)) => {
                 let client = PassedClient { may_detour: false, ..client };
-                Host::spawn("forward", pass_further(cluster, registration, client, (from, wire), leader));
+                Host::spawn("forward", pass_further(cluster, registration, client, from, wire, leader));
             }
             (None, None) => {}
         }
@@ -239,20 +239,21 @@ async fn pass_further(
     cluster: Arc<Cluster>,
     registration: Registration,
     client: PassedClient,
-    (from, io): (NodeId, Wire),
+    from: NodeId,
+    io: Wire,
     leader: NodeId,
 ) {
     if let Ok(Some(wire)) = cluster.links.pass_on(&Sockets::default(), leader, &client).await {
         tokio::select! {
             biased;
-            () = forward(&cluster, &registration.client, (Vec::new(), io), (leader, wire)) => {}
+            () = forward(&cluster, &registration.client,Vec::new(), io,leader, wire) => {}
             () = cluster.is_cut_off(Some(from)) => {}
         }
     }
 }
 
 /// Copies the bytes of a client to the leader, and those of the leader to the client.
-async fn forward<IO>(cluster: &Cluster, client: &Client, (first, io): (Vec<u8>, IO), (node, wire): (NodeId, Wire))
+async fn forward<IO>(cluster: &Cluster, client: &Client, first: Vec<u8>, io: IO, node: NodeId, wire: Wire)
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {

@@ -162,7 +162,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let (databases, id) = (self.replication.backend.databases().clone(), self.replication.new_stream_id());
         if self.options.wants_snapshot_only && !databases.stream().is_on() {
             let snapshot = on_thread(move || databases.freeze(0)).await?;
-            return self.send_snapshot(request, snapshot, (id, StreamPosition::default()), None).await;
+            return self.send_snapshot(request, snapshot, id, StreamPosition::default(), None).await;
         }
         let leading = databases.clone();
         on_thread(move || leading.lead(id)).await?;
@@ -209,7 +209,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let ReplicaCopy { moment: snapshot, id, position, reader } =
             on_thread(move || databases.copy_for_replica()).await?;
         let reader = (!self.options.wants_snapshot_only).then_some(reader);
-        self.send_snapshot(request, snapshot, (id, position), reader.as_ref()).await?;
+        self.send_snapshot(request, snapshot, id, position, reader.as_ref()).await?;
         HostEnv.reached("server.copy_sent");
         planted!(HostEnv, "server_wait_counts_loading" => {
             self.link.set_phase(SyncPhase::Online);
@@ -229,7 +229,8 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         &mut self,
         request: SyncRequest,
         snapshot: DatabaseSnapshot,
-        (id, position): (ReplicationId, StreamPosition),
+        id: ReplicationId,
+        position: StreamPosition,
         reader: Option<&Reader<HostEnv>>,
     ) -> Result<(), ServerError> {
         let (replication, began) = (self.replication.clone(), self.replication.env.now());

@@ -1,6 +1,6 @@
-//! [`Lane`]: the calls of a handle that have no outcome yet, in their order, with their timeouts and their memory.
+//! [`CallQueue`]: the calls of a handle that have no outcome yet, in their order, with their timeouts and their memory.
 //!
-//! A handle has a lane for its writes and one for its reads. A `driver` takes the calls of each to the leader.
+//! A handle has a queue for its writes and one for its reads. A `driver` takes the calls of each to the leader.
 //!
 //! **Invariants:**
 //! - A call fails with [`Unknown`](crate::ErrorKind::Unknown) unless each of its attempts is known not to have executed it.
@@ -54,7 +54,7 @@ impl Backlog {
         Ok(charge)
     }
 
-    /// Completes when all calls have ended. A view or a query ends after it has left its lane.
+    /// Completes when all calls have ended. A view or a query ends after it has left its queue.
     pub(super) async fn drained(&self) {
         self.emptied.until(|| self.calls.load(Ordering::SeqCst) == 0).await;
     }
@@ -118,7 +118,7 @@ impl Calls {
 
 /// The calls of one kind; see the module.
 #[derive(Default)]
-pub(super) struct Lane<P: Platform> {
+pub(super) struct CallQueue<P: Platform> {
     pub(super) writes: bool,
     /// The time of a call without a deadline.
     patience: Duration,
@@ -132,12 +132,12 @@ pub(super) struct Lane<P: Platform> {
     pub(super) awaited: Mutex<P, Option<(u64, oneshot::Sender<Answer>)>>,
 }
 
-impl<P: Platform> Lane<P> {
-    pub(super) fn new(writes: bool, patience: Duration) -> Arc<Lane<P>> {
-        Arc::new(Lane { writes, patience, ..Lane::default() })
+impl<P: Platform> CallQueue<P> {
+    pub(super) fn new(writes: bool, patience: Duration) -> Arc<CallQueue<P>> {
+        Arc::new(CallQueue { writes, patience, ..CallQueue::default() })
     }
 
-    /// Adds a call after all earlier ones, with a deadline after `time`. Returns its ticket, unless the lane is closed.
+    /// Adds a call after all earlier ones, with a deadline after `time`. Returns its ticket, unless the queue is closed.
     pub(super) fn push(&self, request: Vec<u8>, time: Option<Duration>, finish: Finish) -> Option<u64> {
         let mut calls = self.calls.lock();
         if let Some(error) = calls.closed.clone() {
@@ -201,7 +201,7 @@ impl<P: Platform> Lane<P> {
         }
     }
 
-    /// Waits for a call. Returns the ticket of the first one; none if the lane is closed and empty.
+    /// Waits for a call. Returns the ticket of the first one; none if the queue is closed and empty.
     pub(super) async fn first(&self) -> Option<u64> {
         let mut first = None;
         let has_news = || {
@@ -213,7 +213,7 @@ impl<P: Platform> Lane<P> {
         first
     }
 
-    /// Completes when the lane is closed, and no caller waits for an outcome.
+    /// Completes when the queue is closed, and no caller waits for an outcome.
     pub(super) async fn deserted(&self) {
         let is_deserted = |calls: &Calls| calls.closed.is_some() && calls.next_due(self.patience).is_none();
         self.thinned.until(|| is_deserted(&self.calls.lock())).await;
