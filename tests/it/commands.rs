@@ -12,7 +12,7 @@ use redis::Value;
 use crate::support::{InProcess, redis_version};
 
 /// Commands that Redis 7.0 does not have, with the version that added them.
-pub(crate) const NEWER: &[(&str, &str)] = &[
+const NEWER: &[(&str, &str)] = &[
     ("client|capa", "Valkey 8.0"),
     ("client|no-touch", "7.2"),
     ("client|setinfo", "7.2"),
@@ -41,6 +41,11 @@ pub(crate) const NEWER: &[(&str, &str)] = &[
     ("xidmprecord", "8.6"),
     ("xnack", "8.8"),
 ];
+
+/// Returns whether Redis 7.0 lacks a command. Those with a dot belong to modules of Redis 8.
+pub(crate) fn is_newer(name: &str) -> bool {
+    name.contains('.') || NEWER.iter().any(|(newer, _)| *newer == name)
+}
 
 /// Known only to a Redis that runs as a Sentinel, and only to `aikv`.
 const OTHERS: [&str; 2] = ["sentinel", "backup"];
@@ -227,7 +232,7 @@ fn commands_are_described_as_by_redis() {
         if name.split('|').next().is_some_and(|command| OTHERS.contains(&command)) {
             continue;
         }
-        if NEWER.iter().any(|(newer, _)| *newer == name) {
+        if is_newer(name) {
             assert!(!theirs.contains_key(name), "{name} is not newer");
             continue;
         }

@@ -219,6 +219,8 @@ impl Draw {
             ("unix-time-seconds", _) => self.of(&["33000000000", "34000000000", "1"]),
             ("unix-time-milliseconds", _) => self.of(&["33000000000000", "34000000000000", "1"]),
             ("timeout", _) => "0.001",
+            ("path", _) => self.of(&["$", "$", "$.a", "$..a", "$[0]", ".a"]),
+            ("json", _) => self.of(&["1", "true", r#""x""#, "[1,2]", r#"{"a":[1.5]}"#]),
             // The digests of `a` and `1`.
             ("digest", _) => self.of(&["e6c632b61e964e1f", "65cd25028f98f158"]),
             ("bound", _) => self.of(INTEGERS),

@@ -233,8 +233,10 @@ fn aikv_follows_each_peer() {
 fn each_peer_follows_aikv() {
     for peer in PEERS.into_iter().filter_map(start) {
         let aikv = InProcess::start(&[]);
-        let knows_xnack = write_commands(peer.address).contains("xnack");
-        let mut rounds = Rounds::new(aikv.address(), |name| name != "xnack" || knows_xnack);
+        let known = write_commands(peer.address);
+        // These have no older form, in which `aikv` could send them.
+        let is_new = |name: &str| name == "xnack" || name.contains('.');
+        let mut rounds = Rounds::new(aikv.address(), |name| !is_new(name) || known.contains(name));
         let mut requests = rounds.next();
         follow(peer.address, aikv.address());
         for _ in 0..Rounds::count() {

@@ -11,7 +11,7 @@ use aidb::command::COMMANDS;
 use aidb::command::registry::{Registry, Spec, WRITE};
 use redis::{Connection, Value};
 
-use crate::commands::{NEWER, Redis, items, shown};
+use crate::commands::{Redis, is_newer, items, shown};
 use crate::differential::{ask, connect, is_by_name, told};
 use crate::draw::Draw;
 use crate::support::{InProcess, Process, eventually};
@@ -48,6 +48,7 @@ pub(crate) fn content(connection: &mut Connection, databases: usize) -> BTreeSet
                 "zset" => ask(connection, &["ZRANGE", &key, "0", "-1", "WITHSCORES"]),
                 "hash" => ask(connection, &["HGETALL", &key]),
                 "stream" => ask(connection, &["XRANGE", &key, "-", "+"]),
+                "ReJSON-RL" | "MBbloom--" => ask(connection, &["DUMP", &key]),
                 _ => ask(connection, &["GET", &key]),
             };
             let expiry = shown(&ask(connection, &["PEXPIRETIME", &key]).expect("a time"));
@@ -123,7 +124,7 @@ impl Writer {
             || self.registry.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
         let specs: Vec<&Spec> = specs()
             .filter(|command| command.has(WRITE) && !LEFT_OUT.contains(&command.name))
-            .filter(|command| self.has_newer || !NEWER.iter().any(|(name, _)| *name == command.name))
+            .filter(|command| self.has_newer || !is_newer(command.name))
             .map(|found| &**found)
             .collect();
         let mut queued = 0;
@@ -152,7 +153,7 @@ impl Writer {
             };
             if queued > 0 {
                 queued -= 1;
-                if queued == 0 {
+                if queued == 0 || number + 1 == requests {
                     let _ = ask(&mut self.connection, &["EXEC"]);
                 }
             }

@@ -46,7 +46,7 @@ fn paths_select_as_in_redis() {
         JSON.GET k $.u[*]['n',"t"] => ["Al",[1,5],"b7"]
         JSON.GET k $..[?(@.id==9007199254740992)].n => ["b7"]
         JSON.GET k $.u[?(@.t[-1]>$.z&&!(@.n!='Al'))].n => ["Al"]
-        JSON.GET k $.u[?(5==@.t[*]||@.n=~"\d$")].n => ["Al","b7"]
+        JSON.GET k $.u[?(5==@.t[*]||@.n=~"\\d$")].n => ["Al","b7"]
         JSON.GET k $.u[?(!@.t)].n => ["b7"]
         JSON.GET k INDENT _ NEWLINE | SPACE ~ a-b z => {|_"a-b":~[|__1,|__2,|__3|_],|_"z":~2.0|}
         JSON.GET k $.u[?(@.id*2>1)] => -ERR invalid JSON path at position 11
