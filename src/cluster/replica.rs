@@ -281,6 +281,12 @@ impl<E: Env> ReplicaStore<E> {
         self.pending.read().bytes
     }
 
+    /// Returns whether the engine cannot flush for lack of space. The log may still have some.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.engine.lacks_space()
+    }
+
     /// Stages the entry of a cut. Returns false if the group may have that cut already, or the node does not lead any more or has
     /// no space.
     pub(super) fn stage_cut(&self, lead: LeaderTerm, id: &CutId) -> bool {

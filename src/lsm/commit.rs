@@ -625,7 +625,8 @@ impl<E: Env> Core<E> {
             if writing.tree.dead.is_watched() {
                 writing.tree.dead.remove_key(operation.key, operation.kind);
             }
-            if writing.is_full() && full.last() != Some(&operation.keyspace) {
+            let ends = operation.kind == ValueKind::RangeDelete && self.switches_after_range_delete(operation.keyspace);
+            if (ends || writing.is_full()) && full.last() != Some(&operation.keyspace) {
                 full.push(operation.keyspace);
             }
             self.env.yield_point();

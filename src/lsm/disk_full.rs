@@ -6,7 +6,7 @@
 //!
 //! 1. A write to the log or MANIFEST that finds no space is repeated with space lent by the [`Reserve`]. For the log this applies only to
 //!    writes with range deletes.
-//! 2. Each memtable with range tombstones is flushed, however little they cover.
+//! 2. Each memtable with range tombstones is flushed, however little they cover. Later writes go to the next one.
 //! 3. It is flushed together with all older ones of its keyspace, to one table, without the entries it covers. That table overwrites the
 //!    reserve. So recovery needs no more space if nearly all data was deleted.
 //! 4. Log segments that are not needed are deleted instead of being kept for reuse.
@@ -40,6 +40,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const WORTH_BYTES: u64 = 1 << 20;
 /// Space for one edit of the MANIFEST, unless keys are very long or tables very numerous.
 const EDIT_BYTES: u64 = 4 << 10;
+
+/// Range deletes end their memtable at once only while fewer full ones than this wait, since each read passes all of them.
+const WAITING_MAX: usize = 16;
 
 /// The known state of the device's space.
 pub(super) struct SpaceMonitor<E: Env> {
@@ -96,6 +99,14 @@ impl<E: Env> SpaceMonitor<E> {
     }
 }
 
+#[cfg(feature = "replicated")]
+impl<E: Env> super::Engine<E> {
+    /// Returns whether a write has found no space, and no flush has succeeded since.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.core().space.is_full()
+    }
+}
+
 impl<E: Env> Core<E> {
     /// Ensures space for an edit of the MANIFEST, before its table takes the rest of the reserve.
     fn make_room_in_manifest(&self) -> Result<()> {
@@ -129,6 +140,11 @@ impl<E: Env> Core<E> {
     /// Returns true if the memtable of `keyspace` must be flushed even if there are already too many full ones.
     pub(super) fn is_way_out(&self, state: &State<E>, keyspace: u32) -> bool {
         self.space.is_full() && state.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.has_ranges())
+    }
+
+    /// Returns true if a range delete is the last commit of its memtable. Later values might not fit into the table that frees the device.
+    pub(super) fn switches_after_range_delete(&self, keyspace: u32) -> bool {
+        self.space.is_full() && self.state.lock().trees[&keyspace].immutables.len() < WAITING_MAX
     }
 
     /// Switches memtables that free space once they are in a table. Called by the flush thread, which does not wait for a commit leader but

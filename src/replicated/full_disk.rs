@@ -2,7 +2,7 @@
 //!
 //! The log then has little space left, and an entry that does not fit ends the leadership. So that space is for writes that free more. Short
 //! range deletes always pass. Other batches that delete share a part of it. The engine frees a full disk only for range deletes, so their
-//! deletes become ranges of one key.
+//! deletes become ranges of one key. That begins when a flush fails, although the log may have space for long.
 
 use super::format::{USER_KEYS, is_reply_key, successor};
 use crate::base::Result;
@@ -13,6 +13,8 @@ use crate::lsm::WriteBatch;
 const LOG_PART: u64 = 1024;
 const BYTES_MIN: u64 = 4 << 10;
 const BYTES_MAX: u64 = 32 << 10;
+/// The longest batch whose deletes become ranges while the log has space.
+const RANGES_BYTES_MAX: usize = 1 << 20;
 /// The bytes that an entry needs in the log beside its writes.
 const ENTRY_BYTES: u64 = 192;
 
@@ -21,12 +23,20 @@ const ENTRY_BYTES: u64 = 192;
 pub(super) struct Allowance(u64);
 
 impl Allowance {
-    /// Returns the batch to stage for `batch`, or the error of `room`.
-    pub(super) fn admit(&mut self, batch: WriteBatch, room: Result<()>, log_bytes: u64) -> Result<WriteBatch> {
-        let Err(full) = room else {
+    /// Returns the batch to stage for `batch`, or the error of `room`. The disk `is_tight` while flushes fail.
+    pub(super) fn admit(
+        &mut self,
+        batch: WriteBatch,
+        room: Result<()>,
+        is_tight: bool,
+        log_bytes: u64,
+    ) -> Result<WriteBatch> {
+        if room.is_ok() {
             self.0 = 0;
-            return Ok(batch);
-        };
+            if !is_tight {
+                return Ok(batch);
+            }
+        }
         let (mut admitted, mut has_range, mut deletes, mut puts) = (WriteBatch::new(), false, false, false);
         for write in batch.iter() {
             match write.kind {
@@ -42,6 +52,8 @@ impl Allowance {
             has_range |= write.kind == ValueKind::RangeDelete;
             puts |= write.kind == ValueKind::Put && write.key.starts_with(USER_KEYS.0);
         }
+        // As ranges, many deletes might exceed the size of an entry.
+        let Err(full) = room else { return Ok(if admitted.bytes() <= RANGES_BYTES_MAX { admitted } else { batch }) };
         let (bytes, bytes_max) =
             (admitted.bytes() as u64 + ENTRY_BYTES, (log_bytes / LOG_PART).clamp(BYTES_MIN, BYTES_MAX));
         if !has_range || puts || bytes > bytes_max {

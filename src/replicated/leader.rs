@@ -99,7 +99,8 @@ impl<'n, P: Platform> Leader<'n, P> {
             batch.put(format::TIME, numbered(state.now_ms, &[]));
         }
         let room = self.store.replica.check_room();
-        self.store.write(&mut state.allowance.admit(batch, room, self.node.cluster.log_bytes)?)?;
+        let is_tight = self.store.replica.lacks_space();
+        self.store.write(&mut state.allowance.admit(batch, room, is_tight, self.node.cluster.log_bytes)?)?;
         state.stored_ms = state.now_ms;
         Ok(())
     }

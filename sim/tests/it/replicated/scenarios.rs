@@ -312,3 +312,25 @@ fn deletes_of_keys_free_a_full_disk_after_a_restart() {
         db.write(batch)
     });
 }
+
+#[test]
+fn writes_right_after_a_range_delete_do_not_keep_the_disk_full() {
+    use aidb::env::{Disk, DiskFile, OpenMode};
+    scenario_on(Some(4 << 20), 1, |node, _: &()| {
+        let (env, value) = (node.env(), noise(&node.env(), 100_000));
+        env.disk().open("/other".as_ref(), OpenMode::CreateNew).unwrap().write_at(&[1; 400_000], 0).unwrap();
+        let db =
+            Replicated::open_in(node.env(), "/db", Cluster::over(node.net()).log_bytes(16 << 20), Options::default())?;
+        let fill = || (0..=255).take_while(|key| db.put([*key], &value).is_ok()).count();
+        let written = fill();
+        env.disk().remove("/other".as_ref()).unwrap();
+        env.sleep(10 * SECOND);
+        let mut batch = WriteBatch::new();
+        batch.delete_range::<&[u8]>(..);
+        db.write(batch)?;
+        let early = fill();
+        env.sleep(10 * SECOND);
+        assert!(early > 0 && early + fill() > written / 3, "{early} values at once");
+        Ok(())
+    });
+}
