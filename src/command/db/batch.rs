@@ -90,6 +90,12 @@ impl CommitFailure {
         &self.error
     }
 
+    /// Returns whether the reply that ends at `end` came before the first change. It stays where it is.
+    #[doc(hidden)]
+    pub fn spares(&self, end: usize) -> bool {
+        self.replies.first().is_none_or(|(first, _)| end <= *first)
+    }
+
     /// Replaces each wrong reply with an error. `out` is the encoder of the batch, to which the caller has only appended since.
     pub fn rewrite(&self, out: &mut Encoder) {
         // The reply of a blocked client was already removed.

@@ -455,7 +455,6 @@ impl Backend {
 
     /// Executes a run. Returns `None`, with nothing changed, if its first request needs more locks.
     fn attempt(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> Option<RunReport> {
-        let noted = run.writes.as_ref().map_or(0, |writes| writes.len());
         let mut report = RunReport { start: out.len(), ..RunReport::default() };
         let held = match self.hold(run, plan) {
             Ok(held) => held,
@@ -489,8 +488,8 @@ impl Backend {
             Ok(commit) => report.stored = commit.position.is_some(),
             Err(failure) => {
                 if let Some(writes) = &mut run.writes {
-                    // Their replies are errors, at other positions.
-                    writes.truncate(noted);
+                    // The others become errors, at other positions. A write without an effect still needs the sync.
+                    writes.retain(|reply| failure.spares(reply.end));
                 }
                 self.take_back(&failure, &mut report, out);
             }
