@@ -265,6 +265,25 @@ fn a_change_counts_once_the_log_knows_that_it_is_committed() {
 }
 
 #[test]
+fn a_follower_logs_that_a_change_is_committed() {
+    let logged_commit = |bug: Option<&'static str>| {
+        let env = TestEnv::below();
+        bug.into_iter().for_each(|bug| env.plant(bug));
+        let (log, group) = log_in(&env, 0);
+        let mut node = Alone { log, core: RaftCore::new(group, replica(), 0, 7).unwrap() };
+        let change =
+            Entry { mark: EntryId { index: 2, term: 2 }, data: MemberChange::learner(ReplicaId(4)).encode().into() };
+        node.step(Message { index: 1, log_term: 1, entries: vec![change], ..message(MessageKind::AppendEntries, 2) })
+            .unwrap();
+        settle(&mut node);
+        node.step(Message { commit: 2, ..message(MessageKind::Heartbeat, 2) }).unwrap();
+        assert_eq!(settle(&mut node).1.committed.len(), 1);
+        node.core.log().hard_state().commit
+    };
+    assert_eq!((logged_commit(None), logged_commit(Some("raft_member_commit_not_synced"))), (2, 1));
+}
+
+#[test]
 fn the_next_change_waits_until_a_majority_knows_the_last_one() {
     let may_change = |bug: Option<&'static str>| {
         let env = TestEnv::below();

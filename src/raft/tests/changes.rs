@@ -128,7 +128,7 @@ fn members_change_and_nothing_is_lost() {
 }
 
 /// Bugs that only a change of the members shows.
-pub(super) const BUGS: [&str; 2] = ["raft_member_commit_not_synced", "raft_learner_promoted_early"];
+pub(super) const BUGS: [&str; 1] = ["raft_learner_promoted_early"];
 
 /// Returns a cluster whose third node has just dropped its replica of the first group.
 fn with_dropped_replica(bug: Option<&'static str>) -> Cluster {
