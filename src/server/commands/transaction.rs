@@ -324,7 +324,15 @@ fn attempt(
     batch.serve(0);
     server.tracking.read(state.client.id, batch.take_reads());
     let ran_write_command = batch.ran_write_command();
-    let committed = batch.commit_and_notify(|plan| server.publisher.announce(state.group, plan, state.client.id));
+    // Any node runs a transaction without data, and it may never lead `state.group`.
+    let has_group = !server.is_divided()
+        || !state.watching.keys.is_empty()
+        || requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Data(_)));
+    planted!(HostEnv, "cluster_messages_await_other_group" => let has_group = true);
+    let committed = batch.commit_and_notify(|plan| match has_group {
+        true => server.publisher.announce(state.group, plan, state.client.id),
+        false => server.publisher.announce_without_group(plan, state.client.id),
+    });
     conclude(server, state, committed, ran_write_command);
     Some(flow)
 }

@@ -123,6 +123,14 @@ impl Publisher {
         }
     }
 
+    /// Sends the messages of a transaction that has run in no group. They wait only for earlier ones of their client.
+    pub(crate) fn announce_without_group(&self, plan: &Plan, author: u64) {
+        let posts: Vec<_> =
+            plan.messages().iter().map(|message| Post { is_event: false, message: message.clone().into() }).collect();
+        let mut outbox = self.outbox.lock();
+        if outbox.has_client(author) { outbox.push(author, None, posts) } else { self.send(&posts) }
+    }
+
     /// Sends messages with no others between them. Events go to all nodes if `cluster-keyspace-events` says so.
     fn send(&self, posts: &[Post]) {
         for Post { is_event, message: Message { kind, channel, text } } in posts {
