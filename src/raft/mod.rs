@@ -132,6 +132,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
         "a node gets no more entries if it had all that is in the snapshot it was offered",
     ),
     ("raft_snapshot_beside_index", "the data of a snapshot is later than its index says"),
+    ("raft_snapshot_keeps_unfinished", "a second snapshot for a follower keeps keys of an unfinished first one"),
     ("raft_sync_error_ignored", "a node goes on after the device has failed to keep something (D4)"),
     ("raft_tombstone_not_synced", "the data of a replica is deleted while a crash may bring its log back (D7)"),
     ("raft_vote_before_sync", "a vote, or a request for one, leaves before it is durable (D1)"),

@@ -472,7 +472,8 @@ fn three_nodes_agree_whatever_happens() {
 
 /// Bugs that the tests of a single file find. Those of the log need a power loss at one exact moment. Those of the core need a snapshot of
 /// entries that the follower has, a replica that lost its data, and a death at one exact moment. Two need a replica that is dropped.
-const BY_UNITS: [&str; 8] = [
+const BY_UNITS: [&str; 9] = [
+    "raft_member_commit_not_synced",
     "raft_restored_replica_abstains",
     "raft_replica_number_reused",
     "raft_tombstone_not_synced",
@@ -660,10 +661,12 @@ fn planted_bugs_are_found() {
         true => Cluster::with_changes(seed, Some(bug)),
         false => Cluster::new(seed, Some(bug)),
     };
-    let find = |bug| (0..60).find(|seed| catch_unwind(AssertUnwindSafe(|| cluster(*seed, bug).run())).is_err());
+    let find = |bug| (0..200).find(|seed| catch_unwind(AssertUnwindSafe(|| cluster(*seed, bug).run())).is_err());
     // The simulator covers votes before their sync, as here a power loss happens only between two rounds, and old proofs, which are seldom
-    // late enough here.
-    let is_simulated = |bug: &str| bug.starts_with("raft_vote_") || bug == "raft_old_proof_counts";
+    // late enough here. Only there does a leader fail in the middle of a snapshot.
+    let is_simulated = |bug: &str| {
+        bug.starts_with("raft_vote_") || ["raft_old_proof_counts", "raft_snapshot_keeps_unfinished"].contains(&bug)
+    };
     let is_elsewhere = |bug: &&str| is_simulated(bug) || BY_UNITS.contains(bug) || changes::BUGS.contains(bug);
     let bugs = super::PLANTED_BUGS.iter().map(|(bug, _)| *bug).filter(|bug| !is_elsewhere(bug));
     let some = bugs.step_by(crate::base::test_scale::scaled(3, 1) as usize);

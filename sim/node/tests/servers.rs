@@ -109,6 +109,18 @@ fn messages_follow_the_order_of_commits() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_transaction_without_keys_publishes_at_any_node() {
+    let cluster = (Topology::Cluster { nodes: 3, groups: 2 }, &[][..]);
+    finds(
+        "cluster_messages_await_other_group",
+        "lost-message",
+        cluster,
+        "hello 3,subscribe news|multi,publish news #,exec",
+    );
+}
+
+#[test]
 fn scripts_that_list_keys_are_isolated() {
     finds("cmd_listing_unlocked", "wrong-reply", SINGLE, "LUA seat#;keys *;set seat# 1");
 }

@@ -34,6 +34,8 @@ const RETRY_NS: u64 = 1_000_000_000;
 const ATTEMPTS_MAX: u32 = 120;
 /// One read in this many returns only a part of a segment.
 const SPLIT_ONE_IN: u64 = 8;
+/// One write in this many takes only a part of its bytes.
+const SHORT_ONE_IN: u64 = 32;
 /// The first port that the system chooses by itself.
 const FIRST_FREE_PORT: u16 = 32_768;
 /// The address of clients in the plan of faults.
@@ -97,7 +99,8 @@ pub(crate) struct Tcp {
     listeners: BTreeMap<usize, Backlog>,
     /// Counts listeners and chosen ports.
     numbers: usize,
-    reads: u64,
+    /// Counts reads and writes.
+    transfers: u64,
     /// The end of the cut from one node to another, for the cuts of a workload.
     pub(crate) cuts: BTreeMap<(u8, u8), u64>,
     /// The most bytes that one write takes, if a workload limits them.
@@ -312,8 +315,8 @@ impl Stream {
         if own.segments.is_empty() {
             return Poll::Ready(own.ends_ns.map(|_| 0).ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
         }
-        tcp.reads += 1;
-        let (bits, mut count) = (roll(world.seed(), "read", tcp.reads), 0);
+        tcp.transfers += 1;
+        let (bits, mut count) = (roll(world.seed(), "read", tcp.transfers), 0);
         while let Some((_, bytes)) =
             own.segments.front_mut().filter(|(at_ns, _)| *at_ns <= now_ns && count < buffer.len())
         {
@@ -357,6 +360,10 @@ impl Stream {
         if bytes.is_empty() || resets_ns.is_some() {
             return Poll::Ready(Ok(bytes.len()));
         }
+        tcp.transfers += 1;
+        let bits = roll(world.seed(), "write", tcp.transfers);
+        let bytes =
+            if bits.is_multiple_of(SHORT_ONE_IN) { &bytes[..=(bits >> 8) as usize % bytes.len()] } else { bytes };
         let hash = if world.machines.borrow().are_apart { bytes.len() as u64 } else { hash64(bytes, 0) };
         let describe =
             || format!("{} bytes to {}: {}", bytes.len(), link.1, bytes[..bytes.len().min(40)].escape_ascii());

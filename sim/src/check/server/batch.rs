@@ -251,7 +251,14 @@ impl ServerModel {
             batch.number = Some(self.history.append(branch, batch.changes.clone()));
         }
         copy.content = Some(content);
-        batch.messages = self.place_messages(place, commit.plan, batch.began);
+        // A transaction without data belongs to none of several groups.
+        if self.groups == 1
+            || !commit.is_transaction
+            || !batch.commands.is_empty()
+            || self.watches.iter().any(|watch| watch.place == place)
+        {
+            batch.messages = self.place_messages(place, commit, batch.began);
+        }
         self.batches.insert(place.fiber, batch);
         Ok(())
     }
@@ -400,18 +407,17 @@ impl ServerModel {
         } else if let Some(number) = batch.number {
             [&mut copy.has, &mut copy.own, &mut copy.ever].into_iter().for_each(|set| set.insert(number));
         }
-        for KeyChange { key, before, after, unit, request } in batch.changes.iter().filter(|_| is_stored) {
-            let modifies = is_modified(before.as_ref(), after.as_ref());
+        for change @ KeyChange { key, after, unit, request, .. } in batch.changes.iter().filter(|_| is_stored) {
+            // A request counts as a whole: two swaps in one script leave the databases as they were.
+            let own = || batch.changes.iter().filter(|other| other.key == *key && Rc::ptr_eq(&other.request, request));
+            let (first, last) = (own().next().unwrap_or(change), own().next_back().unwrap_or(change));
+            let modifies = is_modified(first.before.as_ref(), last.after.as_ref());
             self.modified.extend(
                 modifies.then(|| ((place.node, key.1.clone()), (*unit, now, place.fiber))).filter(|_| *key != LIBRARY),
             );
-            // Two swaps in one script leave the databases as they were.
-            let lasts = !batch.changes.iter().any(|other| {
-                other.key == *key && Rc::ptr_eq(&other.request, request) && !std::ptr::eq(&other.key, key)
-            });
             for watch in self.watches.iter_mut().filter(|watch| watch.place.node == place.node && watch.key == *key) {
-                let is_alive = after.as_ref().is_some_and(|value| !value.is_due(self.horizon_ms));
-                watch.is_changed |= modifies && lasts && (watch.value.is_some() || is_alive);
+                let is_alive = last.after.as_ref().is_some_and(|value| !value.is_due(self.horizon_ms));
+                watch.is_changed |= modifies && (watch.value.is_some() || is_alive);
                 watch.is_touched |= watch.value.is_some() || after.is_some();
             }
         }
@@ -421,7 +427,7 @@ impl ServerModel {
         if batch.is_relayed && is_stored && !batch.commands.is_empty() && copy.content.is_some() {
             self.adopt(place, "after a batch of its master")?;
         }
-        self.commit_messages(&batch.messages, is_stored);
+        self.commit_messages(place, &batch.messages, is_stored);
         self.hand_over(place, batch, is_stored, has_written);
         Ok(())
     }

@@ -78,7 +78,16 @@ impl KeyValue {
             Some(Kind::Zset) => (Value::Zset(BTreeMap::new()), true),
             Some(Kind::Hash) => (Value::Hash(BTreeMap::new()), true),
             Some(Kind::Stream) => (Value::Stream(Default::default()), true),
-            kind => (Value::String(Vec::new()), kind == Some(Kind::String)),
+            Some(kind) => (Value::String(Vec::new()), kind == Kind::String),
+            // The value of a module is compared byte by byte.
+            None => {
+                return KeyValue::new(
+                    Entry { value: Value::String(payload.clone()), expiry },
+                    payload,
+                    Vec::new(),
+                    false,
+                );
+            }
         };
         let (mut rest, mut group, mut consumer) = (Vec::new(), Vec::new(), Vec::new());
         let read = rdb::read_payload(&payload, &mut |piece| {

@@ -206,7 +206,10 @@ impl WriteHistory {
     /// # Errors
     /// The text names the first one that it lacks.
     pub(super) fn require(&self, has: &WriteSet, promised: &WriteSet) -> Result<(), String> {
-        let Some(number) = promised.without(has).numbers().next() else { return Ok(()) };
+        // A push that a blocked client has taken at once leaves no trace.
+        let shows =
+            |number: &usize| self.writes[*number].changes.iter().fold(0, |sum, change| sum ^ change.delta(0)) != 0;
+        let Some(number) = promised.without(has).numbers().find(shows) else { return Ok(()) };
         let KeyChange { key, request, .. } = &self.writes[number].changes[0];
         Err(format!("database {}, key {} lacks {request}", key.0 as isize, key.1.escape_ascii()))
     }

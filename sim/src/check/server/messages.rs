@@ -7,7 +7,8 @@ use super::session::SessionModel;
 use super::{Judged, Place, ServerModel, Words, ensure, script_calls};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
-use aidb::command::{Plan, glob};
+use aidb::command::db::ObservedCommit;
+use aidb::command::glob;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A message or a keyspace event.
@@ -22,9 +23,11 @@ pub(super) struct Post {
     is_undone: bool,
     /// When it was requested; where and when it was known to have left.
     begun: Time,
-    left: Option<(u8, Time)>,
+    left: BTreeMap<u8, Time>,
     /// The place of its batch, with the beginning and the end.
     batch: Option<(Place, Time, Time)>,
+    /// The same for its master's batch, which decides the order at all nodes.
+    origin: Option<(Place, Time, Time)>,
 }
 
 /// The subscriptions of a session, by the first letter of their messages and their name.
@@ -60,7 +63,7 @@ impl Post {
     }
 
     fn precedes(&self, other: &Post) -> bool {
-        let batches = self.batch.zip(other.batch);
+        let batches = self.origin.zip(other.origin);
         let is_earlier = batches.is_some_and(|((own, _, ended), (place, began, _))| {
             (own.node, own.group) == (place.node, place.group) && ended < began
         });
@@ -98,19 +101,20 @@ impl ServerModel {
     }
 
     pub(super) fn note_published(&mut self, place: Place, text: &[u8]) {
-        // At a node, the messages of a batch wait for all earlier batches, and later ones of its client wait with them.
-        if self.is_cluster && self.posts.iter().any(|post| post.batch.is_some_and(|(own, ..)| own.fiber == place.fiber))
+        // The messages of a batch follow earlier ones, which may wait for another group. Later ones of its client wait with them.
+        if self.groups > 1 && self.posts.iter().any(|post| post.batch.is_some_and(|(own, ..)| own.fiber == place.fiber))
         {
             return;
         }
         self.posts
             .iter_mut()
             .filter(|post| post.text == text)
-            .for_each(|post| post.left = Some((place.node, self.clock)));
+            .for_each(|post| _ = post.left.entry(place.node).or_insert(self.clock));
     }
 
     /// Gives the messages and events of a batch their place. Returns their numbers.
-    pub(super) fn place_messages(&mut self, place: Place, plan: &Plan, began: Time) -> Vec<usize> {
+    pub(super) fn place_messages(&mut self, place: Place, commit: &ObservedCommit<'_>, began: Time) -> Vec<usize> {
+        let plan = commit.plan;
         let find = |text: &Vec<u8>| self.posts.iter().rposition(|post| post.text == *text);
         let mut numbers: Vec<usize> = plan.messages().iter().filter_map(|message| find(&message.text)).collect();
         let has_events = self.setting(place.node, "notify-keyspace-events") == "EA";
@@ -119,17 +123,23 @@ impl ServerModel {
             let channel = format!("__keyevent@{}__:{}", change.db, change.event).into();
             self.posts.push(Post { channel, text: change.key.to_vec(), begun: began, ..Post::default() });
         }
-        numbers.iter().for_each(|number| self.posts[*number].batch = Some((place, began, Time::MAX)));
+        for number in &numbers {
+            let post = &mut self.posts[*number];
+            post.batch = Some((place, began, Time::MAX));
+            post.origin = if commit.is_relayed { post.origin } else { post.batch };
+        }
         numbers
     }
 
-    pub(super) fn commit_messages(&mut self, numbers: &[usize], is_stored: bool) {
+    pub(super) fn commit_messages(&mut self, place: Place, numbers: &[usize], is_stored: bool) {
         for number in numbers {
             let post = &mut self.posts[*number];
-            post.batch = post.batch.map(|(place, began, _)| (place, began, self.clock));
-            post.left =
-                post.batch.filter(|_| is_stored && !self.is_cluster).map(|(place, _, ended)| (place.node, ended));
-            post.is_undone |= !is_stored;
+            // A replica may have the message before its master's batch ends.
+            for (.., ended) in post.batch.iter_mut().chain(&mut post.origin).filter(|(own, ..)| *own == place) {
+                *ended = self.clock;
+            }
+            post.left.extend((is_stored && !self.is_cluster).then_some((place.node, self.clock)));
+            post.is_undone |= !is_stored && post.origin.is_some_and(|(own, ..)| own == place);
         }
     }
 
@@ -151,7 +161,7 @@ impl ServerModel {
             return Ok(());
         }
         let is_here = |post: &Post| {
-            post.batch.map(|(place, ..)| place.node).or(post.left.map(|left| left.0)) == Some(session.place.node)
+            post.batch.map(|(place, ..)| place.node).or(post.left.keys().next().copied()) == Some(session.place.node)
         };
         // A replica that restarts, or has another master, may pass a message on again.
         let is_new = |(number, post): &&(usize, &Post)| !subscription.received.contains(number) || !is_here(post);
@@ -178,8 +188,7 @@ impl ServerModel {
                 format!("a subscription outlasts its right; {}", key.1.escape_ascii())
             })?;
             for (number, post) in self.posts.iter().enumerate().filter(|(_, post)| post.begun > subscription.since) {
-                let is_owed = post.left.is_some_and(|(node, left)| node == session.place.node && left < sent)
-                    && post.reaches(key);
+                let is_owed = post.left.get(&session.place.node).is_some_and(|left| *left < sent) && post.reaches(key);
                 ensure(!is_owed || subscription.received.contains(&number), "lost-message", || {
                     format!("a subscriber misses a message; {}", post.show())
                 })?;

@@ -75,6 +75,8 @@ pub(crate) struct ServerModel {
     /// The nodes that seem to have promised more than their disks have.
     pub(crate) suspects: Vec<u8>,
     pub(crate) counts: Counts,
+    /// Counts the loads that have begun.
+    pub(crate) loads: u64,
 
     reference: reference::Reference,
     history: history::WriteHistory,

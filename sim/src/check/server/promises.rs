@@ -14,9 +14,10 @@ use super::history::WriteSet;
 use super::session::Execution;
 use super::{Judged, Place, ServerModel, disk, ensure, show, spec_of, wall};
 use crate::check::evidence::Time;
+use crate::check::redis::reply::Reply;
 use crate::host::world;
 use aidb::command::db::Occasion;
-use aidb::command::registry::WRITE;
+use aidb::command::registry::{BLOCKING, Spec, WRITE};
 use aidb::command::slot::{part_of, slot};
 use std::collections::BTreeMap;
 
@@ -93,6 +94,7 @@ impl ServerModel {
     /// Judges the promise in a reply that leaves a node.
     pub(super) fn acknowledge(&mut self, execution: &Execution) -> Judged {
         let Execution { command, place, began, rests_on, required, .. } = execution;
+        let has_timed_out = |spec: &Spec| spec.has(BLOCKING) && command.reply == Reply::Null;
         let mut promised = rests_on.clone();
         if self.is_cluster {
             self.require_answer(*place, *began, || show(&command.args))?;
@@ -100,7 +102,9 @@ impl ServerModel {
             judged.map_err(|why| {
                 ("lost-write", format!("a reply misses an acknowledged write; {}: {why}", show(&command.args)))
             })?;
-        } else if execution.write.is_some() || spec_of(&command.args).is_some_and(|spec| spec.has(WRITE)) {
+        } else if execution.write.is_some()
+            || spec_of(&command.args).is_some_and(|spec| spec.has(WRITE) && !has_timed_out(spec))
+        {
             promised = promised.within(&self.copy(*place).own);
             if self.has_log(place.node) {
                 self.copy(*place).kept.add(&promised);
@@ -154,7 +158,10 @@ impl ServerModel {
         if is_local == Some(true) {
             self.promise_durable(place, &write, last.disk_seq);
         }
-        let having = self.copies.iter().filter(|((node, _), copy)| *node != place.node && copy.ever.has(number));
+        let having = self
+            .copies
+            .iter()
+            .filter(|((node, _), copy)| *node != place.node && (copy.ever.has(number) || copy.is_unreadable));
         let having: Vec<_> = having.map(|((node, _), copy)| (*node, copy.has.has(number), copy.disk_seq)).collect();
         let why =
             || format!("a master counts a replica that lacks a write; {replicas} for {}", show(&last.command.args));
@@ -194,11 +201,16 @@ impl ServerModel {
         copy.has = has.map_err(|why| ("copy-apart", format!("a node has data that no master had, {when}; {why}")))?;
         copy.ever.add(&copy.has);
         copy.branch = None;
+        let discarded = copy.ever.without(&copy.has);
+        if !self.is_cluster && (self.may_discard || !self.has_log(place.node)) {
+            self.excused.add(&discarded);
+        }
         Ok(())
     }
 
     /// Records that a load is about to replace a node's data, by other data if it `may_differ`.
     pub(super) fn begin_replacement(&mut self, place: Place, may_differ: bool) {
+        self.loads += 1;
         let copy = self.copy(place);
         copy.content = None;
         if may_differ && copy.is_loaded {
@@ -246,9 +258,6 @@ impl ServerModel {
         if is_cluster {
             return Ok(());
         }
-        if self.may_discard || !self.has_log(place.node) {
-            self.excused.add(&copy.ever.without(&copy.has));
-        }
         [&copy.kept, &copy.durable].into_iter().for_each(|writes| promised.add(writes));
         self.history
             .require(&copy.has, &promised)
@@ -276,7 +285,10 @@ impl ServerModel {
     /// Checks that a master has every acknowledged write without an excuse, and that all nodes at its offset have its content.
     pub(crate) fn judge_settled(&mut self, master: u8) -> Judged {
         let (horizon_ms, own) = (self.horizon(), &self.copies[&(master, 0)]);
-        let judged = self.history.require(&own.has, &self.acknowledged_before(Time::MAX));
+        // Writes that have expired or undone each other may count for only one of two equal copies.
+        let mut has = WriteSet::default();
+        self.copies.values().for_each(|copy| has.add(&copy.has));
+        let judged = self.history.require(&has, &self.acknowledged_before(Time::MAX));
         judged.map_err(|why| ("lost-write", format!("the last master misses an acknowledged write; {why}")))?;
         for (found, expected) in self.copies.values().filter_map(|copy| copy.content.as_ref().zip(own.content.as_ref()))
         {

@@ -6,12 +6,15 @@ use super::process::{self, Asked, encode};
 use super::shared::Shared;
 use crate::check::linear::Call;
 use crate::check::{errors, linear};
+use crate::host::world;
 use crate::net::SimNet;
 use crate::profile::Run;
 use crate::profile::steps::StepId;
 use crate::{SimEnv, SimJoin, Violation, WorldConfig, roll};
 use aidb::cluster::Node;
 use aidb::env::{Env, EnvJoin};
+use std::any::Any;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +26,8 @@ const HEALED: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The interval of the checks whether all nodes have the same content.
 const LOOK: Duration = Duration::from_millis(100);
+/// The most nodes that a run kills during snapshots.
+const KILLS_MAX: u32 = 6;
 
 /// Runs `workload` in `world`.
 pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
@@ -54,6 +59,9 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
 fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
     let nodes = 1..=shared.workload().nodes;
     let net = SimNet::new(OUTSIDE, shared.workload().nodes);
+    if roll(seed, "copies", 0).is_multiple_of(3) {
+        interrupt_copies(shared.clone(), seed);
+    }
     let supervisor = |node| {
         let (mine, shared) = (env.clone(), shared.clone());
         env.spawn_local(format!("keeper of node {node}"), move || keep_up(&mine, &shared, node))
@@ -81,6 +89,28 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
     shared.with(|state| state.is_over = true);
     close(&net, shared);
     supervisors.into_iter().for_each(|supervisor| _ = supervisor.join());
+}
+
+/// Cuts snapshots into small parts, and at times kills a node between two of them.
+fn interrupt_copies(shared: Shared, seed: u64) {
+    let (nodes, parts, kills) = (shared.workload().nodes, Cell::new(0), Cell::new(0));
+    for node in 1..=nodes {
+        world()
+            .machines
+            .borrow_mut()
+            .get(node)
+            .limits
+            .extend([("cluster.part_bytes", 100), ("cluster.parts_at_once", 1)]);
+    }
+    let observer = move |event: &dyn Any| {
+        if event.downcast_ref() == Some(&"raft.snapshot_part_stored") && !shared.with(|state| state.is_healing) {
+            let node = 1 + roll(seed, "part", parts.replace(parts.get() + 1)) % (3 * u64::from(nodes));
+            if node <= nodes.into() && kills.replace(kills.get() + 1) < KILLS_MAX {
+                SimEnv::RUNNING.crash_nodes(Some(node as u8), None);
+            }
+        }
+    };
+    assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
 }
 
 /// Starts a node, and restarts it whenever it ends, until the run is over.

@@ -145,7 +145,7 @@ impl Connection {
         self.write_bytes(&encode(commands), deadline_ns)
     }
 
-    fn port(&self) -> u16 {
+    pub(super) fn port(&self) -> u16 {
         self.stream.address().port()
     }
 

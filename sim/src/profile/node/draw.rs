@@ -1,6 +1,7 @@
 //! Draws requests and settings from the server's tables, so that a new command or setting needs no line here.
 //!
-//! A seed takes a few commands, and few keys and words for them. So its requests meet, and repeat one pattern for long.
+//! A seed takes a few commands, and few keys and words for them. So its requests meet, and repeat one pattern for long. Half of the
+//! seeds move on to other commands after a few talks.
 
 use super::metadata::TUNED;
 use super::{Program, specs};
@@ -30,6 +31,7 @@ pub(super) struct Draw {
     pub(super) random: Salted,
     /// The commands, each as often as its weight.
     commands: Vec<&'static Spec>,
+    may_flush: bool,
     /// The keys of each type.
     keys: u64,
     pub(super) databases: u64,
@@ -60,16 +62,45 @@ impl Salted {
 }
 
 impl Draw {
-    /// Chooses the commands of a seed. Without `may_flush` none of them removes the keys of other steps.
+    /// Without `may_flush` no command removes the keys of other steps.
     pub(super) fn new(seed: u64, databases: u64, may_flush: bool) -> Draw {
         let mut random = Salted::new(seed);
+        let (keys, elements_max, bytes_max) = (
+            random.pick(&[1, 2, 2, 4]),
+            random.pick(&[2, 2, 3, 3, 10, 80, 190]),
+            random.pick(&[10, 10, 10, 100, 100, 1500, 9000, 20_000]),
+        );
+        let (commands, tag) = (Vec::new(), "");
+        let mut draw = Draw {
+            random,
+            commands,
+            may_flush,
+            keys,
+            databases,
+            elements_max,
+            bytes_max,
+            tag,
+            is_odd: false,
+            serial: 0,
+        };
+        draw.choose_commands();
+        draw
+    }
+
+    /// Chooses the commands of the next requests. One write leads: it gets a fifth of them, so that its rarer forms are met too.
+    pub(super) fn choose_commands(&mut self) {
+        let (random, may_flush) = (&mut self.random, self.may_flush);
         let is_data = |spec: &&Spec| {
             spec.flags & (WRITE | READONLY) != 0 && spec.group.name != "scripting" && !INTERNAL.contains(&spec.name)
         };
         let all: Vec<&Spec> = specs().values().copied().filter(is_data).filter(|spec| spec.name != "lolwut").collect();
         let typed: Vec<_> =
             all.iter().map(|spec| spec.group.name).filter(|group| !["generic", "server"].contains(group)).collect();
-        let groups: Vec<_> = (0..random.pick(&[1, 1, 2, 5])).map(|_| random.pick(&typed)).collect();
+        let leading = *random.pick(&Vec::from_iter(all.iter().filter(|spec| spec.has(WRITE) && !spec.has(WHOLE))));
+        let mut groups: Vec<_> = (0..random.pick(&[1, 1, 2, 5])).map(|_| random.pick(&typed)).collect();
+        if typed.contains(&leading.group.name) {
+            groups[0] = leading.group.name;
+        }
         let (mut commands, rarity) = (Vec::new(), random.pick(&[1, 2, 4]));
         for spec in all.into_iter().filter(|spec| may_flush || !spec.has(WHOLE | WRITE)) {
             let fills =
@@ -85,13 +116,9 @@ impl Draw {
             };
             commands.extend((0..weight).map(|_| spec));
         }
+        commands.extend(vec![leading; commands.len() / 4]);
         commands.push(specs()["set"]);
-        let (keys, elements_max, bytes_max) = (
-            random.pick(&[1, 2, 2, 4]),
-            random.pick(&[2, 2, 3, 3, 10, 80, 190]),
-            random.pick(&[10, 10, 100, 1500, 9000]),
-        );
-        Draw { random, commands, keys, databases, elements_max, bytes_max, tag: "", is_odd: false, serial: 0 }
+        self.commands = commands;
     }
 
     /// Draws a setting with a value. A `live` one suits `CONFIG SET`.

@@ -49,6 +49,8 @@ struct Generator {
     latency_ns_max: u64,
     draw: Draw,
     topics: Vec<Topic>,
+    /// Whether its talks move on to other commands and topics.
+    is_touring: bool,
 }
 
 /// Builds the world and the workload of `seed`, with these planted bugs.
@@ -73,9 +75,11 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     // The counters that judge the backups of several groups must stay.
     let draw =
         Draw::new(random.bits(), if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) }, !is_divided);
-    let (latency_ns_max, topics) =
+    let (latency_ns_max, mut topics) =
         (random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]), topics(&mut random, topology));
-    let mut generator = Generator { random, topology, is_gentle, focus, latency_ns_max, draw, topics };
+    topics.extend(random.one_in(8).then_some(Topic::Ballast));
+    let is_touring = random.one_in(2);
+    let mut generator = Generator { random, topology, is_gentle, focus, latency_ns_max, draw, topics, is_touring };
     let mut workload = generator.workload();
     let (faults, schedule) = (generator.faults(seed), generator.one_of(&[0, 0, 2, 10, 100]));
     if generator.one_in(if kind == 2 { 3 } else { 6 }) {
@@ -92,12 +96,11 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
 
 /// Chooses the topics of a seed's talks. A cluster has more of them, since it has few seeds.
 fn topics(random: &mut Salted, topology: Topology) -> Vec<Topic> {
-    use Topic::{Ballast, Block, Cache, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
+    use Topic::{Block, Cache, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
     let mut topics = vec![Pipeline; 2];
     for topic in [Transaction, Script, Watch, Block, Wait, Cache, Messages, User, Upkeep] {
         topics.extend(vec![topic; random.pick(if topology.is_cluster() { &[0, 1, 1][..] } else { &[0, 0, 0, 1, 2] })]);
     }
-    topics.extend(random.one_in(8).then_some(Ballast));
     topics
 }
 
@@ -191,7 +194,14 @@ impl Generator {
                 blow: self.one_of(&blows),
             }
         };
-        (0..count).map(strike).collect()
+        let mut strikes: Vec<_> = (0..count).map(strike).collect();
+        // A leader is deposed while replies wait for their confirmation.
+        for (mark, visits) in [("server.confirming", 20), ("server.confirming", 100), ("cmd.waiter_served", 3)] {
+            let strike =
+                Strike { mark: mark.to_owned(), visit: 1 + self.below(visits), node: None, blow: Blow::Isolate(2500) };
+            strikes.extend((count > 0 && self.topology.is_cluster()).then_some(strike));
+        }
+        strikes
     }
 
     /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of snapshots.
@@ -350,6 +360,11 @@ impl Generator {
             11 => Action::Probe(self.one_of(&metadata)),
             12 => Action::Tune(self.one_of(&[1, 8])),
             TALK => {
+                if self.is_touring && self.one_in(2) {
+                    self.draw.choose_commands();
+                    self.topics.retain(|topic| *topic == Topic::Ballast);
+                    self.topics.extend(topics(&mut self.random, self.topology));
+                }
                 if self.topology.is_cluster() && !self.topology.has_one_group() {
                     self.draw.tag = self.one_of(&["{a}", "{b}"]);
                 }

@@ -140,6 +140,7 @@ impl Client {
         }
         self.settle();
         self.shared.with(|state| state.is_healed = true);
+        self.check_unanswered();
         self.check_data();
         self.check_metadata();
         self.check_subscribers(subscribers);
@@ -245,6 +246,22 @@ impl Client {
                 None => Err(format!("a replica does not start; node {node}")),
             }
         })
+    }
+
+    /// Checks that no request waits for ever at a process that still runs.
+    fn check_unanswered(&mut self) {
+        for ((node, starts), mut connection) in self.shared.with(|state| std::mem::take(&mut state.unanswered)) {
+            let runs = || self.shared.node(node, |of| of.is_running && of.starts == starts);
+            if runs()
+                && connection.await_replies(deadline(HEALED)).is_err_and(|error| error.kind() == ErrorKind::TimedOut)
+                && runs()
+            {
+                self.env.violation(
+                    "lost-reply",
+                    format!("a connection stays open without a reply; port {}, node {node}", connection.port()),
+                );
+            }
+        }
     }
 
     /// Checks that each group takes a write, and that each node has the data of the model.

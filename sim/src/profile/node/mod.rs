@@ -30,7 +30,7 @@
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
 //! | members, replicas | `supervisor.rs`, `check/replicas.rs` | `false-refusal`, `copy-dropped`, `empty-voter` |
-//! | clocks, subscribers, liveness | `healing.rs` | `lost-lease`,  `lost-message`, `databases-apart`, `no-progress` |
+//! | clocks, subscribers, liveness | `healing.rs` | `lost-lease`, `lost-message`, `lost-reply`, `databases-apart`, `no-progress` |
 //!
 //! **Limits:** the worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.

@@ -8,7 +8,7 @@ use super::shared::{Shared, has_disk_failed, world};
 use crate::check::server::{Content, Judged, Place, read_content};
 use crate::scheduler::{NODES_MAX, Process};
 use crate::world::{Caller, caller};
-use crate::{Loss, SimEnv, host};
+use crate::{Loss, SimEnv, host, roll};
 use aidb::ErrorKind;
 use aidb::command::db::{DatabaseSnapshot, Observed, Occasion};
 use aidb::command::slot::part_of;
@@ -24,6 +24,8 @@ use std::time::Duration;
 const PROBES_MAX: u32 = 3;
 /// How often a content is read before a failing disk counts as damaged.
 const READS_MAX: usize = 200;
+/// How seldom a thread hesitates, or a snapshot is taken, in a seed that has them.
+const DRAWN_ONE_IN: u64 = 8;
 
 /// Asks the observer of the world for the state of its run.
 struct Lookup(Cell<Option<Shared>>);
@@ -90,6 +92,12 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         part_of(databases.slots().start, state.model.groups)
     });
     let place = Place { node: host::process(&world).node, group, fiber };
+    if let Observed::Committing(commit) = &event {
+        hesitate(&shared);
+        if commit.has_changes && !shared.topology().is_cluster() && draw(&shared, "snapshot").is_some() {
+            take_snapshot_beside(&shared, place.node);
+        }
+    }
     match event {
         Observed::Reached(mark) => env.reached(mark),
         Observed::Shown(occasion, snapshot) => {
@@ -106,6 +114,36 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         env.tell(|| "promises more than a disk seems to have".to_owned());
         env.crash_nodes(suspect, Some(Loss::ALL));
     }
+}
+
+/// Returns random bits at times: in a third of the seeds, until the faults end.
+fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
+    let (seed, moment) = (world().seed(), shared.with(|state| (!state.is_healing).then(|| state.tick()))?);
+    let bits = roll(seed, site, moment);
+    (roll(seed, site, 0).is_multiple_of(3) && bits.is_multiple_of(DRAWN_ONE_IN)).then_some(bits / DRAWN_ONE_IN)
+}
+
+/// Delays a thread at times, for as long as a request needs to arrive. So other clients get into the gaps around commits and marks.
+fn hesitate(shared: &Shared) {
+    if let Some(bits) = draw(shared, "hesitation") {
+        let trip_ns = 2 * world().core.borrow().faults.config.frame_latency_ns_max + 200_000;
+        SimEnv::RUNNING.sleep(Duration::from_nanos(bits % trip_ns));
+    }
+}
+
+/// Takes a snapshot on another thread, as a save or a backup does, and judges it.
+fn take_snapshot_beside(shared: &Shared, node: u8) {
+    let shared = shared.clone();
+    SimEnv::new(host::process(&world())).spawn_local("inspector", move || {
+        let databases = shared.node(node, |of| of.databases.first()?.upgrade());
+        let loads = || shared.with(|state| state.model.serves(node, 0).then_some(state.model.loads));
+        let (Some(databases), Some(before)) = (databases, loads()) else { return };
+        if let Ok(Some(content)) = read(&|| databases.freeze(0))
+            && loads() == Some(before)
+        {
+            report(shared.with(|state| state.model.judge_backup(content, 0)).map_err(|why| ("backup-gap", why)));
+        }
+    });
 }
 
 /// Reads a content; `None` if the node does not lead, or has closed its data.
@@ -135,6 +173,9 @@ fn reach(shared: &Shared, node: u8, mark: &'static str) {
         let visit = *state.visits.entry(mark).and_modify(|visits| *visits += 1).or_insert(1);
         Some(visit).filter(|_| !state.is_healing)
     });
+    if mark.starts_with("server.") || mark.starts_with("cmd") {
+        hesitate(shared);
+    }
     for Strike { blow, node: target, .. } in
         shared.workload().strikes.iter().filter(|strike| strike.mark == mark && Some(strike.visit) == visit)
     {

@@ -105,6 +105,8 @@ pub(super) struct State {
     /// By group.
     #[cfg(target_os = "linux")]
     pub(super) replicas: BTreeMap<u32, crate::check::replicas::Replicas>,
+    /// Connections that lack replies, each with its node and the number of that one's starts.
+    pub(super) unanswered: Vec<((u8, u64), super::client::Connection)>,
     pub(super) increments: Vec<Increment>,
     /// Saved files, each with the time of its request.
     pub(super) backups: Vec<(Time, Vec<u8>)>,

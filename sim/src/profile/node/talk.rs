@@ -10,6 +10,7 @@ use crate::check::server::SCRIPT;
 use aidb::command::registry::{BLOCKING, READONLY, WRITE};
 use aidb::env::Env;
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 /// The kinds of rounds.
@@ -263,18 +264,32 @@ impl Client {
             rounds.iter().take_while(|_| self.shared.node(node, |of| of.starts) == starts)
         {
             let (slot, until) = (connections.entry(*number).or_default(), deadline(patience_ms + pause_ms));
-            *slot = slot.take().and_then(|mut connection| {
-                connection.await_replies(until).ok()?;
+            *slot = slot.take().and_then(|connection| {
+                let connection = self.await_or_keep(connection, (node, starts), until)?;
                 (*pause_ms > 0).then(|| self.env.sleep(Duration::from_millis((*pause_ms).into())));
                 self.tell(node, || format!("sends on connection {number}: {}", requests.join("; ")));
                 connection.write(&Vec::from_iter(requests.iter().map(|request| expand(request))), until).ok()?;
-                (!waits || connection.await_replies(until).is_ok()).then_some(connection)
+                if *waits { self.await_or_keep(connection, (node, starts), until) } else { Some(connection) }
             });
         }
         // The reply to a last request comes after all messages that are owed.
         let until = deadline(patience_ms);
         connections.values_mut().flatten().for_each(|connection| _ = connection.await_replies(until));
-        connections.values().flatten().for_each(|connection| _ = connection.write(&[command("ping")], until));
-        connections.values_mut().flatten().for_each(|connection| _ = connection.await_replies(until));
+        connections.retain(|_, slot| {
+            slot.as_ref().is_some_and(|connection| connection.write(&[command("ping")], until).is_ok())
+        });
+        connections
+            .into_values()
+            .flatten()
+            .for_each(|connection| _ = self.await_or_keep(connection, (node, starts), until));
+    }
+
+    /// Waits for the replies of a `process`. If they are late, half of the clients keep the connection for the end of the run.
+    fn await_or_keep(&self, mut connection: Connection, process: (u8, u64), until: u64) -> Option<Connection> {
+        let Err(error) = connection.await_replies(until) else { return Some(connection) };
+        if error.kind() == ErrorKind::TimedOut && self.number.is_multiple_of(2) {
+            self.shared.with(|state| state.unanswered.push((process, connection)));
+        }
+        None
     }
 }
