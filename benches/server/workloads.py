@@ -1,6 +1,7 @@
 """The groups of rows. Each is a generator that measures one system, so that the systems can take turns after each row."""
 
 import base64
+import json
 import random
 import resource
 import time
@@ -213,6 +214,21 @@ def values(system: System, scale: float) -> Rows:
             yield f"GET {label}", benchmark(server, "GET k:#", count, 4, keys=keys, clients=8)
 
 
+def modules(system: System, scale: float) -> Rows:
+    """JSON documents of 1 KB and of 100 KB, and a Bloom filter"""
+    if system.family == "redis":
+        return
+    with running(system) as server:
+        for items, count in [(16, int(60_000 * scale)), (1600, int(1500 * scale))]:
+            keys, label = count // 3, f"{items // 16} KB"
+            content = json.dumps({"total": 0, "items": [{"id": at, "name": f"{at * 7919:020}", "price": at / 4} for at in range(items)]})
+            yield f"JSON.SET {label}", send(server, pipelines((request("JSON.SET", key(at % keys), "$", content) for at in range(count)), 4), count)
+            for row, command in [("GET {}", "GET k:#"), ("GET {}, one value", "GET k:# $.total"), ("SET {}, one value", "SET k:# $.total 1")]:
+                yield f"JSON.{row.format(label)}", benchmark(server, f"JSON.{command}", count, 4, keys=keys, clients=8)
+        send(server, pipelines([request("BF.RESERVE", "filter", "0.01", "100000")]), 1)
+        yield "BF.ADD", benchmark(server, "BF.ADD filter #", int(20_000 * scale), 16)
+
+
 def hot(system: System, scale: float) -> Rows:
     """one key in a hundred gets all requests"""
     count = int(600_000 * scale)
@@ -304,5 +320,5 @@ def restart(system: System, scale: float) -> Rows:
     yield "start after a kill: processor seconds", Figure(used)
 
 
-GROUPS = (pipelined, single, serial, always, small, footprint, heavy, expiry, queue, values, hot, cold, members, idle, restart, cluster)
+GROUPS = (pipelined, single, serial, always, small, footprint, heavy, expiry, queue, values, modules, hot, cold, members, idle, restart, cluster)
 WORKLOADS: dict[str, Workload] = {workload.__name__: workload for workload in GROUPS}
