@@ -41,8 +41,8 @@ pub struct Batch<'d, E: Env> {
     pub(super) context: Context,
     /// The microseconds beyond the time of the context.
     pub(super) micros: u16,
-    /// Blocked clients that this batch has served, with their replies.
-    pub(super) served: Vec<(Arc<BlockedClient<E>>, Vec<u8>)>,
+    /// Blocked clients that this batch has served, each with its reply and the number of changes before that.
+    pub(super) served: Vec<(Arc<BlockedClient<E>>, Vec<u8>, usize)>,
     /// The options for blocking the client of the last command.
     pub(super) block_options: BlockOptions,
     pub(super) retry_ms: Option<u64>,

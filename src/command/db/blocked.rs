@@ -18,13 +18,13 @@ use super::observed::{Observed, ObservedCommand};
 use super::rights::Rights;
 use super::{Ctx, Databases};
 use crate::command::model::format::key_hash;
-use crate::command::registry::{Keys, Spec};
+use crate::command::registry::{Keys, READONLY, Spec};
 use crate::command::{CommandFn, Failure};
 use crate::env::{Env, Mutex};
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The options for blocking a client; see [`Ctx::while_waiting`].
@@ -86,6 +86,7 @@ pub struct BlockedClient<E: Env> {
     rights: Option<Arc<dyn Rights>>,
     deliver: ReplyCallback,
     waits: Mutex<E, bool>,
+    is_outdated: AtomicBool,
 }
 
 impl<E: Env> BlockedClient<E> {
@@ -93,6 +94,12 @@ impl<E: Env> BlockedClient<E> {
     #[doc(hidden)]
     pub fn retry_after(&self) -> Option<Duration> {
         self.retry_ms.map(Duration::from_millis)
+    }
+
+    /// Lists the keys of a read that was served, if its batch has changed one of them afterwards.
+    #[doc(hidden)]
+    pub fn outdated_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().filter(|_| self.is_outdated.load(Ordering::Relaxed)).map(|at| &self.args[*at][..])
     }
 
     /// Returns the hashes of the further keys that are locked to serve this client.
@@ -188,6 +195,7 @@ impl<E: Env> Batch<'_, E> {
             rights,
             deliver: request.deliver,
             waits: Mutex::<E, _>::new(true),
+            is_outdated: AtomicBool::new(false),
         });
         self.databases.observe(|| Observed::Blocked {
             waiter: Arc::as_ptr(&waiter).addr(),
@@ -267,13 +275,18 @@ impl<E: Env> Batch<'_, E> {
             });
             drop(waits);
             self.databases.reached("cmd.waiter_served");
-            self.served.push((waiter, out.bytes().to_vec()));
+            self.served.push((waiter, out.bytes().to_vec(), self.changes()));
         }
     }
 
     /// Sends the replies of the served clients, or the refusal of the store.
     pub(super) fn deliver(&mut self, refusal: Option<&str>) {
-        for (waiter, reply) in self.served.drain(..) {
+        for (waiter, reply, seen) in self.served.drain(..) {
+            let has_read = |key: &[u8]| waiter.keys.iter().any(|at| waiter.args[*at] == key);
+            let mut later = (seen..).map_while(|at| self.plan.work.output.changes.get(at));
+            let is_outdated = waiter.spec.has(READONLY)
+                && (self.plan.exchanged() || later.any(|change| change.modifies && has_read(change.key)));
+            waiter.is_outdated.store(is_outdated, Ordering::Relaxed);
             (waiter.deliver)(match refusal {
                 None => Ok(reply),
                 Some(text) => Err(text.to_owned()),

@@ -251,14 +251,17 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
     let key = args[1];
     ctx.reads(true);
     let mut stays = matches!(options.by, Some(Pattern::Constant | Pattern::Element));
-    if stays
-        && (options.target.is_some() || ctx.is_called())
-        && ctx.header(key)?.is_some_and(|header| header.kind == Kind::Set)
-    {
-        // Stored results and those for scripts need a defined order, which sets do not have.
+    // Stored results and those for scripts need a defined order, which sets do not have.
+    let needs_order = (options.target.is_some() || ctx.is_called())
+        && ctx.header(key)?.is_some_and(|header| header.kind == Kind::Set);
+    if stays && needs_order {
         (stays, options.by, options.alphabetic) = (false, None, true);
     }
     let mut elements = read(ctx, key, stays, &options)?;
+    if needs_order && options.alphabetic && options.by.is_some() {
+        // Members with equal weights keep this order.
+        elements.sort_unstable();
+    }
     if !stays {
         elements = arrange(ctx, elements, &options)?;
         let (offset, count) = options.window(elements.len());

@@ -155,13 +155,13 @@ impl<E: Env> Store for EngineStore<E> {
     }
 
     fn sync_to(&self, position: Position) -> Result<()> {
-        planted!(self.engine.env(), "cmd_reply_before_sync" => return Ok(()));
         let mut end = CommitInfo::default().lsn;
         end.0 = position.0;
         self.engine.sync_to(end)
     }
 
     fn sync(&self) -> Result<()> {
+        planted!(self.engine.env(), "cmd_reply_before_sync" => return Ok(()));
         self.engine.persist(Durability::Sync)
     }
 

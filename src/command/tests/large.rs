@@ -66,6 +66,19 @@ fn parts_of_a_copy_without_a_commit_are_deleted() {
 }
 
 #[test]
+fn a_stored_sort_of_a_set_does_not_depend_on_its_layout() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = &mut engine(&dir);
+    let [one, other] = ["b c a", "c a b"].map(|members| {
+        for request in ["DEL s", &format!("SADD s {members}"), "SORT s BY none* ALPHA STORE t"] {
+            ask(client, request);
+        }
+        ask(client, "LRANGE t 0 -1")
+    });
+    assert!(one == other && one.starts_with("*3"), "{one} {other}");
+}
+
+#[test]
 #[ignore = "long: run with --ignored"]
 fn commands_that_would_hold_a_large_value_are_refused() {
     let dir = tempfile::tempdir().unwrap();

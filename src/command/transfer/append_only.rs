@@ -84,6 +84,7 @@ pub fn begin<E: Env>(
 pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, has_snapshot: bool) -> Result<u64> {
     let Some(log) = databases.command_log() else { return Ok(0) };
     let prepared = log.prepare()?;
+    env.reached("cmdlog.prepared");
     let (switched, snapshot) = databases.freeze_with_log(BASE_MS, |_| log.switch(prepared))?;
     if let Err(error) = write_base(env, &snapshot, &switched.base, has_snapshot) {
         log.give_up(&switched);

@@ -148,6 +148,15 @@ impl Tracking {
         self.bound(&mut table);
     }
 
+    /// Notifies client `id` alone that `key` has changed, if it has read it.
+    pub(crate) fn invalidate(&self, id: u64, key: &[u8]) {
+        let mut table = self.table.lock();
+        if table.readers.get_mut(key).is_some_and(|readers| readers.extract_if(.., |reader| *reader == id).count() > 0)
+        {
+            table.notify(&self.clients, id, Some(&[key]), None);
+        }
+    }
+
     /// Evicts keys beyond the limit, and notifies their readers.
     fn bound(&self, table: &mut Table) {
         let keys_max = self.keys_max.load(Ordering::Relaxed);

@@ -541,6 +541,7 @@ impl Session {
                     Some(text) => self.state.out.error(text.trim_ascii_end()),
                     None => self.state.out.raw(&reply),
                 }
+                waiting.invalidate_outdated(&self.server.tracking, self.state.client.id);
             }
         }
         if served {

@@ -211,6 +211,12 @@ pub(crate) struct BlockedRequest {
 }
 
 impl BlockedRequest {
+    /// Tells a served `client` of the later changes in its batch. It tracks its keys only from the commit on.
+    pub(crate) fn invalidate_outdated(&self, tracking: &Tracking, client: u64) {
+        planted!(HostEnv, "server_served_read_untracked" => return);
+        self.waiter.outdated_keys().for_each(|key| tracking.invalidate(client, key));
+    }
+
     /// Returns the time after which the request has to be repeated, if time alone may give it data.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.waiter.retry_after()

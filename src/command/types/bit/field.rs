@@ -212,11 +212,9 @@ fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut En
     }
     if changed || grows {
         body.save(ctx)?;
+        ctx.note(key, Class::String, "setbit");
     } else {
         body.save_encoding(ctx)?;
-    }
-    if changed {
-        ctx.note(key, Class::String, "setbit");
     }
     Ok(())
 }

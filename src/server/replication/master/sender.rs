@@ -206,6 +206,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     /// Sends a snapshot. Returns the reader of the stream behind it, if the replica wants that.
     async fn copy(&mut self, request: SyncRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
         let databases = self.replication.backend.databases().clone();
+        HostEnv.reached("server.copy_begun");
         let ReplicaCopy { moment: snapshot, id, position, reader } =
             on_thread(move || databases.copy_for_replica()).await?;
         let reader = (!self.options.wants_snapshot_only).then_some(reader);
