@@ -157,6 +157,12 @@ fn a_client_is_told_when_a_cached_key_expires() {
 }
 
 #[test]
+fn a_served_reader_is_told_of_the_rest_of_a_pipeline() {
+    let rounds = "hello 3,client tracking on|xadd s * a 1,xadd s * a 2,xread BLOCK 50 STREAMS s $";
+    finds("server_served_read_untracked", "stale-cache", SINGLE, rounds);
+}
+
+#[test]
 #[ignore = "long: run with --ignored"]
 fn faults_of_disks_show_planted_bugs() {
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };

@@ -128,6 +128,10 @@ impl Reply {
                     |one: &Reply| left.iter().position(|given| one.allows(given)).map(|at| left.swap_remove(at));
                 all.len() == given.len() && all.iter().all(|one| take(one).is_some())
             }
+            // Redis writes a score with many digits in scientific notation.
+            (Reply::Bulk(own), Reply::Bulk(given)) if own != given && given.contains(&b'e') => {
+                String::from_utf8_lossy(given).parse::<f64>().is_ok_and(|score| score.to_string().as_bytes() == own)
+            }
             (expected, given) => expected.is_like(given),
         }
     }

@@ -11,6 +11,7 @@ use super::{Judged, Place, ServerModel, Words, ensure, keys_of, script_calls, sh
 use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
+use crate::host::world;
 use aidb::command::db::{Class, ObservedCommand, ObservedCommit};
 use aidb::command::registry::{EXCLUSIVE, READONLY, WHOLE};
 use aidb::resp::Protocol;
@@ -32,6 +33,8 @@ const REFUSALS: [&str; 11] = [
 ];
 
 const QUEUEINGS_MAX: u32 = 8;
+/// The time in which a deposed leader sends its blocked clients away.
+const REDIRECTED_NS: u64 = 1_500_000_000;
 
 /// A command that a batch has run.
 #[derive(Clone)]
@@ -89,6 +92,8 @@ struct Draft {
     changes: Vec<KeyChange>,
     request: Rc<str>,
     unit: Time,
+    /// Whether a database was flushed or swapped.
+    has_exchange: bool,
 }
 
 impl Draft {
@@ -100,6 +105,21 @@ impl Draft {
 
 fn undo(content: &mut Content, changes: &[KeyChange]) {
     changes.iter().rev().for_each(|change| drop(put(content, &change.key, change.before.clone())));
+}
+
+/// Checks that a batch reports each key that it changes. Watches, client caches and keyspace events depend on that.
+fn judge_notices(changes: &[KeyChange], commit: &ObservedCommit<'_>) -> Judged {
+    let is_noted =
+        |(db, key): &DbKey| commit.plan.changes().any(|noted| noted.modifies && (noted.db, noted.key) == (*db, key));
+    let is_silent = |change: &&KeyChange| {
+        change.key != LIBRARY
+            && !is_noted(&change.key)
+            && change.delta(commit.now_ms) != 0
+            && is_modified(change.before.as_ref(), change.after.as_ref())
+    };
+    changes.iter().find(is_silent).map_or(Ok(()), |KeyChange { key, request, .. }| {
+        Err(("stale-cache", format!("a key changes without a notice; {} by {request}", key.1.escape_ascii())))
+    })
 }
 
 impl ServerModel {
@@ -156,11 +176,22 @@ impl ServerModel {
         self.waiters.push(Rc::new(Waiter { id, place, since, request, args: args.to_vec(), keys }));
     }
 
+    /// Checks that a blocked client has not stayed at a node that no longer leads.
+    pub(super) fn judge_leaving(&mut self, id: usize) -> Judged {
+        let Some(waiter) = self.waiters.extract_if(.., |known| known.id == id).last() else { return Ok(()) };
+        let (is_due, copy) = (self.is_cluster && !self.may_be_late, self.copy(waiter.place));
+        let waited_ns = world().core.borrow().now_ns - copy.deposed_ns;
+        ensure(!is_due || copy.content.is_some() || waited_ns < REDIRECTED_NS, "wrong-wait", || {
+            format!("a blocked client stays at a node that no longer leads; {}", show(&waiter.args))
+        })
+    }
+
     pub(super) fn forget_waiters(&mut self, node: u8) {
         self.waiters.retain(|waiter| waiter.place.node != node);
     }
 
     pub(super) fn note_watch(&mut self, place: Place, key: DbKey, now_ms: u64) {
+        self.ever_watched.insert((place.fiber, key.clone()));
         let Some(content) = &self.copy(place).content else { return };
         let value = content.get(&key).filter(|value| !value.is_due(now_ms)).cloned();
         self.watches.push(KeyWatch { place, key, value, is_changed: false, is_touched: false });
@@ -207,7 +238,13 @@ impl ServerModel {
             self.batches.insert(place.fiber, batch);
             return Ok(());
         };
-        let mut draft = Draft { content, changes: Vec::new(), request: "expiry or eviction".into(), unit: self.tick() };
+        let mut draft = Draft {
+            content,
+            changes: Vec::new(),
+            request: "expiry or eviction".into(),
+            unit: self.tick(),
+            has_exchange: false,
+        };
         if batch.commands.iter().all(|command| command.served.is_some()) {
             self.remove_keys(place, &mut draft, commit, true)?;
         }
@@ -233,7 +270,10 @@ impl ServerModel {
         }
         self.judge_offer(place, &draft, offered, batch.began, commit.now_ms);
         self.remove_keys(place, &mut draft, commit, false)?;
-        let Draft { mut content, mut changes, request, .. } = draft;
+        let Draft { mut content, mut changes, request, has_exchange, .. } = draft;
+        if !has_exchange {
+            judge_notices(&changes, commit)?;
+        }
         let is_foreign = commit.is_at_replica && commit.has_changes && !changes.is_empty();
         ensure(!is_foreign, "copy-apart", || format!("a replica changes its data by itself; {request}"))?;
         if !commit.has_changes && changes.iter().all(|change| change.delta(self.horizon_ms) == 0) {
@@ -340,6 +380,7 @@ impl ServerModel {
         if let Some(why) = expected.objection {
             return Err(("wrong-reply", format!("{} is wrong; {}: {why}", spec.name, show(args))));
         }
+        draft.has_exchange |= spec.has(EXCLUSIVE);
         let named = keys_of(spec, args);
         let may_write = !spec.has(READONLY) || spec.name == "pfcount";
         for watch in self.watches.iter_mut().filter(|watch| watch.place.node == place.node && may_write) {

@@ -35,13 +35,15 @@ use crate::profile::node::specs;
 use aidb::command::db::Observed;
 use aidb::command::registry::Spec;
 use history::WriteSet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// Runs its arguments as commands, whose words are separated by blanks. The command `fail` ends it with an error, and `spin` takes long.
+/// Runs its arguments as commands, whose words are separated by blanks. The command `fail` ends it with an error, and `spin` is a long
+/// `EXISTS`.
 pub(crate) const SCRIPT: &str = "local replies = {} for at, line in ipairs(ARGV) do local words = {} \
     for word in string.gmatch(line, '%S+') do table.insert(words, word) end \
-    if line == 'fail' then error('failed') elseif line == 'spin' then for _ = 1, 100 do redis.pcall('exists', KEYS[1]) end end \
+    if line == 'fail' then error('failed') elseif line == 'spin' then words = {'exists', KEYS[1]} \
+    for _ = 1, 100 do redis.pcall(unpack(words)) end end \
     replies[at] = redis.pcall(unpack(words)) end return replies";
 
 /// The words of a request.
@@ -67,6 +69,8 @@ pub(crate) struct ServerModel {
     pub(crate) may_discard: bool,
     /// Whether a disk has failed, so that a command may fail in the store.
     pub(crate) may_refuse: bool,
+    /// Whether a machine has stalled.
+    pub(crate) may_be_late: bool,
     has_clock_stepped: bool,
     clock: Time,
     horizon_ms: u64,
@@ -97,6 +101,7 @@ pub(crate) struct ServerModel {
     sessions: BTreeMap<u16, session::SessionModel>,
     waiters: Vec<Rc<batch::Waiter>>,
     watches: Vec<batch::KeyWatch>,
+    ever_watched: BTreeSet<(u32, content::DbKey)>,
     /// By node and name of a key: the moment of its last change, the end of that batch, and its fiber.
     modified: BTreeMap<(u8, Vec<u8>), (Time, Time, u32)>,
     posts: Vec<messages::Post>,
@@ -129,7 +134,7 @@ impl ServerModel {
             Observed::Began => self.begin_batch(place),
             Observed::Ran(command) => self.note_command(place, command)?,
             Observed::Blocked { waiter, args, keys } => self.note_blocked(place, waiter, args, keys),
-            Observed::Left { waiter } => self.waiters.retain(|known| known.id != waiter),
+            Observed::Left { waiter } => self.judge_leaving(waiter)?,
             Observed::Watched { db, key, now_ms } => self.note_watch(place, (db, key.to_vec()), now_ms),
             Observed::Aborted { now_ms } => self.judge_watches(place, now_ms, false)?,
             Observed::Committing(commit) => self.judge_batch(place, &commit)?,
@@ -192,7 +197,8 @@ fn keys_of<'a>(spec: &Spec, args: &'a [Vec<u8>]) -> Vec<&'a Vec<u8>> {
 fn script_calls(args: &[Vec<u8>]) -> Option<Vec<Words>> {
     let words =
         |line: &Vec<u8>| line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).map(<[u8]>::to_vec).collect();
-    (args.get(1)? == SCRIPT.as_bytes()).then(|| args[4..].iter().map(words).collect())
+    let call = |line: &Vec<u8>| if line == b"spin" { vec![b"exists".to_vec(), args[3].clone()] } else { words(line) };
+    (args.get(1)? == SCRIPT.as_bytes()).then(|| args[4..].iter().map(call).collect())
 }
 
 /// Returns the database that a request has selected.

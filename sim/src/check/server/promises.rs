@@ -9,7 +9,7 @@
 //! A fault excuses only the writes that have not reached their moment. If a log has unsynced bytes when a promise is made, the node
 //! becomes a *suspect*: the profile cuts its power at once, so that its recovery decides.
 
-use super::content::{Content, LIBRARY};
+use super::content::{Content, LIBRARY, differing};
 use super::history::WriteSet;
 use super::session::Execution;
 use super::{Judged, Place, ServerModel, disk, ensure, show, spec_of, wall};
@@ -44,6 +44,10 @@ pub(super) struct DataCopy {
     pub(super) disk_seq: u64,
     disk_losses: u64,
     is_loaded: bool,
+    /// The content that a load is replacing.
+    replaced: Option<Content>,
+    /// The time at which the node last stopped leading.
+    pub(super) deposed_ns: u64,
     /// Whether the node serves a content that the model could not read.
     pub(super) is_unreadable: bool,
     /// The time of the last command that has changed each key.
@@ -180,11 +184,12 @@ impl ServerModel {
         all.without(&self.excused)
     }
 
-    /// Records the reply to a `SAVE` that was `requested` at that moment.
+    /// Records the reply to a `SAVE` that was `requested` at that moment. A power loss tests half of them.
     pub(super) fn note_saved(&mut self, place: Place, requested: Time) {
         if !self.has_log(place.node) {
             let (saved, copy) = (self.acknowledged_before(requested), self.copy(place));
             copy.durable.add(&saved.within(&copy.has).within(&copy.own));
+            self.suspects.extend(requested.is_multiple_of(2).then_some(place.node));
         }
     }
 
@@ -212,11 +217,16 @@ impl ServerModel {
     pub(super) fn begin_replacement(&mut self, place: Place, may_differ: bool) {
         self.loads += 1;
         let copy = self.copy(place);
-        copy.content = None;
+        copy.replaced = copy.content.take();
         if may_differ && copy.is_loaded {
             copy.forget_promises();
             copy.has = WriteSet::default();
         }
+    }
+
+    /// Records that the loads so far are complete, so that client caches must know of them.
+    pub(crate) fn end_loads(&mut self) {
+        self.modified.values_mut().for_each(|(_, ended, _)| *ended = self.clock.min(*ended));
     }
 
     /// Judges the content of a node's databases, which it shows under all locks. `None` means that it does not serve them.
@@ -246,7 +256,14 @@ impl ServerModel {
         }
         copy.is_loaded |= occasion == Occasion::Start || is_cluster;
         let mut promised = std::mem::take(&mut copy.has);
+        if copy.content.is_some() {
+            copy.deposed_ns = world().core.borrow().now_ns;
+        }
         copy.content = content.filter(|_| copy.is_loaded);
+        if let Some((old, new)) = copy.replaced.take().zip(copy.content.as_ref()).filter(|_| !is_cluster) {
+            let keys = differing(&old, new, self.horizon_ms).into_iter().filter(|key| **key != LIBRARY);
+            self.modified.extend(keys.map(|key| ((place.node, key.1.clone()), (self.clock, Time::MAX, 0))));
+        }
         copy.disk_seq = disk(place.node, |disk| disk.seq);
         self.watches.iter_mut().for_each(|watch| watch.is_touched |= watch.place.node == place.node);
         if copy.content.is_none() {
@@ -282,9 +299,11 @@ impl ServerModel {
             .map_err(|why| format!("a backup misses an acknowledged write; {why}"))
     }
 
-    /// Checks that a master has every acknowledged write without an excuse, and that all nodes at its offset have its content.
+    /// Checks that a master has every acknowledged write without an excuse and no expired key, and that all nodes at its offset have its content.
     pub(crate) fn judge_settled(&mut self, master: u8) -> Judged {
         let (horizon_ms, own) = (self.horizon(), &self.copies[&(master, 0)]);
+        let due = own.content.iter().flatten().find(|(_, value)| value.is_due(wall(master).0 / 1000));
+        due.map_or(Ok(()), |(key, _)| Err(("no-progress", format!("an expired key stays; {}", key.1.escape_ascii()))))?;
         // Writes that have expired or undone each other may count for only one of two equal copies.
         let mut has = WriteSet::default();
         self.copies.values().for_each(|copy| has.add(&copy.has));

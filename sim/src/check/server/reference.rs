@@ -86,7 +86,13 @@ impl Reference {
             self.execute(db, call.now_ms, &views(removal.as_deref().unwrap_or(call.args)), protocol);
         let changes = keys.iter().filter(|_| has_written).filter_map(|key| self.read_back(key)).collect();
         let is_refused = matches!(&reply, Reply::Error(text) if text.starts_with("ERR"));
-        let is_predictable = removal.is_none() && !UNPREDICTABLE.iter().any(|name| spec.name.starts_with(name));
+        // The members of a set have no order among equal weights, unless they are stored.
+        let has_ties = spec.name.starts_with("sort")
+            && !matches!(reply, Reply::Integer(_))
+            && call.args.iter().any(|arg| arg == b"BY")
+            && content.get(&(db, call.args[1].clone())).is_some_and(|value| matches!(value.entry.value, Value::Set(_)));
+        let is_predictable =
+            removal.is_none() && !has_ties && !UNPREDICTABLE.iter().any(|name| spec.name.starts_with(name));
         let is_equal = match UNORDERED.contains(&spec.name) && !reply.elements().is_empty() {
             true => leaves(&reply) == leaves(call.given),
             false => reply.is_like(call.given),

@@ -106,7 +106,8 @@ fn permits(rules: &[&str], spec: &Spec, args: &Words) -> bool {
         is_permitted &= uses == "not_key" || permits_key(rules, &args[at], uses.contains("access"), writes);
     });
     let has_channel = ["publish", "spublish", "subscribe", "ssubscribe", "psubscribe"].contains(&spec.name);
-    is_permitted && (!has_channel || permits_channel(rules, &args[1], spec.name == "psubscribe"))
+    let mut channels = args[1..].iter().take(if spec.name.ends_with("publish") { 1 } else { args.len() });
+    is_permitted && (!has_channel || channels.all(|channel| permits_channel(rules, channel, spec.name == "psubscribe")))
 }
 
 /// One pattern must allow all uses of a key. Rules with the same pattern add up.

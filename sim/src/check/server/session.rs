@@ -167,6 +167,10 @@ impl ServerModel {
             return Ok(());
         }
         self.judge_result(session, sent, &args, reply)?;
+        // Each channel has a reply of its own.
+        if name.ends_with("subscribe") && args.len() > 2 && reply.error().is_none() {
+            session.requests.push_front((sent, [&args[..1], &args[2..]].concat()));
+        }
 
         let has_ended =
             ["exec", "discard"].contains(&name) && reply.error().is_none_or(|text| !text.contains("without MULTI"));
@@ -251,6 +255,13 @@ impl ServerModel {
             ("wait", Some(last), _) => self.judge_wait(last, None, count(reply))?,
             ("waitaof", Some(last), [local, replicas]) => {
                 self.judge_wait(last, Some(count(local) == 1), count(replicas))?
+            }
+            ("watch", ..) if session.doubtful_dbs.is_empty() => {
+                let is_watched =
+                    |key: &Vec<u8>| self.ever_watched.contains(&(session.place.fiber, (session.db, key.clone())));
+                ensure(args[1..].iter().all(is_watched), "wrong-watch", || {
+                    format!("a key is not watched; {}", show(args))
+                })?
             }
             ("auth", ..) => session.logged_in = now,
             ("save", ..) => self.note_saved(session.place, began),

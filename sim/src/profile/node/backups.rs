@@ -134,7 +134,8 @@ impl Client {
         }
         let text = response.lines().last().unwrap_or_default();
         self.tell(node, || format!("gets from /readyz: {text}"));
-        if response.starts_with("HTTP/1.1 200") {
+        let is_limited = self.shared.workload().flags.iter().any(|flag| flag.text.starts_with("maxmemory "));
+        if response.starts_with("HTTP/1.1 200") || is_limited && text.ends_with("refused by maxmemory") {
             Ok(())
         } else {
             Err(format!("a node is not ready: {text}; node {node}"))

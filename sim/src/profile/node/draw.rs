@@ -14,6 +14,8 @@ const FIXED: &str = "port tls cluster timeout ping maxclients protected daemon s
     maxmemory min-replicas load-truncated stream-node enable- loglevel log-format backup threads memtable pubsub-default";
 /// Commands that show the layout of a value, or take long.
 const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
+/// The time of `LCS` grows with the square of its values.
+const LCS_BYTES_MAX: u64 = 100;
 /// The words for arguments, by the names of those.
 #[rustfmt::skip]
 const WORDS: [(&str, &str); 23] = [
@@ -42,6 +44,7 @@ pub(super) struct Draw {
     pub(super) tag: &'static str,
     /// Whether the next request repeats options and has odd words.
     is_odd: bool,
+    is_filling: bool,
     /// Counts messages and the entries of streams.
     pub(super) serial: u64,
 }
@@ -61,13 +64,18 @@ impl Salted {
     }
 }
 
+/// Returns whether a command creates values, or adds elements.
+fn fills(spec: &Spec) -> bool {
+    spec.has(DENYOOM) && ["add", "push", "set", "create"].iter().any(|end| spec.name.ends_with(end))
+}
+
 impl Draw {
     /// Without `may_flush` no command removes the keys of other steps.
     pub(super) fn new(seed: u64, databases: u64, may_flush: bool) -> Draw {
         let mut random = Salted::new(seed);
         let (keys, elements_max, bytes_max) = (
             random.pick(&[1, 2, 2, 4]),
-            random.pick(&[2, 2, 3, 3, 10, 80, 190]),
+            random.pick(&[2, 2, 3, 3, 10, 120, 120, 190]),
             random.pick(&[10, 10, 10, 100, 100, 1500, 9000, 20_000]),
         );
         let (commands, tag) = (Vec::new(), "");
@@ -81,6 +89,7 @@ impl Draw {
             bytes_max,
             tag,
             is_odd: false,
+            is_filling: false,
             serial: 0,
         };
         draw.choose_commands();
@@ -93,7 +102,12 @@ impl Draw {
         let is_data = |spec: &&Spec| {
             spec.flags & (WRITE | READONLY) != 0 && spec.group.name != "scripting" && !INTERNAL.contains(&spec.name)
         };
-        let all: Vec<&Spec> = specs().values().copied().filter(is_data).filter(|spec| spec.name != "lolwut").collect();
+        let all: Vec<&Spec> = specs()
+            .values()
+            .copied()
+            .filter(is_data)
+            .filter(|spec| spec.name != "lolwut" && (spec.name != "lcs" || self.bytes_max <= LCS_BYTES_MAX))
+            .collect();
         let typed: Vec<_> =
             all.iter().map(|spec| spec.group.name).filter(|group| !["generic", "server"].contains(group)).collect();
         let leading = *random.pick(&Vec::from_iter(all.iter().filter(|spec| spec.has(WRITE) && !spec.has(WHOLE))));
@@ -103,10 +117,8 @@ impl Draw {
         }
         let (mut commands, rarity) = (Vec::new(), random.pick(&[1, 2, 4]));
         for spec in all.into_iter().filter(|spec| may_flush || !spec.has(WHOLE | WRITE)) {
-            let fills =
-                spec.has(DENYOOM) && ["add", "push", "set", "create"].iter().any(|end| spec.name.ends_with(end));
             let weight = match (groups.contains(&spec.group.name), typed.contains(&spec.group.name)) {
-                (true, _) if fills => 12 / rarity * if spec.name == "xgroup|create" { 1 } else { 2 },
+                (true, _) if fills(spec) => 12 / rarity * if spec.name == "xgroup|create" { 1 } else { 2 },
                 (true, _) if random.one_in(rarity) => {
                     random.pick(&[1, 1, 4]) * if spec.flags & (WRITE | BLOCKING) != 0 { 2 } else { 1 }
                 }
@@ -141,6 +153,19 @@ impl Draw {
     pub(super) fn request(&mut self, flags: u32) -> String {
         let drawn = (0..50).map(|_| self.random.pick(&self.commands)).find(|spec| spec.has(flags));
         self.request_of(drawn.unwrap_or(self.commands[0]))
+    }
+
+    /// Draws a request that adds as many elements as this seed allows. At times the key and some fields then get expiry times.
+    pub(super) fn filling(&mut self) -> Vec<String> {
+        let drawn = (0..50).map(|_| self.random.pick(&self.commands)).find(|spec| fills(spec));
+        self.is_filling = true;
+        let request = self.request_of(drawn.unwrap_or(self.commands[0]));
+        self.is_filling = false;
+        let key = request.split(' ').nth(1).unwrap_or_default().to_owned();
+        let expiries = [format!("pexpire {key} 900000"), format!("hpexpire {key} 900000 FIELDS 4 m0 m1 m2 m3")];
+        let expiries =
+            expiries.into_iter().take(1 + usize::from(key.contains("hash"))).filter(|_| self.random.one_in(2));
+        [request].into_iter().chain(expiries).collect()
     }
 
     /// Draws a key, which mostly has the type of `group`.
@@ -193,9 +218,10 @@ impl Draw {
             let is_few = argument.name.contains("key")
                 || argument.multiple_token
                 || spec.name == "xadd"
-                || !self.random.one_in(if spec.has(DENYOOM) { 2 } else { 6 });
+                || !self.is_filling && !self.random.one_in(6);
             let most = if is_few { 2 } else { self.elements_max };
             let times = match argument.multiple {
+                true if self.is_filling => *length.get_or_insert(most),
                 true => *length.get_or_insert(1 + self.random.below(most)),
                 false => 1 + u64::from(self.is_odd && argument.optional && self.random.one_in(2)),
             };

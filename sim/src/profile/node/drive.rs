@@ -3,8 +3,9 @@
 use super::backups::{self, TargetCopy};
 use super::case::{Action, Op, Step, Workload};
 use super::client::{Client, command};
+use super::observe::write_beside;
 use super::operator::saved_file;
-use super::shared::{Origin, Shared, ns_after, world};
+use super::shared::{Origin, Shared, State, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
 use crate::host::OUTSIDE;
 use crate::profile::Run;
@@ -17,6 +18,9 @@ use std::time::Duration;
 
 /// Clients are ahead of an operator that has woken them by at most so many latencies of the network.
 const LEAD_TRIPS_MAX: u64 = 4;
+/// How often and how long a client looks for a node that serves, before one step.
+const SERVICE_LOOKS_MAX: u32 = 40;
+const SERVICE_LOOK: Duration = Duration::from_millis(20);
 
 /// Keeps the clients in step with the operators, so that requests are under way when an operator acts, and after it.
 #[derive(Default)]
@@ -82,7 +86,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
     let workload = shared.workload();
     world().machines.borrow_mut().are_apart = workload.has_names;
     world().tcp.borrow_mut().segment_bytes_max = workload.segment_bytes_max;
-    super::observe::install(shared.clone());
+    super::observe::install(shared.clone(), env.clone());
     world().machines.borrow_mut().get(OUTSIDE).is_on = true;
     (0..workload.topology.nodes()).for_each(|_| add_node(env, shared, Origin::Initial));
     let (mut operator, pace) = (Client::new(env, shared, u8::MAX), Rc::new(Pace::of(workload)));
@@ -90,6 +94,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
         operator.await_health();
     }
     let mut subscribers = operator.subscribe_everywhere();
+    operator.cache_everywhere();
     let segments = segments(workload);
     for (index, segment) in segments.iter().enumerate() {
         let client = |(number, steps): (u8, &Vec<(StepId, Op)>)| {
@@ -117,8 +122,22 @@ fn outside(env: &SimEnv, shared: &Shared) {
 
 fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
     pace.await_turn(&client.env, id, op);
+    if op.action.is_of_operator() {
+        write_beside(&client.shared, &client.env);
+    } else if !id.is_multiple_of(4) {
+        await_service(client);
+    }
     let node = client.shared.pick(op.node);
     act(client, (id, node), &op.action);
+}
+
+/// Waits a while until some node takes writes. Otherwise a client would spend all its steps on refused connections.
+fn await_service(client: &Client) {
+    let is_served =
+        |state: &mut State| state.nodes_where(|of| of.master.is_none()).iter().any(|node| state.model.serves(*node, 0));
+    for _ in (0..SERVICE_LOOKS_MAX).take_while(|_| !client.shared.with(is_served)) {
+        client.env.sleep(SERVICE_LOOK);
+    }
 }
 
 fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {

@@ -34,8 +34,9 @@ const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler::NODES_MAX 
 const APPLICATIONS: [&[usize]; 8] =
     [&[0], &[1], &[2, 2, 3, 8, 9], &[4, 5], &[4, 5, 5, 5], &[6, 6, 6, 7], &[10, 11, 11], &[10, 12]];
 
-/// The seeds of one server, of a master with replicas, and of a cluster. With these weights each takes about a third of the time.
-const TOPOLOGIES: [u64; 3] = [12, 6, 1];
+/// The topologies take turns, so that few seeds meet them all. With these shares each gets about a third of the time.
+const CLUSTER_ONE_IN: u64 = 16;
+const REPLICAS_ONE_IN: u64 = 3;
 /// The arm of [`Generator::request`] that draws a talk.
 const TALK: usize = 13;
 
@@ -59,9 +60,11 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     let kind = match profile {
         Profile::Redis => 0,
         Profile::Replica => 1,
-        _ => random.weighted(&TOPOLOGIES[..if cfg!(target_os = "linux") { 3 } else { 2 }]),
+        _ if seed % CLUSTER_ONE_IN == 1 && cfg!(target_os = "linux") => 2,
+        _ => usize::from(seed.is_multiple_of(REPLICAS_ONE_IN)),
     };
-    let focus = focus::ALL.get(random.below(2 * focus::ALL.len() as u64) as usize).copied().filter(|_| kind == 2);
+    let turn = (seed / CLUSTER_ONE_IN) as usize;
+    let focus = (kind == 2 && turn % 2 == 1).then(|| focus::ALL[turn / 2 % focus::ALL.len()]);
     let is_divided = kind == 2 && random.weighted(&focus.map_or([1, 1], |focus| focus.groups)) == 1;
     let topology = match kind {
         0 => Topology::Single,
@@ -96,8 +99,9 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
 
 /// Chooses the topics of a seed's talks. A cluster has more of them, since it has few seeds.
 fn topics(random: &mut Salted, topology: Topology) -> Vec<Topic> {
-    use Topic::{Block, Cache, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
+    use Topic::{Block, Cache, Flood, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
     let mut topics = vec![Pipeline; 2];
+    topics.extend(vec![Flood; random.pick(&[0, 1, 2])]);
     for topic in [Transaction, Script, Watch, Block, Wait, Cache, Messages, User, Upkeep] {
         topics.extend(vec![topic; random.pick(if topology.is_cluster() { &[0, 1, 1][..] } else { &[0, 0, 0, 1, 2] })]);
     }
@@ -237,13 +241,16 @@ impl Generator {
         let mut kinds = self.subset([10, 4, 6, 4, 5, 6, 4, 1, 3, 6, 4, 6, 2, 1, 2]);
         kinds[TALK] = kinds.iter().sum();
         if let Some(focus) = self.focus {
-            kinds = focus::weights(focus.requests);
+            kinds = focus::weights(focus.requests).map(|weight| 16 * weight);
+            kinds[TALK] += focus.requests.len() as u64;
         } else if self.one_in(6) {
             // One application alone meets its rare states more often.
             kinds = focus::weights(self.one_of(&APPLICATIONS));
         }
-        let (keys, count) =
-            (self.one_of(&[1, 2, 4]), if kinds[TALK] > 0 { 10 + self.below(30) } else { 20 + self.below(100) });
+        let (keys, count) = (
+            self.one_of(&[1, 2, 4]),
+            if 4 * kinds[TALK] > kinds.iter().sum() { 10 + self.below(30) } else { 20 + self.below(100) },
+        );
         let role = self.focus.and_then(|focus| focus.role).filter(|_| self.one_in(2));
         let request = |id| {
             // Half of the requests follow the one before at once.
@@ -393,6 +400,8 @@ impl Generator {
 
     fn operation(&mut self, kinds: &[u64]) -> Action {
         let away_ms = self.one_of(&[Some(0), Some(1000), Some(4000), None]);
+        // No other node would serve the remaining steps.
+        let away_ms = away_ms.or((self.topology == Topology::Single).then_some(0));
         match self.random.weighted(kinds) {
             0 => Action::Stop(
                 self.one_of(&[Stop::Terminate, Stop::Terminate, Stop::Shutdown]),
@@ -484,6 +493,7 @@ impl Generator {
                 behind,
                 behind_ns_max,
                 grows_in_order,
+                low_limits: self.one_in(2),
                 ..FaultConfig::default()
             };
         }

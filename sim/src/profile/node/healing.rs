@@ -7,14 +7,16 @@ use super::metadata::version_of;
 use super::operator::LOOK;
 use super::shared::{Origin, State, has_disk_failed, has_fired, now_ns, ns_after, world};
 use super::supervisor::PORT;
-use crate::Fault;
 use crate::check::server::SYNCED_NS;
+use crate::{Fault, roll};
 use aidb::env::Env;
 use std::io::ErrorKind;
 use std::time::Duration;
 
 /// The milliseconds after the last fault in which the nodes must serve, have all their copies, and agree.
 pub(super) const HEALED: u32 = 30_000;
+/// How long the snapshots of a backup that has failed may keep a damaged table.
+const CUT_KEPT_MS: u32 = 60_000;
 /// How long the checks wait for one reply.
 const PATIENCE_MS: u32 = 3_000;
 /// How long a subscriber waits for its confirmation.
@@ -95,7 +97,8 @@ impl Client {
 
     /// As [`persist`](Self::persist), for an attempt that names the kind of its violation.
     fn persist_as<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>) -> T {
-        let until_ns = ns_after(HEALED);
+        let is_damaged = world().disks.iter().any(|disk| disk.borrow().ailments.has_harmed());
+        let until_ns = ns_after(HEALED + if is_damaged { CUT_KEPT_MS } else { 0 });
         loop {
             match attempt(self) {
                 Ok(done) => return done,
@@ -121,6 +124,9 @@ impl Client {
         self.env.tell(|| "the faults end".to_owned());
         self.env.end_faults(1);
         self.shared.with(|state| state.is_healing = true);
+        while self.shared.with(|state| state.has_burst) {
+            self.env.sleep(LOOK);
+        }
         self.patience_ms = PATIENCE_MS;
         world().tcp.borrow_mut().cuts.clear();
         self.shared.with(|state| state.nodes.iter_mut().for_each(|of| of.down_until_ns = 0));
@@ -219,8 +225,11 @@ impl Client {
     /// With `power_loss` the master loses power, once `everysec` must have synced.
     fn restart_replicas_first(&mut self, power_loss: bool) {
         let replicas = self.shared.with(|state| state.nodes_where(|of| of.master.is_some()));
-        let before: Vec<u64> = replicas.iter().map(|node| self.await_offset(*node, 0)).collect();
         let master = self.shared.pick(MASTER);
+        // A message moves the offset without a write.
+        self.ask_node(master, "PUBLISH standing last");
+        self.env.sleep(LOOK);
+        let before: Vec<u64> = replicas.iter().map(|node| self.await_offset(*node, 0)).collect();
         self.shared.node(master, |of| of.down_until_ns = u64::MAX);
         if power_loss {
             self.env.sleep(Duration::from_nanos(SYNCED_NS));
@@ -248,11 +257,13 @@ impl Client {
         })
     }
 
-    /// Checks that no request waits for ever at a process that still runs.
+    /// Checks that no request waits for ever at a process that still runs, and that its client has all invalidations.
     fn check_unanswered(&mut self) {
+        self.shared.with(|state| state.model.end_loads());
         for ((node, starts), mut connection) in self.shared.with(|state| std::mem::take(&mut state.unanswered)) {
             let runs = || self.shared.node(node, |of| of.is_running && of.starts == starts);
             if runs()
+                && connection.write(&[command("ping")], deadline(PATIENCE_MS)).is_ok()
                 && connection.await_replies(deadline(HEALED)).is_err_and(|error| error.kind() == ErrorKind::TimedOut)
                 && runs()
             {
@@ -330,6 +341,21 @@ impl Client {
                 client.back_up(node, None)
             });
             self.patience_ms = PATIENCE_MS;
+        }
+    }
+
+    /// In half of the runs, lets a client of each server cache all keys until the end.
+    pub(super) fn cache_everywhere(&self) {
+        let (topology, until) = (self.shared.topology(), deadline(SUBSCRIBE_MS));
+        for node in (1..=topology.nodes())
+            .filter(|_| !topology.is_cluster() && roll(world().seed(), "caches", 0).is_multiple_of(2))
+        {
+            let process = (node, self.shared.node(node, |of| of.starts));
+            if let Ok(connection) = Connection::open((node, PORT), until)
+                && connection.write(&["hello 3", "client tracking on BCAST"].map(command), until).is_ok()
+            {
+                self.shared.with(|state| state.unanswered.push((process, connection)));
+            }
         }
     }
 

@@ -2,9 +2,11 @@
 //!
 //! All of it runs on the fibers of the nodes.
 
-use super::case::{Blow, Strike};
+use super::case::{Blow, MASTER, Strike};
 use super::client::Client;
-use super::shared::{Shared, has_disk_failed, world};
+use super::shared::{Shared, has_disk_failed, now_ns, world};
+use super::supervisor::is_punctual;
+use super::talk;
 use crate::check::server::{Content, Judged, Place, read_content};
 use crate::scheduler::{NODES_MAX, Process};
 use crate::world::{Caller, caller};
@@ -26,6 +28,10 @@ const PROBES_MAX: u32 = 3;
 const READS_MAX: usize = 200;
 /// How seldom a thread hesitates, or a snapshot is taken, in a seed that has them.
 const DRAWN_ONE_IN: u64 = 8;
+/// Parts of the names of marks in copies, rewrites and changes of roles. So many of their first visits meet a burst of writes.
+const BULK_WORK: [&str; 7] =
+    ["server.copy", "cmdlog.", "cmd.log", "data_replaced", "stream_resumed", "failed_over", "raft.snapshot"];
+const BURSTS_MAX: u32 = 3;
 
 /// Asks the observer of the world for the state of its run.
 struct Lookup(Cell<Option<Shared>>);
@@ -42,13 +48,13 @@ pub(super) fn report(judged: Judged) {
     judged.unwrap_or_else(|(kind, message)| world().violate(kind, message));
 }
 
-pub(super) fn install(shared: Shared) {
+pub(super) fn install(shared: Shared, outside: SimEnv) {
     let observer = move |event: &dyn Any| {
         let node = host::process(&world()).node;
         if let Some(Lookup(found)) = event.downcast_ref() {
             found.set(Some(shared.clone()));
         } else if let Some(mark) = event.downcast_ref::<&'static str>().filter(|_| node > 0) {
-            reach(&shared, node, mark);
+            reach(&shared, &outside, node, mark);
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
             databases.set_observer(on_event);
             shared.node(node, |of| of.databases.push(Arc::downgrade(databases)));
@@ -89,6 +95,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     let group = shared.with(|state| {
         state.model.may_discard |= is_rough;
         state.model.may_refuse |= has_disk_failed();
+        state.model.may_be_late |= matches!(event, Observed::Left { .. }) && !is_punctual();
         part_of(databases.slots().start, state.model.groups)
     });
     let place = Place { node: host::process(&world).node, group, fiber };
@@ -126,9 +133,30 @@ fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
 /// Delays a thread at times, for as long as a request needs to arrive. So other clients get into the gaps around commits and marks.
 fn hesitate(shared: &Shared) {
     if let Some(bits) = draw(shared, "hesitation") {
-        let trip_ns = 2 * world().core.borrow().faults.config.frame_latency_ns_max + 200_000;
-        SimEnv::RUNNING.sleep(Duration::from_nanos(bits % trip_ns));
+        sleep_trips(1, bits);
     }
+}
+
+/// Sleeps for up to so many round trips.
+fn sleep_trips(trips: u64, bits: u64) {
+    let trip_ns = 2 * world().core.borrow().faults.config.frame_latency_ns_max + 200_000;
+    SimEnv::RUNNING.sleep(Duration::from_nanos(bits % (trips * trip_ns)));
+}
+
+/// In half of the seeds, lets a client of the `outside` write while an operator acts, or a thread passes a mark. Steps rarely meet a copy
+/// or a rewrite by chance.
+pub(super) fn write_beside(shared: &Shared, outside: &SimEnv) {
+    let bits = roll(world().seed(), "burst", 0);
+    if bits.is_multiple_of(2) || shared.with(|state| std::mem::replace(&mut state.has_burst, true)) {
+        return;
+    }
+    let db = if shared.with(|state| state.model.groups) == 1 { bits / 2 % 2 } else { 0 };
+    let mut client = Client::new(outside, shared, u8::MAX - 1);
+    outside.spawn_local("client at a mark", move || {
+        client.talk(client.shared.pick(MASTER), &talk::burst(db));
+        client.shared.with(|state| state.has_burst = false);
+    });
+    sleep_trips(6, roll(bits, "lead", now_ns()));
 }
 
 /// Takes a snapshot on another thread, as a save or a backup does, and judges it.
@@ -165,7 +193,7 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 }
 
 /// Counts the visit of a mark, and deals the blows that wait for it.
-fn reach(shared: &Shared, node: u8, mark: &'static str) {
+fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     let visit = shared.with(|state| {
         if mark == "server.queued_for_locks" {
             report(state.model.judge_queueing(world().running().unwrap_or(0)));
@@ -175,6 +203,9 @@ fn reach(shared: &Shared, node: u8, mark: &'static str) {
     });
     if mark.starts_with("server.") || mark.starts_with("cmd") {
         hesitate(shared);
+    }
+    if visit.is_some_and(|visit| visit <= BURSTS_MAX) && BULK_WORK.iter().any(|word| mark.contains(word)) {
+        write_beside(shared, outside);
     }
     for Strike { blow, node: target, .. } in
         shared.workload().strikes.iter().filter(|strike| strike.mark == mark && Some(strike.visit) == visit)

@@ -100,6 +100,8 @@ pub(super) struct State {
     /// Counts the visits of each mark, and the power losses that have tested a promise.
     pub(super) visits: BTreeMap<&'static str, u32>,
     pub(super) probes: u32,
+    /// Whether a client writes because of a mark or an operator.
+    pub(super) has_burst: bool,
 
     pub(super) model: ServerModel,
     /// By group.

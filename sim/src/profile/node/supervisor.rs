@@ -62,6 +62,9 @@ pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
     if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
         machines.borrow_mut().get(node).limits.insert("cluster_groups", groups.into());
     }
+    // Collections then leave their record with 65 elements.
+    let splits_early = !roll(world().seed(), "packing", node.into()).is_multiple_of(4);
+    machines.borrow_mut().get(node).limits.extend(splits_early.then_some(("cmd.small_bytes", 1)));
     if shared.workload().strikes.iter().any(|strike| strike.mark == "raft.snapshot_part_stored") {
         machines.borrow_mut().get(node).limits.extend([("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)]);
     }
@@ -166,7 +169,7 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
 }
 
 /// Returns whether nothing has failed or held up a sync so far.
-fn is_punctual() -> bool {
+pub(super) fn is_punctual() -> bool {
     !has_disk_failed() && !has_fired(|fault| matches!(fault, Fault::Stall { .. } | Fault::Pause { .. }))
 }
 

@@ -17,6 +17,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topic {
     Pipeline,
+    /// A long pipeline. Its commands cost little beside the start of a server.
+    Flood,
     Transaction,
     Script,
     Watch,
@@ -48,9 +50,29 @@ pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
         requests.extend(topics.contains(&Topic::Messages).then(|| talk.subscription("")));
         talk.rounds.extend((!requests.is_empty()).then_some(Round { connection, requests, waits: false, pause_ms: 0 }));
     }
+    let fillings = [talk.draw.filling(), talk.draw.filling()].concat();
+    // Clients block only on empty keys.
+    if talk.draw.random.one_in(if topics.contains(&Topic::Block) { 6 } else { 2 }) {
+        talk.push(0, fillings);
+    }
     (0..talk.draw.random.pick(&[3, 8, 20])).for_each(|_| talk.round());
     let key = (!talk.draw.random.one_in(6)).then(|| format!("{}nothing", talk.draw.tag));
     Talk { key, rounds: talk.rounds }
+}
+
+/// Returns writes to database `db` that show if they are lost, repeated or torn, with the promises about them.
+pub(super) fn burst(db: u64) -> Talk {
+    let select = format!("select {db}");
+    let rounds =
+        [&select, "incr {b}one", "multi;incr {b}two;rpush {b}list 1;exec", "wait 1 1", "incr {b}one;get {b}two"];
+    let round = |line: &&str, connection| Round {
+        connection,
+        requests: line.split(';').map(str::to_owned).collect(),
+        waits: false,
+        pause_ms: 0,
+    };
+    let rounds = rounds.iter().chain(&rounds[1..]).flat_map(|line| [round(line, 0), round(line, 1)]).collect();
+    Talk { key: Some("{b}nothing".to_owned()), rounds }
 }
 
 struct Talker<'t> {
@@ -79,6 +101,7 @@ impl Talker<'_> {
             Topic::User if self.draw.random.one_in(4) => {
                 vec![format!("auth user{} {}", self.id, self.draw.random.word("one one two"))]
             }
+            Topic::Flood => (0..30).map(|_| self.draw.request(0)).collect(),
             Topic::Script => vec![self.script()],
             Topic::Block => vec![self.draw.request(BLOCKING)],
             Topic::Wait => {
@@ -138,9 +161,7 @@ impl Talker<'_> {
         let request = |_| {
             self.draw.serial += 1;
             match () {
-                () if self.draw.databases > 1 && self.draw.random.one_in(8) => {
-                    format!("select {}", self.draw.random.below(self.draw.databases))
-                }
+                () if let Some(select) = self.selection(8) => select,
                 () if may_nest && self.adds(Topic::Script, 5) => self.script(),
                 () if self.adds(Topic::Messages, 12) => {
                     format!("spublish {}news text{}", self.draw.tag, self.draw.serial)
@@ -152,6 +173,11 @@ impl Talker<'_> {
             }
         };
         (0..count).map(request).collect()
+    }
+
+    fn selection(&mut self, one_in: u64) -> Option<String> {
+        let Draw { databases, random, .. } = self.draw;
+        (*databases > 1 && random.one_in(one_in)).then(|| format!("select {}", random.below(*databases)))
     }
 
     fn script(&mut self) -> String {
@@ -171,9 +197,17 @@ impl Talker<'_> {
             let expiry =
                 self.draw.random.one_in(4).then(|| format!("pexpire {key} {}", self.draw.random.word("1 4 20")));
             let other = self.draw.random.one_in(3).then(|| format!("watch {}", self.draw.key("generic")));
-            self.push(connection, expiry.into_iter().chain([format!("watch {key}")]).chain(other).collect());
+            let elsewhere = self.selection(4).into_iter().flat_map(|select| [select, format!("watch {key}")]);
+            self.push(
+                connection,
+                expiry.into_iter().chain([format!("watch {key}")]).chain(other).chain(elsewhere).collect(),
+            );
         }
         let mut requests = [vec!["multi".to_owned()], self.requests(true)].concat();
+        // A script may make the transaction start again, after it has changed the session.
+        if let Some(select) = self.selection(4) {
+            requests.extend([select, self.script()]);
+        }
         if connection > 0 && self.draw.random.one_in(2) {
             self.push(connection, std::mem::take(&mut requests));
             let write = self.draw.request(WRITE);
@@ -192,10 +226,13 @@ impl Talker<'_> {
     }
 
     fn subscription(&mut self, negation: &str) -> String {
+        let count = self.draw.random.pick(&[1, 1, 2]);
+        let [patterns, channels] =
+            [PATTERNS, CHANNELS].map(|names| [names; 2].map(|names| self.draw.random.word(names))[..count].join(" "));
         match self.draw.random.below(6) {
             0 if negation.is_empty() => format!("ssubscribe {}news", self.draw.tag),
-            1 | 2 => format!("p{negation}subscribe {}", self.draw.random.word(PATTERNS)),
-            _ => format!("{negation}subscribe {}", self.draw.random.word(CHANNELS)),
+            1 | 2 => format!("p{negation}subscribe {patterns}"),
+            _ => format!("{negation}subscribe {channels}"),
         }
     }
 
