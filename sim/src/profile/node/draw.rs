@@ -27,6 +27,18 @@ const WORDS: [(&str, &str); 23] = [
     ("path", "$ $ $ $.a $..a $[0] .a"), ("json", r#"1 "x" [1,2] {"a":[1]} {"a":1.5} {"a":"x"} true"#), ("error-rate", "0.1 0.01"), ("capacity", "2 20"),
     ("threshold", "0 2 5 40"),
 ];
+/// Habits repeat a few requests on large collections, until their pages wear and their caches age. `K` is the hash tag, `!` is 0 or 1, `?` a
+/// count, and `#` the number of an element. The words after `|` are repeated [`HABIT_ELEMENTS`] times.
+#[rustfmt::skip]
+const HABITS: [&str; 6] = [
+    "zadd Ksort! | # m#;zadd Ksort! # m#;zpopmin Ksort! ?;zpopmax Ksort! ?;zrem Ksort! m# m# m#;zrank Ksort! m#;zrange Ksort! 0 ?;zcount Ksort! # #",
+    "sadd Kset! | m#;spop Kset!;spop Kset!;srandmember Kset!;srem Kset! | m#;sadd Kset! | m#;spop Kset! ?",
+    "rpush Klist! | m#;lrange Klist! 0 ?;lrange Klist! -? -1;lpop Klist! ?;lset Klist! ? x;lrem Klist! 1 m#;ltrim Klist! ? 200;linsert Klist! BEFORE m# x",
+    "hset Khash! | m# ?;hpexpire Khash! # FIELDS 100 | m#;hlen Khash!;hincrbyfloat Khash! m# 1.5;hpersist Khash! FIELDS 1 m#;hdel Khash! m#",
+    "xgroup create Kstre! g 0 MKSTREAM;xadd Kstre! 9-* f #;xadd Kstre! 9-* f #;xreadgroup GROUP g c! COUNT ? STREAMS Kstre! >;xack Kstre! g | 9-#;xpending Kstre! g - + ?",
+    "rpush Klist! m#;blmove Klist0 Klist1 LEFT RIGHT 0.02;blmove Klist1 Klist2 RIGHT LEFT 0.02;blpop Klist2 Klist! 0.02",
+];
+const HABIT_ELEMENTS: usize = 100;
 
 /// The choices of a seed about requests.
 pub(super) struct Draw {
@@ -34,6 +46,7 @@ pub(super) struct Draw {
     /// The commands, each as often as its weight.
     commands: Vec<&'static Spec>,
     may_flush: bool,
+    habit: Option<&'static str>,
     /// The keys of each type.
     keys: u64,
     pub(super) databases: u64,
@@ -78,11 +91,12 @@ impl Draw {
             random.pick(&[2, 2, 3, 3, 10, 120, 120, 190]),
             random.pick(&[10, 10, 10, 100, 100, 1500, 9000, 20_000]),
         );
-        let (commands, tag) = (Vec::new(), "");
+        let (commands, tag, habit) = (Vec::new(), "", random.one_in(4).then(|| random.pick(&HABITS)));
         let mut draw = Draw {
             random,
             commands,
             may_flush,
+            habit,
             keys,
             databases,
             elements_max,
@@ -151,8 +165,23 @@ impl Draw {
 
     /// Draws a data command of this seed, with these `flags` if it has such a command.
     pub(super) fn request(&mut self, flags: u32) -> String {
+        if let Some(habit) = self.habit.filter(|_| flags == 0 && !self.random.one_in(8)) {
+            return self.habitual(habit);
+        }
         let drawn = (0..50).map(|_| self.random.pick(&self.commands)).find(|spec| spec.has(flags));
         self.request_of(drawn.unwrap_or(self.commands[0]))
+    }
+
+    fn habitual(&mut self, habit: &str) -> String {
+        let form = self.random.pick(&Vec::from_iter(habit.split(';'))).replace(" K", &format!(" {}", self.tag));
+        let (head, repeated) = form.split_once(" |").unwrap_or((&form, ""));
+        let fill = |letter| match letter {
+            '!' => self.random.below(2).to_string(),
+            '?' => (1 + self.random.below(12)).to_string(),
+            '#' => self.random.below(2 * HABIT_ELEMENTS as u64).to_string(),
+            letter => letter.to_string(),
+        };
+        head.chars().chain(repeated.repeat(HABIT_ELEMENTS).chars()).map(fill).collect()
     }
 
     /// Draws a request that adds as many elements as this seed allows. At times the key and some fields then get expiry times.

@@ -30,6 +30,8 @@ const LOOK: Duration = Duration::from_millis(20);
 const RESTART_MS: u32 = 500;
 /// The interval at which nodes renew their starts, in a run that copies a running one.
 pub(super) const RENEWAL_MS: u64 = 500;
+/// With these limits, a hundred elements behave like a large collection.
+const LOW_LIMITS: [(&str, u64); 3] = [("cmd.small_bytes", 1), ("cmd.page_entries", 24), ("cmd.page_worn", 4)];
 
 /// Prepares the disk that each new node gets. Call it in the body of the run, where disks have no faults.
 pub(super) fn prepare_disk(shared: &Shared) {
@@ -62,9 +64,9 @@ pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
     if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
         machines.borrow_mut().get(node).limits.insert("cluster_groups", groups.into());
     }
-    // Collections then leave their record with 65 elements.
-    let splits_early = !roll(world().seed(), "packing", node.into()).is_multiple_of(4);
-    machines.borrow_mut().get(node).limits.extend(splits_early.then_some(("cmd.small_bytes", 1)));
+    if !roll(world().seed(), "packing", node.into()).is_multiple_of(4) {
+        machines.borrow_mut().get(node).limits.extend(LOW_LIMITS);
+    }
     if shared.workload().strikes.iter().any(|strike| strike.mark == "raft.snapshot_part_stored") {
         machines.borrow_mut().get(node).limits.extend([("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)]);
     }
