@@ -30,6 +30,10 @@ pub(crate) struct Ailments {
 }
 
 impl Ailments {
+    pub(crate) fn has_delayed(&self) -> bool {
+        self.delayed_syncs > 0
+    }
+
     pub(crate) fn has_harmed(&self) -> bool {
         !self.harmed.is_empty()
     }

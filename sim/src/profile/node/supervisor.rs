@@ -172,7 +172,8 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
 
 /// Returns whether nothing has failed or held up a sync so far.
 pub(super) fn is_punctual() -> bool {
-    !has_disk_failed() && !has_fired(|fault| matches!(fault, Fault::Stall { .. } | Fault::Pause { .. }))
+    let has_hung = world().disks.iter().any(|disk| disk.borrow().ailments.has_delayed());
+    !has_hung && !has_disk_failed() && !has_fired(|fault| matches!(fault, Fault::Stall { .. } | Fault::Pause { .. }))
 }
 
 /// Judges an exit with status 0. Returns the milliseconds until the next start.
