@@ -249,7 +249,8 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
     let mut options = Options::parse(&args[2..], stores)?;
     options.check_rights(ctx, args)?;
     let key = args[1];
-    ctx.reads(true);
+    // Only the read of the elements counts as a hit or a miss.
+    ctx.reads(false);
     let mut stays = matches!(options.by, Some(Pattern::Constant | Pattern::Element));
     // Stored results and those for scripts need a defined order, which sets do not have.
     let needs_order = (options.target.is_some() || ctx.is_called())
@@ -257,6 +258,7 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
     if stays && needs_order {
         (stays, options.by, options.alphabetic) = (false, None, true);
     }
+    ctx.reads(true);
     let mut elements = read(ctx, key, stays, &options)?;
     if needs_order && options.alphabetic && options.by.is_some() {
         // Members with equal weights keep this order.
