@@ -248,27 +248,7 @@ impl ServerModel {
         if batch.commands.iter().all(|command| command.served.is_some()) {
             self.remove_keys(place, &mut draft, commit, true)?;
         }
-        let mut offered = 0;
-        for command in &batch.commands {
-            if let Some(waiter) = &command.served {
-                let named = spec_of(&command.args).map(|spec| keys_of(spec, &command.args)[0]);
-                self.judge_waiters(
-                    place,
-                    &draft.content,
-                    &|key| key.0 == command.db && Some(&key.1) == named,
-                    waiter.since,
-                    commit.now_ms,
-                );
-            } else if !commit.is_transaction {
-                self.judge_offer(place, &draft, offered, batch.began, commit.now_ms);
-                offered = draft.changes.len();
-            }
-            draft.unit = if commit.is_transaction { draft.unit } else { self.tick() };
-            draft.request = format!("`{}` at node {}", show(&command.args), place.node).into();
-            self.judge_command(place, &mut draft, command, commit.is_transaction)?;
-            batch.ends.push((draft.unit, draft.changes.len()));
-        }
-        self.judge_offer(place, &draft, offered, batch.began, commit.now_ms);
+        self.judge_commands(place, &mut draft, &mut batch, commit)?;
         self.remove_keys(place, &mut draft, commit, false)?;
         let Draft { mut content, mut changes, request, has_exchange, .. } = draft;
         if !has_exchange {
@@ -300,6 +280,38 @@ impl ServerModel {
             batch.messages = self.place_messages(place, commit, batch.began);
         }
         self.batches.insert(place.fiber, batch);
+        Ok(())
+    }
+
+    /// Runs the commands of a batch, and checks that each serves the clients that wait for it.
+    fn judge_commands(
+        &mut self,
+        place: Place,
+        draft: &mut Draft,
+        batch: &mut OpenBatch,
+        commit: &ObservedCommit<'_>,
+    ) -> Judged {
+        let mut offered = 0;
+        for command in &batch.commands {
+            if let Some(waiter) = &command.served {
+                let named = spec_of(&command.args).map(|spec| keys_of(spec, &command.args)[0]);
+                self.judge_waiters(
+                    place,
+                    &draft.content,
+                    &|key| key.0 == command.db && Some(&key.1) == named,
+                    waiter.since,
+                    commit.now_ms,
+                );
+            } else if !commit.is_transaction {
+                self.judge_offer(place, draft, offered, batch.began, commit.now_ms);
+                offered = draft.changes.len();
+            }
+            draft.unit = if commit.is_transaction { draft.unit } else { self.tick() };
+            draft.request = format!("`{}` at node {}", show(&command.args), place.node).into();
+            self.judge_command(place, draft, command, commit.is_transaction)?;
+            batch.ends.push((draft.unit, draft.changes.len()));
+        }
+        self.judge_offer(place, draft, offered, batch.began, commit.now_ms);
         Ok(())
     }
 

@@ -230,7 +230,7 @@ impl Opened {
     fn execute(&self, group: usize, key: &str, calls: &[Call]) -> Option<String> {
         let mut words: Vec<Vec<String>> = calls.iter().map(|call| call.words(key)).collect();
         let ballast = self.shared.workload().ballast_bytes as usize;
-        if calls.iter().any(|call| !matches!(call, Call::Get)) {
+        if ballast > 0 && calls.iter().any(|call| !matches!(call, Call::Get)) {
             // Each expiry time replaces a key of the index, so a copy that keeps deleted keys differs.
             words.push(vec!["setex".into(), format!("{key}ballast"), "900000".into(), "x".repeat(ballast)]);
         }
