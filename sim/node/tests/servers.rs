@@ -213,8 +213,9 @@ fn a_full_cache_refuses_no_write_while_it_can_evict() {
 fn kept_cases() -> Vec<(PathBuf, Case)> {
     aidb_sim_node::install();
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim/node");
-    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let cases: Vec<_> = paths.map(|path| (path.clone(), Case::read(&path).unwrap())).collect();
+    let mut paths: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    let cases: Vec<_> = paths.into_iter().map(|path| (path.clone(), Case::read(&path).unwrap())).collect();
     assert!(!cases.is_empty(), "the corpus is missing");
     cases
 }
