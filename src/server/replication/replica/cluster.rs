@@ -79,7 +79,7 @@ pub(super) async fn run(replication: Arc<Replication>, cluster: Arc<Cluster>) {
             biased;
             () = replication.stopping.wait() => return,
             () = replication.replica.term_over(number) => {}
-            () = sleep(pause) => {}
+            () = sleep(pause), if number > 0 => {}
         }
     }
 }
