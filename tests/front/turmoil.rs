@@ -1,13 +1,10 @@
-//! Sessions of the server, and links between the nodes of a cluster, on a simulated network with delays, resets, and peers that fall silent
-//! or do not read.
+//! Sessions of the server on a simulated network with delays, resets, and peers that fall silent or do not read.
 //!
 //! `turmoil` runs the real code on its own sockets and clock, with one thread and one seed. The scenarios of sessions also run in
 //! `madsim/`, which shuffles the order of tasks. A failure names its seed; `play` with that seed repeats the failure.
 #![cfg(test)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
-#[cfg(target_os = "linux")]
-mod links;
 mod scenarios;
 mod stage;
 #[path = "../../src/base/test_scale.rs"]

@@ -17,6 +17,8 @@ use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 
+/// The most bytes that wait for a node, beside the message that exceeds them.
+const OUTBOX_BYTES_MAX: usize = 16 << 20;
 /// The most bytes of published messages that are sent before Raft messages get another turn.
 const PUBLISHED_BYTES: usize = 64 << 10;
 /// The silence after which a connection counts as broken.
@@ -36,6 +38,17 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
+    /// Adds a message, unless too many bytes wait. Returns whether it did.
+    pub(super) fn push<P: Platform>(&mut self, kind: FrameKind, message: Bytes) -> bool {
+        let has_room = self.bytes < OUTBOX_BYTES_MAX;
+        planted!(P::current(), "link_outbox_unbounded" => let has_room = true);
+        if has_room {
+            self.bytes += message.len();
+            self.messages.push_back((kind, message));
+        }
+        has_room
+    }
+
     /// Returns some published messages, if no Raft messages wait.
     pub(super) fn take_published<P: Platform>(&mut self) -> Vec<Bytes> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
@@ -105,6 +118,7 @@ async fn read<P: Platform>(
 ) -> io::Result<()> {
     let end = body.len() + len;
     while body.len() < end {
+        planted!(P::current(), "link_silence_unnoticed" => reader.fill_buf().await?);
         if reader.buffer().is_empty() && timeout::<P, _>(SILENCE_MAX, reader.fill_buf()).await??.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -151,6 +165,16 @@ pub(crate) fn own_version<P: Platform>() -> u32 {
 #[cfg(all(test, debug_assertions))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_does_not_read_costs_bounded_memory() {
+        for (bug, kept) in [("", 16), ("link_outbox_unbounded", 100)] {
+            crate::env::plant(bug);
+            let (mut outbox, message) = (Outbox::default(), Bytes::from(vec![0; 1 << 20]));
+            let taken = (0..100).filter(|_| outbox.push::<crate::env::StdEnv>(FrameKind::Raft, message.clone()));
+            assert_eq!((taken.count(), outbox.messages.len()), (kept, kept));
+        }
+    }
 
     #[test]
     fn published_messages_wait_while_a_heartbeat_does() {

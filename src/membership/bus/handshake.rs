@@ -106,6 +106,7 @@ impl<P: Platform> Links<P> {
         if !self.trusts(other) {
             return Err(broken("it lacks the password of this node: give it the same --requirepass or users"));
         }
+        planted!(P::current(), "link_stranger_admitted" => let hello = &Hello { list: self.members().hash(), ..*hello });
         if hello.list != self.members().hash() {
             return Err(broken(format!("it was started with another {alike}")));
         }

@@ -10,7 +10,7 @@
 //!
 //! **Gossip** in each STATUS names the leaders and the addresses that the sender reaches. So a node knows them behind a broken link too.
 //!
-//! `tests/front/links` runs three nodes on a simulated network. The links see it only as a [`Network`].
+//! The links see the network only as a [`Network`]. In the simulator, the planted bugs `link_*` trip their invariants.
 //!
 //! **Published messages** are those that clients publish, for listeners at other nodes. They are sent when no Raft message waits, at most
 //! once, and only to nodes that understand them.
@@ -20,7 +20,7 @@
 //!
 //! **The nodes change** while the links run, see `Links::change_members`. A node that is gone is told so, and ends.
 //!
-//! **Limits:** while `OUTBOX_BYTES_MAX` wait for a node, further messages to it are dropped, and Raft repeats them. A message is as long
+//! **Limits:** while 16 MiB wait for a node, further messages to it are dropped, and Raft repeats them. A message is as long
 //! as an entry at most. The memory for it grows as its bytes arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,8 +53,6 @@ use crate::raft::GroupId;
 use crate::runtime::tasks::{Instant, Task, accept_each, run_blocking, sleep, timeout, timeout_at};
 use crate::runtime::{Network, Platform};
 
-/// The most bytes that wait for a node.
-const OUTBOX_BYTES_MAX: usize = 16 << 20;
 /// The most bytes of published messages that wait for a node.
 const PUBLISHED_BYTES_MAX: usize = 8 << 20;
 /// The first version that has more than Raft messages: STATUS, published messages, clients, questions, requests, and metadata.
@@ -169,6 +167,7 @@ impl<P: Platform> Peer<P> {
             let is_idle = messages.is_empty() && published.is_empty();
             for published in published {
                 write_frame(writer, FrameKind::Published, &published).await?;
+                planted!(P::current(), "link_message_repeated" => write_frame(writer, FrameKind::Published, &published).await?);
                 sent.count(&published);
             }
             for (kind, message) in messages {
@@ -196,9 +195,7 @@ impl<P: Platform> Links<P> {
         let Some(peer) = self.peer(to) else { return };
         let mut outbox = peer.outbox.lock();
         let is_there = peer.connected.load(Ordering::Relaxed) && !self.is_outdated();
-        if is_there && outbox.bytes < OUTBOX_BYTES_MAX {
-            outbox.bytes += message.len();
-            outbox.messages.push_back((kind, message));
+        if is_there && outbox.push::<P>(kind, message) {
             peer.filled.notify_one();
         }
     }
@@ -609,6 +606,7 @@ impl<P: Platform> Links<P> {
         peer: &Peer<P>,
         changed: &impl Fn(),
     ) -> io::Result<()> {
+        planted!(P::current(), "link_not_renewed" => if peer.lost_at.lock().is_some() { return Ok(()) });
         let (wire, ip) = self.connect(network, node).await?;
         let (reader, writer) = split(wire);
         let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::with_capacity(64 << 10, writer));

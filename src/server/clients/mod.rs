@@ -125,6 +125,8 @@ pub struct Client {
     certified_user: OnceLock<String>,
     /// Whether it waits for the end of a pause, or for copies of its writes.
     is_held: AtomicBool,
+    /// The epoch of the [pauses](pause) in which its running requests began; 0 between requests.
+    pause_epoch: AtomicU64,
 }
 
 /// The limit for the outboxes of all clients.
@@ -187,6 +189,7 @@ impl Client {
             route: OnceLock::new(),
             certified_user: OnceLock::new(),
             is_held: AtomicBool::new(false),
+            pause_epoch: AtomicU64::new(0),
         }
     }
 

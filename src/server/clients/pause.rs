@@ -2,13 +2,19 @@
 //!
 //! Sessions check it before each request. A suspended session keeps its input and continues there. A replica checks it before each batch of
 //! its master.
+//!
+//! **Invariant:** once a pause [is drained](Pause::is_drained), no client writes until it ends. A session publishes its epoch before it looks
+//! at the pauses, and a pause is published before its look at the sessions. So one of the two sees the other. `CLIENT PAUSE`, a failover and
+//! a shutdown wait for that. **Tripped by** `server_pause_undrained`.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::{Client, Clients};
 use crate::env::{Env, Mono};
+use crate::planted;
 use crate::server::host::{HostEnv, Mutex, timeout};
 
 /// The clients that are suspended.
@@ -22,44 +28,73 @@ pub(crate) enum Whom {
     All,
 }
 
-/// The current pause, if any.
+/// The origin of a pause. Each ends only its own, so `CLIENT UNPAUSE` lets no write into a failover.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PauseCause {
+    Client,
+    Failover,
+    Shutdown,
+}
+
+const NO_PAUSE: (Whom, Mono) = (Whom::Nobody, Mono(0));
+
+/// The current pauses, if any.
 #[derive(Debug)]
 pub(crate) struct Pause {
-    /// A copy of the suspended clients, for a quick check.
-    whom: AtomicU8,
-    state: Mutex<(Whom, Mono)>,
+    /// False if no pause is active, for a quick check.
+    is_on: AtomicBool,
+    /// Grows with each pause.
+    epoch: AtomicU64,
+    /// By cause: the suspended clients, and the end.
+    pauses: Mutex<[(Whom, Mono); 3]>,
     over: Notify,
 }
 
 impl Default for Pause {
     fn default() -> Pause {
-        let state = Mutex::new((Whom::Nobody, Mono(0)));
-        Pause { whom: AtomicU8::new(Whom::Nobody as u8), state, over: Notify::new() }
+        Pause { is_on: false.into(), epoch: 1.into(), pauses: Mutex::new([NO_PAUSE; 3]), over: Notify::new() }
     }
 }
 
 impl Pause {
-    /// Suspends clients until a moment. Overlapping pauses combine: the later end and the wider choice of clients apply.
-    pub(crate) fn begin(&self, env: &HostEnv, whom: Whom, until: Mono) {
-        let mut state = self.state.lock();
-        let before = if state.1 > env.now() { *state } else { (Whom::Nobody, Mono(0)) };
-        *state = (before.0.max(whom), before.1.max(until));
-        self.whom.store(state.0 as u8, Ordering::Release);
+    /// Suspends clients until a moment. Overlapping pauses of one cause combine: the later end and the wider choice of clients apply.
+    pub(crate) fn begin(&self, cause: PauseCause, whom: Whom, until: Mono) {
+        let mut pauses = self.pauses.lock();
+        let own = &mut pauses[cause as usize];
+        *own = if own.1 > HostEnv.now() { (own.0.max(whom), own.1.max(until)) } else { (whom, until) };
+        self.is_on.store(true, Ordering::SeqCst);
+        self.epoch.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Ends the pause.
-    pub(crate) fn end(&self) {
-        let mut state = self.state.lock();
-        *state = (Whom::Nobody, Mono(0));
-        self.whom.store(Whom::Nobody as u8, Ordering::Release);
-        drop(state);
+    /// Ends the pause of a cause.
+    pub(crate) fn end(&self, cause: PauseCause) {
+        self.pauses.lock()[cause as usize] = NO_PAUSE;
         self.over.notify_waiters();
+    }
+
+    /// Records that a session executes requests, each after a look at the pauses so far.
+    #[inline]
+    pub(crate) fn enter(&self, client: &Client) {
+        client.pause_epoch.store(self.epoch.load(Ordering::SeqCst), Ordering::SeqCst);
+    }
+
+    /// Records that a session executes no request.
+    #[inline]
+    pub(crate) fn leave(&self, client: &Client) {
+        client.pause_epoch.store(0, Ordering::Release);
+    }
+
+    /// Returns whether all requests that were admitted before the last pause have ended.
+    pub(crate) fn is_drained(&self, clients: &Clients) -> bool {
+        planted!(HostEnv, "server_pause_undrained" => return true);
+        let earlier = 1..self.epoch.load(Ordering::SeqCst);
+        !clients.all().iter().any(|client| earlier.contains(&client.pause_epoch.load(Ordering::SeqCst)))
     }
 
     /// Returns true if a pause may be active.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
-        self.whom.load(Ordering::Acquire) != Whom::Nobody as u8
+        self.is_on.load(Ordering::SeqCst)
     }
 
     /// Returns true if data must not change by itself, such as by expiry.
@@ -76,32 +111,26 @@ impl Pause {
         }
     }
 
-    /// Returns the remaining time of the pause.
+    /// Returns the remaining time of `CLIENT PAUSE`.
     pub(crate) fn rest(&self, env: &HostEnv) -> Duration {
-        self.state.lock().1.since(env.now())
+        self.pauses.lock()[PauseCause::Client as usize].1.since(env.now())
     }
 
     fn whom_at(&self, now: Mono) -> Whom {
-        let mut state = self.state.lock();
-        if state.0 != Whom::Nobody && state.1 <= now {
-            *state = (Whom::Nobody, Mono(0));
-            self.whom.store(Whom::Nobody as u8, Ordering::Release);
-        }
-        state.0
+        let pauses = self.pauses.lock();
+        let whom = pauses.iter().filter(|(_, until)| *until > now).map(|(whom, _)| *whom).max();
+        self.is_on.store(whom.is_some(), Ordering::SeqCst);
+        whom.unwrap_or(Whom::Nobody)
     }
 
-    /// Completes when the pause is over.
+    /// Completes when one of the pauses may be over. The session then checks its request again.
     pub(crate) async fn over(&self, env: &HostEnv) {
-        loop {
-            let ended = self.over.notified();
-            tokio::pin!(ended);
-            ended.as_mut().enable();
-            let (whom, until) = *self.state.lock();
-            let now = env.now();
-            if whom == Whom::Nobody || until <= now {
-                return;
-            }
-            // The pause may have been extended meanwhile, so check again.
+        let ended = self.over.notified();
+        tokio::pin!(ended);
+        ended.as_mut().enable();
+        let (pauses, now) = (*self.pauses.lock(), env.now());
+        if let Some(until) = pauses.iter().map(|(_, until)| *until).filter(|until| *until > now).min() {
+            // Ignore the result: either is a reason to check.
             let _ = timeout(until.since(now), ended).await;
         }
     }
@@ -116,17 +145,26 @@ mod tests {
         let (env, pause) = (HostEnv, Pause::default());
         let in_secs = |secs: u64| Mono(env.now().0 + secs * 1_000_000_000);
         assert!(!pause.is_on() && !pause.holds(&env, || true));
-        pause.begin(&env, Whom::All, in_secs(1000));
-        pause.begin(&env, Whom::Writers, in_secs(10));
+        pause.begin(PauseCause::Client, Whom::All, in_secs(1000));
+        pause.begin(PauseCause::Client, Whom::Writers, in_secs(10));
         assert!(pause.holds(&env, || false) && pause.holds_data(&env));
         assert!(pause.rest(&env) > Duration::from_secs(900));
-        pause.end();
+        pause.end(PauseCause::Client);
         pause.over(&env).await;
-        pause.begin(&env, Whom::Writers, in_secs(1000));
+        pause.begin(PauseCause::Client, Whom::Writers, in_secs(1000));
         assert!(pause.holds(&env, || true) && !pause.holds(&env, || false));
-        pause.end();
-        pause.begin(&env, Whom::All, env.now());
+        pause.end(PauseCause::Client);
+        pause.begin(PauseCause::Client, Whom::All, env.now());
         assert!(!pause.holds(&env, || true), "it is over already");
         assert!(!pause.is_on());
+    }
+
+    #[test]
+    fn a_client_cannot_end_the_pause_of_a_failover() {
+        let pause = Pause::default();
+        pause.begin(PauseCause::Failover, Whom::Writers, Mono(u64::MAX));
+        pause.begin(PauseCause::Client, Whom::All, Mono(u64::MAX));
+        pause.end(PauseCause::Client);
+        assert!(pause.holds(&HostEnv, || true) && !pause.holds(&HostEnv, || false));
     }
 }

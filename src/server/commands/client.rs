@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use super::state::Replies;
+use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState, integer, tracking};
 use crate::command::registry::{ADMIN, CONNECTION, Flags, Keys, LOADING, NOSCRIPT, STALE, help};
 use crate::env::{Env, Mono};
 use crate::server::Server;
-use crate::server::clients::pause::Whom;
+use crate::server::clients::pause::{PauseCause, Whom};
 use crate::server::clients::{Client, call};
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
@@ -124,14 +125,19 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         Some(_) => return state.refuse("ERR CLIENT PAUSE mode must be WRITE or ALL"),
     };
     let until = Mono(server.env.now().0.saturating_add(millis.saturating_mul(1_000_000)));
-    server.pause.begin(&server.env, whom, until);
+    server.pause.begin(PauseCause::Client, whom, until);
     let rest = server.pause.rest(&server.env).as_millis() as u64;
     server.backend.databases().pause_expiry(server.now_ms().saturating_add(rest));
-    state.ok()
+    // A transaction holds locks, for which other requests may wait.
+    if state.messages.is_some() {
+        return state.ok();
+    }
+    server.pause.enter(&state.client);
+    if server.pause.is_drained(&server.clients) { state.ok() } else { Flow::Run(Task::Drain) }
 }
 
 fn unpause(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    server.pause.end();
+    server.pause.end(PauseCause::Client);
     server.backend.databases().pause_expiry(0);
     state.ok()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::change_users::change_users;
 use super::{COMMANDS, Flow, SessionState};
 use crate::env::Env;
-use crate::server::clients::pause::Whom;
+use crate::server::clients::pause::{PauseCause, Whom};
 use crate::server::config::value::Setting;
 use crate::server::config::{self, EngineKind};
 use crate::server::error::ReplyError;
@@ -13,6 +13,8 @@ use crate::server::{Server, auth};
 
 /// How long writers wait at most for the last snapshot.
 const WRITERS_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The interval at which a pause looks for requests that still run.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Work that waits for a device. The session that requests it replies when it is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +36,8 @@ pub(crate) enum Task {
     LoadUsers,
     /// Writes the users to the ACL file.
     SaveUsers,
+    /// Waits for the requests that began before `CLIENT PAUSE`, at most until the pause ends.
+    Drain,
 }
 
 /// Begins a task. Within a transaction the reply must keep its place among the others, so the task is not deferred there.
@@ -66,6 +70,13 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
             })
         }
         Task::SaveUsers => auth::file::save(&server.config(), &server.users.all()),
+        Task::Drain => {
+            server.env.reached("server.pause_draining");
+            while server.pause.holds_data(&server.env) && !server.pause.is_drained(&server.clients) {
+                server.env.sleep(DRAIN_INTERVAL);
+            }
+            Ok(())
+        }
         Task::Emptied => {
             // Ignore the result: the log has the error, and writes are refused after it.
             let _ = server.saves.save_last();
@@ -79,7 +90,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
                 return save_and_stop(server, force);
             }
             server.stop();
-            server.pause.end();
+            server.pause.end(PauseCause::Shutdown);
             Ok(())
         }
     }
@@ -88,17 +99,17 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
 /// Writes the last snapshot while writers wait, then starts the shutdown. No client therefore gets a reply to a write that the snapshot
 /// lacks.
 fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
-    server.pause.begin(&server.env, Whom::Writers, server.env.now().after(WRITERS_WAIT_MAX));
+    server.pause.begin(PauseCause::Shutdown, Whom::Writers, server.env.now().after(WRITERS_WAIT_MAX));
     let saved = server.saves.save_last();
     if let (Err(why), false) = (&saved, force) {
-        server.pause.end();
+        server.pause.end(PauseCause::Shutdown);
         let why = why.reason();
         tracing::error!("the server goes on, as its data was to be saved: {why}");
         return Err("ERR Errors trying to SHUTDOWN. Check logs.".into());
     }
     server.backend.databases().refuse_writes(saved.is_ok() && server.config().engine == EngineKind::Memory);
     server.stop();
-    server.pause.end();
+    server.pause.end(PauseCause::Shutdown);
     Ok(())
 }
 

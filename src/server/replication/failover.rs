@@ -14,7 +14,7 @@ use super::Replication;
 use super::replica::status::LinkState;
 use crate::env::{Env, Mono};
 use crate::planted;
-use crate::server::clients::pause::Whom;
+use crate::server::clients::pause::{PauseCause, Whom};
 use crate::server::host::{HostEnv, Mutex};
 
 /// Writers wait this long without `TIMEOUT`.
@@ -94,7 +94,7 @@ impl Replication {
         if plan.target.as_ref().is_some_and(|(host, port)| !is_target((host, port))) {
             return Err("ERR FAILOVER target HOST and PORT is not a replica.");
         }
-        self.pause.begin(&self.env, Whom::Writers, self.env.now().after(PATIENCE));
+        self.pause.begin(PauseCause::Failover, Whom::Writers, self.env.now().after(PATIENCE));
         *step = Step::WaitingForSync(plan);
         drop(step);
         // Ignore the result: without the question the replicas acknowledge within a second.
@@ -114,7 +114,7 @@ impl Replication {
         {
             tracing::error!("this server stays a replica: {error}");
         }
-        self.pause.end();
+        self.pause.end(PauseCause::Failover);
         tracing::warn!("no failover: {why}");
         true
     }
@@ -126,16 +126,17 @@ impl Replication {
         let is_up = || self.replica.role().is_some_and(|(_, link, _)| link == LinkState::Up);
         let end = || {
             *self.failover.0.lock() = Step::None;
-            self.pause.end();
+            self.pause.end(PauseCause::Failover);
         };
         match step {
             Step::None => {}
             Step::WaitingForSync(plan) => {
+                let is_drained = self.pause.is_drained(&self.clients);
                 let written = self.backend.databases().stream().written();
                 let mut replicas = self.replicas.positions().into_iter();
                 let is_wanted = |host: &str, port| plan.target.as_ref().is_none_or(|(h, p)| h == host && *p == port);
                 let ready = replicas.find(|(host, port, acked)| *acked >= written && is_wanted(host, *port));
-                let target = ready.map(|(host, port, _)| (host, port));
+                let target = ready.filter(|_| is_drained).map(|(host, port, _)| (host, port));
                 let forced = || plan.target.clone().filter(|_| plan.forces && is_late(&plan));
                 if let Some(target) = target.or_else(forced) {
                     self.env.reached("server.failed_over");

@@ -213,7 +213,9 @@ impl Session {
         }
         if self.next < self.parser.len() {
             let has_waited = self.state.turn.wait(&self.server.scripts).await;
+            self.server.pause.enter(&self.state.client);
             let flow = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
+            self.server.pause.leave(&self.state.client);
             self.next += self.executor.executed;
             self.finish(flow).await;
             if self.next == self.parser.len() && !std::mem::replace(&mut self.upkeep.is_busy, true) {

@@ -7,11 +7,10 @@
 use super::content::{Content, DbKey, KeyValue, LIBRARY, is_modified, put};
 use super::history::{KeyChange, WriteSet};
 use super::session::Execution;
-use super::{Judged, Place, ServerModel, Words, ensure, keys_of, script_calls, show, spec_of, wall};
+use super::{Judged, Place, ServerModel, Words, ensure, keys_of, now_ns, script_calls, show, spec_of, wall};
 use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
-use crate::host::world;
 use aidb::command::db::{Class, ObservedCommand, ObservedCommit};
 use aidb::command::registry::{EXCLUSIVE, READONLY, WHOLE};
 use aidb::resp::Protocol;
@@ -34,7 +33,7 @@ const REFUSALS: [&str; 11] = [
 
 const QUEUEINGS_MAX: u32 = 8;
 /// The time in which a deposed leader sends its blocked clients away.
-const REDIRECTED_NS: u64 = 1_500_000_000;
+const REDIRECTED_NS: u64 = 1_000_000_000;
 
 /// A command that a batch has run.
 #[derive(Clone)]
@@ -180,7 +179,7 @@ impl ServerModel {
     pub(super) fn judge_leaving(&mut self, id: usize) -> Judged {
         let Some(waiter) = self.waiters.extract_if(.., |known| known.id == id).last() else { return Ok(()) };
         let (is_due, copy) = (self.is_cluster && !self.may_be_late, self.copy(waiter.place));
-        let waited_ns = world().core.borrow().now_ns - copy.deposed_ns;
+        let waited_ns = now_ns() - copy.deposed_ns;
         ensure(!is_due || copy.content.is_some() || waited_ns < REDIRECTED_NS, "wrong-wait", || {
             format!("a blocked client stays at a node that no longer leads; {}", show(&waiter.args))
         })
@@ -453,6 +452,15 @@ impl ServerModel {
     pub(super) fn end_batch(&mut self, place: Place, is_stored: bool, has_written: bool) -> Judged {
         let Some(batch) = self.batches.remove(&place.fiber) else { return Ok(()) };
         self.passed_over.remove(&place.fiber).filter(|_| has_written).map_or(Ok(()), |why| Err(("wrong-wait", why)))?;
+        let is_paused = self.paused_until_ns.get(&place.node).is_some_and(|until| *until > now_ns());
+        if is_paused
+            && has_written
+            && !batch.is_relayed
+            && !batch.commands.is_empty()
+            && let Some(change) = batch.changes.iter().find(|change| change.delta(self.horizon_ms) != 0)
+        {
+            return Err(("broken-pause", format!("a client writes during a pause; {}", change.request)));
+        }
         let (now, copy) = (self.tick(), self.copies.entry((place.node, place.group)).or_default());
         batch.number.iter().for_each(|number| self.history.writes[*number].is_stored = Some(is_stored));
         if let Some(content) = copy.content.as_mut().filter(|_| !is_stored) {

@@ -4,7 +4,7 @@
 //!
 //! | file | judges | kinds of violation |
 //! |---|---|---|
-//! | `batch.rs`, `reference.rs` | replies, time, expiry, eviction, `WATCH`, blocking | `wrong-reply`, `time-goes-back`, `lost-key`, `wrong-watch`, `wrong-wait` |
+//! | `batch.rs`, `reference.rs` | replies, time, expiry, eviction, `WATCH`, blocking, pauses | `wrong-reply`, `time-goes-back`, `lost-key`, `wrong-watch`, `wrong-wait`, `broken-pause` |
 //! | `history.rs`, `content.rs` | the content of a restart, replica, leader or backup | `copy-apart` |
 //! | `promises.rs` | acknowledgements, `WAIT`, `WAITAOF`, reads in a cluster | `lost-write`, `wait-broken`, `unproved-reply` |
 //! | `session.rs` | connections, client caches | `false-refusal`, `lost-reply`, `stale-cache` |
@@ -104,6 +104,10 @@ pub(crate) struct ServerModel {
     ever_watched: BTreeSet<(u32, content::DbKey)>,
     /// By node and name of a key: the moment of its last change, the end of that batch, and its fiber.
     modified: BTreeMap<(u8, Vec<u8>), (Time, Time, u32)>,
+    /// By node: the end of its `CLIENT PAUSE`. No pause counts while a `CLIENT UNPAUSE` is under way, or if one has overlapped it.
+    paused_until_ns: BTreeMap<u8, u64>,
+    open_unpauses: u32,
+    unpaused: Time,
     posts: Vec<messages::Post>,
     rights: rights::UserRights,
 }
@@ -169,6 +173,10 @@ fn wall(node: u8) -> (u64, i64) {
     let world = world();
     let core = world.core.borrow();
     (core.wall_us(node), core.faults.clocks[usize::from(node)].ahead_us)
+}
+
+fn now_ns() -> u64 {
+    world().core.borrow().now_ns
 }
 
 fn disk<R>(node: u8, read: impl FnOnce(&DiskState) -> R) -> R {

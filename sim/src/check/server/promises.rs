@@ -12,7 +12,7 @@
 use super::content::{Content, LIBRARY, differing};
 use super::history::WriteSet;
 use super::session::Execution;
-use super::{Judged, Place, ServerModel, disk, ensure, show, spec_of, wall};
+use super::{Judged, Place, ServerModel, disk, ensure, now_ns, show, spec_of, wall};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::host::world;
@@ -81,8 +81,7 @@ impl ServerModel {
 
     /// Records the end of a process. It `is_punctual` if nothing has delayed or failed its syncs.
     pub(crate) fn end_node(&mut self, node: u8, is_orderly: bool, is_punctual: bool) {
-        let (now_ns, saves) =
-            (world().core.borrow().now_ns, self.has_log(node) || !self.setting(node, "save").is_empty());
+        let (now_ns, saves) = (now_ns(), self.has_log(node) || !self.setting(node, "save").is_empty());
         let acknowledged = self.acknowledged.get(&0).cloned().unwrap_or_default();
         for (_, copy) in self.copies.range_mut((node, 0)..(node + 1, 0)) {
             let synced = copy.ageing.drain(..).filter(|(at_ns, _)| is_punctual && at_ns + SYNCED_NS < now_ns);
@@ -93,6 +92,7 @@ impl ServerModel {
             (copy.content, copy.has, copy.is_loaded) = Default::default();
         }
         self.forget_waiters(node);
+        self.paused_until_ns.remove(&node);
     }
 
     /// Judges the promise in a reply that leaves a node.
@@ -116,7 +116,7 @@ impl ServerModel {
                 match self.setting(place.node, "appendfsync") {
                     "always" => self.promise_durable(*place, &promised, execution.disk_seq),
                     policy if policy == "no" || is_suspended => {}
-                    _ => self.copy(*place).ageing.push((world().core.borrow().now_ns, promised.clone())),
+                    _ => self.copy(*place).ageing.push((now_ns(), promised.clone())),
                 }
             }
         } else {
@@ -176,6 +176,16 @@ impl ServerModel {
             self.promise_durable(Place { node: *node, ..place }, &write, *disk_seq);
         }
         Ok(())
+    }
+
+    /// Checks that replicas have all writes of a master that hands over.
+    pub(crate) fn judge_handover(&self, master: u8) -> Judged {
+        let (own, mut copied) = (&self.copies[&(master, 0)], WriteSet::default());
+        for (_, copy) in self.copies.iter().filter(|((node, _), _)| *node != master) {
+            copied.add(if copy.is_unreadable { &own.has } else { &copy.ever });
+        }
+        let judged = self.history.require(&copied, &own.own.within(&own.has));
+        judged.map_err(|why| ("lost-write", format!("a master hands over to a replica that lags; {why}")))
     }
 
     fn acknowledged_before(&self, moment: Time) -> WriteSet {
@@ -257,7 +267,7 @@ impl ServerModel {
         copy.is_loaded |= occasion == Occasion::Start || is_cluster;
         let mut promised = std::mem::take(&mut copy.has);
         if copy.content.is_some() {
-            copy.deposed_ns = world().core.borrow().now_ns;
+            copy.deposed_ns = now_ns();
         }
         copy.content = content.filter(|_| copy.is_loaded);
         if let Some((old, new)) = copy.replaced.take().zip(copy.content.as_ref()).filter(|_| !is_cluster) {

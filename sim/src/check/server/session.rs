@@ -6,7 +6,7 @@
 use super::batch::RanCommand;
 use super::history::WriteSet;
 use super::messages::Subscriber;
-use super::{Judged, Place, ServerModel, Words, ensure, keys_of, script_calls, selected, show, spec_of, views};
+use super::{Judged, Place, ServerModel, Words, ensure, keys_of, now_ns, script_calls, selected, show, spec_of, views};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use aidb::command::db::find_command;
@@ -53,6 +53,8 @@ pub(super) struct SessionModel {
     pub(super) place: Place,
     /// The requests without a reply, each with the moment at which it was sent.
     requests: VecDeque<(Time, Words)>,
+    /// The time at which the first of them was sent, or an earlier one.
+    asked_ns: u64,
     executions: VecDeque<Execution>,
     last_write: Option<Execution>,
     /// The bytes on their way to the client, and how many of them it needs for the reply to the last write.
@@ -76,7 +78,13 @@ impl ServerModel {
         let now = self.tick();
         self.rights.note_request(&args, now);
         self.note_messages(port, &args);
-        self.sessions.entry(port).or_default().requests.push_back((now, args));
+        if args.last().is_some_and(|word| word == b"unpause") {
+            self.open_unpauses += 1;
+            self.paused_until_ns.clear();
+        }
+        let session = self.sessions.entry(port).or_default();
+        session.asked_ns = if session.requests.is_empty() { now_ns() } else { session.asked_ns };
+        session.requests.push_back((now, args));
     }
 
     pub(super) fn note_execution(&mut self, place: Place, execution: Execution) {
@@ -262,6 +270,12 @@ impl ServerModel {
                 ensure(args[1..].iter().all(is_watched), "wrong-watch", || {
                     format!("a key is not watched; {}", show(args))
                 })?
+            }
+            ("client|unpause", ..) => (self.open_unpauses, self.unpaused) = (self.open_unpauses - 1, now),
+            ("client|pause", ..) if self.open_unpauses == 0 && self.unpaused < began => {
+                // Half of the time, since the node's clock may be fast.
+                let ms: u64 = String::from_utf8_lossy(&args[2]).parse().unwrap_or(0);
+                self.paused_until_ns.insert(session.place.node, session.asked_ns + ms * 500_000);
             }
             ("auth", ..) => session.logged_in = now,
             ("save", ..) => self.note_saved(session.place, began),

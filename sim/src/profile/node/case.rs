@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const MASTER: u8 = 0;
 /// Stands for a running node that had a copy then, and led nothing.
 pub const FOLLOWER: u8 = u8::MAX;
+/// Numbers that name every node.
+pub(super) const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler::NODES_MAX as u8;
 
 /// The servers of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +139,10 @@ pub enum Action {
     Stop(Stop, Option<u32>),
     /// Holds the bytes from the node to these others, for so many milliseconds; if true, also those in the other direction.
     Cut(Vec<u8>, u32, bool),
+    /// Cuts the node off from all others, until it must have noticed that.
+    Mute,
+    /// Connects to the node as strangers that pose as other nodes.
+    Intrude,
     /// Starts a new node, which joins by its flag, or by `CLUSTER MEET` if true.
     Join(bool),
     /// Asks the node to forget another one; if true, one that is down, if there is any.
@@ -171,26 +177,10 @@ pub enum Action {
 
 impl Action {
     pub(super) fn is_of_operator(&self) -> bool {
-        use Action::{
-            Arrange, AwaitHealth, Backup, Beside, Cut, Failover, Forget, HarmTarget, Join, Move, Reload, Restore,
-            RollBack, Save, StepClock, Stop, Wipe,
-        };
-        matches!(
-            self,
-            AwaitHealth
-                | Stop(..)
-                | Cut(..)
-                | Join(_)
-                | Forget(..)
-                | Wipe(_)
-                | Restore
-                | Move(_)
-                | Backup(_)
-                | HarmTarget(_)
-        ) || matches!(
-            self,
-            Action::Ail(_) | RollBack | StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..)
-        )
+        use Action::{AskReadiness, Ballast, Calls, Change, Count, Extend, Inspect, Lease, Listen, Pop, Probe, Push};
+        !matches!(self, Calls(..) | Count(_) | Extend(_) | Push(_) | Pop(..) | Lease(_) | Listen(_) | Ballast(_))
+            && !matches!(self, Inspect | Change(_) | Probe(_) | AskReadiness)
+            && !matches!(self, Action::Trace | Action::Send(_) | Action::Talk(_) | Action::Tune(_))
     }
 }
 

@@ -4,7 +4,8 @@
 
 use super::backups;
 use super::case::{
-    Action, Blow, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Strike, TargetFault, Topology, Workload,
+    ALL_NODES, Action, Blow, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Strike, TargetFault, Topology,
+    Workload,
 };
 use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
 use super::data::COUNTERS;
@@ -26,8 +27,6 @@ const STALL_NS_MAX: u64 = 3_000_000_000;
 
 /// A change of the members is over after so many of the longest latencies.
 const TRIPS_OF_A_CHANGE: u64 = 8;
-/// Numbers that name every node.
-const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler::NODES_MAX as u8;
 
 /// The kinds of requests of single applications, as the arms of [`Generator::request`] number them: keys, backups, replicated text, a
 /// full queue, an empty one, leases, metadata, settings.
@@ -276,6 +275,9 @@ impl Generator {
             if self.is_gentle || self.one_in(5) {
                 ops.push((operator, Op { pause_ms: 0, node: 1, action: Action::AwaitHealth }));
             }
+            if self.topology.is_cluster() && self.one_in(10) {
+                ops.push((operator, Op { pause_ms: 0, node: self.node(), action: Action::Intrude }));
+            }
             let mut longest_ms = self.one_of(&[1, 100, 3 * length_ms / count, 3 * length_ms / count]);
             let role =
                 self.focus.and_then(|focus| focus.role).or(self.one_of(&[None, None, Some(MASTER), Some(FOLLOWER)]));
@@ -298,6 +300,10 @@ impl Generator {
                 .flat_map(|_| [operation.clone(), Action::AwaitHealth])
                 .take(self.one_of(&[1, 5]))
                 .collect();
+        }
+        if operation == Action::Failover && !self.is_gentle && self.one_in(2) {
+            // Replicas lag when it begins.
+            return vec![Action::Cut(ALL_NODES.collect(), 500, true), operation];
         }
         if operation == Action::Reload(true) {
             // The server may die before its log has the loaded data.
@@ -353,7 +359,7 @@ impl Generator {
             2 => Action::Extend(self.one_in(3)),
             3 => Action::Trace,
             4 => Action::Push(self.one_of(&[1, 1, 4])),
-            5 => Action::Pop(self.one_of(&[10, 300, 3000]), self.one_in(3)),
+            5 => Action::Pop(self.one_of(&[10, 300, 4000]), self.one_in(3)),
             6 => Action::Lease(self.one_in(3)),
             7 => Action::Listen(self.one_of(&[300, 2000])),
             8 => Action::Ballast(self.one_of(&[2_000, 40_000])),
@@ -412,6 +418,7 @@ impl Generator {
             2 => Action::Join(self.one_in(4)),
             3 => Action::Forget(self.node(), !self.one_in(3)),
             4 => Action::Stop(self.one_of(&[Stop::Kill, Stop::PowerLoss]), away_ms),
+            5 if self.topology.is_cluster() && self.one_in(3) => Action::Mute,
             5 => {
                 let some = (0..self.one_of(&[1, 2])).map(|_| self.node()).collect();
                 let others = if self.one_in(2) { ALL_NODES.collect() } else { some };

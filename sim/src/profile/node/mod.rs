@@ -20,6 +20,7 @@
 //! | `operator.rs` | the steps of operators |
 //! | `backups.rs` | backups and health checks |
 //! | `disks.rs` | damaged, slow and hanging disks; nodes that go as soon as the last one is ready |
+//! | `links.rs` | strangers and silent peers at the links of a cluster |
 //! | `healing.rs` | the checks after the last fault |
 //! | `drive.rs` | the run |
 //!
@@ -27,6 +28,7 @@
 //! |---|---|---|
 //! | cut of a backup | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
+//! | links | `links.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
 //! | members, replicas | `supervisor.rs`, `check/replicas.rs` | `false-refusal`, `copy-dropped`, `empty-voter` |
@@ -46,6 +48,8 @@ mod drive;
 mod focus;
 mod generate;
 mod healing;
+#[cfg(target_os = "linux")]
+mod links;
 mod metadata;
 mod observe;
 mod operator;

@@ -2,13 +2,13 @@
 //!
 //! All of it runs on the fibers of the nodes.
 
-use super::case::{Blow, MASTER, Strike};
+use super::case::{ALL_NODES, Blow, MASTER, Strike};
 use super::client::Client;
 use super::shared::{Shared, has_disk_failed, now_ns, world};
 use super::supervisor::is_punctual;
 use super::talk;
 use crate::check::server::{Content, Judged, Place, read_content};
-use crate::scheduler::{NODES_MAX, Process};
+use crate::scheduler::Process;
 use crate::world::{Caller, caller};
 use crate::{Loss, SimEnv, host, roll};
 use aidb::ErrorKind;
@@ -195,8 +195,10 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 /// Counts the visit of a mark, and deals the blows that wait for it.
 fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     let visit = shared.with(|state| {
-        if mark == "server.queued_for_locks" {
-            report(state.model.judge_queueing(world().running().unwrap_or(0)));
+        match mark {
+            "server.queued_for_locks" => report(state.model.judge_queueing(world().running().unwrap_or(0))),
+            "server.failed_over" => report(state.model.judge_handover(node)),
+            _ => {}
         }
         let visit = *state.visits.entry(mark).and_modify(|visits| *visits += 1).or_insert(1);
         Some(visit).filter(|_| !state.is_healing)
@@ -216,7 +218,7 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
         match *blow {
             Blow::Kill | Blow::PowerLoss => operator.kill(Some(target), *blow == Blow::PowerLoss),
             Blow::Outage => operator.kill(None, true),
-            Blow::Isolate(ms) => operator.cut(target, &Vec::from_iter(1..=NODES_MAX as u8), ms, true),
+            Blow::Isolate(ms) => operator.cut(target, &Vec::from_iter(ALL_NODES), ms, true),
             Blow::Delay(ms) => operator.env.sleep(Duration::from_millis(ms.into())),
         }
     }

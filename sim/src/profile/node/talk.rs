@@ -142,6 +142,9 @@ impl Talker<'_> {
                     "bgsave",
                     "client kill type replica",
                     "client pause 20 write",
+                    "client pause 200 write",
+                    "client pause 40 all",
+                    "client unpause",
                 ];
                 vec![self.draw.random.pick(&upkeep).to_owned()]
             }

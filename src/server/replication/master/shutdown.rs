@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use crate::env::Env;
-use crate::server::clients::pause::Whom;
+use crate::server::clients::pause::{PauseCause, Whom};
 use crate::server::config::setting;
 use crate::server::error::ReplyError;
 use crate::server::replication::Replication;
@@ -46,13 +46,14 @@ impl Replication {
             return Ok(());
         }
         let until = self.env.now().after(Duration::from_secs(seconds));
-        self.pause.begin(&self.env, Whom::Writers, until);
+        self.pause.begin(PauseCause::Shutdown, Whom::Writers, until);
         pending.store(WAITS, Ordering::Release);
         // Ignore the result: without the question the replicas acknowledge within a second.
         let _ = databases.propagate(&["REPLCONF", "GETACK", "*"]);
         while pending.load(Ordering::Acquire) == WAITS {
+            let is_drained = self.pause.is_drained(&self.clients);
             let lagging = self.replicas.lagging(databases.stream().written());
-            if lagging == 0 {
+            if is_drained && lagging == 0 {
                 break;
             }
             if self.env.now() >= until {
@@ -62,7 +63,7 @@ impl Replication {
             self.env.sleep(PAUSE);
         }
         if pending.swap(NONE, Ordering::AcqRel) == ABORTED {
-            self.pause.end();
+            self.pause.end(PauseCause::Shutdown);
             tracing::info!("the shutdown is aborted");
             return Err("ERR Errors trying to SHUTDOWN. Check logs.".into());
         }

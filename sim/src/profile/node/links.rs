@@ -1,0 +1,76 @@
+//! The links between the nodes of a cluster: a stranger is not listened to, and a silent peer is noticed.
+
+use super::case::ALL_NODES;
+use super::client::{Client, Connection, deadline, field};
+use super::shared::{now_ns, world};
+use super::supervisor::PORT;
+use aidb::cluster::bus::format::{FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, decode_frame_head, frame_head};
+use aidb::env::{Env, NodeId};
+use std::time::Duration;
+
+const LINK_PORT: u16 = PORT + 10_000;
+/// The time in which a node notices that a peer is silent.
+const NOTICED_MS: u32 = 3000;
+
+impl Client {
+    /// Connects to a node as each kind of stranger.
+    pub(super) fn intrude(&mut self, node: u8) {
+        let other = NodeId(u64::from(node % self.shared.topology().nodes()) + 1);
+        let nobody =
+            Hello { version: VERSION, node: other, list: 0, identity: 0, is_new: false, receiver: 0, clock_ms: 0 };
+        // A node without data takes any peer's word for their identities.
+        let is_well = self.await_health();
+        let Some(known) =
+            self.greet(node, Some(nobody)).filter(|known| is_well && !known.is_new && known.receiver != 0)
+        else {
+            return;
+        };
+        let like = Hello { node: other, identity: known.receiver, receiver: known.identity, ..known };
+        let starts = self.shared.node(node, |of| of.starts);
+        for hello in [
+            None,
+            Some(Hello { version: VERSION + 1, ..like }),
+            Some(Hello { node: known.node, ..like }),
+            Some(Hello { node: NodeId(0), ..like }),
+            Some(Hello { node: NodeId(u64::MAX), ..like }),
+            Some(Hello { list: !like.list, ..like }),
+            Some(Hello { identity: !like.identity, ..like }),
+            Some(Hello { receiver: !like.receiver, ..like }),
+        ] {
+            if self.shared.node(node, |of| of.is_running && of.starts == starts) {
+                self.greet(node, hello);
+            }
+        }
+    }
+
+    /// Sends a stranger's hello, and a keep-alive. Returns the node's hello, after which it must send nothing.
+    fn greet(&self, node: u8, hello: Option<Hello>) -> Option<Hello> {
+        let (until, mut answer) = (deadline(500), Vec::new());
+        let mut connection = Connection::open((node, LINK_PORT), until).ok()?;
+        let frame = |kind, body: &[u8]| [&frame_head(kind, body), body].concat();
+        let first = hello.map_or(Vec::new(), |hello| frame(FrameKind::Hello, &hello.encode()));
+        connection.write_bytes(&[first, frame(FrameKind::Raft, &[])].concat(), until).ok()?;
+        while let Ok(input) = connection.fill(until) {
+            input.clone_into(&mut answer);
+        }
+        let (head, rest) = answer.split_first_chunk::<FRAME_HEAD_BYTES>()?;
+        if rest.len() > decode_frame_head(head)?.1 {
+            self.env.violation("stranger-admitted", format!("a node talks to a stranger; node {node} to {hello:?}"));
+        }
+        Hello::decode(rest)
+    }
+
+    /// Cuts a node off, so that its peers neither read nor send. It must give them up.
+    pub(super) fn mute(&mut self, node: u8) {
+        self.cut(node, &Vec::from_iter(ALL_NODES), 2 * NOTICED_MS, true);
+        let before = world().tcp.borrow().cuts.clone();
+        self.env.sleep(Duration::from_millis(NOTICED_MS.into()));
+        let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
+        // Another operator may have added a node, or shortened a cut.
+        let is_cut = |other: u8| other == node || before.get(&(other, node)).is_some_and(|end| *end > now_ns());
+        let is_cut_off = world().tcp.borrow().cuts == before && (1..=world().machines.borrow().nodes).all(is_cut);
+        if is_cut_off && self.is_calm() && !["", "0", "1"].contains(&field(&info, "aidb_cluster_nodes_connected")) {
+            self.env.violation("no-progress", format!("a node counts a silent peer as connected; node {node}"));
+        }
+    }
+}
