@@ -11,7 +11,8 @@ use crate::scheduler::{Process, Reason};
 use crate::trace::Event;
 use crate::world::{Caller, World, caller, outside};
 use aidb::env::{EnvCondvar, EnvJoin};
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
 
 const FREE: u32 = 0;
@@ -31,239 +32,187 @@ fn number(cell: &AtomicU32, world: &World) -> u32 {
     core.names_given
 }
 
-#[cold]
-fn would_block(caller: &Caller) -> ! {
-    match caller {
-        Caller::Outside => panic!("{}", outside()),
-        _ => panic!("a thread of the process holds the lock, and the body of a run cannot wait for it"),
+/// The way in which a thread holds a [`Lock`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Mutex,
+    Read,
+    Write,
+}
+
+impl Mode {
+    /// Returns the events of locking and of unlocking.
+    fn events(self) -> (Event, Event) {
+        if self == Mode::Read { (Event::ReadLock, Event::ReadUnlock) } else { (Event::Lock, Event::Unlock) }
     }
 }
 
-impl World {
-    /// Blocks `me` for a lock. The number of such fibers tells an unlock whether there may be waiters.
-    fn block_for_lock(&self, me: u32, reason: Reason) {
-        self.core.borrow_mut().waiting_on_locks += 1;
-        self.block(me, reason);
+/// The state of a mutex or of a reader-writer lock.
+#[derive(Debug)]
+struct Lock {
+    word: AtomicU32,
+    number: AtomicU32,
+}
+
+impl Lock {
+    const fn new() -> Lock {
+        Lock { word: AtomicU32::new(FREE), number: AtomicU32::new(0) }
     }
 
-    fn unlocked(&self, me: u32, event: Event, lock: u32) {
-        {
-            let mut core = self.core.borrow_mut();
-            core.event(event, u64::from(lock), 0);
-            if core.waiting_on_locks > 0 {
-                core.wake_all(|reason| match reason {
-                    Reason::Lock { lock: of, .. } | Reason::Read { lock: of } | Reason::Write { lock: of } => {
-                        of == lock
-                    }
-                    _ => false,
-                });
+    fn take(&self, mode: Mode, holder: u32) -> bool {
+        let (from, to) = match (mode, self.word.load(Relaxed)) {
+            (Mode::Mutex, _) => (FREE, holder),
+            (Mode::Write, _) => (FREE, WRITER),
+            (Mode::Read, readers) if readers < WRITER - 1 => (readers, readers + 1),
+            (Mode::Read, _) => return false,
+        };
+        self.word.compare_exchange(from, to, Acquire, Relaxed).is_ok()
+    }
+
+    /// Gives the lock to a dying fiber, whether it is free or not.
+    fn seize(&self, mode: Mode) {
+        match mode {
+            Mode::Mutex => self.word.store(BODY, Relaxed),
+            Mode::Write => self.word.store(WRITER, Relaxed),
+            Mode::Read => {}
+        }
+    }
+
+    fn lock(&self, mode: Mode) {
+        let (world, me) = match caller() {
+            Caller::Fiber(world, me) => (world, me),
+            Caller::Dying => return self.seize(mode),
+            _ if self.take(mode, BODY) => return,
+            Caller::Outside => panic!("{}", outside()),
+            Caller::Body(_) => {
+                panic!("a thread of the process holds the lock, and the body of a run cannot wait for it")
+            }
+        };
+        world.switch_point(me);
+        let lock = number(&self.number, &world);
+        let is_kept_out = || {
+            let core = world.core.borrow();
+            mode == Mode::Read && core.writers_first && core.writer_waits(lock)
+        };
+        let mut waited = 0;
+        while (is_kept_out() || !self.take(mode, me + 1)) && !world.killing() {
+            waited = 1;
+            let reason = match mode {
+                Mode::Mutex => Reason::Lock { lock, owner: self.word.load(Relaxed).wrapping_sub(1) },
+                Mode::Read => Reason::Read { lock },
+                Mode::Write => Reason::Write { lock },
+            };
+            // This number tells an unlock whether there may be waiters.
+            world.core.borrow_mut().waiting_on_locks += 1;
+            world.block(me, reason);
+        }
+        world.core.borrow_mut().event(mode.events().0, u64::from(lock), waited);
+    }
+
+    fn try_lock(&self, mode: Mode) -> bool {
+        match caller() {
+            Caller::Dying => {
+                self.seize(mode);
+                true
+            }
+            Caller::Outside | Caller::Body(_) => self.take(mode, BODY),
+            Caller::Fiber(world, me) => {
+                world.switch_point(me);
+                let lock = number(&self.number, &world);
+                let taken = self.take(mode, me + 1);
+                world.core.borrow_mut().event(mode.events().0, u64::from(lock), 2 + u64::from(taken));
+                taken
             }
         }
-        self.switch_point(me);
+    }
+
+    fn unlock(&self, mode: Mode) {
+        let word = self.word.load(Relaxed);
+        if mode != Mode::Read {
+            self.word.store(FREE, Relaxed);
+        } else if word & WRITER == 0 {
+            // Dying fibers skip unavailable locks, and later release locks that they never took: the word must not underflow.
+            self.word.store(word.saturating_sub(1), Relaxed);
+        }
+        let Caller::Fiber(world, me) = caller() else { return };
+        let lock = number(&self.number, &world);
+        let mut core = world.core.borrow_mut();
+        core.event(mode.events().1, u64::from(lock), 0);
+        if core.waiting_on_locks > 0 {
+            core.wake_all(|reason| match reason {
+                Reason::Lock { lock: of, .. } | Reason::Read { lock: of } | Reason::Write { lock: of } => of == lock,
+                _ => false,
+            });
+        }
+        drop(core);
+        world.switch_point(me);
     }
 }
 
 /// The mutex of a simulated world.
 #[derive(Debug)]
-pub struct SimRawMutex {
-    word: AtomicU32,
-    number: AtomicU32,
-}
+pub struct SimRawMutex(Lock);
 
 #[expect(unsafe_code, reason = "lock_api's contract: at most one holder")]
 // SAFETY: `lock` returns, and `try_lock` returns true, only after a compare-and-exchange from `FREE`. The exception is a dying
 // fiber: all others of its process are dead or dying, and none of them runs again except to be dropped.
 unsafe impl lock_api::RawMutex for SimRawMutex {
-    const INIT: SimRawMutex = SimRawMutex { word: AtomicU32::new(FREE), number: AtomicU32::new(0) };
+    const INIT: SimRawMutex = SimRawMutex(Lock::new());
     type GuardMarker = lock_api::GuardNoSend;
 
     fn lock(&self) {
-        match caller() {
-            Caller::Dying => self.word.store(BODY, Relaxed),
-            caller @ (Caller::Outside | Caller::Body(_)) => {
-                if !self.take(BODY) {
-                    would_block(&caller);
-                }
-            }
-            Caller::Fiber(world, me) => {
-                world.switch_point(me);
-                let lock = number(&self.number, &world);
-                let mut waited = 0;
-                while !self.take(me + 1) && !world.killing() {
-                    waited = 1;
-                    let owner = self.word.load(Relaxed).wrapping_sub(1);
-                    world.block_for_lock(me, Reason::Lock { lock, owner });
-                }
-                world.core.borrow_mut().event(Event::Lock, u64::from(lock), waited);
-            }
-        }
+        self.0.lock(Mode::Mutex);
     }
 
     fn try_lock(&self) -> bool {
-        match caller() {
-            Caller::Dying => {
-                self.word.store(BODY, Relaxed);
-                true
-            }
-            Caller::Outside | Caller::Body(_) => self.take(BODY),
-            Caller::Fiber(world, me) => {
-                world.switch_point(me);
-                let lock = number(&self.number, &world);
-                let taken = self.take(me + 1);
-                world.core.borrow_mut().event(Event::Lock, u64::from(lock), 2 + u64::from(taken));
-                taken
-            }
-        }
+        self.0.try_lock(Mode::Mutex)
     }
 
     unsafe fn unlock(&self) {
-        self.word.store(FREE, Relaxed);
-        if let Caller::Fiber(world, me) = caller() {
-            let lock = number(&self.number, &world);
-            world.unlocked(me, Event::Unlock, lock);
-        }
+        self.0.unlock(Mode::Mutex);
     }
 
     fn is_locked(&self) -> bool {
-        self.word.load(Relaxed) != FREE
-    }
-}
-
-impl SimRawMutex {
-    fn take(&self, holder: u32) -> bool {
-        self.word.compare_exchange(FREE, holder, std::sync::atomic::Ordering::Acquire, Relaxed).is_ok()
+        self.0.word.load(Relaxed) != FREE
     }
 }
 
 /// The reader-writer lock of a simulated world.
 #[derive(Debug)]
-pub struct SimRawRwLock {
-    word: AtomicU32,
-    number: AtomicU32,
-}
-
-impl SimRawRwLock {
-    fn take_shared(&self) -> bool {
-        let word = self.word.load(Relaxed);
-        let swap = |word| self.word.compare_exchange(word, word + 1, std::sync::atomic::Ordering::Acquire, Relaxed);
-        word < WRITER - 1 && swap(word).is_ok()
-    }
-
-    fn take_exclusive(&self) -> bool {
-        self.word.compare_exchange(FREE, WRITER, std::sync::atomic::Ordering::Acquire, Relaxed).is_ok()
-    }
-
-    /// Dying fibers skip unavailable locks, and later release locks that they never took: the word must not underflow.
-    fn release_shared(&self) {
-        let word = self.word.load(Relaxed);
-        self.word.store(if word & WRITER == 0 { word.saturating_sub(1) } else { word }, Relaxed);
-    }
-}
+pub struct SimRawRwLock(Lock);
 
 #[expect(unsafe_code, reason = "lock_api's contract: one writer or many readers")]
 // SAFETY: as for `SimRawMutex`: the word changes by compare-and-exchange from a state that allows it.
 unsafe impl lock_api::RawRwLock for SimRawRwLock {
-    const INIT: SimRawRwLock = SimRawRwLock { word: AtomicU32::new(FREE), number: AtomicU32::new(0) };
+    const INIT: SimRawRwLock = SimRawRwLock(Lock::new());
     type GuardMarker = lock_api::GuardNoSend;
 
     fn lock_shared(&self) {
-        match caller() {
-            Caller::Dying => {}
-            caller @ (Caller::Outside | Caller::Body(_)) => {
-                if !self.take_shared() {
-                    would_block(&caller);
-                }
-            }
-            Caller::Fiber(world, me) => {
-                world.switch_point(me);
-                let lock = number(&self.number, &world);
-                let mut waited = 0;
-                loop {
-                    let kept_out = {
-                        let core = world.core.borrow();
-                        core.writers_first && core.writer_waits(lock)
-                    };
-                    if !kept_out && self.take_shared() || world.killing() {
-                        break;
-                    }
-                    waited = 1;
-                    world.block_for_lock(me, Reason::Read { lock });
-                }
-                world.core.borrow_mut().event(Event::ReadLock, u64::from(lock), waited);
-            }
-        }
+        self.0.lock(Mode::Read);
     }
 
     fn try_lock_shared(&self) -> bool {
-        match caller() {
-            Caller::Dying => true,
-            Caller::Outside | Caller::Body(_) => self.take_shared(),
-            Caller::Fiber(world, me) => {
-                world.switch_point(me);
-                let lock = number(&self.number, &world);
-                let taken = self.take_shared();
-                world.core.borrow_mut().event(Event::ReadLock, u64::from(lock), 2 + u64::from(taken));
-                taken
-            }
-        }
+        self.0.try_lock(Mode::Read)
     }
 
     unsafe fn unlock_shared(&self) {
-        self.release_shared();
-        if let Caller::Fiber(world, me) = caller() {
-            let lock = number(&self.number, &world);
-            world.unlocked(me, Event::ReadUnlock, lock);
-        }
+        self.0.unlock(Mode::Read);
     }
 
     fn lock_exclusive(&self) {
-        match caller() {
-            Caller::Dying => self.word.store(WRITER, Relaxed),
-            caller @ (Caller::Outside | Caller::Body(_)) => {
-                if !self.take_exclusive() {
-                    would_block(&caller);
-                }
-            }
-            Caller::Fiber(world, me) => {
-                world.switch_point(me);
-                let lock = number(&self.number, &world);
-                let mut waited = 0;
-                while !self.take_exclusive() && !world.killing() {
-                    waited = 1;
-                    world.block_for_lock(me, Reason::Write { lock });
-                }
-                world.core.borrow_mut().event(Event::Lock, u64::from(lock), waited);
-            }
-        }
+        self.0.lock(Mode::Write);
     }
 
     fn try_lock_exclusive(&self) -> bool {
-        match caller() {
-            Caller::Dying => {
-                self.word.store(WRITER, Relaxed);
-                true
-            }
-            Caller::Outside | Caller::Body(_) => self.take_exclusive(),
-            Caller::Fiber(world, me) => {
-                world.switch_point(me);
-                let lock = number(&self.number, &world);
-                let taken = self.take_exclusive();
-                world.core.borrow_mut().event(Event::Lock, u64::from(lock), 2 + u64::from(taken));
-                taken
-            }
-        }
+        self.0.try_lock(Mode::Write)
     }
 
     unsafe fn unlock_exclusive(&self) {
-        self.word.store(FREE, Relaxed);
-        if let Caller::Fiber(world, me) = caller() {
-            let lock = number(&self.number, &world);
-            world.unlocked(me, Event::Unlock, lock);
-        }
+        self.0.unlock(Mode::Write);
     }
 
     fn is_locked(&self) -> bool {
-        self.word.load(Relaxed) != FREE
+        self.0.word.load(Relaxed) != FREE
     }
 }
 
