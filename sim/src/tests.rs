@@ -28,39 +28,41 @@ fn random(seed: u64) -> WorldConfig {
     WorldConfig { schedule: Schedule::Random { one_in: 2 }, ..WorldConfig::calm(seed) }
 }
 
+/// Runs `count` threads to their end; `body` gets the number of each.
+fn in_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64) + Clone + 'static) {
+    let spawn = |number| {
+        let (body, mine) = (body.clone(), env.clone());
+        env.spawn_local(name, move || body(&mine, number))
+    };
+    let threads: Vec<_> = (0..count).map(spawn).collect();
+    threads.into_iter().for_each(|thread| assert!(thread.join()));
+}
+
 /// A program with threads, locks, a condition variable, time and a disk, and a clean end.
 fn busy(env: &SimEnv) {
     let shared = Arc::new((SimMutex::new(0u64), SimCondvar::default()));
-    let disk = env.disk();
-    let dir = Path::new("/db");
-    disk.create_dir_all(dir).ok();
-    let threads: Vec<_> = (0..4u64)
-        .map(|number| {
-            let (shared, mine) = (Arc::clone(&shared), env.clone());
-            env.spawn("worker", move || {
-                let path = Path::new("/db").join(format!("file-{}-{number}", mine.incarnation()));
-                let Ok(file) = mine.disk().open(&path, OpenMode::CreateNew) else { return };
-                for round in 0..20 {
-                    let _ = file.write_at(&mine.rand_u64().to_be_bytes(), round * 8);
-                    if mine.buggify("sleep") {
-                        mine.sleep(Duration::from_micros(number * 10));
-                    }
-                    let mut count = shared.0.lock();
-                    *count += 1;
-                    shared.1.notify_one();
-                    while *count < round {
-                        shared.1.wait_for(&mut count, Duration::from_micros(50));
-                    }
-                    drop(count);
-                    let _ = file.sync(SyncKind::Data);
-                }
-                let _ = mine.disk().sync_dir(Path::new("/db"));
-                mine.reached("worker done");
-            })
-            .expect("a simulated thread")
-        })
-        .collect();
-    threads.into_iter().for_each(|thread| assert!(thread.join()));
+    env.disk().create_dir_all(Path::new("/db")).ok();
+    let theirs = Arc::clone(&shared);
+    in_threads(env, "worker", 4, move |env, number| {
+        let path = Path::new("/db").join(format!("file-{}-{number}", env.incarnation()));
+        let Ok(file) = env.disk().open(&path, OpenMode::CreateNew) else { return };
+        for round in 0..20 {
+            let _ = file.write_at(&env.rand_u64().to_be_bytes(), round * 8);
+            if env.buggify("sleep") {
+                env.sleep(Duration::from_micros(number * 10));
+            }
+            let mut count = theirs.0.lock();
+            *count += 1;
+            theirs.1.notify_one();
+            while *count < round {
+                theirs.1.wait_for(&mut count, Duration::from_micros(50));
+            }
+            drop(count);
+            let _ = file.sync(SyncKind::Data);
+        }
+        let _ = env.disk().sync_dir(Path::new("/db"));
+        env.reached("worker done");
+    });
     let _ = env.wall();
     env.note(*shared.0.lock(), String::new);
 }
@@ -131,20 +133,15 @@ fn mutex_excludes_and_hands_over() {
     for seed in 0..50 {
         let outcome = process(&random(seed), |env| {
             let inside = Arc::new(SimMutex::new(0));
-            let threads: Vec<_> = (0..5)
-                .map(|_| {
-                    let (inside, mine) = (Arc::clone(&inside), env.clone());
-                    env.spawn("adder", move || {
-                        for _ in 0..10 {
-                            let mut count = inside.lock();
-                            let before = *count;
-                            mine.yield_point();
-                            *count = before + 1;
-                        }
-                    })
-                })
-                .collect();
-            threads.into_iter().for_each(|thread| assert!(thread.expect("spawned").join()));
+            let theirs = Arc::clone(&inside);
+            in_threads(&env, "adder", 5, move |env, _| {
+                for _ in 0..10 {
+                    let mut count = theirs.lock();
+                    let before = *count;
+                    env.yield_point();
+                    *count = before + 1;
+                }
+            });
             assert_eq!(*inside.lock(), 50);
         });
         assert_eq!(outcome.violation, None, "seed {seed}");
@@ -155,17 +152,12 @@ fn mutex_excludes_and_hands_over() {
 fn racy_update_is_found() {
     let racy = |env: SimEnv| {
         let value = Rc::new(Cell::new(0));
-        let threads: Vec<_> = (0..2)
-            .map(|_| {
-                let (value, mine) = (Rc::clone(&value), env.clone());
-                env.spawn_local("racer", move || {
-                    let before = value.get();
-                    mine.yield_point();
-                    value.set(before + 1);
-                })
-            })
-            .collect();
-        threads.into_iter().for_each(|thread| assert!(thread.join()));
+        let theirs = Rc::clone(&value);
+        in_threads(&env, "racer", 2, move |env, _| {
+            let before = theirs.get();
+            env.yield_point();
+            theirs.set(before + 1);
+        });
         assert_eq!(value.get(), 2, "an update is lost");
     };
     assert!((0..20).any(|seed| kind(&process(&WorldConfig::calm(seed), racy)) == Violation::PANIC));
@@ -262,26 +254,21 @@ fn readers_share_and_writers_exclude() {
     for seed in 0..50 {
         let outcome = process(&random(seed), |env| {
             let shared = Arc::new(RwLock::<SimEnv, _>::new((0, 0)));
-            let threads: Vec<_> = (0..6)
-                .map(|number| {
-                    let (shared, mine) = (Arc::clone(&shared), env.clone());
-                    env.spawn("thread", move || {
-                        for _ in 0..5 {
-                            if number < 2 {
-                                let mut pair = shared.write();
-                                pair.0 += 1;
-                                mine.yield_point();
-                                pair.1 += 1;
-                            } else {
-                                let pair = shared.read();
-                                mine.yield_point();
-                                assert_eq!(pair.0, pair.1);
-                            }
-                        }
-                    })
-                })
-                .collect();
-            threads.into_iter().for_each(|thread| assert!(thread.expect("spawned").join()));
+            let theirs = Arc::clone(&shared);
+            in_threads(&env, "thread", 6, move |env, number| {
+                for _ in 0..5 {
+                    if number < 2 {
+                        let mut pair = theirs.write();
+                        pair.0 += 1;
+                        env.yield_point();
+                        pair.1 += 1;
+                    } else {
+                        let pair = theirs.read();
+                        env.yield_point();
+                        assert_eq!(pair.0, pair.1);
+                    }
+                }
+            });
             assert_eq!(*shared.read(), (10, 10));
         });
         assert_eq!(outcome.violation, None, "seed {seed}");

@@ -8,16 +8,24 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-fn calm(body: impl FnOnce(&mut Harness)) -> Outcome {
-    let outcome = run(&WorldConfig::calm(1), body);
+/// Runs `body` in a world that must end without a violation.
+fn passes(config: WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
+    let outcome = run(&config, body);
     assert_eq!(outcome.violation, None);
     outcome
 }
 
-fn with(events: Vec<FaultEvent>, body: impl FnOnce(&mut Harness)) -> Outcome {
-    let outcome = run(&WorldConfig { plan: FaultPlan::Explicit(events), ..WorldConfig::calm(1) }, body);
-    assert_eq!(outcome.violation, None);
-    outcome
+/// Like [`passes`], for a single process.
+fn process(config: WorldConfig, main: impl FnOnce(SimEnv) + 'static) -> Outcome {
+    passes(config, |harness| _ = harness.run_process(main))
+}
+
+fn calm() -> WorldConfig {
+    WorldConfig::calm(1)
+}
+
+fn with(events: Vec<FaultEvent>) -> WorldConfig {
+    WorldConfig { plan: FaultPlan::Explicit(events), ..calm() }
 }
 
 fn create(env: &SimEnv, path: &str) -> crate::SimFile {
@@ -45,7 +53,7 @@ fn content(harness: &Harness, path: &str) -> Option<Vec<u8>> {
 fn survivors(mode: LossMode, main: impl Fn(&SimEnv) + Copy + 'static) -> BTreeSet<Option<Vec<u8>>> {
     let mut seen = BTreeSet::new();
     for salt in 0..300 {
-        calm(|harness| {
+        passes(calm(), |harness| {
             assert_eq!(harness.run_process(move |env| main(&env)), Exit::Finished);
             harness.power_loss(Loss { mode, salt });
             seen.insert(content(harness, "/f"));
@@ -59,7 +67,7 @@ fn unsynced_bytes_are_lost_on_power_loss_and_kept_on_process_crash() {
     for power in [true, false] {
         let crash = Fault::Crash { power, after: false, loss: Loss::ALL };
         let events = vec![FaultEvent { at: At::Io(5), fault: crash }];
-        with(events, |harness| {
+        passes(with(events), |harness| {
             let exit = harness.run_process(|env| {
                 let file = durable(&env, "/f", b"synced"); // I/O 0 to 3.
                 file.write_at(b" and not", 6).expect("space"); // 4
@@ -75,7 +83,7 @@ fn unsynced_bytes_are_lost_on_power_loss_and_kept_on_process_crash() {
 
 #[test]
 fn crash_after_the_sync_keeps_what_it_synced() {
-    with(vec![FaultEvent::power_loss(2, true, Loss::ALL)], |harness| {
+    passes(with(vec![FaultEvent::power_loss(2, true, Loss::ALL)]), |harness| {
         harness.run_process(|env| {
             let file = create(&env, "/f");
             env.disk().sync_dir(Path::new("/")).expect("well");
@@ -88,7 +96,7 @@ fn crash_after_the_sync_keeps_what_it_synced() {
 
 #[test]
 fn file_is_gone_until_its_directory_is_synced() {
-    calm(|harness| {
+    passes(calm(), |harness| {
         harness.run_process(|env| {
             let file = create(&env, "/f");
             file.write_at(b"bytes", 0).expect("space");
@@ -103,7 +111,7 @@ fn file_is_gone_until_its_directory_is_synced() {
 #[test]
 fn removed_file_comes_back_unless_its_directory_was_synced() {
     for synced in [false, true] {
-        calm(|harness| {
+        passes(calm(), |harness| {
             harness.run_process(move |env| {
                 durable(&env, "/f", b"x");
                 env.disk().remove(Path::new("/f")).expect("there");
@@ -141,7 +149,7 @@ fn renamed_file_is_old_or_new_and_never_neither() {
     for mode in [LossMode::All, LossMode::Nothing, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage] {
         let mut seen = BTreeSet::new();
         for (salt, across) in (0..100).flat_map(|salt| [(salt, false), (salt, true)]) {
-            calm(|harness| {
+            passes(calm(), |harness| {
                 harness.run_process(move |env| {
                     env.disk().create_dir_all(Path::new("/d")).expect("space");
                     durable(&env, "/f", b"old");
@@ -164,7 +172,7 @@ fn renamed_file_is_old_or_new_and_never_neither() {
 
 #[test]
 fn moved_file_survives_a_sync_of_the_old_directory_alone() {
-    calm(|harness| {
+    passes(calm(), |harness| {
         harness.run_process(|env| {
             env.disk().create_dir_all(Path::new("/d")).expect("space");
             durable(&env, "/f", b"x");
@@ -181,7 +189,7 @@ fn atomic_replacement_is_old_or_new_at_every_crash() {
     for io in 0..30 {
         for (salt, after) in (0..20).flat_map(|salt| [(salt, false), (salt, true)]) {
             let loss = Loss { mode: LossMode::Sectors, salt };
-            with(vec![FaultEvent::power_loss(io, after, loss)], |harness| {
+            passes(with(vec![FaultEvent::power_loss(io, after, loss)]), |harness| {
                 let exit = harness.run_process(|env| {
                     let path = Path::new("/f");
                     write_file_atomic(env.disk(), path, &[1; 3000]).expect("well");
@@ -256,7 +264,7 @@ fn failed_sync_loses_pages_that_still_look_fine() {
     let mut on_disk = BTreeSet::new();
     for salt in 0..50 {
         let events = vec![FaultEvent { at: At::Io(5), fault: Fault::SyncFail { no_space: false, salt } }];
-        with(events, |harness| {
+        passes(with(events), |harness| {
             harness.run_process(|env| {
                 let file = durable(&env, "/f", b"first"); // 0 to 3.
                 file.write_at(b"second", 5).expect("space"); // 4
@@ -279,7 +287,7 @@ fn failed_directory_sync_writes_a_prefix_and_the_next_one_the_rest() {
     let mut names = BTreeSet::new();
     for (salt, again) in (0..40).flat_map(|salt| [(salt, false), (salt, true)]) {
         let events = vec![FaultEvent { at: At::Io(3), fault: Fault::SyncFail { no_space: false, salt } }];
-        with(events, |harness| {
+        passes(with(events), |harness| {
             harness.run_process(move |env| {
                 ["/a", "/b", "/c"].into_iter().for_each(|path| drop(create(&env, path)));
                 assert!(env.disk().sync_dir(Path::new("/")).is_err());
@@ -300,51 +308,43 @@ fn failed_directory_sync_writes_a_prefix_and_the_next_one_the_rest() {
 #[test]
 fn full_disk_writes_short_and_space_comes_back() {
     let faults = FaultConfig { capacity_bytes: Some(1000), ..FaultConfig::default() };
-    let outcome = run(&WorldConfig { faults, ..WorldConfig::calm(1) }, |harness| {
-        harness.run_process(|env| {
-            let file = create(&env, "/f");
-            file.write_at(&[1; 700], 0).expect("space");
-            let error = create(&env, "/g").write_at(&[2; 700], 0).expect_err("no space");
-            assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-            assert_eq!(read_file(env.disk(), Path::new("/g")).expect("readable").len(), 300);
-            assert_eq!(env.disk().free_space(Path::new("/")).expect("a number"), 0);
-            file.write_at(&[3; 700], 0).expect("overwriting needs no space");
-            env.disk().remove(Path::new("/g")).expect("there");
-            create(&env, "/h").write_at(&[4; 300], 0).expect("space is back");
-        });
+    process(WorldConfig { faults, ..calm() }, |env| {
+        let file = create(&env, "/f");
+        file.write_at(&[1; 700], 0).expect("space");
+        let error = create(&env, "/g").write_at(&[2; 700], 0).expect_err("no space");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        assert_eq!(read_file(env.disk(), Path::new("/g")).expect("readable").len(), 300);
+        assert_eq!(env.disk().free_space(Path::new("/")).expect("a number"), 0);
+        file.write_at(&[3; 700], 0).expect("overwriting needs no space");
+        env.disk().remove(Path::new("/g")).expect("there");
+        create(&env, "/h").write_at(&[4; 300], 0).expect("space is back");
     });
-    assert_eq!(outcome.violation, None);
 }
 
 #[test]
 fn a_disk_that_never_writes_in_place_needs_space_for_that_too() {
     let also = vec![FaultEvent { at: At::Io(2), fault: Fault::NoSpace { ios: 1, salt: 4 } }];
     let faults = FaultConfig { copy_on_write: true, ..FaultConfig::default() };
-    let outcome = run(&WorldConfig { faults, also, ..WorldConfig::calm(1) }, |harness| {
-        harness.run_process(|env| {
-            let file = create(&env, "/f"); // 0
-            file.write_at(&[1; 10], 0).expect("space"); // 1
-            assert_eq!(file.write_at(&[2; 10], 0).expect_err("full").kind(), io::ErrorKind::StorageFull);
-            let found = read_file(env.disk(), Path::new("/f")).expect("readable");
-            assert!(found.len() == 10 && found[9] == 1, "a part was written over: {found:?}");
-            file.write_at(&[2; 10], 0).expect("space is back");
-        });
+    process(WorldConfig { faults, also, ..calm() }, |env| {
+        let file = create(&env, "/f"); // 0
+        file.write_at(&[1; 10], 0).expect("space"); // 1
+        assert_eq!(file.write_at(&[2; 10], 0).expect_err("full").kind(), io::ErrorKind::StorageFull);
+        let found = read_file(env.disk(), Path::new("/f")).expect("readable");
+        assert!(found.len() == 10 && found[9] == 1, "a part was written over: {found:?}");
+        file.write_at(&[2; 10], 0).expect("space is back");
     });
-    assert_eq!(outcome.violation, None);
 }
 
 #[test]
 fn episode_without_space_fails_growth_and_ends() {
     let events = vec![FaultEvent { at: At::Io(2), fault: Fault::NoSpace { ios: 3, salt: 1 } }];
-    with(events, |harness| {
-        harness.run_process(|env| {
-            let file = create(&env, "/f"); // 0
-            file.write_at(&[1; 10], 0).expect("space"); // 1
-            for _ in 2..5 {
-                assert_eq!(file.write_at(&[1; 10], 10).expect_err("full").kind(), io::ErrorKind::StorageFull);
-            }
-            file.write_at(&[2; 10], 10).expect("space is back");
-        });
+    process(with(events), |env| {
+        let file = create(&env, "/f"); // 0
+        file.write_at(&[1; 10], 0).expect("space"); // 1
+        for _ in 2..5 {
+            assert_eq!(file.write_at(&[1; 10], 10).expect_err("full").kind(), io::ErrorKind::StorageFull);
+        }
+        file.write_at(&[2; 10], 10).expect("space is back");
     });
 }
 
@@ -352,7 +352,7 @@ fn episode_without_space_fails_growth_and_ends() {
 fn failed_write_may_have_written_a_part() {
     let mut lengths = BTreeSet::new();
     for salt in 0..40 {
-        with(vec![FaultEvent { at: At::Io(1), fault: Fault::WriteFail { salt } }], |harness| {
+        passes(with(vec![FaultEvent { at: At::Io(1), fault: Fault::WriteFail { salt } }]), |harness| {
             harness.run_process(|env| assert!(create(&env, "/f").write_at(&[1; 20], 0).is_err()));
             lengths.insert(content(harness, "/f").expect("cached").len());
         });
@@ -364,17 +364,15 @@ fn failed_write_may_have_written_a_part() {
 fn read_errors_are_transient_or_stay_until_overwritten() {
     for sticky in [false, true] {
         let events = vec![FaultEvent { at: At::Op(2), fault: Fault::ReadError { sticky } }];
-        with(events, |harness| {
-            harness.run_process(move |env| {
-                let file = create(&env, "/f"); // 0
-                file.write_at(&[9; 2000], 0).expect("space"); // 1
-                let mut bytes = [0; 10];
-                assert!(file.read_at(&mut bytes, 600).is_err()); // 2
-                assert_eq!(file.read_at(&mut bytes, 700).is_err(), sticky);
-                assert!(file.read_at(&mut bytes, 0).is_ok());
-                file.write_at(&[8; 2000], 0).expect("space");
-                assert!(file.read_at(&mut bytes, 600).is_ok());
-            });
+        process(with(events), move |env| {
+            let file = create(&env, "/f"); // 0
+            file.write_at(&[9; 2000], 0).expect("space"); // 1
+            let mut bytes = [0; 10];
+            assert!(file.read_at(&mut bytes, 600).is_err()); // 2
+            assert_eq!(file.read_at(&mut bytes, 700).is_err(), sticky);
+            assert!(file.read_at(&mut bytes, 0).is_ok());
+            file.write_at(&[8; 2000], 0).expect("space");
+            assert!(file.read_at(&mut bytes, 600).is_ok());
         });
     }
 }
@@ -382,65 +380,59 @@ fn read_errors_are_transient_or_stay_until_overwritten() {
 #[test]
 fn short_read_returns_at_least_one_byte() {
     let events = (2..12).map(|op| FaultEvent { at: At::Op(op), fault: Fault::ReadShort { salt: op * 7 } }).collect();
-    with(events, |harness| {
-        harness.run_process(|env| {
-            let file = create(&env, "/f");
-            file.write_at(b"0123456789", 0).expect("space");
-            let mut bytes = [0; 10];
-            let count = file.read_at(&mut bytes, 0).expect("short but well");
-            assert!((1..10).contains(&count));
-            file.read_exact_at(&mut bytes, 0).expect("joined");
-            assert_eq!(&bytes, b"0123456789");
-        });
+    process(with(events), |env| {
+        let file = create(&env, "/f");
+        file.write_at(b"0123456789", 0).expect("space");
+        let mut bytes = [0; 10];
+        let count = file.read_at(&mut bytes, 0).expect("short but well");
+        assert!((1..10).contains(&count));
+        file.read_exact_at(&mut bytes, 0).expect("joined");
+        assert_eq!(&bytes, b"0123456789");
     });
 }
 
 #[test]
 fn handles_follow_inodes_across_rename_and_remove() {
-    calm(|harness| {
-        harness.run_process(|env| {
-            let disk = env.disk();
-            let file = create(&env, "/a");
-            disk.rename(Path::new("/a"), Path::new("/b")).expect("there");
-            file.write_at(b"through the handle", 0).expect("space");
-            assert_eq!(read_file(disk, Path::new("/b")).expect("there"), b"through the handle");
-            disk.link(Path::new("/b"), Path::new("/c")).expect("there");
-            disk.remove(Path::new("/b")).expect("there");
-            file.write_at(b"THROUGH", 0).expect("space");
-            assert_eq!(read_file(disk, Path::new("/c")).expect("there"), b"THROUGH the handle");
-            disk.remove(Path::new("/c")).expect("there");
-            assert_eq!(file.len().expect("open"), 18);
-            assert_eq!(disk.list(Path::new("/")).expect("a directory"), []);
-        });
+    process(calm(), |env| {
+        let disk = env.disk();
+        let file = create(&env, "/a");
+        disk.rename(Path::new("/a"), Path::new("/b")).expect("there");
+        file.write_at(b"through the handle", 0).expect("space");
+        assert_eq!(read_file(disk, Path::new("/b")).expect("there"), b"through the handle");
+        disk.link(Path::new("/b"), Path::new("/c")).expect("there");
+        disk.remove(Path::new("/b")).expect("there");
+        file.write_at(b"THROUGH", 0).expect("space");
+        assert_eq!(read_file(disk, Path::new("/c")).expect("there"), b"THROUGH the handle");
+        disk.remove(Path::new("/c")).expect("there");
+        assert_eq!(file.len().expect("open"), 18);
+        assert_eq!(disk.list(Path::new("/")).expect("a directory"), []);
     });
 }
 
 #[test]
 fn directory_errors_have_their_kinds() {
-    calm(|harness| {
-        harness.run_process(|env| {
-            let disk = env.disk();
-            disk.create_dir_all(Path::new("/d/e")).expect("space");
-            create(&env, "/d/f");
-            let kind = |result: io::Result<()>| result.expect_err("must fail").kind();
-            assert_eq!(kind(disk.remove(Path::new("/none"))), io::ErrorKind::NotFound);
-            assert_eq!(kind(disk.open(Path::new("/d/f"), OpenMode::CreateNew).map(drop)), io::ErrorKind::AlreadyExists);
-            assert_eq!(kind(disk.open(Path::new("/d"), OpenMode::Read).map(drop)), io::ErrorKind::IsADirectory);
-            assert_eq!(kind(disk.list(Path::new("/d/f")).map(drop)), io::ErrorKind::NotADirectory);
-            assert_eq!(kind(disk.link(Path::new("/d/f"), Path::new("/d/e"))), io::ErrorKind::AlreadyExists);
-            assert_eq!(kind(disk.sync_dir(Path::new("/none"))), io::ErrorKind::NotFound);
-            let read_only = disk.open(Path::new("/d/f"), OpenMode::Read).expect("there");
-            assert!(read_only.write_at(b"x", 0).is_err());
-            let names: Vec<_> =
-                disk.list(Path::new("/d")).expect("a directory").into_iter().map(|e| (e.name, e.is_dir)).collect();
-            assert_eq!(names, [("e".into(), true), ("f".into(), false)]);
-        });
+    process(calm(), |env| {
+        let disk = env.disk();
+        disk.create_dir_all(Path::new("/d/e")).expect("space");
+        create(&env, "/d/f");
+        let kind = |result: io::Result<()>| result.expect_err("must fail").kind();
+        assert_eq!(kind(disk.remove(Path::new("/none"))), io::ErrorKind::NotFound);
+        assert_eq!(kind(disk.open(Path::new("/d/f"), OpenMode::CreateNew).map(drop)), io::ErrorKind::AlreadyExists);
+        assert_eq!(kind(disk.open(Path::new("/d"), OpenMode::Read).map(drop)), io::ErrorKind::IsADirectory);
+        assert_eq!(kind(disk.list(Path::new("/d/f")).map(drop)), io::ErrorKind::NotADirectory);
+        assert_eq!(kind(disk.link(Path::new("/d/f"), Path::new("/d/e"))), io::ErrorKind::AlreadyExists);
+        assert_eq!(kind(disk.sync_dir(Path::new("/none"))), io::ErrorKind::NotFound);
+        let read_only = disk.open(Path::new("/d/f"), OpenMode::Read).expect("there");
+        assert!(read_only.write_at(b"x", 0).is_err());
+        let names: Vec<_> =
+            disk.list(Path::new("/d")).expect("a directory").into_iter().map(|e| (e.name, e.is_dir)).collect();
+        assert_eq!(names, [("e".into(), true), ("f".into(), false)]);
     });
 }
 
 #[test]
 fn directory_lock_excludes_and_dies_with_its_process() {
-    with(vec![FaultEvent::process_crash(1, true)], |harness| {
+    passes(with(vec![FaultEvent::process_crash(1, true)]), |harness| {
         let exit = harness.run_process(|env| {
             let _lock = env.disk().lock_dir(Path::new("/")).expect("free"); // 0
             create(&env, "/f"); // 1
@@ -461,21 +453,18 @@ fn directory_lock_excludes_and_dies_with_its_process() {
 fn slow_disk_takes_simulated_time() {
     let faults = FaultConfig { latency_ns_max: 10_000_000, ..FaultConfig::default() };
     let stall = FaultEvent { at: At::Op(3), fault: Fault::Stall { ns: 60_000_000_000 } };
-    let outcome = run(&WorldConfig { faults, also: vec![stall], ..WorldConfig::calm(1) }, |harness| {
-        harness.run_process(|env| {
-            let file = create(&env, "/f");
-            for at in 0..100 {
-                file.write_at(&[1], at).expect("space");
-            }
-        });
+    let outcome = process(WorldConfig { faults, also: vec![stall], ..calm() }, |env| {
+        let file = create(&env, "/f");
+        for at in 0..100 {
+            file.write_at(&[1], at).expect("space");
+        }
     });
-    assert_eq!(outcome.violation, None);
     assert!((60_200_000_000..61_000_000_000).contains(&outcome.sim_ns), "{}", outcome.sim_ns);
 }
 
 #[test]
 fn long_files_of_small_unsynced_writes_stay_bounded() {
-    calm(|harness| {
+    passes(calm(), |harness| {
         harness.run_process(|env| {
             let (file, other) = (durable(&env, "/f", b""), create(&env, "/g"));
             for at in 0..5000u64 {

@@ -71,13 +71,10 @@ fn exhaustive_search_finds_every_interleaving() {
         let theirs = Rc::clone(&order);
         let config = WorldConfig { chooser, schedule: Schedule::Random { one_in: 1 }, ..WorldConfig::calm(0) };
         let outcome = process(&config, move |env| {
-            let writers: Vec<_> = ["a", "b", "c"]
-                .into_iter()
-                .map(|name| {
-                    let order = Rc::clone(&theirs);
-                    env.spawn_local(name, move || order.borrow_mut().push_str(name))
-                })
-                .collect();
+            let writers = ["a", "b", "c"].map(|name| {
+                let order = Rc::clone(&theirs);
+                env.spawn_local(name, move || order.borrow_mut().push_str(name))
+            });
             writers.into_iter().for_each(|writer| assert!(writer.join()));
         });
         orders.insert(order.take());
@@ -155,12 +152,9 @@ fn wall_clock_drifts_and_steps_and_monotonic_never_goes_back() {
         assert!(backwards > 5);
     });
     assert_eq!(outcome.violation, None);
-    assert!(
-        outcome
-            .fired
-            .iter()
-            .all(|event| matches!(event, FaultEvent { at: At::WallRead(_), fault: Fault::WallStep { .. } }))
-    );
+    for event in outcome.fired {
+        assert!(matches!(event, FaultEvent { at: At::WallRead(_), fault: Fault::WallStep { .. } }));
+    }
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! The log as a store under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile aof` runs it without a limit. A
 //! failure prints the command that replays it.
 
-use aidb_sim::campaign::{self, fingerprint};
+use super::support::assert_deterministic;
+use aidb_sim::campaign::{self};
 use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
 
@@ -15,7 +16,5 @@ fn no_seed_violates_anything() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in [81, 6] {
-        assert_eq!(fingerprint(Profile::Aof, seed), fingerprint(Profile::Aof, seed), "seed {seed}");
-    }
+    assert_deterministic(Profile::Aof, [81, 6]);
 }

@@ -4,12 +4,13 @@
 //! delete of the archive. The test notes each acknowledged record. It must exist afterwards, once, under its id.
 #![allow(clippy::disallowed_types, reason = "the storyteller is shared between fibers of one OS thread")]
 
+use super::support::{calmly, finished, noting, run_once};
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart, FlushStrategy, Retention, SegmentStatus};
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
+use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode, read_file};
 use aidb::log::{KeyRing, LogError, Visibility};
 use aidb::{ErrorKind, Result};
-use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told};
+use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told, world};
 use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimArchive, SimEnv};
 use std::cell::RefCell;
@@ -36,16 +37,14 @@ fn small() -> AofConfig {
 
 /// Like [`small`], with an archive that receives every sealed segment.
 fn archived() -> AofConfig {
-    let mut config = small();
     let mut archive = ArchiveConfig::new(Arc::new(SimArchive));
     archive.local_segments = 0;
-    config.archive = Some(archive);
-    config
+    AofConfig { archive: Some(archive), ..small() }
 }
 
 /// The test's record of the log.
-#[derive(Clone, Default)]
-struct Known(Rc<RefCell<Told>>);
+#[derive(Default)]
+struct Known(RefCell<Told>);
 
 #[derive(Default)]
 struct Told {
@@ -114,7 +113,7 @@ fn reopened(harness: &mut Harness, config: AofConfig) -> Content {
 }
 
 /// Creates every kind of file: records, rolls, a truncation, a second opening; with an archive also uploads.
-fn busy_life(known: &Known, env: &SimEnv, config: AofConfig) -> Result<()> {
+fn busy_life(env: &SimEnv, known: &Known, config: AofConfig) -> Result<()> {
     let log = open(env, config)?;
     for round in 0..3 {
         for number in 0..4 {
@@ -131,9 +130,7 @@ fn busy_life(known: &Known, env: &SimEnv, config: AofConfig) -> Result<()> {
 
 /// Runs [`busy_life`] and another opening, and compares.
 fn live(harness: &mut Harness, config: fn() -> AofConfig) {
-    let known = Known::default();
-    let mine = known.clone();
-    process(harness, move |env| drop(busy_life(&mine, env, config())));
+    let known = noting(harness, move |env, known| drop(busy_life(env, known, config())));
     let mine = known.clone();
     process(harness, move |env| {
         let log = open(env, config())?;
@@ -149,10 +146,10 @@ fn segments(harness: &Harness) -> Vec<PathBuf> {
 }
 
 /// Writes three segments and closes the log; returns the written records.
-fn three_segments(harness: &mut Harness, config: AofConfig) -> Known {
-    let known = Known::default();
+fn three_segments(harness: &mut Harness, config: AofConfig) -> Rc<Known> {
+    let known = Rc::new(Known::default());
     let mine = known.clone();
-    process(harness, move |env| {
+    finished(harness, move |env| {
         let log = open(env, config)?;
         for number in 0..9 {
             mine.append(&log, &format!("record {number} {}", "y".repeat(300)))?;
@@ -163,8 +160,6 @@ fn three_segments(harness: &mut Harness, config: AofConfig) -> Known {
         env.sleep(Duration::from_secs(1));
         log.close()
     })
-    .1
-    .expect("nothing kills it")
     .expect("nothing fails");
     known
 }
@@ -184,10 +179,8 @@ fn a_crash_anywhere_in_the_life_of_an_archived_log_loses_nothing() {
 #[test]
 fn a_crash_anywhere_in_the_life_of_an_encrypted_and_compressed_log_loses_nothing() {
     fn config() -> AofConfig {
-        let mut config = archived();
-        config.encryption = Some(KeyRing::new(7, [(7, [7; 32])]).unwrap());
-        config.compression_level = Some(1);
-        config
+        let encryption = Some(KeyRing::new(7, [(7, [7; 32])]).unwrap());
+        AofConfig { encryption, compression_level: Some(1), ..archived() }
     }
     crash_at_each(|harness| live(harness, config));
 }
@@ -207,9 +200,7 @@ fn a_recovery_that_is_cut_off_again_loses_nothing() {
 #[test]
 fn a_sync_that_fails_then_a_restart_then_a_power_loss() {
     let story = |harness: &mut Harness| {
-        let known = Known::default();
-        let mine = known.clone();
-        process(harness, move |env| drop(busy_life(&mine, env, small())));
+        let known = noting(harness, |env, known| drop(busy_life(env, known, small())));
         process(harness, |env| drop(open(env, small())));
         harness.power_loss(Loss::ALL);
         known.assert_kept(&reopened(harness, small()));
@@ -222,18 +213,16 @@ fn a_sync_that_fails_then_a_restart_then_a_power_loss() {
 #[test]
 fn a_full_disk_anywhere_is_a_clean_refusal_and_the_same_handle_goes_on() {
     let story = |harness: &mut Harness| {
-        let known = Known::default();
-        let mine = known.clone();
-        process(harness, move |env| {
+        let known = noting(harness, |env, known: &Known| {
             let Ok(log) = open(env, small()) else { return };
             let mut poisoned = false;
             for number in 0..30 {
-                match mine.append(&log, &format!("record {number} {}", "x".repeat(400))) {
+                match known.append(&log, &format!("record {number} {}", "x".repeat(400))) {
                     Ok(_) => assert!(!poisoned, "a poisoned log took record {number}"),
                     Err(error) => poisoned |= *error.kind() == ErrorKind::Poisoned,
                 }
             }
-            mine.assert_kept(&content(&log).expect("reads go on"));
+            known.assert_kept(&content(&log).expect("reads go on"));
         });
         harness.power_loss(Loss::ALL);
         known.assert_kept(&reopened(harness, small()));
@@ -248,10 +237,8 @@ fn a_flipped_byte_anywhere_in_a_sealed_segment_is_named() {
         told(Vec::new(), |harness| {
             three_segments(harness, small());
             let path = segments(harness).remove(0);
-            let length = harness.env().disk().open(&path, OpenMode::Read).unwrap().len().unwrap();
-            flip(harness, &path, if from_end > 0 { footer_end(harness, &path, length) - from_end } else { from_start });
-            let named = path.clone();
-            let (_, met) = process(harness, move |env| {
+            flip(harness, &path, if from_end > 0 { footer_end(harness, &path) - from_end } else { from_start });
+            let met = finished(harness, |env| {
                 let log = match open(env, small()) {
                     Ok(log) => log,
                     Err(error) => return Some(error.to_string()),
@@ -259,16 +246,15 @@ fn a_flipped_byte_anywhere_in_a_sealed_segment_is_named() {
                 let report = log.verify().expect("verification itself does not fail");
                 report.faults.first().map(|fault| fault.file.display().to_string())
             });
-            let met = met.expect("nothing kills it").expect("the damage is noticed");
-            assert!(met.contains(&*named.to_string_lossy()), "{from_start} {from_end}: {met}");
+            let met = met.expect("the damage is noticed");
+            assert!(met.contains(&*path.to_string_lossy()), "{from_start} {from_end}: {met}");
         });
     }
 }
 
 /// Returns the offset after the last byte that is not zero.
-fn footer_end(harness: &Harness, path: &Path, length: u64) -> u64 {
-    let mut bytes = vec![0; length as usize];
-    harness.env().disk().open(path, OpenMode::Read).unwrap().read_exact_at(&mut bytes, 0).unwrap();
+fn footer_end(harness: &Harness, path: &Path) -> u64 {
+    let bytes = read_file(harness.env().disk(), path).unwrap();
     bytes.iter().rposition(|byte| *byte != 0).unwrap() as u64
 }
 
@@ -278,8 +264,8 @@ fn rot_in_the_last_segment_below_a_mark_is_damage_and_never_a_shorter_log() {
         three_segments(harness, small());
         let path = segments(harness).pop().unwrap();
         flip(harness, &path, 4096 + 60);
-        let (_, opened) = process(harness, |env| open(env, small()).map(drop));
-        let error = opened.expect("nothing kills it").expect_err("a MARK says that the record was durable");
+        let error =
+            finished(harness, |env| open(env, small()).map(drop)).expect_err("a MARK says that the record was durable");
         assert!(error.is_corruption() && error.to_string().contains(&*path.to_string_lossy()), "{error}");
     });
 }
@@ -288,13 +274,11 @@ fn rot_in_the_last_segment_below_a_mark_is_damage_and_never_a_shorter_log() {
 fn garbage_behind_the_last_durable_record_is_no_record() {
     for salt in 0..scaled(10, 20) {
         told(Vec::new(), |harness| {
-            let known = Known::default();
-            let mine = known.clone();
-            process(harness, move |env| {
+            let known = noting(harness, |env, known: &Known| {
                 let log = open(env, small())?;
-                mine.append(&log, "durable")?;
+                known.append(&log, "durable")?;
                 for number in 0..10 {
-                    mine.0.borrow_mut().asked.extend([b"left".to_vec(), format!("right {number}").into()]);
+                    known.0.borrow_mut().asked.extend([b"left".to_vec(), format!("right {number}").into()]);
                     drop(log.append_batch(&[b"left".to_vec(), format!("right {number}").into_bytes()])?);
                 }
                 std::mem::forget(log);
@@ -314,8 +298,7 @@ fn a_missing_segment_in_the_middle_is_named() {
         three_segments(harness, small());
         let path = segments(harness).remove(1);
         harness.env().disk().remove(&path).unwrap();
-        let (_, opened) = process(harness, |env| open(env, small()).map(drop));
-        let error = opened.expect("nothing kills it").expect_err("it must not open");
+        let error = finished(harness, |env| open(env, small()).map(drop)).expect_err("it must not open");
         assert!(error.to_string().contains(&*path.to_string_lossy()), "{error}");
     });
 }
@@ -327,8 +310,7 @@ fn an_empty_directory_beside_a_manifest_is_not_a_new_log() {
         for path in segments(harness) {
             harness.env().disk().remove(&path).unwrap();
         }
-        let (_, opened) = process(harness, |env| open(env, small()).map(drop));
-        opened.expect("nothing kills it").expect_err("its segments are lost");
+        finished(harness, |env| open(env, small()).map(drop)).expect_err("its segments are lost");
     });
 }
 
@@ -370,8 +352,7 @@ fn a_torn_manifest_opens_as_it_was_before_or_names_its_file() {
         let file = harness.env().disk().open(&path, OpenMode::ReadWrite).unwrap();
         file.truncate(file.len().unwrap() - 100).unwrap();
         flip(harness, &path, 4096 + 70);
-        let (_, opened) = process(harness, |env| open(env, archived()).map(drop));
-        if let Err(error) = opened.expect("nothing kills it") {
+        if let Err(error) = finished(harness, |env| open(env, archived()).map(drop)) {
             assert!(error.is_corruption() && error.to_string().contains("manifest"), "{error}");
             lose_manifest(harness);
         }
@@ -426,9 +407,7 @@ fn an_archive_that_fails_at_any_operation_loses_nothing() {
 #[test]
 fn collection_runs_twice_and_leaves_nothing_behind() {
     crash_at_each(|harness| {
-        let known = Known::default();
-        let mine = known.clone();
-        process(harness, move |env| drop(busy_life(&mine, env, archived())));
+        let known = noting(harness, |env, known| drop(busy_life(env, known, archived())));
         for _ in 0..2 {
             process(harness, |env| {
                 let log = open(env, archived())?;
@@ -443,16 +422,13 @@ fn collection_runs_twice_and_leaves_nothing_behind() {
 
 /// Checks that every object of the archive is a segment that the log knows.
 fn assert_nothing_leaked(harness: &mut Harness) {
-    let (_, known) = process(harness, |env| {
+    let entries = finished(harness, |env| {
         let log = open(env, archived())?;
         env.sleep(Duration::from_secs(5));
         let entries = log.segments();
-        log.close()?;
-        Ok::<_, aidb::Error>(
-            entries.into_iter().map(|entry| entry.archived_key).filter(|key| !key.is_empty()).collect::<Vec<_>>(),
-        )
+        log.close().map(|()| entries)
     });
-    let known = known.expect("nothing kills it").expect("it opens");
+    let known: Vec<_> = entries.expect("it opens").into_iter().map(|entry| entry.archived_key).collect();
     for key in SimArchive.objects().into_keys() {
         assert!(known.contains(&key), "{key} was left behind; known are {known:?}");
     }
@@ -469,10 +445,9 @@ fn an_archived_object_that_is_missing_or_damaged_is_an_error_that_names_it() {
             } else {
                 SimArchive.lose(&key)
             }
-            let named = key.clone();
-            let (_, read) = process(harness, |env| content(&open(env, archived())?));
-            let error = read.expect("nothing kills it").expect_err("its records cannot be read");
-            assert!(error.to_string().contains(&named), "{error}");
+            let error =
+                finished(harness, |env| content(&open(env, archived())?)).expect_err("its records cannot be read");
+            assert!(error.to_string().contains(&key), "{error}");
         });
     }
 }
@@ -480,21 +455,19 @@ fn an_archived_object_that_is_missing_or_damaged_is_an_error_that_names_it() {
 #[test]
 fn a_truncation_waits_for_a_pin_and_an_upload_of_what_it_drops_ends() {
     crash_at_each(|harness| {
-        let known = Known::default();
-        let mine = known.clone();
-        process(harness, move |env| {
+        let known = noting(harness, |env, known: &Known| {
             let log = open(env, archived())?;
             for number in 0..9 {
-                mine.append(&log, &format!("record {number} {}", "z".repeat(900)))?;
+                known.append(&log, &format!("record {number} {}", "z".repeat(900)))?;
             }
             log.pin("reader", 4)?;
             // Concurrently with the uploads of the segments that it drops.
             let first = log.truncate_before(8)?;
             assert_eq!(first, 4, "the pin holds the rest");
-            mine.0.borrow_mut().acknowledged.retain(|id, _| *id >= 4);
+            known.0.borrow_mut().acknowledged.retain(|id, _| *id >= 4);
             assert_eq!(log.read(4)?.id, 4);
             log.unpin("reader")?;
-            mine.truncate(&log, 8)?;
+            known.truncate(&log, 8)?;
             env.sleep(Duration::from_secs(1));
             log.close()
         });
@@ -507,38 +480,31 @@ fn a_truncation_waits_for_a_pin_and_an_upload_of_what_it_drops_ends() {
 
 #[test]
 fn a_cursor_keeps_reading_a_segment_that_is_truncated_and_written_over() {
-    told(Vec::new(), |harness| {
-        process(harness, |env| {
-            let log = open(env, small())?;
-            for number in 0..40u8 {
-                log.append_sync(&[number; 700])?;
-            }
-            let mut cursor = log.cursor(CursorStart::First)?;
-            assert_eq!(cursor.next().expect("there is one")?.id, 1);
-            log.truncate_before(30)?;
-            for number in 40..80u8 {
-                log.append_sync(&[number; 700])?;
-            }
-            let mut next = 2;
-            for record in cursor {
-                match record {
-                    Ok(record) => {
-                        assert_eq!((record.id, record.bytes[0]), (next, next as u8 - 1));
-                        next += 1;
-                    }
-                    Err(error) => {
-                        assert!(matches!(LogError::of(&error), Some(LogError::Truncated { .. })), "{error}");
-                        return Ok(());
-                    }
+    calmly(|env| {
+        let log = open(env, small())?;
+        for number in 0..40u8 {
+            log.append_sync(&[number; 700])?;
+        }
+        let mut cursor = log.cursor(CursorStart::First)?;
+        assert_eq!(cursor.next().expect("there is one")?.id, 1);
+        log.truncate_before(30)?;
+        for number in 40..80u8 {
+            log.append_sync(&[number; 700])?;
+        }
+        let mut next = 2;
+        for record in cursor {
+            match record {
+                Ok(record) => {
+                    assert_eq!((record.id, record.bytes[0]), (next, next as u8 - 1));
+                    next += 1;
+                }
+                Err(error) => {
+                    assert!(matches!(LogError::of(&error), Some(LogError::Truncated { .. })), "{error}");
+                    return Ok(());
                 }
             }
-            panic!("the next segment is gone, and the cursor says nothing");
-            #[expect(unreachable_code)]
-            Ok::<_, aidb::Error>(())
-        })
-        .1
-        .expect("nothing kills it")
-        .expect("nothing fails");
+        }
+        panic!("the next segment is gone, and the cursor says nothing");
     });
 }
 
@@ -549,32 +515,28 @@ fn records_expire_by_the_logs_own_time_while_the_wall_clock_steps_back_and_forth
         // Each reading of the clock jumps, forwards and backwards in turn.
         let step = |(at, micros): (u64, i64)| FaultEvent { at: At::WallRead(at), fault: Fault::WallStep { micros } };
         let events = (20..120).map(|at| (at, steps[at as usize % 2])).map(step).collect();
-        told(events, |harness| {
-            process(harness, |env| {
-                let mut config = small();
-                config.retention = Retention { age: Some(Duration::from_secs(3600)), bytes: None };
-                let log = open(env, config)?;
-                let mut first = 1;
-                for number in 0..60u8 {
-                    log.append_sync(&[number; 700])?;
-                    env.sleep(Duration::from_millis(50));
-                    assert!(log.first_id() >= first, "what was gone is back");
-                    first = log.first_id();
-                }
-                assert!(log.next_id() == 61 && content(&log)?.last_key_value().is_some_and(|(id, _)| *id == 60));
-                log.close()
-            })
-            .1
-            .expect("nothing kills it")
-            .expect("nothing fails");
+        let outcome = run_once(&world(events), |env| {
+            let mut config = small();
+            config.retention = Retention { age: Some(Duration::from_secs(3600)), bytes: None };
+            let log = open(env, config)?;
+            let mut first = 1;
+            for number in 0..60u8 {
+                log.append_sync(&[number; 700])?;
+                env.sleep(Duration::from_millis(50));
+                assert!(log.first_id() >= first, "what was gone is back");
+                first = log.first_id();
+            }
+            assert!(log.next_id() == 61 && content(&log)?.last_key_value().is_some_and(|(id, _)| *id == 60));
+            log.close()
         });
+        assert_eq!(outcome.violation, None, "{steps:?}");
     }
 }
 
 #[test]
 fn a_tailing_reader_crosses_roll_truncation_and_archive() {
     told(Vec::new(), |harness| {
-        process(harness, |env| {
+        finished(harness, |env| {
             let log = open(env, archived())?;
             let (reading, mine) = (log.clone(), env.clone());
             let reader = env.spawn_local("reader", move || {
@@ -599,8 +561,6 @@ fn a_tailing_reader_crosses_roll_truncation_and_archive() {
             reader.join();
             Ok::<_, aidb::Error>(())
         })
-        .1
-        .expect("nothing kills it")
         .expect("nothing fails");
         assert!(!SimArchive.objects().is_empty(), "nothing was archived");
     });
@@ -608,46 +568,37 @@ fn a_tailing_reader_crosses_roll_truncation_and_archive() {
 
 #[test]
 fn two_processes_never_write_one_log_and_a_reader_beside_changes_nothing() {
-    told(Vec::new(), |harness| {
-        let (_, second) = process(harness, |env| {
-            let log = open(env, small())?;
-            log.append_sync(b"first")?;
-            let second = open(env, small()).map(drop).expect_err("the first is still open");
-            let reader = Aof::open_read_only(env.clone(), DIR, small())?;
-            // No later frame reports yet that this one is durable.
-            assert_eq!(reader.cursor(CursorStart::First)?.visibility(Visibility::Written).count(), 1);
-            log.append_sync(b"second")?;
-            log.close()?;
-            open(env, small())?.close()?;
-            Ok::<_, aidb::Error>(second)
-        });
-        let error = second.expect("nothing kills it").expect("the others succeed");
+    calmly(|env| {
+        let log = open(env, small())?;
+        log.append_sync(b"first")?;
+        let error = open(env, small()).map(drop).expect_err("the first is still open");
         assert_eq!(error.kind(), &ErrorKind::Locked);
         assert!(error.to_string().contains(DIR), "{error}");
+        let reader = Aof::open_read_only(env.clone(), DIR, small())?;
+        // No later frame reports yet that this one is durable.
+        assert_eq!(reader.cursor(CursorStart::First)?.visibility(Visibility::Written).count(), 1);
+        log.append_sync(b"second")?;
+        log.close()?;
+        open(env, small())?.close()
     });
 }
 
 #[test]
 fn segments_go_their_way_from_active_to_gone() {
-    told(Vec::new(), |harness| {
-        process(harness, |env| {
-            let log = open(env, archived())?;
-            log.append_sync(b"one")?;
-            let status = |log: &Log| log.segments().first().map(|entry| entry.status);
-            assert_eq!(status(&log), Some(SegmentStatus::Active));
-            log.seal()?;
-            log.append_sync(b"two")?;
-            env.sleep(Duration::from_secs(2));
-            assert_eq!(status(&log), Some(SegmentStatus::LocalDeleted));
-            assert_eq!(SimArchive.list("").map(|objects| objects.len()).ok(), Some(1));
-            assert_eq!(log.read(1)?.bytes[..], b"one"[..]);
-            log.truncate_before(2)?;
-            env.sleep(Duration::from_secs(2));
-            assert!(SimArchive.objects().is_empty(), "what is truncated is removed");
-            log.close()
-        })
-        .1
-        .expect("nothing kills it")
-        .expect("nothing fails");
+    calmly(|env| {
+        let log = open(env, archived())?;
+        log.append_sync(b"one")?;
+        let status = |log: &Log| log.segments().first().map(|entry| entry.status);
+        assert_eq!(status(&log), Some(SegmentStatus::Active));
+        log.seal()?;
+        log.append_sync(b"two")?;
+        env.sleep(Duration::from_secs(2));
+        assert_eq!(status(&log), Some(SegmentStatus::LocalDeleted));
+        assert_eq!(SimArchive.list("").map(|objects| objects.len()).ok(), Some(1));
+        assert_eq!(log.read(1)?.bytes[..], b"one"[..]);
+        log.truncate_before(2)?;
+        env.sleep(Duration::from_secs(2));
+        assert!(SimArchive.objects().is_empty(), "what is truncated is removed");
+        log.close()
     });
 }

@@ -1,7 +1,8 @@
 //! Several nodes under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile cluster` runs them without a limit.
 #![cfg(target_os = "linux")]
 
-use aidb_sim::campaign::{self, Campaign, fingerprint};
+use super::support::{assert_deterministic, assert_found};
+use aidb_sim::campaign::{self};
 use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
 
@@ -21,15 +22,11 @@ fn no_seed_violates_anything() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..scaled(1, 40) {
-        assert_eq!(fingerprint(Profile::Cluster, seed), fingerprint(Profile::Cluster, seed), "seed {seed}");
-    }
+    assert_deterministic(Profile::Cluster, 0..scaled(1, 40));
 }
 
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_are_found() {
-    let found = campaign::mutants(&Campaign::default(), Profile::Cluster, &[], 2_000, &|_| {});
-    let missed: Vec<_> = found.iter().filter(|mutant| mutant.found.is_none()).map(|mutant| mutant.name).collect();
-    assert!(missed.is_empty(), "not found in 2,000 seeds: {missed:?}");
+    assert_found(Profile::Cluster, &[], 2_000);
 }

@@ -1,15 +1,13 @@
 //! Tables that move to the cold directory and back, with a crash, a power loss or a disk error at each operation.
 
-use super::support::{fail_everywhere, small};
+use super::support::{DIR, fail_everywhere, noting, small, sync_fails, verified};
 use aidb::base::Result;
 use aidb::env::{Disk, Env};
 use aidb::lsm::{ColdStorage, Engine, Options};
-use aidb_sim::story::{files, healed, process};
+use aidb_sim::story::{files, healed};
 use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
 use std::cell::Cell;
-use std::rc::Rc;
 
-const DIR: &str = "/db";
 const COLD: &str = "/cold";
 /// The number of keys.
 const KEYS: u32 = 24;
@@ -45,9 +43,7 @@ fn check(env: &SimEnv, written: u32) -> Result<()> {
     for number in 0..written {
         assert!(db.get(key(number))?.is_some(), "key {number} of {written} is lost");
     }
-    let report = db.validate_integrity()?;
-    assert!(report.is_sound(), "{report}");
-    db.force_compaction()?;
+    verified(&db)?.force_compaction()?;
     db.close()?;
     let view = Engine::open_read_only_in(env.clone(), DIR, Options::default())?;
     assert!(view.iter().count() as u32 >= written);
@@ -58,9 +54,7 @@ fn check(env: &SimEnv, written: u32) -> Result<()> {
 
 fn story(config: &WorldConfig) -> Outcome {
     run(config, |harness| {
-        let written = Rc::new(Cell::new(0));
-        let mine = Rc::clone(&written);
-        process(harness, move |env| life(env, &mine));
+        let written = noting(harness, life);
         harness.power_loss(Loss::ALL);
         healed(harness, move |env| check(env, written.get()));
         assert!(files(harness, DIR, ".tmp").is_empty() && files(harness, COLD, ".tmp").is_empty());
@@ -72,7 +66,7 @@ fn wrong(planted: Option<&str>) -> Option<String> {
     fail_everywhere(planted, story, |io| {
         let mut events = vec![
             FaultEvent::process_crash(io, io % 2 == 0),
-            FaultEvent { at: At::Io(io), fault: Fault::SyncFail { no_space: false, salt: io } },
+            sync_fails(io),
             FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 3, salt: io } },
         ];
         for mode in [LossMode::All, LossMode::Sectors, LossMode::Prefix] {

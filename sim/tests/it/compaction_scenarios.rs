@@ -2,31 +2,18 @@
 //!
 //! Each scenario runs without its planted bug, and with it where there is one: then the bug must be found.
 
-use super::support;
+use super::support::{DIR, Db, noting, planting, run_once, shuffled, small, verified};
 use aidb::Result;
 use aidb::env::{Env, EnvJoin};
 use aidb::lsm::{Engine, KeyspaceOptions, Options, Snapshot};
-use aidb_sim::story::{crash_at_each, healed, process, world};
+use aidb_sim::story::{crash_at_each, healed, world};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{FaultPlan, Schedule, SimEnv, Violation, WorldConfig, run};
+use aidb_sim::{SimEnv, Violation};
 use std::cell::Cell;
-use std::collections::BTreeSet;
-use std::rc::Rc;
 
-type Db = Engine<SimEnv>;
-
-const DIR: &str = "/db";
-
-fn small(background_threads: usize) -> Options {
-    Options { l0_compaction_files: 1, level_size_multiplier: 2, levels_max: 4, background_threads, ..support::small() }
-}
-
-fn open(env: &SimEnv, threads: usize) -> Result<Db> {
-    Engine::open_in(env.clone(), DIR, small(threads))
-}
-
-fn planted(bug: Option<&str>) -> BTreeSet<String> {
-    bug.into_iter().map(str::to_owned).collect()
+fn open(env: &SimEnv, background_threads: usize) -> Result<Db> {
+    let options = Options { l0_compaction_files: 1, level_size_multiplier: 2, levels_max: 4, ..small() };
+    Engine::open_in(env.clone(), DIR, Options { background_threads, ..options })
 }
 
 fn check_snapshots(snapshots: &[(u32, Snapshot<SimEnv>)]) -> Result<()> {
@@ -43,30 +30,26 @@ fn check_snapshots(snapshots: &[(u32, Snapshot<SimEnv>)]) -> Result<()> {
 
 /// One key with more versions than fit into a table.
 fn one_hot_key(bug: Option<&str>) -> Option<Violation> {
-    let config = WorldConfig { planted: planted(bug), ..world(Vec::new()) };
-    let outcome = run(&config, |harness| {
-        let told = process(harness, |env| {
-            let db = open(env, 1)?;
-            let mut snapshots = Vec::new();
-            for key in ["cold", "warm"] {
-                db.put(key, "x")?;
-            }
-            for round in 0..60 {
-                db.put("hot", format!("round {round} {}", "x".repeat(300)))?;
-                snapshots.push((round, db.snapshot()));
-            }
-            for _ in 0..2 {
-                db.force_compaction()?;
-                check_snapshots(&snapshots)?;
-                assert!(db.validate_integrity()?.is_sound());
-            }
-            drop(snapshots);
-            db.delete("hot")?;
-            db.compact_range("hot"..="hot")?;
-            assert!(db.get("hot")?.is_none(), "an older version is back");
-            db.close()
-        });
-        assert!(matches!(told.1, Some(Ok(()))), "{told:?}");
+    let outcome = run_once(&planting(bug, world(Vec::new())), |env| {
+        let db = open(env, 1)?;
+        let mut snapshots = Vec::new();
+        for key in ["cold", "warm"] {
+            db.put(key, "x")?;
+        }
+        for round in 0..60 {
+            db.put("hot", format!("round {round} {}", "x".repeat(300)))?;
+            snapshots.push((round, db.snapshot()));
+        }
+        for _ in 0..2 {
+            db.force_compaction()?;
+            check_snapshots(&snapshots)?;
+            assert!(db.validate_integrity()?.is_sound());
+        }
+        drop(snapshots);
+        db.delete("hot")?;
+        db.compact_range("hot"..="hot")?;
+        assert!(db.get("hot")?.is_none(), "an older version is back");
+        db.close()
     });
     outcome.violation
 }
@@ -80,40 +63,34 @@ fn versions_of_a_key_stay_in_one_table() {
 
 /// Compactions by three threads, beside those that a client requests.
 fn busy_threads(seed: u64, bug: Option<&str>) -> Option<Violation> {
-    let (schedule, plan) = (Schedule::Random { one_in: 4 }, FaultPlan::Explicit(Vec::new()));
-    let config = WorldConfig { schedule, plan, leak_check: false, planted: planted(bug), ..WorldConfig::calm(seed) };
-    let outcome = run(&config, |harness| {
-        let told = process(harness, |env| {
-            let db = open(env, 3)?;
-            let asking = db.clone();
-            let asked = env.spawn("asks", move || {
-                for round in 0..6 {
-                    let from = format!("key {:02}", round * 5);
-                    asking.compact_range(from.as_str()..).expect("the disk is well");
-                }
-            });
-            for number in 0..240u32 {
-                let key = format!("key {:02}", number * 7 % 40);
-                match number % 5 {
-                    0 => db.delete(key)?,
-                    _ => db.put(key, format!("{number} {}", "x".repeat(200)))?,
-                }
+    let outcome = run_once(&planting(bug, shuffled(seed, 4)), |env| {
+        let db = open(env, 3)?;
+        let asking = db.clone();
+        let asked = env.spawn("asks", move || {
+            for round in 0..6 {
+                let from = format!("key {:02}", round * 5);
+                asking.compact_range(from.as_str()..).expect("the disk is well");
             }
-            asked.expect("there is room for a thread").join();
-            for key in 0..40 {
-                // The last of the writes to it.
-                let number = (200..240u32).find(|number| number * 7 % 40 == key).expect("all keys were written");
-                let found = db.get(format!("key {key:02}"))?;
-                let right = match &found {
-                    None => number % 5 == 0,
-                    Some(value) => number % 5 != 0 && value.starts_with(format!("{number} ").as_bytes()),
-                };
-                assert!(right, "key {key} is {found:?}");
-            }
-            assert!(db.validate_integrity()?.is_sound());
-            db.close()
         });
-        assert!(matches!(told.1, Some(Ok(()))), "{told:?}");
+        for number in 0..240u32 {
+            let key = format!("key {:02}", number * 7 % 40);
+            match number % 5 {
+                0 => db.delete(key)?,
+                _ => db.put(key, format!("{number} {}", "x".repeat(200)))?,
+            }
+        }
+        asked.expect("there is room for a thread").join();
+        for key in 0..40 {
+            // The last of the writes to it.
+            let number = (200..240u32).find(|number| number * 7 % 40 == key).expect("all keys were written");
+            let found = db.get(format!("key {key:02}"))?;
+            let right = match &found {
+                None => number % 5 == 0,
+                Some(value) => number % 5 != 0 && value.starts_with(format!("{number} ").as_bytes()),
+            };
+            assert!(right, "key {key} is {found:?}");
+        }
+        verified(&db)?.close()
     });
     outcome.violation
 }
@@ -132,9 +109,7 @@ fn compactions_beside_each_other_share_no_table() {
 #[test]
 fn a_cleared_keyspace_stays_empty() {
     crash_at_each(|harness| {
-        let cleared = Rc::new(Cell::new(false));
-        let mine = Rc::clone(&cleared);
-        process(harness, move |env| {
+        let cleared = noting(harness, |env, cleared: &Cell<bool>| {
             let db = open(env, 1)?;
             let keyspace = db.keyspace("cleared", KeyspaceOptions::default())?;
             for number in 0..12 {
@@ -144,7 +119,7 @@ fn a_cleared_keyspace_stays_empty() {
                 }
             }
             keyspace.delete_range::<&str>(..)?;
-            mine.set(true);
+            cleared.set(true);
             keyspace.flush()?;
             db.close()
         });

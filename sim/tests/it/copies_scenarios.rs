@@ -1,25 +1,21 @@
 //! Checkpoints, backups, restores and read-only views, with a fault at each of their disk operations in turn.
 
-use super::support::small;
+use super::support::{
+    Content, DIR, Db, both_keyspaces, finished, noting, read_and_close, shuffled, small, sync_fails, write_fails,
+};
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
 use aidb::base::{ErrorKind, Result};
 use aidb::env::{Disk, Env, EnvJoin};
 use aidb::lsm::{Engine, KeyspaceOptions, Options, WriteBatch};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{At, Fault, FaultEvent, FaultPlan, Harness, Loss, LossMode, Schedule, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimEnv, run};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-type Db = Engine<SimEnv>;
-/// The content of the default keyspace, and of another one.
-type Content = [BTreeMap<Vec<u8>, Vec<u8>>; 2];
-
-const DIR: &str = "/db";
 const COPY: &str = "/copy";
 const BACKUPS: &str = "/backups";
 
@@ -27,22 +23,10 @@ fn open(env: &SimEnv, dir: &str) -> Result<Db> {
     Engine::open_in(env.clone(), dir, small())
 }
 
-fn content(db: &Db) -> Result<Content> {
-    let other = db.keyspace("other", KeyspaceOptions::default())?;
-    let collect = |iter: aidb::DbIterator| {
-        iter.map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect::<Result<_>>()
-    };
-    Ok([collect(db.iter())?, collect(other.iter())?])
-}
-
 /// Opens the database in `dir`, verifies it and reads it.
-fn read(env: &SimEnv, dir: &str) -> Result<Content> {
+fn read(env: &SimEnv, dir: &str) -> Result<[Content; 2]> {
     let db = Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..small() })?;
-    let report = db.validate_integrity()?;
-    assert!(report.is_sound(), "{report}");
-    let content = content(&db)?;
-    db.close()?;
-    Ok(content)
+    read_and_close(&db, both_keyspaces)
 }
 
 fn put(db: &Db, key: &str, value: &str) -> Result<()> {
@@ -73,14 +57,14 @@ fn faults() -> [fn(u64) -> FaultEvent; 6] {
         |io| FaultEvent::power_loss(io, true, Loss::ALL),
         |io| FaultEvent::power_loss(io, true, Loss { mode: LossMode::Sectors, salt: io }),
         |io| FaultEvent::process_crash(io, false),
-        |io| FaultEvent { at: At::Io(io), fault: Fault::SyncFail { no_space: false, salt: io } },
-        |io| FaultEvent { at: At::Io(io), fault: Fault::WriteFail { salt: io } },
+        sync_fails,
+        write_fails,
         |io| FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 3, salt: io } },
     ]
 }
 
 /// Opens `COPY` on a healthy disk; `Err` contains the reason of a refusal.
-fn opened_or_refused(harness: &mut Harness) -> std::result::Result<Content, String> {
+fn opened_or_refused(harness: &mut Harness) -> std::result::Result<[Content; 2], String> {
     healed(harness, |env| Ok(read(env, COPY).map_err(|error| error.to_string())))
 }
 
@@ -90,13 +74,11 @@ fn opened_or_refused(harness: &mut Harness) -> std::result::Result<Content, Stri
 fn whatever_happens_in_a_checkpoint_it_is_whole_or_it_is_none() {
     for fault in faults() {
         at_each(fault, |harness| {
-            let seen = Rc::new(RefCell::new((None, false)));
-            let mine = Rc::clone(&seen);
-            process(harness, move |env| {
+            let seen = noting(harness, |env, seen: &RefCell<(Option<[Content; 2]>, bool)>| {
                 let db = life(env, 1)?;
-                mine.borrow_mut().0 = Some(content(&db)?);
+                seen.borrow_mut().0 = Some(both_keyspaces(&db)?);
                 let made = db.checkpoint(COPY).is_ok();
-                mine.borrow_mut().1 = made;
+                seen.borrow_mut().1 = made;
                 put(&db, "only in the log", "a later value")?;
                 db.force_compaction()?;
                 db.close()
@@ -116,12 +98,12 @@ fn whatever_happens_in_a_checkpoint_it_is_whole_or_it_is_none() {
 }
 
 /// The backups of a test, with the content of acknowledged ones.
-#[derive(Clone, Default)]
-struct Backups(Rc<RefCell<Vec<(u64, Content)>>>);
+#[derive(Default)]
+struct Backups(RefCell<Vec<(u64, [Content; 2])>>);
 
 impl Backups {
     fn make(&self, db: &Db) -> Result<()> {
-        let content = content(db)?;
+        let content = both_keyspaces(db)?;
         let made = db.backup(BACKUPS)?;
         self.0.borrow_mut().push((made.number, content));
         Ok(())
@@ -146,7 +128,7 @@ impl Backups {
             }
             // The next backup adopts the files of an interrupted one.
             let db = open(env, DIR)?;
-            let now = content(&db)?;
+            let now = both_keyspaces(&db)?;
             let number = db.backup(BACKUPS)?.number;
             assert!(listed.backups.iter().all(|backup| backup.number < number));
             db.close()?;
@@ -160,30 +142,24 @@ impl Backups {
     }
 }
 
-fn a_life_with_backups(harness: &mut Harness) -> Backups {
-    let backups = Backups::default();
-    let mine = backups.clone();
-    process(harness, move |env| {
+fn a_life_with_backups(harness: &mut Harness) -> Rc<Backups> {
+    noting(harness, |env, backups: &Backups| {
         for round in 0..3 {
             let db = life(env, round)?;
-            mine.make(&db)?;
+            backups.make(&db)?;
             db.close()?;
         }
         // From here on only the newest backup counts.
-        let newest = mine.0.borrow().last().cloned();
-        mine.0.borrow_mut().clear();
-        mine.0.borrow_mut().extend(newest);
+        let newest = backups.0.borrow().last().cloned();
+        backups.0.borrow_mut().clear();
+        backups.0.borrow_mut().extend(newest);
         purge_in(env, BACKUPS, 1)
-    });
-    backups
+    })
 }
 
 #[test]
 fn a_crash_anywhere_in_backups_and_their_purge_leaves_the_others_whole() {
-    crash_at_each(|harness| {
-        let backups = a_life_with_backups(harness);
-        backups.assert_whole(harness);
-    });
+    crash_at_each(|harness| a_life_with_backups(harness).assert_whole(harness));
 }
 
 #[test]
@@ -202,15 +178,13 @@ fn a_failing_disk_costs_no_backup_that_was_acknowledged() {
 fn a_restore_cut_short_anywhere_is_no_database_or_refused_or_whole() {
     for fault in faults() {
         at_each(fault, |harness| {
-            let seen = Rc::new(RefCell::new((None, false)));
-            let mine = Rc::clone(&seen);
-            process(harness, move |env| {
+            let seen = noting(harness, |env, seen: &RefCell<(Option<[Content; 2]>, bool)>| {
                 let db = life(env, 1)?;
                 db.backup(BACKUPS)?;
-                mine.borrow_mut().0 = Some(content(&db)?);
+                seen.borrow_mut().0 = Some(both_keyspaces(&db)?);
                 db.close()?;
                 restore_in(env, BACKUPS, None, COPY, None)?;
-                mine.borrow_mut().1 = true;
+                seen.borrow_mut().1 = true;
                 Ok::<_, aidb::Error>(())
             });
             harness.power_loss(Loss::ALL);
@@ -263,16 +237,13 @@ fn a_flipped_bit_in_a_backup_is_named() {
 #[test]
 fn a_read_only_view_beside_a_busy_writer_sees_one_moment() {
     for seed in 0..scaled(5, 20) {
-        let schedule = Schedule::Random { one_in: 3 };
-        let config = WorldConfig { schedule, leak_check: false, ..WorldConfig::calm(seed) };
-        let config = WorldConfig { plan: FaultPlan::Explicit(Vec::new()), ..config };
-        let outcome = run(&config, |harness| {
-            let (exit, looks) = process(harness, |env| {
+        let outcome = run(&shuffled(seed, 3), |harness| {
+            let looks = finished(harness, |env| {
                 let db = open(env, DIR).expect("the disk is well");
                 let writer = db.clone();
                 let acknowledged = Arc::new(AtomicU64::new(0));
                 let told = Arc::clone(&acknowledged);
-                let writing = env.spawn("writer", move || {
+                let writing = env.spawn_local("writer", move || {
                     let other = writer.keyspace("other", KeyspaceOptions::default()).expect("the disk is well");
                     for number in 0..150u32 {
                         let mut batch = WriteBatch::new();
@@ -283,7 +254,6 @@ fn a_read_only_view_beside_a_busy_writer_sees_one_moment() {
                         told.store(info.seq.0, Ordering::Relaxed);
                     }
                 });
-                let writing = writing.expect("there is room for a thread");
                 let (mut looks, mut newest) = (0, None);
                 while newest != Some(149) {
                     looks += 1;
@@ -293,7 +263,7 @@ fn a_read_only_view_beside_a_busy_writer_sees_one_moment() {
                 db.close().expect("the disk is well");
                 looks
             });
-            assert!(looks.is_some_and(|looks| looks > 2), "the story ended early: {exit:?}");
+            assert!(looks > 2, "only {looks} looks");
             healed(harness, |env| read(env, DIR));
         });
         assert_eq!(outcome.violation, None);

@@ -1,15 +1,11 @@
 //! Changes of the encryption key, with a crash and a power loss at each of their disk operations.
 
+use super::support::{Content, DIR, collected, finished, read_and_close, verified};
 use aidb::base::Result;
 use aidb::lsm::{Engine, KeyspaceOptions, Options};
 use aidb::{ErrorKind, KeyRing};
 use aidb_sim::story::{crash_at_each, files, flip, healed, process, told};
 use aidb_sim::{Harness, SimEnv};
-use std::collections::BTreeMap;
-
-type Content = BTreeMap<Vec<u8>, Vec<u8>>;
-
-const DIR: &str = "/db";
 
 /// Opens the engine with the keys `ids`; new files use `current`.
 fn open(env: &SimEnv, current: u32, ids: &[u32]) -> Result<Engine<SimEnv>> {
@@ -28,11 +24,8 @@ fn open(env: &SimEnv, current: u32, ids: &[u32]) -> Result<Engine<SimEnv>> {
 }
 
 fn read(db: &Engine<SimEnv>) -> Result<Content> {
-    let report = db.validate_integrity()?;
-    assert!(report.is_sound(), "{report}");
     let other = db.keyspace("secret", KeyspaceOptions::default())?;
-    let entries = db.iter().chain(other.iter());
-    entries.map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect()
+    collected(db.iter().chain(other.iter()))
 }
 
 /// Tables of two keyspaces, and a log with data that no table has.
@@ -46,9 +39,7 @@ fn life(env: &SimEnv, key: u32, ids: &[u32]) -> Result<Content> {
             db.force_compaction()?;
         }
     }
-    let content = read(&db)?;
-    db.close()?;
-    Ok(content)
+    read_and_close(&db, read)
 }
 
 fn shows_secrets(harness: &Harness) -> Option<String> {
@@ -71,9 +62,7 @@ fn rotation(harness: &mut Harness, from: u32, to: u32) {
         db.force_compaction()?;
         let keys = db.statistics().keys;
         assert!(keys.iter().all(|of| of.key == to), "{keys:?}");
-        let content = read(&db)?;
-        db.close()?;
-        Ok(content)
+        read_and_close(&db, read)
     });
     assert!(written.is_none_or(|written| written == rewritten), "what was written is not what is there");
     if to != 0 {
@@ -81,7 +70,7 @@ fn rotation(harness: &mut Harness, from: u32, to: u32) {
     }
     let without_old = healed(harness, move |env| {
         let keys: Vec<u32> = [to].into_iter().filter(|key| *key != 0).collect();
-        read(&open(env, to, &keys)?)
+        read(verified(&open(env, to, &keys)?)?)
     });
     assert_eq!(without_old, rewritten);
 }
@@ -105,12 +94,10 @@ fn an_encrypted_database_becomes_plain_through_every_crash() {
 fn a_lost_key_and_damage_are_told_apart() {
     told(Vec::new(), |harness| {
         healed(harness, |env| life(env, 1, &[1]));
-        let (_, refused) = process(harness, |env| open(env, 2, &[2]).map(drop).unwrap_err());
-        assert_eq!(refused.expect("it came so far").kind(), &ErrorKind::Key);
+        assert_eq!(finished(harness, |env| open(env, 2, &[2]).map(drop).unwrap_err()).kind(), &ErrorKind::Key);
         let table = files(harness, DIR, ".sst").remove(0);
         flip(harness, &table, 100);
-        let (_, problems) = process(harness, |env| open(env, 1, &[1])?.validate_integrity());
-        let problems = problems.expect("it came so far").expect("checked").problems;
+        let problems = finished(harness, |env| open(env, 1, &[1])?.validate_integrity()).expect("checked").problems;
         assert!(problems.len() == 1 && problems[0].is_corruption(), "{problems:?}");
     });
 }

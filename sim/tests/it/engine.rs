@@ -2,7 +2,8 @@
 //!
 //! `sim swarm`, `sim enum`, `sim check` and `sim mutants` do the same without a limit. A failure prints the command that replays it.
 
-use aidb_sim::campaign::{self, Campaign, fingerprint};
+use super::support::{assert_deterministic, assert_found, assert_survives_crashes};
+use aidb_sim::campaign::{self};
 use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::{is_whole, scaled};
 use std::process::Command;
@@ -21,21 +22,13 @@ fn no_seed_violates_anything() {
 fn a_crash_before_and_after_every_disk_write_loses_nothing() {
     // Each seed has a crash at some hundred places in twelve ways, and then crashes during recovery.
     for seed in [1, 4] {
-        let campaign = Campaign { part: Some(30), ..Campaign::default() };
-        let result = campaign::enumerate(&campaign, Profile::Engine, seed, 5, &mut |_| {});
-        if let Some(case) = result.totals.failures.first() {
-            let violation = case.violation.as_ref().map(ToString::to_string).unwrap_or_default();
-            panic!("workload of seed {seed}, {:?}: {violation}", case.world.plan);
-        }
-        assert!(result.single > 200, "only {} crash points", result.single);
+        assert_survives_crashes(Profile::Engine, seed, 5, 30);
     }
 }
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..scaled(2, 40) {
-        assert_eq!(fingerprint(Profile::Engine, seed), fingerprint(Profile::Engine, seed), "seed {seed}");
-    }
+    assert_deterministic(Profile::Engine, 0..scaled(2, 40));
 }
 
 #[test]
@@ -51,7 +44,5 @@ fn planted_bugs_are_found() {
     // The corpus has cases of many others, and `sim mutants` tests all of them.
     let names = ["aof_ack_before_sync", "aof_append_after_torn_tail"].map(str::to_owned);
     let names = if is_whole() { &[][..] } else { &names };
-    let found = campaign::mutants(&Campaign::default(), Profile::Engine, names, 4_000, &|_| {});
-    let missed: Vec<_> = found.iter().filter(|mutant| mutant.found.is_none()).map(|mutant| mutant.name).collect();
-    assert!(missed.is_empty(), "not found in 4,000 seeds: {missed:?}");
+    assert_found(Profile::Engine, names, 4_000);
 }

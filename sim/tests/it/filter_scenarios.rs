@@ -1,8 +1,9 @@
 //! Compaction filters and snapshots that are taken while a compaction runs.
 
+use super::support::{planting, run_once};
 use aidb::lsm::{CompactionFilter, Engine, FILTER_PLANTED_BUGS, Options, Snapshot, Verdict};
-use aidb_sim::story::{process, world};
-use aidb_sim::{SimEnv, run};
+use aidb_sim::SimEnv;
+use aidb_sim::story::world;
 use std::sync::{Arc, OnceLock};
 
 /// Takes a snapshot at its first call, and then removes every entry.
@@ -25,21 +26,17 @@ impl CompactionFilter for Spy {
 
 /// Checks a snapshot that was taken before a filter removed its entries; returns the violation.
 fn looks_later(planted: Option<&str>) -> Option<String> {
-    let mut config = world(Vec::new());
-    config.planted.extend(planted.map(str::to_owned));
-    let outcome = run(&config, |harness| {
-        process(harness, |env| {
-            let spy = Arc::new(Spy::default());
-            let compaction_filter = Some(Arc::clone(&spy) as Arc<dyn CompactionFilter>);
-            let options = Options { compaction_filter, ..Options::default() };
-            let db = Engine::open_in(env.clone(), "/db", options).expect("the disk is well");
-            (0..20).for_each(|number| db.put(format!("key {number}"), "value").expect("the disk is well"));
-            assert!(spy.db.set(db.clone()).is_ok());
-            db.force_compaction().expect("the disk is well");
-            let held = spy.held.get().expect("the filter was asked");
-            assert_eq!((held.iter().count(), db.iter().count()), (20, 0), "what the snapshot and the database hold");
-            db.close().expect("the disk is well");
-        });
+    let outcome = run_once(&planting(planted, world(Vec::new())), |env| {
+        let spy = Arc::new(Spy::default());
+        let compaction_filter = Some(Arc::clone(&spy) as Arc<dyn CompactionFilter>);
+        let options = Options { compaction_filter, ..Options::default() };
+        let db = Engine::open_in(env.clone(), "/db", options).expect("the disk is well");
+        (0..20).for_each(|number| db.put(format!("key {number}"), "value").expect("the disk is well"));
+        assert!(spy.db.set(db.clone()).is_ok());
+        db.force_compaction().expect("the disk is well");
+        let held = spy.held.get().expect("the filter was asked");
+        assert_eq!((held.iter().count(), db.iter().count()), (20, 0), "what the snapshot and the database hold");
+        db.close()
     });
     outcome.violation.map(|violation| violation.to_string())
 }

@@ -1,6 +1,6 @@
 //! A replica applies a stream under crashes and power losses: its data always has exactly the commands before its position.
 
-use super::support::{fail_everywhere, small};
+use super::support::{fail_everywhere, power_fails, small};
 use aidb::base::Result;
 use aidb::command::db::{Follower, find_command};
 use aidb::command::{Context, Databases, EngineStore, FOLLOW_PLANTED_BUGS, Plan};
@@ -9,7 +9,7 @@ use aidb::persistence::append_only::format::{Found, parse, put_command};
 use aidb::replication::ReplicationId;
 use aidb::resp::{Encoder, Protocol};
 use aidb_sim::story::{healed, process};
-use aidb_sim::{FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{FaultEvent, Loss, Outcome, SimEnv, WorldConfig, run};
 use std::sync::Arc;
 
 /// A time at which the key `due` has expired.
@@ -107,12 +107,7 @@ fn story(config: &WorldConfig) -> Outcome {
 /// Returns the first violation over every crash at every operation.
 fn wrong(planted: Option<&str>) -> Option<String> {
     fail_everywhere(planted, story, |io| {
-        let mode = [LossMode::All, LossMode::Sectors, LossMode::Prefix][(io % 3) as usize];
-        vec![
-            FaultEvent::process_crash(io, false),
-            FaultEvent::process_crash(io, true),
-            FaultEvent::power_loss(io, true, Loss { mode, salt: io }),
-        ]
+        vec![FaultEvent::process_crash(io, false), FaultEvent::process_crash(io, true), power_fails(io, true)]
     })
 }
 

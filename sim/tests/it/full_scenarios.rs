@@ -1,6 +1,6 @@
 //! A full disk, followed by a crash or a power loss: refused writes stay absent, and acknowledged ones survive.
 
-use super::support::{fail_everywhere, small};
+use super::support::{fail_everywhere, noting, planting, small};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use aidb::log::{Append, FrameKind, Log, LogOptions};
 use aidb::lsm::Engine;
@@ -9,7 +9,6 @@ use aidb_sim::story::{healed, process, world};
 use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
 use std::cell::RefCell;
 use std::path::Path;
-use std::rc::Rc;
 
 /// One less than a multiple of every possible length of a small record: all of it fits except the last byte.
 const ALL_BUT_ONE: u64 = 232_792_560 * 8 - 1;
@@ -43,14 +42,12 @@ fn record(parts: &[&[u8]], act: impl FnOnce(&Append<'_>)) {
 /// Appends records one by one until the process ends. Refused records must be absent afterwards.
 fn refused_records(config: &WorldConfig) -> Outcome {
     run(&over_old_blocks(config), |harness| {
-        let refused = Rc::new(RefCell::new(Vec::new()));
-        let mine = Rc::clone(&refused);
-        process(harness, move |env| {
+        let refused = noting(harness, |env, refused: &RefCell<Vec<u8>>| {
             let Ok((log, _)) = open_log(env, 8 << 10) else { return };
             for number in 1..20 {
                 // The record ends with bytes that the file already contains.
                 record(&[&[number; 50], &[0; 30]], |append| match log.append_through(append) {
-                    Err(error) if *error.kind() == ErrorKind::NoSpace => mine.borrow_mut().push(number),
+                    Err(error) if *error.kind() == ErrorKind::NoSpace => refused.borrow_mut().push(number),
                     _ => {}
                 });
             }
@@ -63,13 +60,11 @@ fn refused_records(config: &WorldConfig) -> Outcome {
 /// Flushes and compacts until the process ends. The MANIFEST must not list an abandoned table.
 fn refused_edits(config: &WorldConfig) -> Outcome {
     run(&over_old_blocks(config), |harness| {
-        let taken = Rc::new(RefCell::new(Vec::new()));
-        let mine = Rc::clone(&taken);
-        process(harness, move |env| {
+        let taken = noting(harness, |env, taken: &RefCell<Vec<u8>>| {
             let Ok(db) = Engine::open_in(env.clone(), "/db", small()) else { return };
             for number in 0..9u8 {
                 if db.put([number], "value").is_ok() {
-                    mine.borrow_mut().push(number);
+                    taken.borrow_mut().push(number);
                 }
                 let _ = if number % 3 == 2 { db.force_compaction() } else { db.flush() };
             }
@@ -93,15 +88,13 @@ fn long_tail(config: &WorldConfig) -> Outcome {
     let mut config = config.clone();
     config.faults.capacity_bytes = Some(512 << 10);
     run(&config, |harness| {
-        let synced = Rc::new(RefCell::new(Vec::new()));
-        let mine = Rc::clone(&synced);
-        process(harness, move |env| {
+        let synced = noting(harness, |env, synced: &RefCell<Vec<u8>>| {
             let Ok((log, _)) = open_log(env, SEGMENT_BYTES) else { return };
             for number in 1..8 {
                 record(&[&[number; 10_000]], |append| drop(log.append(append)));
             }
             if log.sync_to(log.end()).is_ok() {
-                mine.borrow_mut().extend(1..8);
+                synced.borrow_mut().extend(1..8);
             }
         });
         if synced.borrow().is_empty() {
@@ -141,11 +134,7 @@ fn reopened(config: &WorldConfig, opens: u32) -> Outcome {
 fn crash_then_power_loss(planted: Option<&str>) -> Option<String> {
     const OPENS: u32 = 4;
     let full = reopened(&world(Vec::new()), 0).mutating_ios;
-    let with = |faults: &[FaultEvent]| {
-        let mut config = world([&full_from(full), faults].concat());
-        config.planted.extend(planted.map(str::to_owned));
-        reopened(&config, OPENS)
-    };
+    let with = |faults: &[FaultEvent]| reopened(&planting(planted, world([&full_from(full), faults].concat())), OPENS);
     (full..with(&[]).mutating_ios).find_map(|crash| {
         (crash + 1..crash + 9).flat_map(power_goes).find_map(|loss| {
             let violation = with(&[FaultEvent::process_crash(crash, false), loss]).violation?;

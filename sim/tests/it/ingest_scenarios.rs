@@ -1,18 +1,18 @@
 //! Sorted ingest, with a crash, a power loss or a disk error at each of its operations: it takes effect completely or not at all.
 
-use super::support::{fail_everywhere, small};
+use super::support::{
+    Content, DIR, Db, content, fail_everywhere, finished, noting, planting, power_fails, read_and_close, run_once,
+    shuffled, small, sync_fails, verified, write_fails,
+};
 use aidb::base::{ErrorKind, Result};
 use aidb::env::{Env, EnvJoin};
 use aidb::lsm::{Engine, INGEST_PLANTED_BUGS, Options, PLANTED_BUGS};
-use aidb_sim::story::{healed, process, world};
+use aidb_sim::story::{healed, world};
 use aidb_sim::test_scale::{sampled, scaled};
-use aidb_sim::{At, Fault, FaultEvent, FaultPlan, Loss, LossMode, Outcome, Schedule, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Loss, Outcome, SimEnv, WorldConfig, run};
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
-const DIR: &str = "/db";
 /// The number of ingested keys.
 const KEYS: u32 = 40;
 
@@ -46,15 +46,16 @@ fn life(env: &SimEnv, acknowledged: &Cell<u32>) -> Result<()> {
     db.close()
 }
 
-fn content(db: &Engine<SimEnv>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-    let report = db.validate_integrity()?;
-    assert!(report.is_sound(), "{report}");
-    db.iter().map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect()
+/// Closes the database, and returns its content after checking that the next opening finds the same.
+fn close_and_compare(env: &SimEnv, db: &Db) -> Result<Content> {
+    let expected = read_and_close(db, content)?;
+    assert_eq!(read_and_close(&open(env)?, content)?, expected);
+    Ok(expected)
 }
 
 fn check(env: &SimEnv, acknowledged: u32) -> Result<()> {
     let db = open(env)?;
-    let found = content(&db)?;
+    let found = content(verified(&db)?)?;
     let ingested = found.values().filter(|value| value.starts_with(b"ingested")).count() as u32;
     let later = found.get(key(3).as_bytes()).is_some_and(|value| value == b"later");
     assert!([0, KEYS - u32::from(later)].contains(&ingested), "{ingested} of {KEYS} keys are there");
@@ -63,18 +64,13 @@ fn check(env: &SimEnv, acknowledged: u32) -> Result<()> {
     assert!(ingested > 0 || !later, "the write behind it is there, and it is not");
     // Later sequence numbers follow those of the ingest, so this write is found at the next start.
     db.put(key(5), "after")?;
-    let expected = content(&db)?;
-    db.close()?;
-    let db = open(env)?;
-    assert!(content(&db)? == expected && expected[key(5).as_bytes()] == b"after");
-    db.close()
+    assert_eq!(close_and_compare(env, &db)?[key(5).as_bytes()], b"after");
+    Ok(())
 }
 
 fn story(config: &WorldConfig) -> Outcome {
     run(config, |harness| {
-        let acknowledged = Rc::new(Cell::new(0));
-        let mine = Rc::clone(&acknowledged);
-        process(harness, move |env| life(env, &mine));
+        let acknowledged = noting(harness, life);
         harness.power_loss(Loss::ALL);
         healed(harness, move |env| check(env, acknowledged.get()));
     })
@@ -83,15 +79,14 @@ fn story(config: &WorldConfig) -> Outcome {
 /// Returns the first violation over every fault at every operation.
 fn wrong(planted: Option<&str>) -> Option<String> {
     fail_everywhere(planted, story, |io| {
-        let mode = [LossMode::All, LossMode::Sectors, LossMode::Prefix][(io % 3) as usize];
         vec![
             FaultEvent::process_crash(io, false),
             FaultEvent::process_crash(io, true),
-            FaultEvent::power_loss(io, false, Loss { mode, salt: io }),
-            FaultEvent::power_loss(io, true, Loss { mode, salt: io }),
+            power_fails(io, false),
+            power_fails(io, true),
             FaultEvent::power_loss(io, true, Loss::ALL),
-            FaultEvent { at: At::Io(io), fault: Fault::SyncFail { no_space: false, salt: io } },
-            FaultEvent { at: At::Io(io), fault: Fault::WriteFail { salt: io } },
+            sync_fails(io),
+            write_fails(io),
             FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 3, salt: io } },
         ]
     })
@@ -117,40 +112,30 @@ fn planted_bugs_of_ingest_are_found() {
 /// without containing any of them, and the reader reads twice through each snapshot.
 fn flush_beside_it(planted: Option<&str>) -> Option<String> {
     (0..150).find_map(|seed| {
-        let schedule = Schedule::Random { one_in: 3 };
-        let plan = FaultPlan::Explicit(Vec::new());
-        let mut config = WorldConfig { schedule, plan, leak_check: false, ..WorldConfig::calm(seed) };
-        config.planted.extend(planted.map(str::to_owned));
-        let outcome = run(&config, |harness| {
-            process(harness, |env| {
-                let db = open(env).expect("the disk is well");
-                let (writer, reader) = (db.clone(), db.clone());
-                let writing = env.spawn("writer", move || {
-                    for number in 0..40u32 {
-                        let of = ["a", "z"][number as usize % 2];
-                        writer.put(format!("{of}{number}"), "w".repeat(900)).expect("the disk is well");
-                    }
-                });
-                let reading = env.spawn("reader", move || {
-                    for _ in 0..10 {
-                        let snapshot = reader.snapshot();
-                        let look = || snapshot.get(key(1)).expect("the disk is well").map(|value| value.to_vec());
-                        assert_eq!(look(), look(), "a snapshot changes");
-                    }
-                });
-                for round in 0..6 {
-                    let entries = (0..4).map(|number| (key(number), format!("round {round}")));
-                    db.ingest(entries).expect("the disk is well");
+        let outcome = run_once(&planting(planted, shuffled(seed, 3)), |env| {
+            let db = open(env)?;
+            let (writer, reader) = (db.clone(), db.clone());
+            let writing = env.spawn_local("writer", move || {
+                for number in 0..40u32 {
+                    let of = ["a", "z"][number as usize % 2];
+                    writer.put(format!("{of}{number}"), "w".repeat(900)).expect("the disk is well");
                 }
-                writing.expect("there is room for a thread").join();
-                reading.expect("there is room for a thread").join();
-                let expected = content(&db).expect("the disk is well");
-                assert_eq!(expected.len(), 44);
-                db.close().expect("the disk is well");
-                let db = open(env).expect("the disk is well");
-                assert_eq!(content(&db).expect("the disk is well"), expected);
-                db.close().expect("the disk is well");
             });
+            let reading = env.spawn_local("reader", move || {
+                for _ in 0..10 {
+                    let snapshot = reader.snapshot();
+                    let look = || snapshot.get(key(1)).expect("the disk is well").map(|value| value.to_vec());
+                    assert_eq!(look(), look(), "a snapshot changes");
+                }
+            });
+            for round in 0..6 {
+                let entries = (0..4).map(|number| (key(number), format!("round {round}")));
+                db.ingest(entries)?;
+            }
+            writing.join();
+            reading.join();
+            assert_eq!(close_and_compare(env, &db)?.len(), 44);
+            Ok(())
         });
         outcome.violation.map(|violation| format!("seed {seed}: {violation}"))
     })
@@ -166,40 +151,27 @@ fn an_ingest_beside_flushes_opens_again_and_changes_no_snapshot() {
 #[test]
 fn writers_and_readers_beside_it_see_all_or_nothing() {
     for seed in 0..scaled(20, 60) {
-        let schedule = Schedule::Random { one_in: 3 };
-        let plan = FaultPlan::Explicit(Vec::new());
-        let config = WorldConfig { schedule, plan, leak_check: false, ..WorldConfig::calm(seed) };
-        let outcome = run(&config, |harness| {
-            let (exit, done) = process(harness, |env| {
-                let db = open(env).expect("the disk is well");
-                let writer = db.clone();
-                let writing = env.spawn("writer", move || {
-                    for number in 0..60u32 {
-                        writer.put(key(number % 20), format!("written {number}")).expect("the disk is well");
-                    }
-                });
-                let writing = writing.expect("there is room for a thread");
-                for round in 0..4 {
-                    let entries = (0..KEYS).map(|number| (key(number), format!("round {round}")));
-                    let seq = db.ingest(entries).expect("the disk is well").seq;
-                    let snapshot = db.snapshot();
-                    assert!(snapshot.seq() >= seq);
-                    // The writer does not write these keys.
-                    let seen: Vec<Vec<u8>> = snapshot
-                        .range(key(20)..)
-                        .map(|entry| entry.expect("the disk is well").value.to_vec())
-                        .collect();
-                    assert_eq!(seen.len(), 20);
-                    assert!(seen.iter().all(|value| *value == format!("round {round}").into_bytes()));
+        let outcome = run_once(&shuffled(seed, 3), |env| {
+            let db = open(env)?;
+            let writer = db.clone();
+            let writing = env.spawn_local("writer", move || {
+                for number in 0..60u32 {
+                    writer.put(key(number % 20), format!("written {number}")).expect("the disk is well");
                 }
-                writing.join();
-                let expected = content(&db).expect("the disk is well");
-                db.close().expect("the disk is well");
-                let db = open(env).expect("the disk is well");
-                assert_eq!(content(&db).expect("the disk is well"), expected);
-                db.close().expect("the disk is well");
             });
-            assert!(done.is_some(), "{exit:?}");
+            for round in 0..4 {
+                let entries = (0..KEYS).map(|number| (key(number), format!("round {round}")));
+                let seq = db.ingest(entries)?.seq;
+                let snapshot = db.snapshot();
+                assert!(snapshot.seq() >= seq);
+                // The writer does not write these keys.
+                let seen: Vec<Vec<u8>> =
+                    snapshot.range(key(20)..).map(|entry| entry.expect("the disk is well").value.to_vec()).collect();
+                assert_eq!(seen.len(), 20);
+                assert!(seen.iter().all(|value| *value == format!("round {round}").into_bytes()));
+            }
+            writing.join();
+            close_and_compare(env, &db).map(drop)
         });
         assert_eq!(outcome.violation, None, "seed {seed}");
     }
@@ -213,26 +185,22 @@ fn ingest_on_a_slow_disk(planted: Option<&str>) -> Option<String> {
         let mut config = world(vec![FaultEvent { at: At::Op(op), fault: Fault::Stall { ns: 30_000_000_000 } }]);
         // A correct run takes a tenth of that.
         config.steps_max = 200_000;
-        config.planted.extend(planted.map(str::to_owned));
         let options = options.clone();
-        let outcome = run(&config, |harness| {
-            process(harness, move |env| {
-                let db = Engine::open_in(env.clone(), DIR, options).expect("the disk is well");
-                let crowd = [0, 1, 2].map(|of| {
-                    let db = db.clone();
-                    let ingesting = env.spawn("ingester", move || {
-                        for round in 0..6 {
-                            db.put(format!("other {of}"), format!("put {round}")).expect("the disk is well");
-                            db.ingest([(key(of), format!("ingested {round}"))]).expect("the disk is well");
-                        }
-                    });
-                    ingesting.expect("there is room for a thread")
-                });
-                assert!(crowd.into_iter().all(EnvJoin::join), "nobody panics");
-                let found = content(&db).expect("the disk is well");
-                assert!(found.len() == 6 && found.values().all(|value| value.ends_with(b" 5")), "{found:?}");
-                db.close().expect("the disk is well");
+        let outcome = run_once(&planting(planted, config), move |env| {
+            let db = Engine::open_in(env.clone(), DIR, options)?;
+            let crowd = [0, 1, 2].map(|of| {
+                let db = db.clone();
+                env.spawn_local("ingester", move || {
+                    for round in 0..6 {
+                        db.put(format!("other {of}"), format!("put {round}")).expect("the disk is well");
+                        db.ingest([(key(of), format!("ingested {round}"))]).expect("the disk is well");
+                    }
+                })
             });
+            assert!(crowd.into_iter().all(EnvJoin::join), "nobody panics");
+            let found = content(verified(&db)?)?;
+            assert!(found.len() == 6 && found.values().all(|value| value.ends_with(b" 5")), "{found:?}");
+            db.close()
         });
         outcome.violation.map(|violation| format!("operation {op}: {violation}"))
     })
@@ -260,11 +228,10 @@ fn an_ingest_without_space_is_refused_and_the_engine_goes_on() {
             let mut config = world(events.clone());
             config.faults.copy_on_write = copies;
             let outcome = run(&config, |harness| {
-                let (exit, done) = process(harness, ingest_again_and_again);
-                assert!(matches!(done, Some(Ok(()))), "{done:?}, {exit:?}");
+                finished(harness, ingest_again_and_again).expect("only space is lacking");
                 harness.power_loss(Loss::ALL);
                 healed(harness, |env| {
-                    let found = content(&open(env)?)?;
+                    let found = content(verified(&open(env)?)?)?;
                     assert!(found.len() as u32 == KEYS + 1 && found[key(3).as_bytes()] == b"last", "{found:?}");
                     Ok(())
                 });

@@ -1,53 +1,30 @@
 //! Repairs of damaged directories, with a crash, a power loss and a failing read at each of their disk operations.
 
-use super::support;
+use super::support::{Content, DIR, both_keyspaces, planting, power_fails, read_and_close, small};
 use aidb::base::Result;
 use aidb::env::{Disk, Env, read_file, write_file_atomic};
 use aidb::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
 use aidb::lsm::{Engine, KeyspaceOptions, Options, PLANTED_BUGS, REPAIR_PLANTED_BUGS, WriteBatch};
 use aidb_sim::story::{files, flip, healed, process, world};
 use aidb_sim::test_scale::sampled;
-use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
-use std::collections::BTreeMap;
+use aidb_sim::{At, Fault, FaultEvent, Harness, Outcome, SimEnv, WorldConfig, run};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// The content of the default keyspace, and of another one.
-type Content = [BTreeMap<Vec<u8>, Vec<u8>>; 2];
-
-const DIR: &str = "/db";
-
-fn small() -> Options {
-    Options { l0_compaction_files: 4, separated_value_bytes_min: Some(500), ..support::small() }
+fn options() -> Options {
+    Options { l0_compaction_files: 4, separated_value_bytes_min: Some(500), ..small() }
 }
 
 fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
-    Engine::open_in(env.clone(), DIR, small())
+    Engine::open_in(env.clone(), DIR, options())
 }
 
 fn fix(env: &SimEnv) -> Result<RepairReport> {
-    repair_in(env, DIR, RepairOptions { dry_run: false, options: small() })
-}
-
-fn content(env: &SimEnv) -> Result<Content> {
-    let db = open(env)?;
-    let content = read(&db)?;
-    db.close()?;
-    Ok(content)
-}
-
-fn read(db: &Engine<SimEnv>) -> Result<Content> {
-    let report = db.validate_integrity()?;
-    assert!(report.is_sound(), "{report}");
-    let other = db.keyspace("other", KeyspaceOptions::default())?;
-    let collect = |iter: aidb::DbIterator| {
-        iter.map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect::<Result<_>>()
-    };
-    Ok([collect(db.iter())?, collect(other.iter())?])
+    repair_in(env, DIR, RepairOptions { dry_run: false, options: options() })
 }
 
 /// Tables in two levels and both keyspaces, installed one after another, and a log with data that no table has.
-fn life(env: &SimEnv) -> Result<Content> {
+fn life(env: &SimEnv) -> Result<[Content; 2]> {
     let db = open(env)?;
     let other = db.keyspace("other", KeyspaceOptions::default())?;
     for round in 0..4 {
@@ -65,9 +42,7 @@ fn life(env: &SimEnv) -> Result<Content> {
     for number in 0..8 {
         db.put(format!("log {number}"), "y".repeat(100))?;
     }
-    let content = read(&db)?;
-    db.close()?;
-    Ok(content)
+    read_and_close(&db, both_keyspaces)
 }
 
 /// A way to damage a directory, and the data that it costs.
@@ -83,10 +58,10 @@ fn remove(harness: &Harness, path: &Path) {
 }
 
 fn manifest(harness: &Harness) -> PathBuf {
-    let mut all: Vec<PathBuf> = harness.files().into_iter().map(|file| PathBuf::from(file.path)).collect();
-    all.retain(|path| path.starts_with(DIR) && path.to_string_lossy().contains("MANIFEST-"));
-    all.sort();
-    all.pop().expect("there is one")
+    let all = harness.files().into_iter().map(|file| PathBuf::from(file.path));
+    all.filter(|path| path.starts_with(DIR) && path.to_string_lossy().contains("MANIFEST-"))
+        .max()
+        .expect("there is one")
 }
 
 const CASES: &[Case] = &[
@@ -120,11 +95,7 @@ const CASES: &[Case] = &[
     },
     Case {
         name: "the log is damaged",
-        damage: |harness| {
-            let log = files(harness, "/db/wal", ".log");
-            let last = log.last().expect("there is one");
-            flip(harness, last, 4096 + 60);
-        },
+        damage: |harness| flip(harness, files(harness, "/db/wal", ".log").last().expect("there is one"), 4096 + 60),
         loses: Some(("log", 1)),
     },
 ];
@@ -153,7 +124,7 @@ fn story(case: &'static Case, config: &WorldConfig, span: &mut Span) -> Outcome 
         let was_whole = matches!(first, Some(Ok(_)));
         let again = healed(harness, fix);
         assert!(!(was_whole && again.needed), "{}: a second repair finds more: {again}", case.name);
-        let after = healed(harness, content);
+        let after = healed(harness, |env| read_and_close(&open(env)?, both_keyspaces));
         for (before, after) in before.iter().zip(&after) {
             for (key, value) in before {
                 let may_be_lost = case.loses.is_some_and(|(of, _)| key.starts_with(of.as_bytes()));
@@ -169,11 +140,7 @@ fn story(case: &'static Case, config: &WorldConfig, span: &mut Span) -> Outcome 
 /// Tries every crash in the repair of every case; returns the first violation.
 fn crash_everywhere(planted: Option<&str>) -> Option<String> {
     for case in CASES {
-        let config = |events| {
-            let mut config = world(events);
-            config.planted.extend(planted.map(str::to_owned));
-            config
-        };
+        let config = |events| planting(planted, world(events));
         let mut span = Span::default();
         let calm = story(case, &config(Vec::new()), &mut span).violation;
         if let Some(violation) = calm {
@@ -183,9 +150,7 @@ fn crash_everywhere(planted: Option<&str>) -> Option<String> {
         // A planted bug may show at a single operation only.
         for io in sampled(span.ios, if planted.is_some() { u64::MAX } else { 4 }) {
             for after in [false, true] {
-                let mode = [LossMode::All, LossMode::Sectors, LossMode::Prefix][(io % 3) as usize];
-                let power = FaultEvent::power_loss(io, after, Loss { mode, salt: io });
-                for event in [FaultEvent::process_crash(io, after), power] {
+                for event in [FaultEvent::process_crash(io, after), power_fails(io, after)] {
                     if let Some(violation) = story(case, &config(vec![event]), &mut Span::default()).violation {
                         return Some(format!("{}, operation {io}: {violation}", case.name));
                     }

@@ -215,12 +215,8 @@ impl Evidence {
 }
 
 fn open_map(node: &SimNode, cluster: Cluster) -> Result<Map> {
-    Replicated::open_in(
-        node.env(),
-        "/db",
-        cluster.log_bytes(1 << 20),
-        Options { memtable_bytes: 64 << 10, ..Options::default() },
-    )
+    let options = Options { memtable_bytes: 64 << 10, ..Options::default() };
+    Replicated::open_in(node.env(), "/db", cluster.log_bytes(1 << 20), options)
 }
 
 /// Reads a number; none is 0.

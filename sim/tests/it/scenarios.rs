@@ -4,7 +4,9 @@
 //! each of its disk operations, with the fault at that operation. If a case was learned from another project, the number of that project's
 //! issue is given.
 
-use super::support::small;
+use super::support::{
+    Content, DIR, Db, calmly, collected, content, finished, noting, read_and_close, small, sync_fails, write_fails,
+};
 use aidb::base::{ErrorKind, Result};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use aidb::lsm::{Durability, Engine, KeyspaceOptions, WriteBatch, WriteOptions};
@@ -17,17 +19,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-type Db = Engine<SimEnv>;
-type Content = BTreeMap<Vec<u8>, Vec<u8>>;
-
-const DIR: &str = "/db";
-
 /// The value of a key that was acknowledged as synced, and the values written since.
 type Asked = (Option<Vec<u8>>, Vec<Vec<u8>>);
 
 /// The test's record of each key.
-#[derive(Clone, Default)]
-struct Known(Rc<RefCell<BTreeMap<Vec<u8>, Asked>>>);
+#[derive(Default)]
+struct Known(RefCell<BTreeMap<Vec<u8>, Asked>>);
 
 impl Known {
     fn put(&self, db: &Db, key: &str, value: &str) -> Result<()> {
@@ -42,8 +39,11 @@ fn open(env: &SimEnv) -> Result<Db> {
     Engine::open_in(env.clone(), DIR, small())
 }
 
-fn content(db: &Db) -> Result<Content> {
-    db.iter().map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect()
+/// Writes to the operating system, without a sync.
+fn put_unsynced(db: &Db, key: &str, value: &str) -> Result<()> {
+    let mut batch = WriteBatch::new();
+    batch.put(key, value);
+    db.write_opt(batch, WriteOptions { durability: Some(Durability::Os) }).map(drop)
 }
 
 /// Reads all entries after a power loss with mode `loss`.
@@ -54,14 +54,7 @@ fn after_power_loss(harness: &mut Harness, loss: Loss) -> Content {
 
 /// Reads all entries on a healthy disk.
 fn reopened(harness: &mut Harness) -> Content {
-    healed(harness, |env| {
-        let db = open(env)?;
-        let report = db.validate_integrity()?;
-        assert!(report.is_sound(), "{report}");
-        let read = content(&db)?;
-        db.close()?;
-        Ok(read)
-    })
+    healed(harness, |env| read_and_close(&open(env)?, content))
 }
 
 fn assert_kept(content: &Content, known: &Known) {
@@ -74,15 +67,12 @@ fn assert_kept(content: &Content, known: &Known) {
 }
 
 /// Creates every kind of file: log records, rolls, flushes, compactions, MANIFEST edits, a second opening.
-fn busy_life(known: &Known, env: &SimEnv) -> Result<()> {
+fn busy_life(env: &SimEnv, known: &Known) -> Result<()> {
     let db = open(env)?;
     for round in 0..3 {
         for number in 0..6 {
-            known.put(
-                &db,
-                &format!("key {number}"),
-                &format!("value {number} of round {round} {}", "x".repeat(200)),
-            )?;
+            let value = format!("value {number} of round {round} {}", "x".repeat(200));
+            known.put(&db, &format!("key {number}"), &value)?;
         }
         db.flush()?;
     }
@@ -95,79 +85,63 @@ fn busy_life(known: &Known, env: &SimEnv) -> Result<()> {
 #[test]
 fn power_lost_anywhere_in_an_opening_leaves_an_old_or_a_new_manifest_in_force() {
     for mode in [LossMode::All, LossMode::Sectors, LossMode::Prefix] {
-        at_each(
-            |io| FaultEvent::power_loss(io, true, Loss { mode, salt: io }),
-            |harness| {
-                let known = Known::default();
-                for _ in 0..3 {
-                    let mine = known.clone();
-                    process(harness, move |env| open(env).and_then(|db| mine.put(&db, "key", "value")));
-                }
-                assert_kept(&reopened(harness), &known);
-            },
-        );
+        let fault = |io| FaultEvent::power_loss(io, true, Loss { mode, salt: io });
+        at_each(fault, |harness| {
+            let known = Rc::new(Known::default());
+            for _ in 0..3 {
+                let mine = known.clone();
+                process(harness, move |env| open(env).and_then(|db| mine.put(&db, "key", "value")));
+            }
+            assert_kept(&reopened(harness), &known);
+        });
     }
 }
 
 /// RocksDB 5379: a MANIFEST whose sync failed may or may not contain the edit, so no file may be deleted because of it.
 #[test]
 fn a_sync_that_fails_anywhere_costs_no_acknowledged_write() {
-    let ios = at_each(
-        |io| FaultEvent { at: At::Io(io), fault: Fault::SyncFail { no_space: false, salt: io } },
-        |harness| {
-            let known = Known::default();
-            let mine = known.clone();
-            process(harness, move |env| drop(busy_life(&mine, env)));
-            assert_kept(&after_power_loss(harness, Loss::ALL), &known);
-        },
-    );
+    let ios = at_each(sync_fails, |harness| {
+        let known = noting(harness, busy_life);
+        assert_kept(&after_power_loss(harness, Loss::ALL), &known);
+    });
     assert!(ios > 50, "the story is too short: {ios} operations");
 }
 
 /// RocksDB 12995: after a failed log write no later commit may be acknowledged after a gap.
 #[test]
 fn after_a_failed_log_write_nothing_is_acknowledged_until_it_is_opened_again() {
-    at_each(
-        |io| FaultEvent { at: At::Io(io), fault: Fault::WriteFail { salt: io } },
-        |harness| {
-            let known = Known::default();
-            let mine = known.clone();
-            process(harness, move |env| {
-                let db = open(env)?;
-                let mut failed = false;
-                for number in 0..20 {
-                    let put = mine.put(&db, &format!("key {number}"), "value");
-                    assert!(!failed || put.is_err(), "a poisoned database took write {number}");
-                    failed |= put.is_err();
-                }
-                db.close()
-            });
-            assert_kept(&after_power_loss(harness, Loss::ALL), &known);
-        },
-    );
+    at_each(write_fails, |harness| {
+        let known = noting(harness, |env, known: &Known| {
+            let db = open(env)?;
+            let mut failed = false;
+            for number in 0..20 {
+                let put = known.put(&db, &format!("key {number}"), "value");
+                assert!(!failed || put.is_err(), "a poisoned database took write {number}");
+                failed |= put.is_err();
+            }
+            db.close()
+        });
+        assert_kept(&after_power_loss(harness, Loss::ALL), &known);
+    });
 }
 
 /// RocksDB 6316: the disk is full in the middle of the MANIFEST. Acknowledged writes stay readable, then and later.
 #[test]
 fn a_full_disk_stops_writes_and_nothing_else() {
-    at_each(
-        |io| FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 6, salt: io } },
-        |harness| {
-            let known = Known::default();
-            let mine = known.clone();
-            process(harness, move |env| {
-                let Ok(db) = open(env) else { return };
-                for round in 0..3 {
-                    for number in 0..6 {
-                        let _ = mine.put(&db, &format!("key {number}"), &format!("round {round} {}", "x".repeat(200)));
-                    }
-                    let _ = db.flush();
+    let fault = |io| FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 6, salt: io } };
+    at_each(fault, |harness| {
+        let known = noting(harness, |env, known: &Known| {
+            let Ok(db) = open(env) else { return };
+            for round in 0..3 {
+                for number in 0..6 {
+                    let _ = known.put(&db, &format!("key {number}"), &format!("round {round} {}", "x".repeat(200)));
                 }
-                assert_kept(&content(&db).expect("reads go on"), &mine);
-            });
-            assert_kept(&reopened(harness), &known);
-        },
-    );
+                let _ = db.flush();
+            }
+            assert_kept(&content(&db).expect("reads go on"), known);
+        });
+        assert_kept(&reopened(harness), &known);
+    });
 }
 
 /// The disk fills up while the engine runs, and later has space again: no restart is needed, and no acknowledged write is lost.
@@ -182,9 +156,9 @@ fn a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room() {
     let mut config = world(Vec::new());
     config.faults.capacity_bytes = Some(400 << 10);
     let outcome = run(&config, |harness| {
-        let known = Known::default();
+        let known = Rc::new(Known::default());
         let mine = known.clone();
-        let (exit, told) = process(harness, move |env| {
+        finished(harness, move |env| {
             let db = open(env).expect("there is room");
             for round in 0..4 {
                 for number in 0..8 {
@@ -192,14 +166,8 @@ fn a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room() {
                 }
                 db.flush().expect("there is room");
                 fill(env);
-                let mut number = 0;
-                let refused = loop {
-                    number += 1;
-                    if let Err(error) = mine.put(&db, &format!("key {}", number % 8), &format!("full {round} {number}"))
-                    {
-                        break error;
-                    }
-                };
+                let put = |number| mine.put(&db, &format!("key {}", number % 8), &format!("full {round} {number}"));
+                let refused = (1..u32::MAX).map(put).find_map(Result::err).expect("the disk is full");
                 assert_eq!(refused.kind(), &ErrorKind::NoSpace);
                 assert_eq!(db.put("another", "value").unwrap_err().kind(), &ErrorKind::NoSpace);
                 assert_kept(&content(&db).expect("reads go on"), &mine);
@@ -210,7 +178,6 @@ fn a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room() {
                 }
             }
         });
-        assert!(told.is_some(), "the story ended early: {exit:?}");
         assert_kept(&after_power_loss(harness, Loss { mode: LossMode::All, salt: 1 }), &known);
     });
     assert_eq!(outcome.violation, None);
@@ -222,22 +189,18 @@ fn a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room() {
 /// redb 4.2, Pebble 347d5dc77: a crash interrupts the recovery itself, repeatedly.
 #[test]
 fn a_crash_at_each_step_of_each_recovery_from_a_crash() {
-    let known = Known::default();
-    let ios = told(Vec::new(), |harness| drop(process(harness, move |env| busy_life(&known, env)))).mutating_ios;
+    let ios = told(Vec::new(), |harness| drop(noting(harness, busy_life))).mutating_ios;
     for first in (0..ios).step_by(5) {
         for behind in sampled(1..17, 1) {
             let second =
                 FaultEvent::power_loss(first + behind, behind % 2 == 0, Loss { mode: LossMode::Sectors, salt: first });
-            told(
-                vec![FaultEvent::power_loss(first, true, Loss { mode: LossMode::Prefix, salt: behind }), second],
-                |harness| {
-                    let known = Known::default();
-                    let mine = known.clone();
-                    process(harness, move |env| busy_life(&mine, env));
-                    process(harness, |env| open(env).map(drop));
-                    assert_kept(&reopened(harness), &known);
-                },
-            );
+            let events =
+                vec![FaultEvent::power_loss(first, true, Loss { mode: LossMode::Prefix, salt: behind }), second];
+            told(events, |harness| {
+                let known = noting(harness, busy_life);
+                process(harness, |env| open(env).map(drop));
+                assert_kept(&reopened(harness), &known);
+            });
         }
     }
 }
@@ -247,11 +210,9 @@ fn a_crash_at_each_step_of_each_recovery_from_a_crash() {
 fn garbage_behind_the_last_synced_record_is_not_data() {
     for salt in sampled(0..50, 10) {
         told(Vec::new(), |harness| {
-            let known = Known::default();
-            let mine = known.clone();
-            process(harness, move |env| {
+            let known = noting(harness, |env, known: &Known| {
                 let db = open(env)?;
-                mine.put(&db, "synced", "value")?;
+                known.put(&db, "synced", "value")?;
                 for number in 0..20 {
                     let mut batch = WriteBatch::new();
                     batch.put("left", [number]);
@@ -279,8 +240,7 @@ fn a_flipped_byte_in_a_synced_record_is_reported_with_file_and_offset() {
         });
         let log = files(harness, "/db/wal", ".log").pop().expect("there is a log");
         flip(harness, &log, 4096 + 60);
-        let (_, opened) = process(harness, |env| open(env).map(drop));
-        let error = opened.expect("nothing kills it").expect_err("it must not open");
+        let error = finished(harness, |env| open(env).map(drop)).expect_err("it must not open");
         assert!(error.is_corruption() && error.to_string().contains(&*log.to_string_lossy()), "{error}");
     });
 }
@@ -297,7 +257,7 @@ fn a_flipped_byte_in_a_table_is_an_error_and_the_end_of_the_iterator() {
         });
         let table = files(harness, DIR, ".sst").into_iter().next().expect("there is a table");
         flip(harness, &table, 100);
-        let (_, ended) = process(harness, |env| {
+        let ended = finished(harness, |env| {
             let db = open(env)?;
             for backward in [false, true] {
                 let mut iterator = db.iter();
@@ -309,34 +269,30 @@ fn a_flipped_byte_in_a_table_is_an_error_and_the_end_of_the_iterator() {
             assert!(!db.validate_integrity()?.is_sound(), "validation misses it");
             Ok::<_, aidb::Error>(())
         });
-        ended.expect("nothing kills it").expect("the database opens, one block is damaged");
+        ended.expect("the database opens, one block is damaged");
     });
 }
 
 /// RocksDB 7621: a table that no MANIFEST lists must not pass its number to another one.
 #[test]
 fn an_orphan_of_a_crash_is_removed_and_its_number_not_used_again() {
-    at_each(
-        |io| FaultEvent::process_crash(io, true),
-        |harness| {
-            let known = Known::default();
-            let mine = known.clone();
-            process(harness, move |env| busy_life(&mine, env));
-            let before: Vec<PathBuf> = files(harness, DIR, ".sst");
-            let mine = known.clone();
-            let (_, ended) = process(harness, move |env| {
-                let db = open(env)?;
-                mine.put(&db, "one more", "value")?;
-                db.flush()?;
-                db.close()
-            });
-            if ended.is_some_and(|ended| ended.is_ok()) {
-                let after = files(harness, DIR, ".sst");
-                assert!(after.iter().max() > before.iter().max(), "{before:?} then {after:?}");
-            }
-            assert_kept(&reopened(harness), &known);
-        },
-    );
+    let fault = |io| FaultEvent::process_crash(io, true);
+    at_each(fault, |harness| {
+        let known = noting(harness, busy_life);
+        let before: Vec<PathBuf> = files(harness, DIR, ".sst");
+        let mine = known.clone();
+        let (_, ended) = process(harness, move |env| {
+            let db = open(env)?;
+            mine.put(&db, "one more", "value")?;
+            db.flush()?;
+            db.close()
+        });
+        if ended.is_some_and(|ended| ended.is_ok()) {
+            let after = files(harness, DIR, ".sst");
+            assert!(after.iter().max() > before.iter().max(), "{before:?} then {after:?}");
+        }
+        assert_kept(&reopened(harness), &known);
+    });
 }
 
 /// LevelDB 193, RocksDB 12489: a later log segment must not be durable before the end of the previous one.
@@ -348,9 +304,7 @@ fn records_across_a_roll_survive_as_a_prefix() {
                 process(harness, |env| {
                     let db = open(env)?;
                     for number in 0..60u32 {
-                        let mut batch = WriteBatch::new();
-                        batch.put(format!("key {number:03}"), "x".repeat(400));
-                        db.write_opt(batch, WriteOptions { durability: Some(Durability::Os) })?;
+                        put_unsynced(&db, &format!("key {number:03}"), &"x".repeat(400))?;
                     }
                     std::mem::forget(db);
                     Ok::<_, aidb::Error>(())
@@ -367,17 +321,13 @@ fn records_across_a_roll_survive_as_a_prefix() {
 /// Two processes never use one directory.
 #[test]
 fn a_second_opening_is_refused_by_name() {
-    told(Vec::new(), |harness| {
-        let (_, second) = process(harness, |env| {
-            let first = open(env)?;
-            let second = open(env).map(drop);
-            first.close()?;
-            open(env)?.close()?;
-            second
-        });
-        let error = second.expect("nothing kills it").expect_err("the first is still open");
+    calmly(|env| {
+        let first = open(env)?;
+        let error = open(env).map(drop).expect_err("the first is still open");
         assert_eq!(error.kind(), &aidb::ErrorKind::Locked);
         assert!(error.to_string().contains(DIR), "{error}");
+        first.close()?;
+        open(env)?.close()
     });
 }
 
@@ -385,15 +335,11 @@ fn a_second_opening_is_refused_by_name() {
 #[test]
 fn power_lost_anywhere_in_a_life_leaves_no_name_without_its_file() {
     for mode in [LossMode::All, LossMode::Sectors] {
-        let ios = at_each(
-            |io| FaultEvent::power_loss(io, io % 2 == 0, Loss { mode, salt: io }),
-            |harness| {
-                let known = Known::default();
-                let mine = known.clone();
-                process(harness, move |env| busy_life(&mine, env));
-                assert_kept(&reopened(harness), &known);
-            },
-        );
+        let fault = |io| FaultEvent::power_loss(io, io % 2 == 0, Loss { mode, salt: io });
+        let ios = at_each(fault, |harness| {
+            let known = noting(harness, busy_life);
+            assert_kept(&reopened(harness), &known);
+        });
         assert!(ios > 50, "the story is too short: {ios} operations");
     }
 }
@@ -403,9 +349,9 @@ fn power_lost_anywhere_in_a_life_leaves_no_name_without_its_file() {
 fn records_of_a_log_file_used_again_do_not_come_back() {
     for salt in 0..scaled(8, 20) {
         told(Vec::new(), |harness| {
-            let known = Known::default();
+            let known = Rc::new(Known::default());
             let mine = known.clone();
-            process(harness, move |env| {
+            finished(harness, move |env| {
                 let db = open(env)?;
                 for round in 0..6 {
                     for number in 0..30 {
@@ -418,8 +364,6 @@ fn records_of_a_log_file_used_again_do_not_come_back() {
                 std::mem::forget(db);
                 Ok::<_, aidb::Error>(())
             })
-            .1
-            .expect("nothing kills it")
             .expect("nothing fails");
             let read = after_power_loss(harness, Loss { mode: LossMode::Garbage, salt });
             assert_kept(&read, &known);
@@ -431,76 +375,64 @@ fn records_of_a_log_file_used_again_do_not_come_back() {
 /// lsm-tree 42fd6e5e, LevelDB 13e3c4e: the newest version is found on whatever level it is, and deleted keys stay deleted.
 #[test]
 fn what_is_deleted_or_overwritten_does_not_come_back_through_compactions() {
-    told(Vec::new(), |harness| {
-        process(harness, |env| {
-            let db = open(env)?;
-            for round in 0..12u32 {
-                for number in (0..40).filter(|number| (number + round) % 3 != 0) {
-                    db.put(format!("key {number:02}"), format!("round {round} {}", "x".repeat(100)))?;
-                }
-                for number in (0..40).filter(|number| (number + round) % 3 == 0) {
-                    db.delete(format!("key {number:02}"))?;
-                }
-                db.flush()?;
-                if round % 4 == 3 {
-                    db.force_compaction()?;
-                }
-                let read = content(&db)?;
-                for number in 0..40 {
-                    let key = format!("key {number:02}").into_bytes();
-                    let there = db.get(&key)?.map(|value| value.to_vec());
-                    assert_eq!(read.get(&key), there.as_ref(), "key {number} in round {round}");
-                    assert_eq!(there.is_none(), (number + round) % 3 == 0, "key {number} in round {round}");
-                    let newest = format!("round {round} ");
-                    assert!(there.is_none_or(|value| value.starts_with(newest.as_bytes())), "key {number} is old");
-                }
+    calmly(|env| {
+        let db = open(env)?;
+        for round in 0..12u32 {
+            for number in (0..40).filter(|number| (number + round) % 3 != 0) {
+                db.put(format!("key {number:02}"), format!("round {round} {}", "x".repeat(100)))?;
             }
-            db.close()
-        })
-        .1
-        .expect("nothing kills it")
-        .expect("nothing fails");
+            for number in (0..40).filter(|number| (number + round) % 3 == 0) {
+                db.delete(format!("key {number:02}"))?;
+            }
+            db.flush()?;
+            if round % 4 == 3 {
+                db.force_compaction()?;
+            }
+            let read = content(&db)?;
+            for number in 0..40 {
+                let key = format!("key {number:02}").into_bytes();
+                let there = db.get(&key)?.map(|value| value.to_vec());
+                assert_eq!(read.get(&key), there.as_ref(), "key {number} in round {round}");
+                assert_eq!(there.is_none(), (number + round) % 3 == 0, "key {number} in round {round}");
+                let newest = format!("round {round} ");
+                assert!(there.is_none_or(|value| value.starts_with(newest.as_bytes())), "key {number} is old");
+            }
+        }
+        db.close()
     });
 }
 
 /// AiDb's first version read tables without the snapshot; redb 4.3: a reverse iterator skipped entries.
 #[test]
 fn a_snapshot_sees_the_same_forwards_and_backwards_whatever_is_flushed_and_compacted() {
-    told(Vec::new(), |harness| {
-        process(harness, |env| {
-            let db = open(env)?;
-            (0..60).try_for_each(|number| db.put(format!("key {number:02}"), format!("first {number}")))?;
-            let snapshot = db.snapshot();
-            let before = content(&db)?;
-            for round in 0..4 {
-                (0..60).step_by(2).try_for_each(|number| db.delete(format!("key {number:02}")))?;
-                (1..60).step_by(2).try_for_each(|number| db.put(format!("key {number:02}"), "x".repeat(100)))?;
-                if round % 2 == 0 {
-                    db.flush()?
-                } else {
-                    db.force_compaction()?
-                }
-                let mut iterator = snapshot.iter();
-                let mut backwards = Content::new();
-                let mut order = Vec::new();
-                while let Some(entry) = iterator.next_back() {
-                    let entry = entry?;
-                    order.push(entry.key.clone());
-                    backwards.insert(entry.key, entry.value.to_vec());
-                }
-                assert!(order.is_sorted_by(|a, b| a > b), "round {round}: {order:?}");
-                assert_eq!(backwards, before, "backwards in round {round}");
-                let forwards: Result<Content> =
-                    snapshot.iter().map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect();
-                assert_eq!(forwards?, before, "forwards in round {round}");
-                assert_eq!(snapshot.get("key 00")?.as_deref(), Some(&b"first 0"[..]));
+    calmly(|env| {
+        let db = open(env)?;
+        (0..60).try_for_each(|number| db.put(format!("key {number:02}"), format!("first {number}")))?;
+        let snapshot = db.snapshot();
+        let before = content(&db)?;
+        for round in 0..4 {
+            (0..60).step_by(2).try_for_each(|number| db.delete(format!("key {number:02}")))?;
+            (1..60).step_by(2).try_for_each(|number| db.put(format!("key {number:02}"), "x".repeat(100)))?;
+            if round % 2 == 0 {
+                db.flush()?
+            } else {
+                db.force_compaction()?
             }
-            drop(snapshot);
-            db.close()
-        })
-        .1
-        .expect("nothing kills it")
-        .expect("nothing fails");
+            let mut iterator = snapshot.iter();
+            let mut backwards = Content::new();
+            let mut order = Vec::new();
+            while let Some(entry) = iterator.next_back() {
+                let entry = entry?;
+                order.push(entry.key.clone());
+                backwards.insert(entry.key, entry.value.to_vec());
+            }
+            assert!(order.is_sorted_by(|a, b| a > b), "round {round}: {order:?}");
+            assert_eq!(backwards, before, "backwards in round {round}");
+            assert_eq!(collected(snapshot.iter())?, before, "forwards in round {round}");
+            assert_eq!(snapshot.get("key 00")?.as_deref(), Some(&b"first 0"[..]));
+        }
+        drop(snapshot);
+        db.close()
     });
 }
 
@@ -509,15 +441,11 @@ fn a_snapshot_sees_the_same_forwards_and_backwards_whatever_is_flushed_and_compa
 fn a_lost_page_that_nobody_synced_does_not_stop_the_opening() {
     for salt in 0..50 {
         told(Vec::new(), |harness| {
-            let known = Known::default();
-            let mine = known.clone();
-            process(harness, move |env| {
+            let known = noting(harness, |env, known: &Known| {
                 let db = open(env)?;
-                mine.put(&db, "synced", "value")?;
+                known.put(&db, "synced", "value")?;
                 for number in 0..15 {
-                    let mut batch = WriteBatch::new();
-                    batch.put(format!("key {number}"), "x".repeat(400));
-                    db.write_opt(batch, WriteOptions { durability: Some(Durability::Os) })?;
+                    put_unsynced(&db, &format!("key {number}"), &"x".repeat(400))?;
                 }
                 std::mem::forget(db);
                 Ok::<_, aidb::Error>(())
@@ -540,8 +468,7 @@ fn a_flipped_bit_anywhere_in_a_synced_record_is_reported() {
             });
             let log = files(harness, "/db/wal", ".log").pop().expect("there is a log");
             flip(harness, &log, offset);
-            let (_, opened) = process(harness, |env| open(env).map(drop));
-            let error = opened.expect("nothing kills it").err();
+            let error = finished(harness, |env| open(env).map(drop)).err();
             assert!(error.as_ref().is_some_and(|error| error.is_corruption()), "at {offset}: {error:?}");
         });
     }
@@ -625,9 +552,7 @@ fn a_keyspace_made_behind_writes_that_are_lost_keeps_its_own() {
             process(harness, move |env| {
                 let db = open(env)?;
                 for number in 0..9 {
-                    let mut batch = WriteBatch::new();
-                    batch.put(format!("lost {number}"), "value");
-                    db.write_opt(batch, WriteOptions { durability: Some(Durability::Os) })?;
+                    put_unsynced(&db, &format!("lost {number}"), "value")?;
                 }
                 late(&db).map(drop)
             });
@@ -656,23 +581,19 @@ fn a_keyspace_made_behind_writes_that_are_lost_keeps_its_own() {
 #[test]
 fn power_lost_anywhere_while_the_log_is_given_back_costs_nothing() {
     for mode in [LossMode::All, LossMode::Sectors] {
-        at_each(
-            |io| FaultEvent::power_loss(io, true, Loss { mode, salt: io }),
-            |harness| {
-                let known = Known::default();
-                let mine = known.clone();
-                process(harness, move |env| {
-                    let db = open(env)?;
-                    for number in 0..6 {
-                        mine.put(&db, &format!("key {number}"), &"x".repeat(400))?;
-                    }
-                    db.flush()?;
-                    env.sleep(Duration::from_secs(3));
-                    mine.put(&db, "key 0", "written behind what was given back")?;
-                    db.close()
-                });
-                assert_kept(&reopened(harness), &known);
-            },
-        );
+        let fault = |io| FaultEvent::power_loss(io, true, Loss { mode, salt: io });
+        at_each(fault, |harness| {
+            let known = noting(harness, |env, known: &Known| {
+                let db = open(env)?;
+                for number in 0..6 {
+                    known.put(&db, &format!("key {number}"), &"x".repeat(400))?;
+                }
+                db.flush()?;
+                env.sleep(Duration::from_secs(3));
+                known.put(&db, "key 0", "written behind what was given back")?;
+                db.close()
+            });
+            assert_kept(&reopened(harness), &known);
+        });
     }
 }

@@ -1,12 +1,13 @@
 //! Space that is freed without further writes and without reading the deleted data, also on a full disk; and the write amplification for
 //! the remaining data.
 
+use super::support::{Db, calmly, run_once, verified};
 use aidb::aof::{Aof, AofConfig};
 use aidb::base::{ErrorKind, Result};
 use aidb::env::Env;
 use aidb::lsm::{CompactionStyle, Durability, Engine, KeyspaceOptions, Options, Statistics};
 use aidb_sim::test_scale::sampled;
-use aidb_sim::{Fault, FaultEvent, Harness, SimEnv, run, story};
+use aidb_sim::{Fault, FaultEvent, SimEnv, story};
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -28,16 +29,12 @@ fn key(number: u32) -> String {
     format!("key {number:05}")
 }
 
-/// Runs a process on a healthy disk.
-fn told(life: impl Fn(&SimEnv, Engine<SimEnv>) -> aidb::Result<()> + 'static, options: Options) {
-    story::told(Vec::new(), |harness| {
-        story::healed(harness, move |env| {
-            let db = Engine::open_in(env.clone(), "/db", options)?;
-            life(env, db.clone())?;
-            let report = db.validate_integrity()?;
-            assert!(report.is_sound(), "{report}");
-            db.close()
-        });
+/// Runs `life` with an engine on a healthy disk, which is then verified and closed.
+fn with_engine(options: Options, life: impl Fn(&SimEnv, Db) -> Result<()> + 'static) {
+    calmly(move |env| {
+        let db = Engine::open_in(env.clone(), "/db", options)?;
+        life(env, db.clone())?;
+        verified(&db)?.close()
     });
 }
 
@@ -47,7 +44,7 @@ fn tables(statistics: &Statistics) -> u64 {
 
 #[test]
 fn tables_go_unread_when_all_in_them_has_expired() {
-    let life = |env: &SimEnv, db: Engine<SimEnv>| {
+    with_engine(options(), |env, db| {
         (0..KEYS).try_for_each(|number| db.put_with_ttl(key(number), "x".repeat(100), HOUR))?;
         db.force_compaction()?;
         let before = db.statistics();
@@ -59,13 +56,12 @@ fn tables_go_unread_when_all_in_them_has_expired() {
         let read = after.compaction_bytes_read - before.compaction_bytes_read;
         assert!(read * 2 < before.table_bytes(), "{read} bytes are read: {before}");
         Ok(())
-    };
-    told(life, options());
+    });
 }
 
 #[test]
 fn tables_are_rewritten_when_much_of_them_has_expired() {
-    let life = |env: &SimEnv, db: Engine<SimEnv>| {
+    with_engine(options(), |env, db| {
         for number in 0..KEYS {
             match number % 2 {
                 0 => db.put_with_ttl(key(number), "x".repeat(100), HOUR)?,
@@ -81,13 +77,12 @@ fn tables_are_rewritten_when_much_of_them_has_expired() {
         assert!(statistics.table_bytes() < before * 3 / 4, "{} of {before} bytes", statistics.table_bytes());
         assert_eq!(db.iter().count() as u64, entries);
         Ok(())
-    };
-    told(life, options());
+    });
 }
 
 #[test]
 fn tables_go_unread_when_a_range_delete_covers_them() {
-    let life = |env: &SimEnv, db: Engine<SimEnv>| {
+    with_engine(options(), |env, db| {
         (0..KEYS).try_for_each(|number| db.put(key(number), "x".repeat(100)))?;
         db.force_compaction()?;
         let before = db.statistics();
@@ -105,8 +100,7 @@ fn tables_go_unread_when_a_range_delete_covers_them() {
         assert!(after.compaction_drops >= tables(&before) - 3, "{before}\n{after}");
         assert_eq!(db.iter().count(), 21);
         Ok(())
-    };
-    told(life, options());
+    });
 }
 
 /// The capacity of the full disk.
@@ -129,17 +123,6 @@ fn fill(db: &Engine<SimEnv>, bytes: usize) -> u64 {
     (0..).take_while(put).count() as u64
 }
 
-/// Runs `life` with an engine on a disk of [`CAPACITY`].
-fn told_on_small_disk(life: impl Fn(&SimEnv) -> Result<()> + 'static) {
-    let mut config = story::world(Vec::new());
-    config.faults.capacity_bytes = Some(CAPACITY);
-    let outcome = run(&config, |harness| {
-        let (exit, done) = story::process(harness, life);
-        assert!(matches!(done, Some(Ok(()))), "{done:?}, {exit:?}");
-    });
-    assert_eq!(outcome.violation, None);
-}
-
 fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
     let options = Options { durability: Durability::Os, wal_segment_bytes: 64 << 10, ..options() };
     Engine::open_in(env.clone(), "/db", options)
@@ -147,7 +130,9 @@ fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
 
 #[test]
 fn writers_who_go_on_do_not_keep_a_full_disk_full() {
-    told_on_small_disk(|env| {
+    let mut config = story::world(Vec::new());
+    config.faults.capacity_bytes = Some(CAPACITY);
+    let outcome = run_once(&config, |env| {
         let db = open(env)?;
         let first = fill(&db, 500);
         db.delete_range::<&[u8]>(..)?;
@@ -160,6 +145,7 @@ fn writers_who_go_on_do_not_keep_a_full_disk_full() {
         assert_eq!(db.iter().count(), 200);
         Ok(())
     });
+    assert_eq!(outcome.violation, None);
 }
 
 /// The device is full for a moment, at each write in turn, whether of log, table or MANIFEST: the same handle continues to work.
@@ -169,28 +155,20 @@ fn no_write_without_space_stops_an_engine_for_good() {
         let tell = |events: Vec<FaultEvent>| {
             let mut config = story::world(events);
             config.faults.copy_on_write = copies;
-            let outcome = run(&config, |harness: &mut Harness| {
-                let life = move |env: &SimEnv| {
-                    let Ok(db) = open(env) else { return };
-                    for number in 0..60 {
-                        let _ = db.put(key(number), [number as u8; 300]);
-                        if number % 20 == 19 {
-                            let _ = db.flush();
-                        }
+            let outcome = run_once(&config, |env| {
+                let Ok(db) = open(env) else { return Ok(()) };
+                for number in 0..60 {
+                    let _ = db.put(key(number), [number as u8; 300]);
+                    if number % 20 == 19 {
+                        let _ = db.flush();
                     }
-                    while let Err(error) = db.put("last", "").and_then(|()| db.flush()) {
-                        assert_eq!(error.kind(), &ErrorKind::NoSpace, "{error}");
-                        env.sleep(Duration::from_secs(5));
-                    }
-                    assert!(db.validate_integrity().expect("the disk is well").is_sound());
-                    let closed = db.close();
-                    assert!(
-                        closed.as_ref().err().is_none_or(|error| *error.kind() == ErrorKind::NoSpace),
-                        "{closed:?}"
-                    );
-                };
-                let (exit, done) = story::process(harness, life);
-                assert!(done.is_some(), "{exit:?}");
+                }
+                while let Err(error) = db.put("last", "").and_then(|()| db.flush()) {
+                    assert_eq!(error.kind(), &ErrorKind::NoSpace, "{error}");
+                    env.sleep(Duration::from_secs(5));
+                }
+                assert!(db.validate_integrity().expect("the disk is well").is_sound());
+                db.close().or_else(|error| if *error.kind() == ErrorKind::NoSpace { Ok(()) } else { Err(error) })
             });
             assert_eq!(outcome.violation, None, "copies: {copies}");
             outcome.mutating_ios
@@ -208,7 +186,9 @@ fn no_write_without_space_stops_an_engine_for_good() {
 #[test]
 fn flushes_and_compactions_keep_to_their_rate() {
     let per_second = 64 << 10;
-    let life = move |env: &SimEnv, db: Engine<SimEnv>| {
+    let compression = aidb::lsm::Compression::None;
+    let options = Options { background_bytes_per_second: per_second, compression, table_bytes: 64 << 10, ..options() };
+    with_engine(options, move |env, db| {
         // Half of a memtable each time, so that no writer is ever stalled.
         for _ in 0..4 {
             (0..256).try_for_each(|number| db.put(key(number), [number as u8 ^ 0x5a; 200]))?;
@@ -223,24 +203,20 @@ fn flushes_and_compactions_keep_to_their_rate() {
         let least = Duration::from_secs_f64(written.saturating_sub(128 << 10) as f64 / per_second as f64);
         assert!(took >= least, "{written} bytes in {took:?}");
         Ok(())
-    };
-    let compression = aidb::lsm::Compression::None;
-    told(life, Options { background_bytes_per_second: per_second, compression, table_bytes: 64 << 10, ..options() });
+    });
 }
 
 /// Counts all work: locks taken, waits, writes, syncs.
 #[test]
 fn flushing_four_times_as_many_keyspaces_takes_four_times_the_work() {
     let work = |count: u32| {
-        let outcome = story::told(Vec::new(), |harness| {
-            story::healed(harness, move |env| {
-                let db = open(env)?;
-                for number in 0..count {
-                    db.keyspace(&number.to_string(), KeyspaceOptions::default())?.put("a", "b")?;
-                }
-                db.flush()?;
-                db.close()
-            });
+        let outcome = calmly(move |env| {
+            let db = open(env)?;
+            for number in 0..count {
+                db.keyspace(&number.to_string(), KeyspaceOptions::default())?.put("a", "b")?;
+            }
+            db.flush()?;
+            db.close()
         });
         (outcome.events, outcome.mutating_ios)
     };
@@ -262,7 +238,7 @@ fn compacted(compaction_style: CompactionStyle, mib: std::ops::Range<u64>) {
         compaction_style,
         ..options()
     };
-    let life = move |env: &SimEnv, db: Engine<SimEnv>| {
+    with_engine(options, move |env, db| {
         let mut state = 1u64;
         for _ in 0..200_000 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -274,8 +250,7 @@ fn compacted(compaction_style: CompactionStyle, mib: std::ops::Range<u64>) {
         let statistics = db.statistics();
         assert!(mib.contains(&(statistics.compaction_bytes_written >> 20)), "{statistics}");
         Ok(())
-    };
-    told(life, options);
+    });
 }
 
 #[test]
@@ -310,9 +285,7 @@ fn steps_of_idle(days: u32) -> u64 {
         assert!(beside.read(2).is_ok(), "an append wakes the log");
         db.close().and(log.close())
     };
-    let outcome = run(&story::world(Vec::new()), |harness| story::healed(harness, life));
-    assert_eq!(outcome.violation, None);
-    outcome.steps
+    calmly(life).steps
 }
 
 #[test]
@@ -323,7 +296,7 @@ fn an_idle_day_takes_few_steps() {
 
 #[test]
 fn updates_are_compacted_after_a_long_pause_and_deletions_after_a_short_one() {
-    let life = |env: &SimEnv| {
+    calmly(|env| {
         let db =
             Engine::open_in(env.clone(), "/db", Options { l0_compaction_files: 4, table_bytes: 1 << 20, ..options() })?;
         let put_all = || (0..KEYS).try_for_each(|number| db.put(key(number), "value").map(drop));
@@ -339,6 +312,5 @@ fn updates_are_compacted_after_a_long_pause_and_deletions_after_a_short_one() {
         (0..KEYS / 2).try_for_each(|number| db.delete(key(number)).map(drop))?;
         assert_eq!(level_0_after(10), 0);
         db.close()
-    };
-    assert_eq!(run(&story::world(Vec::new()), |harness| story::healed(harness, life)).violation, None);
+    });
 }

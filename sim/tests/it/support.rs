@@ -1,9 +1,19 @@
 //! Shared parts of several scenarios.
 
-use aidb::lsm::Options;
-use aidb_sim::story::world;
+use aidb::lsm::{Engine, KeyspaceOptions, Options};
+use aidb::{Entry, Result};
+use aidb_sim::campaign::{self, Campaign, fingerprint};
+use aidb_sim::profile::Profile;
+use aidb_sim::story::{process, told, world};
 use aidb_sim::test_scale::sampled;
-use aidb_sim::{FaultEvent, Outcome, WorldConfig};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, Schedule, SimEnv, WorldConfig, run};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+pub(super) type Db = Engine<SimEnv>;
+pub(super) type Content = BTreeMap<Vec<u8>, Vec<u8>>;
+
+pub(super) const DIR: &str = "/db";
 
 /// Returns options under which a few writes are flushed and compacted.
 pub(super) fn small() -> Options {
@@ -21,17 +31,91 @@ pub(super) fn small() -> Options {
     }
 }
 
+pub(super) fn collected(entries: impl Iterator<Item = Result<Entry>>) -> Result<Content> {
+    entries.map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect()
+}
+
+/// Reads the default keyspace.
+pub(super) fn content(db: &Db) -> Result<Content> {
+    collected(db.iter())
+}
+
+/// Reads the default keyspace, and the keyspace `other`.
+pub(super) fn both_keyspaces(db: &Db) -> Result<[Content; 2]> {
+    let other = db.keyspace("other", KeyspaceOptions::default())?;
+    Ok([content(db)?, collected(other.iter())?])
+}
+
+/// Returns the database after checking its structure.
+pub(super) fn verified(db: &Db) -> Result<&Db> {
+    let report = db.validate_integrity()?;
+    assert!(report.is_sound(), "{report}");
+    Ok(db)
+}
+
+/// Verifies, reads and closes a database.
+pub(super) fn read_and_close<T>(db: &Db, read: fn(&Db) -> Result<T>) -> Result<T> {
+    let read = read(verified(db)?)?;
+    db.close().map(|()| read)
+}
+
+/// Runs a process that no fault may kill, and returns its result.
+pub(super) fn finished<T: 'static>(harness: &mut Harness, life: impl FnOnce(&SimEnv) -> T + 'static) -> T {
+    let (exit, given) = process(harness, life);
+    given.unwrap_or_else(|| panic!("the story ended early: {exit:?}"))
+}
+
+/// Runs a process that must succeed, in a world without faults.
+pub(super) fn calmly(life: impl FnOnce(&SimEnv) -> Result<()> + 'static) -> Outcome {
+    told(Vec::new(), |harness| finished(harness, life).expect("nothing fails"))
+}
+
+/// Runs a process in the world `config`. A failure of the process is a violation.
+pub(super) fn run_once(config: &WorldConfig, life: impl FnOnce(&SimEnv) -> Result<()> + 'static) -> Outcome {
+    run(config, |harness| finished(harness, life).expect("nothing fails"))
+}
+
+/// Runs a process that may fail or be killed, and returns its notes, such as the acknowledged writes.
+pub(super) fn noting<N: Default + 'static, T: 'static>(
+    harness: &mut Harness,
+    life: impl FnOnce(&SimEnv, &N) -> T + 'static,
+) -> Rc<N> {
+    let notes = Rc::new(N::default());
+    let mine = Rc::clone(&notes);
+    process(harness, move |env| life(env, &mine));
+    notes
+}
+
+pub(super) fn planting(bug: Option<&str>, config: WorldConfig) -> WorldConfig {
+    WorldConfig { planted: bug.into_iter().map(str::to_owned).collect(), ..config }
+}
+
+/// Returns a world without faults that switches threads at one in so many points.
+pub(super) fn shuffled(seed: u64, one_in: u32) -> WorldConfig {
+    WorldConfig { seed, schedule: Schedule::Random { one_in }, ..world(Vec::new()) }
+}
+
+pub(super) fn sync_fails(io: u64) -> FaultEvent {
+    FaultEvent { at: At::Io(io), fault: Fault::SyncFail { no_space: false, salt: io } }
+}
+
+pub(super) fn write_fails(io: u64) -> FaultEvent {
+    FaultEvent { at: At::Io(io), fault: Fault::WriteFail { salt: io } }
+}
+
+/// Returns a power loss whose mode changes from one operation to the next.
+pub(super) fn power_fails(io: u64, after: bool) -> FaultEvent {
+    let mode = [LossMode::All, LossMode::Sectors, LossMode::Prefix][(io % 3) as usize];
+    FaultEvent::power_loss(io, after, Loss { mode, salt: io })
+}
+
 /// Runs `story` once for each fault event of each of its disk operations, and returns the first violation.
 pub(super) fn fail_everywhere(
     planted: Option<&str>,
     story: impl Fn(&WorldConfig) -> Outcome,
     faults: impl Fn(u64) -> Vec<FaultEvent>,
 ) -> Option<String> {
-    let config = |events| {
-        let mut config = world(events);
-        config.planted.extend(planted.map(str::to_owned));
-        config
-    };
+    let config = |events| planting(planted, world(events));
     let calm = story(&config(Vec::new()));
     if let Some(violation) = calm.violation {
         return Some(violation.to_string());
@@ -42,4 +126,26 @@ pub(super) fn fail_everywhere(
         let violation = story(&config(vec![event])).violation?;
         Some(format!("{event:?}: {violation}"))
     })
+}
+
+pub(super) fn assert_deterministic(profile: Profile, seeds: impl IntoIterator<Item = u64>) {
+    for seed in seeds {
+        assert_eq!(fingerprint(profile, seed), fingerprint(profile, seed), "seed {seed}");
+    }
+}
+
+/// Checks that so many seeds find each of the planted bugs `names`, or all bugs of the profile if there are no names.
+pub(super) fn assert_found(profile: Profile, names: &[String], seeds: u64) {
+    let found = campaign::mutants(&Campaign::default(), profile, names, seeds, &|_| {});
+    let missed: Vec<_> = found.iter().filter(|mutant| mutant.found.is_none()).map(|mutant| mutant.name).collect();
+    assert!(missed.is_empty(), "not found in {seeds} seeds: {missed:?}");
+}
+
+/// Checks `part` of the runs of [`campaign::enumerate`].
+pub(super) fn assert_survives_crashes(profile: Profile, seed: u64, double: u64, part: u64) {
+    let campaign = Campaign { part: Some(part), ..Campaign::default() };
+    let result = campaign::enumerate(&campaign, profile, seed, double, &mut |_| {});
+    let failure = result.totals.failures.first().map(|case| (&case.world.plan, &case.violation));
+    assert_eq!(failure, None, "workload of seed {seed}");
+    assert!(result.single > 200, "only {} crash points", result.single);
 }

@@ -1,6 +1,7 @@
 //! Transactions under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile txn` runs them without a limit.
 
-use aidb_sim::campaign::{self, Campaign, fingerprint};
+use super::support::{assert_deterministic, assert_found, assert_survives_crashes};
+use aidb_sim::campaign::{self, Campaign};
 use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
 
@@ -17,28 +18,18 @@ fn no_seed_violates_anything() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn a_crash_before_and_after_every_disk_write_keeps_transactions_whole() {
-    let campaign = Campaign { part: Some(40), ..Campaign::default() };
-    let result = campaign::enumerate(&campaign, Profile::Txn, 2, 3, &mut |_| {});
-    if let Some(case) = result.totals.failures.first() {
-        let violation = case.violation.as_ref().map(ToString::to_string).unwrap_or_default();
-        panic!("workload of seed 2, {:?}: {violation}", case.world.plan);
-    }
-    assert!(result.single > 200, "only {} crash points", result.single);
+    assert_survives_crashes(Profile::Txn, 2, 3, 40);
 }
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..scaled(5, 40) {
-        assert_eq!(fingerprint(Profile::Txn, seed), fingerprint(Profile::Txn, seed), "seed {seed}");
-    }
+    assert_deterministic(Profile::Txn, 0..scaled(5, 40));
 }
 
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_are_found_by_every_checker() {
-    let found = campaign::mutants(&Campaign::default(), Profile::Txn, &[], 2_000, &|_| {});
-    let missed: Vec<_> = found.iter().filter(|mutant| mutant.found.is_none()).map(|mutant| mutant.name).collect();
-    assert!(missed.is_empty(), "not found in 2,000 seeds: {missed:?}");
+    assert_found(Profile::Txn, &[], 2_000);
     // Each checker alone.
     for (bug, kinds) in [
         ("txn_validation_skipped", ["bank", "not-serial", "cycle"].as_slice()),

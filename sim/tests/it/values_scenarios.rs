@@ -1,18 +1,12 @@
 //! Large values in separate files, with a fault at each disk operation: writing, moving and deleting them.
 
+use super::support::{Content, DIR, Db, calmly, content, noting, read_and_close, sync_fails};
 use aidb::base::Result;
 use aidb::lsm::ops::repair::{RepairOptions, repair_in};
 use aidb::lsm::{Compression, Engine, Options};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told};
-use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, SimEnv};
+use aidb_sim::{Harness, Loss, SimEnv};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
-
-type Db = Engine<SimEnv>;
-type Content = BTreeMap<Vec<u8>, Vec<u8>>;
-
-const DIR: &str = "/db";
 
 fn options() -> Options {
     Options {
@@ -33,19 +27,8 @@ fn open(env: &SimEnv) -> Result<Db> {
     Engine::open_in(env.clone(), DIR, options())
 }
 
-fn content(db: &Db) -> Result<Content> {
-    db.iter().map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect()
-}
-
 fn reopened(harness: &mut Harness) -> Content {
-    healed(harness, |env| {
-        let db = open(env)?;
-        let report = db.validate_integrity()?;
-        assert!(report.is_sound(), "{report}");
-        let read = content(&db)?;
-        db.close()?;
-        Ok(read)
-    })
+    healed(harness, |env| read_and_close(&open(env)?, content))
 }
 
 fn large(number: u32, round: u32) -> String {
@@ -72,14 +55,10 @@ fn collecting_life(env: &SimEnv, known: &RefCell<Content>) -> Result<()> {
 
 #[test]
 fn a_crash_anywhere_in_a_collection_costs_no_value() {
-    let outcome = told(Vec::new(), |harness| {
-        process(harness, |env| collecting_life(env, &RefCell::default()).expect("all is well"));
-    });
+    let outcome = calmly(|env| collecting_life(env, &RefCell::default()));
     assert!(outcome.marks.contains("lsm.value_collected"), "nothing was collected");
     crash_at_each(|harness| {
-        let known = Rc::new(RefCell::new(Content::new()));
-        let mine = Rc::clone(&known);
-        process(harness, move |env| drop(collecting_life(env, &mine)));
+        let known = noting(harness, collecting_life);
         let read = reopened(harness);
         for (key, value) in &*known.borrow() {
             let kept = read.get(key).expect("it was acknowledged");
@@ -92,17 +71,12 @@ fn a_crash_anywhere_in_a_collection_costs_no_value() {
 
 #[test]
 fn a_sync_that_fails_anywhere_costs_no_value() {
-    at_each(
-        |io| FaultEvent { at: At::Io(io), fault: Fault::SyncFail { no_space: false, salt: io } },
-        |harness| {
-            let known = Rc::new(RefCell::new(Content::new()));
-            let mine = Rc::clone(&known);
-            process(harness, move |env| drop(collecting_life(env, &mine)));
-            harness.power_loss(Loss::ALL);
-            let read = reopened(harness);
-            assert!(known.borrow().keys().all(|key| read.contains_key(key)), "an acknowledged key is gone");
-        },
-    );
+    at_each(sync_fails, |harness| {
+        let known = noting(harness, collecting_life);
+        harness.power_loss(Loss::ALL);
+        let read = reopened(harness);
+        assert!(known.borrow().keys().all(|key| read.contains_key(key)), "an acknowledged key is gone");
+    });
 }
 
 /// The error for damage in a value file names the file. A repair reports the lost key and keeps all others.
@@ -128,12 +102,8 @@ fn a_damaged_value_is_named_and_a_repair_loses_that_key_alone() {
                 }
                 let report = repair_in(env, DIR, RepairOptions { dry_run: false, options: options() })?;
                 assert!(report.needed, "{report}");
-                Ok(report
-                    .lost
-                    .iter()
-                    .filter(|lost| lost.loses_entries)
-                    .map(|lost| lost.keys.0.clone())
-                    .collect::<Vec<_>>())
+                let lost = report.lost.into_iter().filter(|lost| lost.loses_entries);
+                Ok(lost.map(|lost| lost.keys.0).collect::<Vec<_>>())
             });
             let first = Some(b"key 0".to_vec());
             // A damaged header costs nothing: the repair moves the values into tables.
