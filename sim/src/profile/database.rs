@@ -11,14 +11,14 @@ use crate::check::{model, scrub};
 use crate::env::clock_seen;
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::{Disk, Env, read_file};
-use aidb::lsm::{DbIterator, Engine, Statistics};
+use aidb::lsm::{CommitInfo, DbIterator, Durability, Engine, Statistics, WriteBatch, WriteOptions};
 use aidb::{Error, ErrorKind};
 use std::path::Path;
 
 /// The directory of the database.
 pub(super) const DIR: &str = "/db";
 /// The step number in messages for reads and writes that belong to no step.
-pub(super) const OWN_STEP: StepId = StepId::MAX;
+const OWN_STEP: StepId = StepId::MAX;
 
 /// A subject that is a database with self-describing values.
 pub(super) trait Database: Subject<Fixed = Keys, History = History> {
@@ -63,13 +63,8 @@ impl<S: Database> Shared<S> {
             self.fail("wrong-bytes", format!("step {step} read a key that nobody wrote: {key:02x?}"));
             return None;
         };
-        match decode(id, value) {
-            Ok(stamp) => Some((id, stamp)),
-            Err(what) => {
-                self.fail("wrong-bytes", format!("step {step} read a wrong value for key {id}: {what}"));
-                None
-            }
-        }
+        let fail = |what| self.fail("wrong-bytes", format!("step {step} read a wrong value for key {id}: {what}"));
+        Some((id, decode(id, value).map_err(fail).ok()?))
     }
 
     /// Records an error of another directory, such as a copy. If that one refuses writes, the database itself may still accept them.
@@ -82,6 +77,10 @@ impl<S: Database> Shared<S> {
     /// Opens the database and retries transient errors. If an attempt to open it reports refused writes, that does not apply to the next
     /// attempt.
     pub(super) fn open<T>(&self, env: &SimEnv, open: impl FnMut() -> aidb::Result<T>) -> Option<T> {
+        self.with(|state| {
+            (state.trouble, S::kept(&mut state.own).poisoned) = (None, None);
+            state.history.opens(state.stop == Some(Stop::Close));
+        });
         let opened = self.try_again(env, "open", lasting, open);
         self.with(|state| S::kept(&mut state.own).poisoned = None);
         opened
@@ -127,6 +126,29 @@ impl<S: Database> Shared<S> {
         });
     }
 
+    /// Records the result of the commit `index`, which `what` names.
+    pub(super) fn committed(&self, what: impl FnOnce() -> String, index: usize, result: aidb::Result<CommitInfo>) {
+        match result {
+            Ok(info) => self.commit_acknowledged(index, info.seq.0),
+            Err(error) => {
+                self.complain(what, &error);
+                self.commit_failed(index, &error);
+            }
+        }
+    }
+
+    /// Makes a call whose success gives `promise` to all earlier commits.
+    pub(super) fn safe_point(&self, id: StepId, name: &str, promise: Promise, call: impl FnOnce() -> aidb::Result<()>) {
+        let called = self.tick();
+        match call() {
+            Ok(()) => self.with(|state| state.history.persists.push((called, promise))),
+            Err(error) => {
+                self.complain(|| format!("{name} in step {id}"), &error);
+                self.in_trouble();
+            }
+        }
+    }
+
     /// Opens a view; returns its index.
     pub(super) fn view(&self, step: StepId, called: Time, seq: Option<u64>) -> usize {
         self.with(|state| {
@@ -139,14 +161,6 @@ impl<S: Database> Shared<S> {
     /// Adds the reads through a view.
     pub(super) fn saw(&self, view: usize, sights: impl IntoIterator<Item = Sight>) {
         self.with(|state| state.history.views[view].sights.extend(sights));
-    }
-
-    /// Records that the database is reopened.
-    pub(super) fn opens(&self) {
-        self.with(|state| {
-            (state.trouble, S::kept(&mut state.own).poisoned) = (None, None);
-            state.history.opens(state.stop == Some(Stop::Close));
-        });
     }
 
     /// Has the checkers, and `more` of them, judge the content of a reopened database, and starts a new history from it. Returns false if
@@ -177,23 +191,37 @@ impl<S: Database> Shared<S> {
         judged.map_err(|violation| self.fail(&violation.kind, violation.message)).is_ok()
     }
 
-    /// Judges the reads since the last opening, after the last close.
-    pub(super) fn judge_reads(&self) {
+    /// Completes the last opening. The recovered database must accept `batch`, which deletes key 0, and give it the highest sequence
+    /// number. Then it is verified, and the reads since the opening are judged.
+    pub(super) fn finish(&self, engine: &Engine<SimEnv>, batch: WriteBatch) {
+        if let Err(error) = engine.flush() {
+            self.complain(|| "flush of the last opening".into(), &error);
+        }
+        let index = self.commit_called(OWN_STEP, vec![(0, None)], batch.len() as u64, Promise::Power);
+        let written = engine.write_opt(batch, WriteOptions { durability: Some(Durability::Sync) });
+        self.committed(|| "the last write".into(), index, written);
+        self.verify(engine, "of the last opening");
         if let Some(violation) = self.with(|state| model::check(&state.history).err()).map(model_violation) {
             self.fail(&violation.kind, violation.message);
         }
+        self.with(|state| state.finished = true);
     }
 
     /// Has the engine verify its structure, and records every error.
     pub(super) fn verify(&self, engine: &Engine<SimEnv>, who: &str) {
-        match engine.validate_integrity() {
-            Ok(report) => {
-                for problem in &report.problems {
-                    self.complain(|| format!("validate_integrity {who}"), problem);
-                }
-            }
-            Err(error) => self.complain(|| format!("validate_integrity {who}"), &error),
+        for problem in engine.validate_integrity().map_or_else(|error| vec![error], |report| report.problems) {
+            self.complain(|| format!("validate_integrity {who}"), &problem);
         }
+    }
+
+    /// Reads every entry with `read`, whose argument says whether to go backwards, and retries after an error.
+    pub(super) fn read_all(
+        &self,
+        env: &SimEnv,
+        read: impl Fn(bool) -> aidb::Result<Option<Content>>,
+    ) -> Option<Content> {
+        let backward = self.with(|state| state.counts.recoveries % 3 == 1);
+        self.try_again(env, "reading everything", Error::is_corruption, || read(backward)).flatten()
     }
 
     /// Reads every entry; `None` if one was written by no client.

@@ -217,35 +217,17 @@ macro_rules! with {
     };
 }
 
-impl From<engine::case::Workload> for Workload {
-    fn from(workload: engine::case::Workload) -> Workload {
-        Workload::Engine(workload)
-    }
+/// Converts the workload of each module into its variant.
+macro_rules! from_workloads {
+    ($($module:ident => $variant:ident),*) => {$(
+        impl From<$module::case::Workload> for Workload {
+            fn from(workload: $module::case::Workload) -> Workload {
+                Workload::$variant(workload)
+            }
+        }
+    )*};
 }
-
-impl From<aof::case::Workload> for Workload {
-    fn from(workload: aof::case::Workload) -> Workload {
-        Workload::Aof(workload)
-    }
-}
-
-impl From<txn::case::Workload> for Workload {
-    fn from(workload: txn::case::Workload) -> Workload {
-        Workload::Txn(workload)
-    }
-}
-
-impl From<cluster::case::Workload> for Workload {
-    fn from(workload: cluster::case::Workload) -> Workload {
-        Workload::Cluster(workload)
-    }
-}
-
-impl From<node::case::Workload> for Workload {
-    fn from(workload: node::case::Workload) -> Workload {
-        Workload::Node(workload)
-    }
-}
+from_workloads!(engine => Engine, aof => Aof, txn => Txn, cluster => Cluster, node => Node);
 
 impl Workload {
     /// Parses a workload of `profile` from a case.

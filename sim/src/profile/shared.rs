@@ -6,7 +6,7 @@
 //! same for all, and belong to this module.
 
 use super::Counts;
-use super::steps::{Segment, StepId, Work, segments};
+use super::steps::{Ending, Segment, StepId, Work, segments};
 use crate::check::errors::Complaint;
 use crate::check::evidence::{Stop, Time};
 use crate::env::tell;
@@ -207,18 +207,24 @@ impl<S: Subject> Shared<S> {
         }
     }
 
-    /// Runs every client in its own fiber; `client` builds one from its number.
-    pub(super) fn run_clients<F: FnOnce() + 'static>(&self, env: &SimEnv, client: impl Fn(usize) -> F) {
-        let clients = self.plan().segments[0].clients.len();
-        let joins: Vec<_> =
-            (0..clients).map(|number| env.spawn_local(format!("client {number}"), client(number))).collect();
-        for join in joins {
-            join.join();
-        }
+    /// Runs every client in its own fiber; `client` builds one, and `step` runs one of its steps.
+    pub(super) fn run_clients<C: 'static>(
+        &self,
+        env: &SimEnv,
+        client: impl Fn() -> C,
+        step: fn(&mut C, StepId, &Op<S>),
+    ) {
+        let spawn = |number| {
+            let (shared, mut client) = (self.clone(), client());
+            let run = move || shared.each_step(number, |id, op| step(&mut client, id, op));
+            env.spawn_local(format!("client {number}"), run)
+        };
+        let joins: Vec<_> = (0..self.plan().segments[0].clients.len()).map(spawn).collect();
+        joins.into_iter().for_each(|join| _ = join.join());
     }
 
     /// Runs the steps of a client in the current segment that were not started yet.
-    pub(super) fn each_step(&self, client: usize, mut step: impl FnMut(StepId, &Op<S>)) {
+    fn each_step(&self, client: usize, mut step: impl FnMut(StepId, &Op<S>)) {
         let mut troubled = 0;
         loop {
             let next = self.with(|state| {
@@ -240,21 +246,20 @@ impl<S: Subject> Shared<S> {
         }
     }
 
-    /// Returns how the current segment ends, and whether all its steps were started.
-    pub(super) fn ending(&self) -> (End<S>, bool) {
-        self.with(|state| {
-            let segment = &self.plan().segments[state.segment];
-            let begun = |(steps, begun): (&Vec<_>, &usize)| *begun >= steps.len();
-            (segment.end, segment.clients.iter().zip(&state.begun).all(begun))
-        })
-    }
-
-    /// Continues with the next segment.
-    pub(super) fn next_segment(&self) {
-        self.with(|state| {
-            state.segment += 1;
-            state.begun.fill(0);
-        });
+    /// Ends an opening with `leave`, whose argument says whether to close or to drop. Returns whether all steps of the segment were
+    /// started; the run then continues with the next segment.
+    pub(super) fn end_opening(&self, leave: impl FnOnce(bool)) -> bool {
+        let segment = &self.plan().segments[self.with(|state| state.segment)];
+        let begun = |(steps, begun): (&Vec<_>, &usize)| *begun >= steps.len();
+        let done = self.with(|state| segment.clients.iter().zip(&state.begun).all(begun));
+        leave(segment.end.close() || !done);
+        if done {
+            self.with(|state| {
+                state.segment += 1;
+                state.begun.fill(0);
+            });
+        }
+        done
     }
 
     /// Repeats an operation until it succeeds. Errors are recorded, and a `lasting` one ends the attempts.

@@ -115,6 +115,33 @@ pub trait Work: Clone + 'static {
     }
 }
 
+/// Implements the types and accessors of [`Work`] for a workload with a field `steps` of these operations and endings.
+macro_rules! accessors {
+    ($op:ty, $end:ty) => {
+        type Op = $op;
+        type End = $end;
+
+        fn steps(&self) -> &[steps::Step<$op, $end>] {
+            &self.steps
+        }
+
+        fn steps_mut(&mut self) -> &mut Vec<steps::Step<$op, $end>> {
+            &mut self.steps
+        }
+    };
+}
+pub(super) use accessors;
+
+/// Returns the operations of all clients, in order.
+pub(super) fn ops_mut<Op, End>(steps: &mut [Step<Op, End>]) -> impl Iterator<Item = &mut Op> {
+    steps.iter_mut().filter_map(|step| if let Step::Client { op, .. } = step { Some(op) } else { None })
+}
+
+/// Disables some kinds of operations, and favours others.
+pub(super) fn vary(random: &mut Salted, weights: &mut [u64]) {
+    weights.iter_mut().for_each(|weight| *weight *= [0, 4, 1, 1, 1][random.below(5) as usize]);
+}
+
 /// Draws a step for each of `ids`. One in `reopen_one_in` is a barrier that `end` draws; `op` draws each other one, for one of `clients` clients.
 pub(super) fn draw<Op, End>(
     random: &mut Salted,

@@ -26,14 +26,13 @@ pub(super) fn bounds(keys: &Keys, range: (KeyId, KeyId)) -> (Bound<&[u8]>, Bound
     (start, end)
 }
 
-/// One iteration.
+/// The iteration of step `id` over the keys of `range`.
 pub(super) struct Walker<'a, S: Database> {
-    env: &'a SimEnv,
-    shared: &'a Shared<S>,
-    id: StepId,
-    scan: &'a Scan,
-    range: (KeyId, KeyId),
-    entries: u16,
+    pub(super) env: &'a SimEnv,
+    pub(super) shared: &'a Shared<S>,
+    pub(super) id: StepId,
+    pub(super) scan: &'a Scan,
+    pub(super) range: (KeyId, KeyId),
 }
 
 /// The result of one move of an iterator.
@@ -43,20 +42,9 @@ enum Got {
     Error,
 }
 
-impl<'a, S: Database> Walker<'a, S> {
-    /// Creates the iteration of step `id` over the keys of `range`.
-    pub(super) fn new(
-        env: &'a SimEnv,
-        shared: &'a Shared<S>,
-        id: StepId,
-        scan: &'a Scan,
-        range: (KeyId, KeyId),
-    ) -> Walker<'a, S> {
-        Walker { env, shared, id, scan, range, entries: 0 }
-    }
-
+impl<S: Database> Walker<'_, S> {
     /// Iterates; returns the entries it saw, with their ranges.
-    pub(super) fn walk(mut self, mut iterator: DbIterator) -> Vec<Sight> {
+    pub(super) fn walk(self, mut iterator: DbIterator) -> Vec<Sight> {
         let (start, end) = self.range;
         if let Walk::Cursor { seek, moves } = self.scan.walk {
             return self.cursor(iterator, seek, moves);
@@ -65,7 +53,8 @@ impl<'a, S: Database> Walker<'a, S> {
         let mut front = (start, Vec::new());
         let mut back = (end, Vec::new());
         let mut forward = self.scan.walk != Walk::Backward;
-        while self.entries < self.scan.limit {
+        for at in 0..self.scan.limit {
+            self.pause(at);
             match self.next(&mut iterator, forward) {
                 Got::Entry(key, stamp) if forward => {
                     front.1.push((key, stamp));
@@ -89,11 +78,14 @@ impl<'a, S: Database> Walker<'a, S> {
         sights.into_iter().filter(|sight| sight.start < sight.end || !sight.found.is_empty()).collect()
     }
 
-    fn next(&mut self, iterator: &mut DbIterator, forward: bool) -> Got {
-        if self.entries == 1 && self.scan.pause_us > 0 {
+    /// Sleeps after the first entry, if the scan has a pause.
+    fn pause(&self, entries: u16) {
+        if entries == 1 && self.scan.pause_us > 0 {
             self.env.sleep(Duration::from_micros(self.scan.pause_us.into()));
         }
-        self.entries += 1;
+    }
+
+    fn next(&self, iterator: &mut DbIterator, forward: bool) -> Got {
         match if forward { iterator.next() } else { iterator.next_back() } {
             None => Got::End,
             Some(Ok(entry)) => match self.shared.entry(self.id, &entry.key, &entry.value) {
@@ -142,18 +134,13 @@ impl<'a, S: Database> Walker<'a, S> {
                 }
                 let Some((key, stamp)) = shared.entry(self.id, cursor.key(), cursor.value()?) else { return Ok(()) };
                 let (from, to) = if back { (key, high) } else { (low, key.saturating_add(1)) };
-                if from < to {
-                    sights.push(Sight { start: from, end: to, found: vec![(key, stamp)] });
-                } else {
-                    shared.fail(
-                        "cursor",
-                        format!("step {}: the cursor stands on key {key}, outside {low}..{high}", self.id),
-                    );
+                if from >= to {
+                    let message = format!("step {}: the cursor stands on key {key}, outside {low}..{high}", self.id);
+                    shared.fail("cursor", message);
                     return Ok(());
                 }
-                if at == 1 && self.scan.pause_us > 0 {
-                    self.env.sleep(Duration::from_micros(self.scan.pause_us.into()));
-                }
+                sights.push(Sight { start: from, end: to, found: vec![(key, stamp)] });
+                self.pause(at);
                 back = moves >> at & 1 == 1;
                 (low, high) = if back { (start, key) } else { (key + 1, end) };
                 if back { cursor.prev()? } else { cursor.next()? }

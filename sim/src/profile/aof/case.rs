@@ -299,24 +299,15 @@ pub struct Workload {
 }
 
 impl Work for Workload {
-    type Op = Op;
-    type End = End;
-
-    fn steps(&self) -> &[Step] {
-        &self.steps
-    }
-
-    fn steps_mut(&mut self) -> &mut Vec<Step> {
-        &mut self.steps
-    }
+    steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
-        let mut all = vec![self.with(|of| simplify(&mut of.steps[at]))];
+        let mut all = vec![self.with_op(at, simplify)];
         if let Step::Client { op: Op::Append { records, .. }, .. } = &self.steps[at]
             && records.len() > 1
         {
-            all.push(self.with(|of| {
-                if let Step::Client { op: Op::Append { records, .. }, .. } = &mut of.steps[at] {
+            all.push(self.with_op(at, |op| {
+                if let Op::Append { records, .. } = op {
                     records.truncate(1);
                 }
             }));
@@ -350,15 +341,15 @@ impl Work for Workload {
     }
 }
 
-fn simplify(step: &mut Step) {
-    match step {
-        Step::Client { op: Op::Append { records, .. }, .. } => {
+fn simplify(op: &mut Op) {
+    match op {
+        Op::Append { records, .. } => {
             records.iter_mut().for_each(|bytes| *bytes = super::record::RECORD_BYTES_MIN);
         }
-        Step::Client { op: Op::Scan { until, seek, pause_us, .. }, .. } => {
+        Op::Scan { until, seek, pause_us, .. } => {
             (*until, *seek, *pause_us) = (Bound::None, None, 0);
         }
-        Step::Client { op: Op::Sleep { us } | Op::WaitDurable { us }, .. } => *us = 1,
+        Op::Sleep { us } | Op::WaitDurable { us } => *us = 1,
         _ => {}
     }
 }

@@ -9,7 +9,7 @@ use super::reader::{self, Reading};
 use super::record::{Stamp, StepId, encode};
 use super::shared::{Shared, Went};
 use crate::SimEnv;
-use aidb::aof::{Aof, CursorStart, Ticket};
+use aidb::aof::{Aof, CursorStart};
 use aidb::env::{Condvar, Env, EnvCondvar, Mutex};
 use aidb::log::{LogError, Lsn};
 use aidb::{Error, ErrorKind, Result};
@@ -24,7 +24,6 @@ pub(super) struct Client {
     pub(super) env: SimEnv,
     pub(super) aof: Aof<SimEnv>,
     pub(super) shared: Shared,
-    pub(super) number: usize,
 }
 
 /// Wakes a fiber that awaits a future.
@@ -54,27 +53,14 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 impl Client {
-    /// Runs the steps of this client in the current segment that were not started yet.
-    pub(super) fn run(self) {
-        let shared = self.shared.clone();
-        shared.each_step(self.number, |id, op| self.step(id, op));
-    }
-
-    fn step(&self, id: StepId, op: &Op) {
+    pub(super) fn step(&self, id: StepId, op: &Op) {
         match op {
             Op::Append { records, tag, wait } => self.append(id, records, *tag, *wait),
             Op::AppendIf { bytes, fence, behind } => self.append_if(id, *bytes, *fence, *behind),
             Op::Read { back } => self.read(id, *back),
             Op::Scan { from, until, written, seek, pause_us } => {
-                let reading = Reading {
-                    env: &self.env,
-                    aof: &self.aof,
-                    shared: &self.shared,
-                    who: format!("the cursor of step {id}"),
-                    written: *written,
-                    pause_us: *pause_us,
-                };
-                reading.scan(*from, *until, *seek);
+                let (Client { env, aof, shared }, who) = (self, format!("the cursor of step {id}"));
+                Reading { env, aof, shared, who, written: *written, pause_us: *pause_us }.scan(*from, *until, *seek);
             }
             Op::Truncate { keep } => self.truncate(id, *keep),
             Op::Retain { age_us, bytes } => {
@@ -89,7 +75,7 @@ impl Client {
             }
             Op::Seal => drop(self.done(id, "seal", self.aof.seal().map(drop))),
             Op::Flush => self.flush(id),
-            Op::Verify => self.verify(id),
+            Op::Verify => self.shared.verify(&self.aof, &format!("in step {id}")),
             Op::SecondOpen => self.second_open(id),
             Op::ReadOnly => reader::read_only(&self.env, &self.shared, id),
             Op::WaitDurable { us } => self.wait_durable(*us),
@@ -118,7 +104,8 @@ impl Client {
             ([record], _) => self.aof.append_tagged(tag, record),
             _ => self.aof.append_batch(&records),
         };
-        let Some(mut ticket) = self.appended(id, id_min, ticket) else { return };
+        let Ok(mut ticket) = ticket.map_err(|error| self.refused(id, &error)) else { return };
+        self.shared.append_returned(id, id_min, (&ticket).into());
         let waited = match wait {
             Wait::Wait | Wait::Sync => ticket.wait(),
             Wait::Await => block_on(&mut ticket),
@@ -136,20 +123,6 @@ impl Client {
         }
     }
 
-    /// Records the result of an append.
-    fn appended(&self, id: StepId, id_min: u64, answer: Result<Ticket<SimEnv>>) -> Option<Ticket<SimEnv>> {
-        match answer {
-            Ok(ticket) => {
-                self.shared.append_returned(id, id_min, (&ticket).into());
-                Some(ticket)
-            }
-            Err(error) => {
-                self.refused(id, &error);
-                None
-            }
-        }
-    }
-
     fn refused(&self, id: StepId, error: &Error) {
         if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Conflict) {
             self.shared.append_refused(id);
@@ -158,26 +131,16 @@ impl Client {
     }
 
     fn append_sync(&self, id: StepId, id_min: u64, record: &[u8]) {
-        match self.aof.append_sync(record) {
-            Ok(ids) => {
-                self.shared.promise(ids.end);
-                // Learn its position and time from a read.
-                let (lsn, ts) = match self.aof.read(ids.start) {
-                    Ok(record) => (record.lsn.0, record.ts),
-                    Err(error) => {
-                        match self.truncated(&error, ids.start) {
-                            // It was truncated before its position and time were known, with all records before it.
-                            true => self.shared.with(|state| {
-                                state.history.first_max = state.history.first_max.max(ids.end);
-                            }),
-                            false => self.shared.complain(|| format!("reading back step {id}"), &error),
-                        }
-                        return;
-                    }
-                };
-                self.shared.append_returned(id, id_min, Went { ids, lsn, end: lsn, ts });
+        let Ok(ids) = self.aof.append_sync(record).map_err(|error| self.refused(id, &error)) else { return };
+        self.shared.promise(ids.end);
+        // Learn its position and time from a read.
+        match self.aof.read(ids.start).map(|record| (record.lsn.0, record.ts)) {
+            Ok((lsn, ts)) => self.shared.append_returned(id, id_min, Went { ids, lsn, end: lsn, ts }),
+            // It was truncated before its position and time were known, with all records before it.
+            Err(error) if self.truncated(&error, ids.start) => {
+                self.shared.with(|state| state.history.first_max = state.history.first_max.max(ids.end));
             }
-            Err(error) => self.refused(id, &error),
+            Err(error) => self.shared.complain(|| format!("reading back step {id}"), &error),
         }
     }
 
@@ -201,26 +164,19 @@ impl Client {
                 self.shared.append_returned(id, id_min, (&ticket).into());
                 self.shared.with(|state| state.history.fence = state.history.fence.max(fence));
             }
-            Err(error) => {
-                let right = match LogError::of(&error) {
-                    Some(LogError::NextId { expected, next: actual }) => {
-                        Some(*expected == next && *actual != next && *actual >= id_min.min(*actual))
-                    }
-                    Some(LogError::Fenced { fence: named, highest }) => Some(*named == fence && *highest > fence),
-                    _ => None,
-                };
-                match right {
-                    Some(true) => {
-                        let raised = !matches!(LogError::of(&error), Some(LogError::Fenced { .. }));
-                        self.shared.with(|state| {
-                            state.history.fence = state.history.fence.max(if raised { fence } else { 0 });
-                        });
-                        self.shared.append_refused(id);
-                    }
-                    Some(false) => self.shared.fail("fence", format!("step {id} was refused wrongly: {error}")),
-                    None => self.refused(id, &error),
+            Err(error) => match LogError::of(&error) {
+                Some(LogError::NextId { expected, next: actual }) if *expected == next && *actual != next => {
+                    self.shared.with(|state| state.history.fence = state.history.fence.max(fence));
+                    self.shared.append_refused(id);
                 }
-            }
+                Some(LogError::Fenced { fence: named, highest }) if *named == fence && *highest > fence => {
+                    self.shared.append_refused(id);
+                }
+                Some(LogError::NextId { .. } | LogError::Fenced { .. }) => {
+                    self.shared.fail("fence", format!("step {id} was refused wrongly: {error}"));
+                }
+                _ => self.refused(id, &error),
+            },
         }
     }
 
@@ -289,18 +245,6 @@ impl Client {
         });
         if self.done(step, "flush", self.aof.flush()) {
             self.shared.promise(next);
-        }
-    }
-
-    fn verify(&self, step: StepId) {
-        match self.aof.verify() {
-            Ok(report) => {
-                for fault in &report.faults {
-                    let error = Error::corruption(&fault.file, fault.offset, &fault.what);
-                    self.shared.complain(|| format!("verify in step {step}"), &error);
-                }
-            }
-            Err(error) => self.shared.complain(|| format!("verify in step {step}"), &error),
         }
     }
 

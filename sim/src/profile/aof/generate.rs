@@ -92,13 +92,7 @@ fn mix(random: &mut Salted, segment_bytes: u64) -> Mix {
     // append one, append batch, append_if, read, scan, truncate, retain, pin, unpin, seal, flush, verify or metrics, second open,
     // read only, wait or sleep
     let mut weights = [30, 20, 4, 10, 12, 3, 1, 2, 2, 4, 4, 2, 1, 2, 6];
-    for weight in &mut weights[2..] {
-        match random.below(5) {
-            0 => *weight = 0,
-            1 => *weight *= 4,
-            _ => {}
-        }
-    }
+    steps::vary(random, &mut weights[2..]);
     let waits = match random.below(5) {
         0 => [1, 0, 0, 0, 0],
         1 => [0, 1, 1, 0, 0],
@@ -181,12 +175,5 @@ fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
 }
 
 fn wait(random: &mut Salted, mix: &Mix) -> Wait {
-    let mut at = random.below(mix.waits.iter().sum());
-    for (wait, weight) in [Wait::Drop, Wait::Wait, Wait::Sync, Wait::Await, Wait::Try].into_iter().zip(mix.waits) {
-        if at < weight {
-            return wait;
-        }
-        at -= weight;
-    }
-    Wait::Wait
+    [Wait::Drop, Wait::Wait, Wait::Sync, Wait::Await, Wait::Try][random.weighted(&mix.waits)]
 }

@@ -9,10 +9,10 @@ use crate::check::aof_history::Stop;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
 use crate::profile::shared::{ATTEMPTS, lasting};
 use crate::{SimEnv, Violation};
+use aidb::ErrorKind;
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::{Env, EnvJoin};
 use aidb::log::LogError;
-use aidb::{Error, ErrorKind};
 use std::time::Duration;
 
 /// The log's directory.
@@ -28,7 +28,6 @@ pub(super) fn config(shared: &Shared) -> AofConfig {
 
 /// Opens the log, serves the clients, and closes or drops the log; returns whether the process is done.
 pub(super) fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-    shared.with(|state| state.trouble = None);
     let Some(aof) = open(env, shared) else { return true };
     if !establish(env, shared, &aof) {
         leave(shared, &aof, false);
@@ -46,45 +45,31 @@ pub(super) fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
             env.clone().spawn_local(format!("follower {number}"), move || follow(env))
         })
         .collect();
-    shared.run_clients(env, |number| {
-        let client = Client { env: env.clone(), aof: aof.clone(), shared: shared.clone(), number };
-        move || client.run()
-    });
+    let client = || Client { env: env.clone(), aof: aof.clone(), shared: shared.clone() };
+    shared.run_clients(env, client, |client, id, op| client.step(id, op));
     if shared.failed() {
         leave(shared, &aof, true);
         return true;
     }
-    let (end, done) = shared.ending();
-    // A follower ends only when the log is closed.
-    leave(shared, &aof, end.close || !done || !followers.is_empty());
-    for follower in followers {
-        follower.join();
-    }
-    drop(aof);
-    if done {
-        shared.next_segment();
-    }
-    done
+    shared.end_opening(|close| {
+        // A follower ends only when the log is closed.
+        leave(shared, &aof, close || !followers.is_empty());
+        for follower in followers {
+            follower.join();
+        }
+        drop(aof);
+    })
 }
 
 /// Runs the last incarnation without faults: every record is read and verified, and one more is appended.
 pub(super) fn finish(env: &SimEnv, shared: &Shared) {
-    shared.with(|state| state.trouble = None);
     let Some(aof) = open(env, shared) else { return };
     if !establish(env, shared, &aof) {
         leave(shared, &aof, true);
         return;
     }
     append_once_more(shared, &aof);
-    match aof.verify() {
-        Ok(report) => {
-            for fault in &report.faults {
-                let error = Error::corruption(&fault.file, fault.offset, &fault.what);
-                shared.complain(|| "verify of the last opening".into(), &error);
-            }
-        }
-        Err(error) => shared.complain(|| "verify of the last opening".into(), &error),
-    }
+    shared.verify(&aof, "of the last opening");
     // Allow time for the background thread.
     let due = remains::due(env, shared, &aof);
     env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
@@ -97,6 +82,7 @@ pub(super) fn finish(env: &SimEnv, shared: &Shared) {
 
 /// Opens the log. Errors are recorded, and transient ones retried.
 fn open(env: &SimEnv, shared: &Shared) -> Option<Aof<SimEnv>> {
+    shared.with(|state| state.trouble = None);
     shared.try_again(env, "open", lasting, || {
         shared.with(|state| state.own.openings += 1);
         Aof::open(env.clone(), DIR, config(shared)).map(|(aof, _)| aof)
@@ -141,12 +127,7 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
             state.stop = None;
         })
     });
-    if let Err(fault) = judged {
-        let violation = violation(fault);
-        shared.fail(&violation.kind, violation.message);
-        return false;
-    }
-    true
+    judged.map_err(violation).map_err(|wrong| shared.fail(&wrong.kind, wrong.message)).is_ok()
 }
 
 fn violation(fault: Fault) -> Violation {
@@ -163,11 +144,7 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
     let mut recovered = Recovered { first_id: aof.first_id(), ..Recovered::default() };
     let mut from = CursorStart::First;
     let mut attempts = 0;
-    loop {
-        let error = match read_on(aof, &mut recovered, from) {
-            Ok(()) => break,
-            Err(error) => error,
-        };
+    while let Err(error) = read_on(aof, &mut recovered, from) {
         let truncated = matches!(LogError::of(&error), Some(LogError::Truncated { .. }));
         if !truncated {
             shared.complain(|| "reading everything".into(), &error);

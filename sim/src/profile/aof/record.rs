@@ -7,8 +7,9 @@
 //! record: step id u32, index in the batch u32 (little-endian), then pattern(step id, index, length)
 //! ```
 
+use crate::profile::engine::value::pad;
 pub use crate::profile::steps::StepId;
-use aidb::base::coding::{Decoder, put_u32, put_u64};
+use aidb::base::coding::{Decoder, put_u32};
 use aidb::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 
@@ -31,16 +32,8 @@ pub fn encode(stamp: Stamp) -> Vec<u8> {
     let mut record = Vec::with_capacity(stamp.bytes as usize + 8);
     put_u32(&mut record, stamp.step);
     put_u32(&mut record, stamp.index);
-    let mut state = hash64(&record, u64::from(stamp.bytes));
-    while record.len() < stamp.bytes as usize {
-        put_u64(&mut record, state);
-        // Half of the patterns compress well, half do not.
-        if stamp.step.is_multiple_of(2) {
-            state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).rotate_left(23) ^ 0x1405_7b7e_f767_814f;
-        }
-    }
-    record.truncate(stamp.bytes as usize);
-    record
+    let state = hash64(&record, u64::from(stamp.bytes));
+    pad(record, state, stamp.step, stamp.bytes)
 }
 
 /// Decodes the header of a record without trusting it: the caller compares every byte.

@@ -7,7 +7,7 @@ use crate::check::aof_history::{Got, History, Known, Open};
 use crate::env::is_damaged;
 use crate::profile::shared;
 use crate::{Fault, SimEnv, Violation};
-use aidb::aof::Ticket;
+use aidb::aof::{Aof, Ticket};
 use aidb::base::coding::varint_len;
 use aidb::env::Env;
 use aidb::log::format::FRAME_BYTES;
@@ -141,6 +141,19 @@ impl Shared {
     pub(super) fn judge(&self, who: &str, got: &Got) -> bool {
         let judged = self.with(|state| state.history.judge(got));
         judged.map_err(|message| self.fail("wrong-read", format!("{who}: {message}"))).is_ok()
+    }
+
+    /// Has the log verify its files, and records every error.
+    pub(super) fn verify(&self, aof: &Aof<SimEnv>, who: &str) {
+        match aof.verify() {
+            Ok(report) => {
+                for fault in &report.faults {
+                    let error = Error::corruption(&fault.file, fault.offset, &fault.what);
+                    self.complain(|| format!("verify {who}"), &error);
+                }
+            }
+            Err(error) => self.complain(|| format!("verify {who}"), &error),
+        }
     }
 
     /// Returns the oldest id that must still exist.

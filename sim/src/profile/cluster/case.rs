@@ -55,16 +55,7 @@ fn mebibyte() -> u64 {
 }
 
 impl Work for Workload {
-    type Op = Op;
-    type End = End;
-
-    fn steps(&self) -> &[Step] {
-        &self.steps
-    }
-
-    fn steps_mut(&mut self) -> &mut Vec<Step> {
-        &mut self.steps
-    }
+    steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
         let change = |change: fn(&mut Op)| self.with_op(at, change);

@@ -110,20 +110,9 @@ fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened>
         lanes: WORKERS,
         log_bytes: shared.workload().log_bytes,
     };
-    let node = Arc::new(Node::open(
-        env.clone(),
-        dir,
-        options,
-        groups,
-        member,
-        Arc::new(Watched {
-            env: env.clone(),
-            promises: shared.promises(),
-            acknowledged: shared.acknowledged(),
-            net,
-            log: dir.join("raft"),
-        }),
-    )?);
+    let (promises, acknowledged) = (shared.promises(), shared.acknowledged());
+    let watched = Watched { env: env.clone(), promises, acknowledged, net, log: dir.join("raft") };
+    let node = Arc::new(Node::open(env.clone(), dir, options, groups, member, Arc::new(watched))?);
     let open = |group| Databases::open(node.store(group).clone(), 1).map(Arc::new);
     let databases = (0..groups).map(open).collect::<Result<_>>()?;
     Ok(Opened { env: env.clone(), shared: shared.clone(), net, number, node, databases })

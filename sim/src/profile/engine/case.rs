@@ -1,6 +1,7 @@
 //! The workload of the process under test: options, keys and a flat list of steps. It is plain data, so all of it can shrink.
 
 use super::value::{Filter, KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
+use crate::check::history::Promise;
 use crate::chooser::Salted;
 use crate::profile::steps::{self, Ending, Work};
 use aidb::KeyRing;
@@ -22,6 +23,19 @@ pub enum Level {
 }
 
 impl Level {
+    pub(in crate::profile) fn draw(random: &mut Salted, weights: &[u64; 3]) -> Level {
+        [Level::Buffered, Level::Os, Level::Sync][random.weighted(weights)]
+    }
+
+    /// Returns the promise of a commit.
+    pub(in crate::profile) fn promise(self) -> Promise {
+        match self {
+            Level::Buffered => Promise::None,
+            Level::Os => Promise::Process,
+            Level::Sync => Promise::Power,
+        }
+    }
+
     /// Returns the engine's type.
     pub fn durability(self) -> Durability {
         match self {
@@ -51,6 +65,11 @@ pub struct Write {
 }
 
 impl Write {
+    /// Returns a put of so many bytes, or a delete.
+    pub(super) fn plain(key: KeyId, bytes: Option<u32>) -> Write {
+        Write { key, bytes, merge: false, until: None, ttl_us: None }
+    }
+
     /// Returns the keys that it writes, out of `count`.
     pub fn keys(&self, count: KeyId) -> Range<KeyId> {
         self.key..self.until.unwrap_or(self.key + 1).min(count)
@@ -384,27 +403,16 @@ impl Workload {
 }
 
 impl Work for Workload {
-    type Op = Op;
-    type End = End;
-
-    fn steps(&self) -> &[Step] {
-        &self.steps
-    }
-
-    fn steps_mut(&mut self) -> &mut Vec<Step> {
-        &mut self.steps
-    }
+    steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
-        let mut all =
-            vec![self.with(|of| smallest_values(&mut of.steps[at])), self.with(|of| simplify(&mut of.steps[at]))];
-        all.push(self.with(|of| put_only(&mut of.steps[at])));
+        let mut all = vec![self.with_op(at, smallest_values), self.with_op(at, simplify), self.with_op(at, put_only)];
         if let Step::Client { op: Op::Write { writes, .. }, .. } = &self.steps[at]
             && writes.len() > 1
         {
             let without = |write| {
-                self.with(|of| {
-                    if let Step::Client { op: Op::Write { writes, .. }, .. } = &mut of.steps[at] {
+                self.with_op(at, |op| {
+                    if let Op::Write { writes, .. } = op {
                         writes.remove(write);
                     }
                 })
@@ -416,7 +424,7 @@ impl Work for Workload {
 
     fn plainer(&self) -> Vec<Workload> {
         let options = self.options.plainer().into_iter().map(|options| self.with(|of| of.options = options));
-        let values = self.with(|of| of.steps.iter_mut().for_each(smallest_values));
+        let values = self.with(|of| steps::ops_mut(&mut of.steps).for_each(smallest_values));
         [values].into_iter().chain(options).chain([self.with(|of| of.key_shape = KeyShape::Short)]).collect()
     }
 
@@ -425,36 +433,36 @@ impl Work for Workload {
     }
 }
 
-fn smallest_values(step: &mut Step) {
-    match step {
-        Step::Client { op: Op::Write { writes, .. }, .. } => {
+fn smallest_values(op: &mut Op) {
+    match op {
+        Op::Write { writes, .. } => {
             for write in writes {
                 write.bytes = write.bytes.map(|_| VALUE_BYTES_MIN);
             }
         }
-        Step::Client { op: Op::Ingest { bytes, .. }, .. } => *bytes = VALUE_BYTES_MIN,
+        Op::Ingest { bytes, .. } => *bytes = VALUE_BYTES_MIN,
         _ => {}
     }
 }
 
-fn put_only(step: &mut Step) {
-    if let Step::Client { op: Op::Write { writes, .. }, .. } = step {
+fn put_only(op: &mut Op) {
+    if let Op::Write { writes, .. } = op {
         writes.iter_mut().for_each(|write| (write.merge, write.ttl_us) = (false, None));
     }
 }
 
-fn simplify(step: &mut Step) {
-    match step {
-        Step::Client { op: Op::Write { writes, .. }, .. } => writes.iter_mut().for_each(|write| write.until = None),
-        Step::Client { op: Op::Scan { scan, .. }, .. } => {
+fn simplify(op: &mut Op) {
+    match op {
+        Op::Write { writes, .. } => writes.iter_mut().for_each(|write| write.until = None),
+        Op::Scan { scan, .. } => {
             (scan.pause_us, scan.prefix, scan.limit) = (0, None, u16::MAX);
             if scan.walk == Walk::Inward {
                 scan.walk = Walk::Forward;
             }
         }
-        Step::Client { op: Op::GetMany { keys, .. }, .. } => keys.truncate(2),
-        Step::Client { op: Op::Sleep { us }, .. } => *us = 1,
-        Step::Client { op: Op::Ingest { key, until, .. }, .. } => *until = *key + 1,
+        Op::GetMany { keys, .. } => keys.truncate(2),
+        Op::Sleep { us } => *us = 1,
+        Op::Ingest { key, until, .. } => *until = *key + 1,
         _ => {}
     }
 }

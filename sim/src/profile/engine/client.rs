@@ -3,7 +3,7 @@
 //! It runs in its own fiber. It checks only what can be judged at once: whole values, known keys, and iterators that must stop after an
 //! error. The checkers judge the rest.
 
-use super::case::{Op, Scan, Write};
+use super::case::{Level, Op, Scan, Write};
 use super::shared::Shared;
 use super::twin::{Change, Opened};
 use super::value::{KeyId, Stamp, StepId, encode};
@@ -12,7 +12,7 @@ use crate::SimEnv;
 use crate::check::history::{Promise, Sight};
 use crate::profile::walk::{Walker, bounds};
 use aidb::env::Env;
-use aidb::lsm::{CommitInfo, Durability, Engine, Snapshot, WriteOptions};
+use aidb::lsm::{Snapshot, WriteOptions};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,84 +21,64 @@ pub(super) struct Client {
     pub(super) env: SimEnv,
     pub(super) opened: Opened,
     pub(super) shared: Shared,
-    pub(super) number: usize,
     snapshot: Option<(Snapshot<SimEnv>, usize)>,
 }
 
-fn promise(durability: Durability) -> Promise {
-    match durability {
-        Durability::Buffered => Promise::None,
-        Durability::Os => Promise::Process,
-        Durability::Sync => Promise::Power,
-    }
-}
-
 impl Client {
-    pub(super) fn new(env: SimEnv, opened: Opened, shared: Shared, number: usize) -> Client {
-        Client { env, opened, shared, number, snapshot: None }
+    pub(super) fn new(env: SimEnv, opened: Opened, shared: Shared) -> Client {
+        Client { env, opened, shared, snapshot: None }
     }
 
-    /// Runs the steps of this client in the current segment that were not started yet.
-    pub(super) fn run(mut self) {
-        let shared = self.shared.clone();
-        shared.each_step(self.number, |id, op| self.step(id, op));
-    }
-
-    fn step(&mut self, id: StepId, op: &Op) {
-        self.shared.look_at_clock(&self.opened.engine);
+    pub(super) fn step(&mut self, id: StepId, op: &Op) {
+        let (shared, engine) = (&self.shared, &self.opened.engine);
+        shared.look_at_clock(engine);
         match op {
-            Op::Write { writes, level } => self.write(id, writes, level.durability()),
-            Op::Get { key, snapshot } => self.get(id, *key, *snapshot),
-            Op::GetMany { keys, snapshot } => self.get_many(id, keys, *snapshot),
+            Op::Write { writes, level } => self.write(id, writes, *level),
+            Op::Get { key, snapshot } => self.get(id, &[*key], false, *snapshot),
+            Op::GetMany { keys, snapshot } => self.get(id, keys, true, *snapshot),
             Op::Scan { scan, snapshot } => self.scan(id, scan, *snapshot),
             Op::Snapshot => {
                 self.snapshot = None;
-                let called = self.shared.tick();
-                let snapshot = self.opened.engine.snapshot();
-                let view = self.shared.view(id, called, Some(snapshot.seq().0));
+                let called = shared.tick();
+                let snapshot = engine.snapshot();
+                let view = shared.view(id, called, Some(snapshot.seq().0));
                 self.snapshot = Some((snapshot, view));
             }
             Op::Release => self.snapshot = None,
-            Op::Flush => self.safe_point(id, "flush", Durability::Sync, |engine| engine.flush()),
-            Op::Compact => {
-                let shared = self.shared.clone();
+            Op::Flush => shared.safe_point(id, "flush", Promise::Power, || engine.flush()),
+            Op::Compact => shared.safe_point(id, "force_compaction", Promise::None, || {
                 let key = shared.plan().workload.options.key(self.env.incarnation());
-                self.safe_point(id, "force_compaction", Durability::Buffered, |engine| {
-                    engine.force_compaction()?;
-                    let keys = engine.statistics().keys;
-                    if keys.iter().any(|of| of.key != key) {
-                        shared.fail(
-                            "old-key",
-                            format!("step {id}: all was rewritten with key {key}, and there is {keys:?}"),
-                        );
-                    }
-                    Ok(())
-                })
-            }
+                engine.force_compaction()?;
+                let keys = engine.statistics().keys;
+                if keys.iter().any(|of| of.key != key) {
+                    let message = format!("step {id}: all was rewritten with key {key}, and there is {keys:?}");
+                    shared.fail("old-key", message);
+                }
+                Ok(())
+            }),
             Op::CompactRange { key, until } => {
-                let range = bounds(self.shared.keys(), (*key, *until));
-                self.safe_point(id, "compact_range", Durability::Buffered, |_| self.opened.compact(id, range));
+                let range = bounds(shared.keys(), (*key, *until));
+                shared.safe_point(id, "compact_range", Promise::None, || self.opened.compact(id, range));
             }
             Op::Ingest { key, until, every, bytes } => {
-                let keys = (*key..(*until).min(self.shared.keys().count())).step_by((*every).max(1).into());
+                let keys = (*key..(*until).min(shared.keys().count())).step_by((*every).max(1).into());
                 self.ingest(id, keys.collect(), *bytes);
             }
             Op::Persist { level } => {
-                let durability = level.durability();
-                self.safe_point(id, "persist", durability, |engine| engine.persist(durability));
+                shared.safe_point(id, "persist", level.promise(), || engine.persist(level.durability()))
             }
-            Op::Verify => self.shared.verify(&self.opened.engine, &format!("in step {id}")),
-            Op::Checkpoint => copies::checkpoint(&self.opened.engine, &self.shared, id),
-            Op::Backup => copies::backup(&self.env, &self.opened.engine, &self.shared, id),
-            Op::Look => look::look(&self.env, &self.shared, id),
+            Op::Verify => shared.verify(engine, &format!("in step {id}")),
+            Op::Checkpoint => copies::checkpoint(engine, shared, id),
+            Op::Backup => copies::backup(&self.env, engine, shared, id),
+            Op::Look => look::look(&self.env, shared, id),
             Op::Sleep { us } => self.env.sleep(Duration::from_micros((*us).into())),
         }
     }
 
-    fn write(&mut self, id: StepId, writes: &[Write], durability: Durability) {
+    fn write(&mut self, id: StepId, writes: &[Write], level: Level) {
         let mut last: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
         let keys = self.shared.keys();
-        let (batch, operations) = self.opened.batch(writes.iter().map(|write| {
+        let batch = self.opened.batch(writes.iter().map(|write| {
             if let Some(until) = write.until {
                 let until = until.min(keys.count());
                 last.extend((write.key..until).map(|key| (key, None)));
@@ -125,9 +105,9 @@ impl Client {
         let ttls: BTreeMap<KeyId, Option<u32>> = writes.iter().map(|write| (write.key, write.ttl_us)).collect();
         let expiring = || ttls.iter().filter_map(|(key, ttl)| Some((*key, u64::from((*ttl)?))));
         self.shared.with(|state| expiring().for_each(|(key, ttl)| state.history.fading.expires(key, id, ttl)));
-        let index = self.shared.commit_called(id, last.into_iter().collect(), operations, promise(durability));
-        let written = self.opened.engine.write_opt(batch, WriteOptions { durability: Some(durability) });
-        self.committed(id, "write", index, written);
+        let index = self.shared.commit_called(id, last.into_iter().collect(), batch.len() as u64, level.promise());
+        let written = self.opened.engine.write_opt(batch, WriteOptions { durability: Some(level.durability()) });
+        self.shared.committed(|| format!("write in step {id}"), index, written);
         self.shared.with(|state| expiring().for_each(|(key, ttl)| state.history.fading.committed(key, id, ttl)));
     }
 
@@ -135,9 +115,8 @@ impl Client {
         let stamp = Stamp::put(id, bytes);
         if self.opened.twin.is_some() {
             // The two keyspaces would ingest it at different moments.
-            let write = |key: &KeyId| Write { key: *key, bytes: Some(bytes), merge: false, until: None, ttl_us: None };
-            let writes: Vec<Write> = keys.iter().map(write).collect();
-            return self.write(id, &writes, Durability::Sync);
+            let writes: Vec<Write> = keys.iter().map(|key| Write::plain(*key, Some(bytes))).collect();
+            return self.write(id, &writes, Level::Sync);
         }
         if keys.is_empty() {
             return;
@@ -148,85 +127,36 @@ impl Client {
         let writes = keys.iter().map(|key| (*key, Some(stamp))).collect();
         let index = shared.commit_called(id, writes, 1, Promise::Power);
         let ingested = self.opened.engine.ingest(entries);
-        self.committed(id, "ingest", index, ingested);
+        self.shared.committed(|| format!("ingest in step {id}"), index, ingested);
     }
 
-    /// Records the result of a commit.
-    fn committed(&self, id: StepId, what: &str, index: usize, result: aidb::Result<CommitInfo>) {
-        match result {
-            Ok(info) => self.shared.commit_acknowledged(index, info.seq.0),
-            Err(error) => {
-                self.shared.complain(|| format!("{what} in step {id}"), &error);
-                self.shared.commit_failed(index, &error);
-            }
-        }
-    }
-
-    fn safe_point(
-        &self,
-        id: StepId,
-        name: &str,
-        durability: Durability,
-        call: impl FnOnce(&Engine<SimEnv>) -> aidb::Result<()>,
-    ) {
-        let called = self.shared.tick();
-        match call(&self.opened.engine) {
-            Ok(()) => self.shared.with(|state| state.history.persists.push((called, promise(durability)))),
-            Err(error) => {
-                self.shared.complain(|| format!("{name} in step {id}"), &error);
-                self.shared.in_trouble();
-            }
-        }
-    }
-
-    fn get(&mut self, id: StepId, key: KeyId, snapshot: bool) {
-        let bytes = self.shared.keys().bytes(key);
-        let called = self.shared.tick();
-        let (result, view) = match &self.snapshot {
-            Some((snapshot_held, view)) if snapshot => {
-                (self.opened.view(id, snapshot_held).and_then(|of| of.get(bytes)), Some(*view))
-            }
-            _ => (self.opened.get(id, bytes), None),
-        };
-        match result {
-            Ok(value) => {
-                let mut found = Vec::new();
-                if let Some(value) = value {
-                    let Some(entry) = self.shared.entry(id, bytes, &value) else { return };
-                    found.push(entry);
-                }
-                let view = view.unwrap_or_else(|| self.shared.view(id, called, None));
-                self.shared.saw(view, [Sight { start: key, end: key + 1, found }]);
-            }
-            Err(error) => self.shared.complain(|| format!("get in step {id}"), &error),
-        }
-    }
-
-    fn get_many(&mut self, id: StepId, wanted: &[KeyId], snapshot: bool) {
-        let shared = self.shared.clone();
-        let names = || wanted.iter().map(|key| shared.keys().bytes(*key));
+    /// Reads keys `together`, in one `multi_get`, or else the only key by a `get`.
+    fn get(&self, id: StepId, wanted: &[KeyId], together: bool, snapshot: bool) {
+        let shared = &self.shared;
+        let name = |key: &KeyId| shared.keys().bytes(*key);
+        let (names, alone) = (wanted.iter().map(name), |value| vec![value]);
         let called = shared.tick();
         let held = self.snapshot.as_ref().filter(|_| snapshot);
-        let result = match held {
-            Some((held, _)) => self.opened.view(id, held).and_then(|of| of.multi_get(names())),
-            None => self.opened.multi_get(id, names()),
+        let (call, result) = match (held.map(|(held, _)| self.opened.view(id, held)), together) {
+            (Some(view), true) => ("multi_get", view.and_then(|of| of.multi_get(names))),
+            (Some(view), false) => ("get", view.and_then(|of| of.get(name(&wanted[0]))).map(alone)),
+            (None, true) => ("multi_get", self.opened.multi_get(id, names)),
+            (None, false) => ("get", self.opened.get(id, name(&wanted[0])).map(alone)),
         };
-        match result {
-            Ok(values) => {
-                let mut sights = Vec::with_capacity(wanted.len());
-                for ((key, name), value) in wanted.iter().zip(names()).zip(values) {
-                    let mut found = Vec::new();
-                    if let Some(value) = value {
-                        let Some(entry) = shared.entry(id, name, &value) else { return };
-                        found.push(entry);
-                    }
-                    sights.push(Sight { start: *key, end: key + 1, found });
-                }
-                let view = held.map_or_else(|| shared.view(id, called, None), |(_, view)| *view);
-                shared.saw(view, sights);
+        let Ok(values) = result.map_err(|error| shared.complain(|| format!("{call} in step {id}"), &error)) else {
+            return;
+        };
+        let mut sights = Vec::with_capacity(wanted.len());
+        for (key, value) in wanted.iter().zip(values) {
+            let mut found = Vec::new();
+            if let Some(value) = value {
+                let Some(entry) = shared.entry(id, name(key), &value) else { return };
+                found.push(entry);
             }
-            Err(error) => shared.complain(|| format!("multi_get in step {id}"), &error),
+            sights.push(Sight { start: *key, end: key + 1, found });
         }
+        let view = held.map_or_else(|| shared.view(id, called, None), |(_, view)| *view);
+        shared.saw(view, sights);
     }
 
     fn scan(&mut self, id: StepId, scan: &Scan, snapshot: bool) {
@@ -250,8 +180,6 @@ impl Client {
             }
         };
         let view = held.map_or_else(|| shared.view(id, called, None), |(_, view)| *view);
-        let walker = Walker::new(&self.env, &shared, id, scan, range);
-        let sights = walker.walk(iterator);
-        shared.saw(view, sights);
+        shared.saw(view, Walker { env: &self.env, shared: &shared, id, scan, range }.walk(iterator));
     }
 }

@@ -9,13 +9,6 @@ use crate::chooser::Salted;
 use crate::profile::steps;
 use crate::profile::steps::Work;
 
-/// The size of the generated workloads.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Size {
-    /// The maximum number of steps.
-    pub(super) steps_max: u64,
-}
-
 /// The length of a huge value.
 const HUGE_BYTES: u32 = 270_000;
 /// The longest operand.
@@ -36,14 +29,14 @@ struct Mix {
 }
 
 /// Builds the workload of `seed`.
-pub(super) fn workload(seed: u64, size: Size) -> Workload {
+pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x776f_726b_6c6f_6164);
     let key_shape = KeyShape::draw(&mut random);
     let keys = [4, 12, 40, 40, 120, 300][random.below(6) as usize];
     let options = options(&mut random, seed);
     let mix = mix(&mut random, keys, options.memtable_bytes as u64);
     let clients = [1, 1, 2, 3, 4][random.below(5) as usize];
-    let count = 10 + random.below(size.steps_max);
+    let count = 10 + random.below(steps_max);
     let reopen_one_in = [10, 40, 200, u64::MAX][random.below(4) as usize];
     let readers = if clients > 1 { random.below(clients) } else { 0 };
     let op = |random: &mut Salted, client| op(random, &mix, client < readers);
@@ -55,12 +48,16 @@ pub(super) fn workload(seed: u64, size: Size) -> Workload {
     workload
 }
 
+/// Returns the writes of all batches, in order.
+fn writes_mut(steps: &mut [Step]) -> impl Iterator<Item = &mut Write> {
+    steps::ops_mut(steps).filter_map(|op| if let Op::Write { writes, .. } = op { Some(writes) } else { None }).flatten()
+}
+
 /// Turns gets and scans into gets of many keys, in half of the workloads.
 fn get_together(steps: &mut [Step], mix: &Mix, seed: u64) {
     let mut random = Salted::new(seed ^ 0x6d61_6e79);
     let percent = [0, 0, 40, 100][random.below(4) as usize];
-    for step in steps {
-        let Step::Client { op, .. } = step else { continue };
+    for op in steps::ops_mut(steps) {
         if let Op::Get { snapshot, .. } | Op::Scan { snapshot, .. } = *op
             && random.below(100) < percent
         {
@@ -75,14 +72,11 @@ fn get_together(steps: &mut [Step], mix: &Mix, seed: u64) {
 fn make_merges(workload: &mut Workload, seed: u64) {
     let mut random = Salted::new(seed ^ 0x006d_6572_6765);
     let percent = [0, 0, 0, 15, 50, 85][random.below(6) as usize];
-    for step in &mut workload.steps {
-        let Step::Client { op: Op::Write { writes, .. }, .. } = step else { continue };
-        for write in writes {
-            // Use short operands: a key with only merges keeps all of them.
-            if let Some(bytes) = write.bytes.as_mut().filter(|_| random.below(100) < percent) {
-                *bytes = (*bytes).min(MERGE_BYTES_MAX);
-                write.merge = true;
-            }
+    for write in writes_mut(&mut workload.steps) {
+        // Use short operands: a key with only merges keeps all of them.
+        if let Some(bytes) = write.bytes.as_mut().filter(|_| random.below(100) < percent) {
+            *bytes = (*bytes).min(MERGE_BYTES_MAX);
+            write.merge = true;
         }
     }
 }
@@ -94,13 +88,10 @@ fn delete_ranges(steps: &mut [Step], mix: &Mix, seed: u64) {
         return;
     }
     let (deletes, others) = ([30, 100][random.below(2) as usize], [0, 0, 10, 40][random.below(4) as usize]);
-    for step in steps {
-        let Step::Client { op: Op::Write { writes, .. }, .. } = step else { continue };
-        for write in writes {
-            let percent = if write.bytes.is_none() { deletes } else { others };
-            if random.below(100) < percent {
-                *write = range(&mut random, mix);
-            }
+    for write in writes_mut(steps) {
+        let percent = if write.bytes.is_none() { deletes } else { others };
+        if random.below(100) < percent {
+            *write = range(&mut random, mix);
         }
     }
 }
@@ -114,13 +105,8 @@ fn range(random: &mut Salted, mix: &Mix) -> Write {
         _ => 1 + random.below(8),
     };
     let until = (u64::from(low) + len).min(mix.keys) as KeyId;
-    Write {
-        key: if random.below(16) == 0 { 0 } else { low },
-        bytes: None,
-        merge: false,
-        until: Some(until),
-        ttl_us: None,
-    }
+    let key = if random.below(16) == 0 { 0 } else { low };
+    Write { until: Some(until), ..Write::plain(key, None) }
 }
 
 /// Adds a few ingests and range compactions to half of the workloads, and many of one kind to some. If `stacked`, there are many ingests,
@@ -136,11 +122,7 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
         let options = &mut workload.options;
         (options.levels_max, options.l0_compaction_files) = (7, 1);
         (options.tiered, options.twin_memtable_bytes) = (0, 0);
-        for step in &mut workload.steps {
-            if let Step::Client { op: op @ Op::Compact, .. } = step {
-                *op = Op::Flush;
-            }
-        }
+        steps::ops_mut(&mut workload.steps).filter(|op| **op == Op::Compact).for_each(|op| *op = Op::Flush);
     }
     let more = if one.is_some() { 6 + random.below(20) } else { random.below(8) };
     let (keys, longest) = (u64::from(workload.keys), [8, 100, 600][random.below(3) as usize]);
@@ -253,16 +235,13 @@ pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
     let (expire, filter) = (random.below(3) == 0, random.below(6) == 0);
     let longest = 8 + random.below(16);
     let every = [1, 3, 3][random.below(3) as usize];
-    for step in &mut workload.steps {
-        let Step::Client { op: Op::Write { writes, .. }, .. } = step else { continue };
-        for write in writes {
-            if expire && write.key % every == 0 {
-                // The history cannot represent an operand that is merged onto an expiring value.
-                write.merge = false;
-                write.ttl_us = (random.below(4) != 0).then(|| 1 << random.below(longest));
-            }
-            write.merge &= expire || !filter;
+    for write in writes_mut(&mut workload.steps) {
+        if expire && write.key % every == 0 {
+            // The history cannot represent an operand that is merged onto an expiring value.
+            write.merge = false;
+            write.ttl_us = (random.below(4) != 0).then(|| 1 << random.below(longest));
         }
+        write.merge &= expire || !filter;
     }
     if !expire && filter {
         // Two keyspaces are compacted, and so filtered, at different times.
@@ -274,8 +253,7 @@ pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
 
 /// Turns some steps into snapshots and compactions, and all other reads into reads through the snapshots.
 fn look_again(workload: &mut Workload, random: &mut Salted) {
-    for step in &mut workload.steps {
-        let Step::Client { op, .. } = step else { continue };
+    for op in steps::ops_mut(&mut workload.steps) {
         match random.below(8) {
             0 => *op = Op::Compact,
             1 => *op = Op::Snapshot,
@@ -290,25 +268,16 @@ fn look_again(workload: &mut Workload, random: &mut Salted) {
 
 fn newer_options(random: &mut Salted) -> EngineOptions {
     let mut pick = |choices: &[u64]| choices[random.below(choices.len() as u64) as usize];
-    let twin_memtable_bytes = pick(&[0, 0, 4 << 10, 64 << 10]) as usize;
-    let wal_bytes_max = pick(&[16 << 10, 1 << 30]);
-    let memtable = pick(&[0, 1, 1, 1, 1, 1, 1, 1, 1, 1]) as u8;
-    let cold = pick(&[0, 0, 1, 2]) as u8;
-    let background_bytes_per_second = pick(&[0, 0, 0, 64 << 10, 1 << 20]);
-    let tiered = pick(&[0, 0, 0, 1, 2]) as u8;
-    let encryption = pick(&[0, 0, 1, 2, 3]) as u8;
-    let separated = pick(&[0, 0, 32, 100, 300]) as usize;
-    let listener = pick(&[0, 1]) == 1;
     EngineOptions {
-        cold,
-        tiered,
-        encryption,
-        separated,
-        listener,
-        wal_bytes_max,
-        twin_memtable_bytes,
-        memtable,
-        background_bytes_per_second,
+        twin_memtable_bytes: pick(&[0, 0, 4 << 10, 64 << 10]) as usize,
+        wal_bytes_max: pick(&[16 << 10, 1 << 30]),
+        memtable: pick(&[0, 1, 1, 1, 1, 1, 1, 1, 1, 1]) as u8,
+        cold: pick(&[0, 0, 1, 2]) as u8,
+        background_bytes_per_second: pick(&[0, 0, 0, 64 << 10, 1 << 20]),
+        tiered: pick(&[0, 0, 0, 1, 2]) as u8,
+        encryption: pick(&[0, 0, 1, 2, 3]) as u8,
+        separated: pick(&[0, 0, 32, 100, 300]) as usize,
+        listener: pick(&[0, 1]) == 1,
         ..EngineOptions::default()
     }
 }
@@ -340,20 +309,8 @@ pub(in crate::profile) fn options(random: &mut Salted, seed: u64) -> EngineOptio
 fn mix(random: &mut Salted, keys: u64, memtable_bytes: u64) -> Mix {
     // put, delete, batch, get, scan, snapshot get, snapshot scan, snapshot, release, flush or compact, persist, sleep or verify
     let mut weights = [40, 12, 15, 15, 8, 6, 6, 4, 2, 4, 3, 2];
-    for weight in &mut weights[1..] {
-        match random.below(5) {
-            0 => *weight = 0,
-            1 => *weight *= 4,
-            _ => {}
-        }
-    }
-    let levels = match random.below(5) {
-        0 => [0, 0, 1],
-        1 => [0, 1, 0],
-        2 => [0, 1, 1],
-        3 => [1, 0, 1],
-        _ => [1, 1, 1],
-    };
+    steps::vary(random, &mut weights[1..]);
+    let levels = [[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 1]][random.below(5) as usize];
     let value_bytes_max = [20, 120, 120, 600, memtable_bytes / 2][random.below(5) as usize];
     Mix {
         weights,
@@ -371,33 +328,17 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
     let from = if reader { 3 } else { 0 };
     let kind = from + random.weighted(&mix.weights[from..]);
     match kind {
-        0 => Op::Write {
-            writes: vec![Write {
-                key: key(random, mix),
-                bytes: Some(bytes(random, mix)),
-                merge: false,
-                until: None,
-                ttl_us: None,
-            }],
-            level: level(random, mix),
-        },
-        1 => Op::Write {
-            writes: vec![Write { key: key(random, mix), bytes: None, merge: false, until: None, ttl_us: None }],
-            level: level(random, mix),
-        },
+        0 | 1 => {
+            let write = Write::plain(key(random, mix), (kind == 0).then(|| bytes(random, mix)));
+            Op::Write { writes: vec![write], level: Level::draw(random, &mix.levels) }
+        }
         2 => {
             let count = 1 + random.below(mix.batch_max);
             let writes = (0..count).map(|_| {
                 let delete = random.below(100) < mix.delete_percent;
-                Write {
-                    key: key(random, mix),
-                    bytes: (!delete).then(|| bytes(random, mix)),
-                    merge: false,
-                    until: None,
-                    ttl_us: None,
-                }
+                Write::plain(key(random, mix), (!delete).then(|| bytes(random, mix)))
             });
-            Op::Write { writes: writes.collect(), level: level(random, mix) }
+            Op::Write { writes: writes.collect(), level: Level::draw(random, &mix.levels) }
         }
         3 | 5 => Op::Get { key: key(random, mix), snapshot: kind == 5 },
         4 | 6 => Op::Scan { scan: scan(random, mix), snapshot: kind == 6 },
@@ -405,7 +346,7 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
         8 => Op::Release,
         9 if random.below(3) == 0 => Op::Compact,
         9 => Op::Flush,
-        10 => Op::Persist { level: level(random, mix) },
+        10 => Op::Persist { level: Level::draw(random, &mix.levels) },
         _ if random.below(4) == 0 => Op::Verify,
         _ => Op::Sleep { us: 1 << random.below(20) },
     }
@@ -421,17 +362,6 @@ fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
         return HUGE_BYTES;
     }
     VALUE_BYTES_MIN + random.below(mix.value_bytes_max) as u32
-}
-
-fn level(random: &mut Salted, mix: &Mix) -> Level {
-    let mut at = random.below(mix.levels.iter().sum());
-    for (level, weight) in [Level::Buffered, Level::Os, Level::Sync].into_iter().zip(mix.levels) {
-        if at < weight {
-            return level;
-        }
-        at -= weight;
-    }
-    Level::Sync
 }
 
 fn scan(random: &mut Salted, mix: &Mix) -> Scan {

@@ -119,15 +119,10 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
     // Recorded first, here as below, because a crash may interrupt the next step.
     let mut trial = shared.with(|state| state.own.trial.get_or_insert(begun).clone());
     assert_eq!(trial.step, step, "a checkpoint is repaired to the end before the next one is judged");
-    let before = match trial.before.take() {
-        Some(before) => before,
-        None => {
-            let history = |engine: &Engine<SimEnv>| load_anew(engine, step);
-            let Some(before) = read(env, shared, dir, &options, history)? else { return Ok(()) };
-            before
-        }
-    };
-    trial.before = Some(before.clone());
+    if trial.before.is_none() {
+        trial.before = read(env, shared, dir, &options, |engine| load_anew(engine, step))?;
+    }
+    let Some(before) = trial.before.clone() else { return Ok(()) };
     shared.with(|state| state.own.trial = Some(trial.clone()));
     let losses = match trial.losses {
         Some(losses) => losses,

@@ -16,7 +16,7 @@
 //! Source: Chen, Cheung, Yiu: Metamorphic Testing (1998); Pebble's `metamorphic` package (options, operation logs).
 
 use super::case::{EngineOptions, Op, Step, Workload};
-use super::generate::{self, Size};
+use super::generate;
 use super::shared::{Shared, State};
 use super::value::VALUE_BYTES_MIN;
 use crate::check::history::Ending;
@@ -60,8 +60,6 @@ fn plain(twin: bool) -> EngineOptions {
         immutable_memtables_max: 2,
         block_bytes: 4 << 10,
         block_cache_bytes: 1 << 20,
-        compression: 0,
-        filter_bits_per_key: 0,
         l0_compaction_files: 64,
         l0_stall_files: 1024,
         level_bytes_base: 256 << 20,
@@ -73,14 +71,7 @@ fn plain(twin: bool) -> EngineOptions {
         background_threads: 1,
         wal_bytes_max: 1 << 30,
         twin_memtable_bytes: if twin { PLAIN_BYTES } else { 0 },
-        memtable: 0,
-        filter: false,
-        cold: 0,
-        background_bytes_per_second: 0,
-        tiered: 0,
-        encryption: 0,
-        separated: 0,
-        listener: false,
+        ..EngineOptions::default()
     }
 }
 
@@ -104,7 +95,7 @@ pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Differe
 
 /// Builds the log of `seed`: that of the profile, with one client that loses no write.
 fn log(seed: u64) -> Workload {
-    let mut log = generate::workload(seed, Size { steps_max: 120 });
+    let mut log = generate::workload(seed, 120);
     generate::make_ingests(&mut log, seed, false);
     log.options = plain(seed % 2 == 1);
     for step in &mut log.steps {
@@ -132,10 +123,6 @@ fn answers(seed: u64, planted: &BTreeSet<String>, workload: &Workload) -> Answer
 
 /// Records the clients' answers since the last opening, followed by `behind`, if a comparison needs them.
 pub(super) fn note(state: &mut State, behind: impl FnOnce() -> String) {
-    if state.own.answers.is_none() {
-        return;
-    }
-    let behind = behind();
     let (history, Some(answers)) = (&state.history, &mut state.own.answers) else { return };
     for commit in &history.commits {
         let told = match commit.ending {
@@ -148,7 +135,7 @@ pub(super) fn note(state: &mut State, behind: impl FnOnce() -> String) {
         let at = view.seq.map_or(String::new(), |seq| format!(" at sequence number {seq}"));
         answers.push(format!("step {} read{at}: {}", view.step, sights(view)));
     }
-    answers.push(behind);
+    answers.push(behind());
 }
 
 fn sights(view: &crate::check::history::View) -> String {
@@ -222,10 +209,7 @@ impl Reducer {
             return false;
         }
         self.tries -= 1;
-        let kept = candidate.again();
-        let is_kept = kept.is_some();
-        self.best = kept.unwrap_or_else(|| self.best.clone());
-        is_kept
+        candidate.again().map(|kept| self.best = kept).is_some()
     }
 
     /// Tries each change that `of` makes to the log. After a success it continues from the new one.

@@ -34,14 +34,13 @@ use crate::case::Case;
 use crate::check::history::{History, Time};
 use crate::check::secrets;
 use crate::{Harness, Rate, SimEnv, Violation, roll};
-use generate::Size;
 use shared::{Own, Shared, State};
 use std::collections::BTreeSet;
 
 /// Builds the case of `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(seed, planted);
-    let mut workload = generate::workload(seed, Size { steps_max: 120 });
+    let mut workload = generate::workload(seed, 120);
     match focus(seed, &mut world, &mut workload) {
         0 => generate::stay_in_log(&mut workload, seed),
         5 => generate::watch_ingests(&mut workload),

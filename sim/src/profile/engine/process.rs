@@ -9,11 +9,7 @@ use super::shared::Shared;
 use super::twin::{Change, Opened};
 use crate::SimEnv;
 use crate::check::durability::Content;
-use crate::check::history::Promise;
-use crate::profile::database::OWN_STEP;
-use aidb::Error;
 use aidb::env::Env;
-use aidb::lsm::{Durability, WriteOptions};
 use std::time::Duration;
 
 /// Longest wait for a listener, in milliseconds.
@@ -21,45 +17,28 @@ const LOOKS_MAX: u32 = 10_000;
 
 /// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
 pub(super) fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-    shared.opens();
     let Some(opened) = open(env, shared) else { return true };
     if !establish(env, shared, &opened) {
         leave(env, shared, opened, false);
         return true;
     }
-    shared.run_clients(env, |number| {
-        let client = Client::new(env.clone(), opened.clone(), shared.clone(), number);
-        move || client.run()
-    });
+    let client = || Client::new(env.clone(), opened.clone(), shared.clone());
+    shared.run_clients(env, client, Client::step);
     if shared.failed() {
         return true;
     }
-    let (end, done) = shared.ending();
-    leave(env, shared, opened, end.close || !done);
-    if done {
-        shared.next_segment();
-    }
-    done
+    shared.end_opening(|close| leave(env, shared, opened, close))
 }
 
 /// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
 pub(super) fn finish(env: &SimEnv, shared: &Shared) {
-    shared.opens();
     let Some(opened) = open(env, shared) else { return };
     if !establish(env, shared, &opened) {
         return leave(env, shared, opened, true);
     }
     let engine = opened.engine.clone();
-    if let Err(error) = engine.flush() {
-        shared.complain(|| "flush of the last opening".into(), &error);
-    }
-    write_once_more(shared, &opened);
-    shared.verify(&engine, "of the last opening");
-    shared.judge_reads();
-    shared.with(|state| {
-        meta::note(state, || "the end".into());
-        state.finished = true;
-    });
+    shared.finish(&engine, opened.batch([Change::Delete(shared.keys().bytes(0))]));
+    shared.with(|state| meta::note(state, || "the end".into()));
     drop(engine);
     leave(env, shared, opened, true);
 }
@@ -90,7 +69,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
 
 /// Reads every entry, has the oracle judge them, and starts a new history from them. Returns false if they could not be read.
 fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
-    let Some(content) = read_all(env, shared, opened) else { return false };
+    let Some(content) = shared.read_all(env, |backward| read_keyspaces(shared, opened, backward)) else { return false };
     copies::judge(env, shared);
     if shared.failed() {
         return false;
@@ -98,13 +77,6 @@ fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let visible = opened.engine.visible_seq().0;
     shared.with(|state| meta::note(state, || format!("opened at {visible} with {content:?}")));
     shared.established(content, visible, |_, _| Ok(()))
-}
-
-/// Reads every entry, forwards or backwards, and retries after an error.
-fn read_all(env: &SimEnv, shared: &Shared, opened: &Opened) -> Option<Content> {
-    let backward = shared.with(|state| state.counts.recoveries % 3 == 1);
-    let read = || read_keyspaces(shared, opened, backward);
-    shared.try_again(env, "reading everything", Error::is_corruption, read).flatten()
 }
 
 /// Reads the default keyspace, and its twin, which received every commit too.
@@ -121,17 +93,4 @@ pub(super) fn read_keyspaces(shared: &Shared, opened: &Opened, backward: bool) -
         }
     }
     Ok(content)
-}
-
-/// Checks that the recovered database accepts a write and gives it the highest sequence number.
-fn write_once_more(shared: &Shared, opened: &Opened) {
-    let (batch, operations) = opened.batch([Change::Delete(shared.keys().bytes(0))]);
-    let index = shared.commit_called(OWN_STEP, vec![(0, None)], operations, Promise::Power);
-    match opened.engine.write_opt(batch, WriteOptions { durability: Some(Durability::Sync) }) {
-        Ok(info) => shared.commit_acknowledged(index, info.seq.0),
-        Err(error) => {
-            shared.complain(|| "the last write".into(), &error);
-            shared.commit_failed(index, &error);
-        }
-    }
 }

@@ -63,8 +63,8 @@ impl Opened {
         Ok(Opened { engine, twin, told: None })
     }
 
-    /// Returns a batch of changes for both keyspaces, and its number of operations.
-    pub(super) fn batch<'a>(&self, changes: impl IntoIterator<Item = Change<'a>>) -> (WriteBatch, u64) {
+    /// Returns a batch of changes for both keyspaces.
+    pub(super) fn batch<'a>(&self, changes: impl IntoIterator<Item = Change<'a>>) -> WriteBatch {
         let mut batch = WriteBatch::new();
         for change in changes {
             match &change {
@@ -83,8 +83,7 @@ impl Opened {
                 Change::DeleteRange(range) => batch.delete_range_in::<_, &[u8]>(twin, *range),
             }
         }
-        let operations = batch.len() as u64;
-        (batch, operations)
+        batch
     }
 
     /// Returns the keyspace that step `id` reads; `None` is the default one.

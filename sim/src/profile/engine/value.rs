@@ -179,15 +179,20 @@ pub fn encode(key: KeyId, stamp: Stamp) -> Vec<u8> {
     put_u32(&mut value, stamp.step);
     put_u32(&mut value, key.into());
     put_u32(&mut value, if stamp.is_merged() { stamp.bytes | OPERAND } else { stamp.bytes });
-    let mut state = hash64(&value, 1);
-    while value.len() < stamp.bytes as usize {
+    let state = hash64(&value, 1);
+    pad(value, state, stamp.step, stamp.bytes)
+}
+
+/// Brings a value of `step` to a length of `bytes`, with a pattern that begins with `state`.
+pub(in crate::profile) fn pad(mut value: Vec<u8>, mut state: u64, step: StepId, bytes: u32) -> Vec<u8> {
+    while value.len() < bytes as usize {
         put_u64(&mut value, state);
         // Half of the patterns compress well, half do not.
-        if stamp.step.is_multiple_of(2) {
+        if step.is_multiple_of(2) {
             state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).rotate_left(23) ^ 0x1405_7b7e_f767_814f;
         }
     }
-    value.truncate(stamp.bytes as usize);
+    value.truncate(bytes as usize);
     value
 }
 

@@ -11,7 +11,7 @@ use super::opened::Opened;
 use super::{Shared, State};
 use crate::SimEnv;
 use crate::check::bank;
-use crate::check::history::{Commit, Ending, Promise, Sight, Time};
+use crate::check::history::{Commit, Ending, Sight, Time};
 use crate::check::locks::{Answer, Fault, Mode};
 use crate::check::txn_history::{Txn, TxnEnd};
 use crate::profile::engine::case::{Level, Scan, Walk};
@@ -19,7 +19,7 @@ use crate::profile::engine::value::{KeyId, Stamp, StepId, VALUE_BYTES_MIN, encod
 use crate::profile::walk::{Walker, bounds};
 use aidb::ErrorKind;
 use aidb::env::Env;
-use aidb::lsm::{Durability, Savepoint, Transaction, TransactionOptions};
+use aidb::lsm::{Savepoint, Transaction, TransactionOptions};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -257,7 +257,7 @@ impl<'a> Attempt<'a> {
     fn walk(&mut self, scan: &Scan, part: (KeyId, KeyId)) -> Vec<Sight> {
         self.asked.push(part);
         let iterator = self.opened.seen_by(self.shared, self.under_way(), part);
-        let sights = Walker::new(self.env, self.shared, self.id, scan, part).walk(iterator);
+        let sights = Walker { env: self.env, shared: self.shared, id: self.id, scan, range: part }.walk(iterator);
         for sight in &sights {
             self.saw(sight.clone());
         }
@@ -419,7 +419,7 @@ impl<'a> Attempt<'a> {
         let mut reads = std::mem::take(&mut self.reads);
         reads.extend(self.locked.iter().map(|read| read.sight.clone()));
         let index = (!writes.is_empty())
-            .then(|| shared.commit_called(id, writes.into_iter().collect(), operations, promise(level)));
+            .then(|| shared.commit_called(id, writes.into_iter().collect(), operations, level.promise()));
         if let Some(index) = index {
             shared.with(|state| {
                 let end = TxnEnd::Commit(index);
@@ -492,15 +492,6 @@ fn since(state: &State, moment: Time) -> impl Iterator<Item = (usize, &Commit)> 
         Ending::Unknown => true,
         Ending::Refused => false,
     })
-}
-
-/// Returns the promise of a commit.
-pub(super) fn promise(level: Level) -> Promise {
-    match level.durability() {
-        Durability::Buffered => Promise::None,
-        Durability::Os => Promise::Process,
-        Durability::Sync => Promise::Power,
-    }
 }
 
 /// A scan of a whole range.

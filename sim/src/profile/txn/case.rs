@@ -3,7 +3,7 @@
 use super::counter::Way;
 use crate::profile::engine::case::{End, EngineOptions, Level, Scan, Walk, Write};
 use crate::profile::engine::value::{KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
-use crate::profile::steps::{self, Step as Any, Work};
+use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};
 
 /// Returns whether a key is an account: the sum over all accounts never changes. The other keys are plain.
@@ -187,7 +187,7 @@ impl Workload {
 
     /// Returns whether a client increments the counter.
     pub fn counts(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, Any::Client { op: Op::Count { .. }, .. }))
+        self.steps.iter().any(|step| matches!(step, Step::Client { op: Op::Count { .. }, .. }))
     }
 
     /// Returns the first key of the second keyspace; the number of keys if there is none.
@@ -197,40 +197,22 @@ impl Workload {
 }
 
 impl Work for Workload {
-    type Op = Op;
-    type End = End;
-
-    fn steps(&self) -> &[Step] {
-        &self.steps
-    }
-
-    fn steps_mut(&mut self) -> &mut Vec<Step> {
-        &mut self.steps
-    }
+    steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
-        let mut all = vec![self.with(|of| simplify(&mut of.steps[at]))];
-        if let Any::Client { op: Op::Transaction { acts, .. }, .. } = &self.steps[at] {
-            all.extend((0..acts.len()).map(|act| {
-                self.with(|of| {
-                    if let Any::Client { op: Op::Transaction { acts, .. }, .. } = &mut of.steps[at] {
-                        acts.remove(act);
-                    }
-                })
-            }));
-        }
-        if let Any::Client { op: Op::Write { writes, .. }, .. } = &self.steps[at]
-            && writes.len() > 1
-        {
-            all.extend((0..writes.len()).map(|write| {
-                self.with(|of| {
-                    if let Any::Client { op: Op::Write { writes, .. }, .. } = &mut of.steps[at] {
-                        writes.remove(write);
-                    }
-                })
-            }));
-        }
-        all
+        let parts = match &self.steps[at] {
+            Step::Client { op: Op::Transaction { acts, .. }, .. } => acts.len(),
+            Step::Client { op: Op::Write { writes, .. }, .. } if writes.len() > 1 => writes.len(),
+            _ => 0,
+        };
+        let without = |part| {
+            self.with_op(at, |op| match op {
+                Op::Transaction { acts, .. } => _ = acts.remove(part),
+                Op::Write { writes, .. } => _ = writes.remove(part),
+                _ => {}
+            })
+        };
+        [self.with_op(at, simplify)].into_iter().chain((0..parts).map(without)).collect()
     }
 
     fn plainer(&self) -> Vec<Workload> {
@@ -244,9 +226,9 @@ impl Work for Workload {
     }
 }
 
-fn simplify(step: &mut Step) {
-    match step {
-        Any::Client { op: Op::Transaction { acts, tries, .. }, .. } => {
+fn simplify(op: &mut Op) {
+    match op {
+        Op::Transaction { acts, tries, .. } => {
             *tries = 0;
             for act in acts {
                 match act {
@@ -261,8 +243,8 @@ fn simplify(step: &mut Step) {
                 }
             }
         }
-        Any::Client { op: Op::Sleep { us }, .. } => *us = 1,
-        Any::Client { op: Op::Write { writes, .. }, .. } => {
+        Op::Sleep { us } => *us = 1,
+        Op::Write { writes, .. } => {
             for write in writes {
                 write.bytes = write.bytes.map(|_| VALUE_BYTES_MIN);
             }

@@ -1,6 +1,6 @@
 //! A client: runs its steps against the open engine and records its calls and their results.
 
-use super::attempt::{Attempt, Over, promise, whole};
+use super::attempt::{Attempt, Over, whole};
 use super::case::{Act, Close, Manner, Op, is_account};
 use super::opened::Opened;
 use super::{Shared, counter};
@@ -19,16 +19,10 @@ pub(super) struct Client {
     pub(super) env: SimEnv,
     pub(super) opened: Opened,
     pub(super) shared: Shared,
-    pub(super) number: usize,
 }
 
 impl Client {
-    /// Runs the steps of this client in the current segment that were not started yet.
-    pub(super) fn run(self) {
-        self.shared.each_step(self.number, |id, op| self.step(id, op));
-    }
-
-    fn step(&self, id: StepId, op: &Op) {
+    pub(super) fn step(&self, id: StepId, op: &Op) {
         match op {
             Op::Transaction { manner, acts, close, tries } => self.transaction((id, *manner), acts, *close, *tries),
             Op::Write { writes, level } => self.write(id, writes, *level),
@@ -38,14 +32,14 @@ impl Client {
                     counter::increment(&self.shared, counter, id, *way);
                 }
             }
-            Op::Flush => self.safe_point(id, "flush", Promise::Power, || self.opened.engine.flush()),
+            Op::Flush => self.shared.safe_point(id, "flush", Promise::Power, || self.opened.engine.flush()),
             Op::Compact => {
                 let compact = || self.opened.engine.force_compaction();
-                self.safe_point(id, "force_compaction", Promise::None, compact);
+                self.shared.safe_point(id, "force_compaction", Promise::None, compact);
             }
             Op::Persist { level } => {
                 let persist = || self.opened.engine.persist(level.durability());
-                self.safe_point(id, "persist", promise(*level), persist);
+                self.shared.safe_point(id, "persist", level.promise(), persist);
             }
             Op::Sleep { us } => self.env.sleep(Duration::from_micros((*us).into())),
         }
@@ -88,14 +82,9 @@ impl Client {
         if operations == 0 {
             return;
         }
-        let index = self.shared.commit_called(id, last.into_iter().collect(), operations, promise(level));
-        match self.opened.engine.write_opt(batch, WriteOptions { durability: Some(level.durability()) }) {
-            Ok(info) => self.shared.commit_acknowledged(index, info.seq.0),
-            Err(error) => {
-                self.shared.complain(|| format!("write in step {id}"), &error);
-                self.shared.commit_failed(index, &error);
-            }
-        }
+        let index = self.shared.commit_called(id, last.into_iter().collect(), operations, level.promise());
+        let written = self.opened.engine.write_opt(batch, WriteOptions { durability: Some(level.durability()) });
+        self.shared.committed(|| format!("write in step {id}"), index, written);
     }
 
     fn audit(&self, id: StepId, back: bool) {
@@ -108,7 +97,8 @@ impl Client {
                 Ok(iterator) => iterator,
                 Err(error) => return self.shared.complain(|| format!("snapshot in step {id}"), &error),
             };
-            let sights = Walker::new(&self.env, &self.shared, id, &whole(part, back), part).walk(iterator);
+            let scan = &whole(part, back);
+            let sights = Walker { env: &self.env, shared: &self.shared, id, scan, range: part }.walk(iterator);
             let complete = sights.iter().any(|sight| (sight.start, sight.end) == part);
             all.extend(sights.iter().flat_map(|sight| sight.found.iter().copied()));
             self.shared.saw(view, sights);
@@ -117,16 +107,5 @@ impl Client {
             }
         }
         self.shared.balanced(|| format!("the audit of step {id}"), all);
-    }
-
-    fn safe_point(&self, id: StepId, name: &str, promise: Promise, call: impl FnOnce() -> aidb::Result<()>) {
-        let called = self.shared.tick();
-        match call() {
-            Ok(()) => self.shared.with(|state| state.history.persists.push((called, promise))),
-            Err(error) => {
-                self.shared.complain(|| format!("{name} in step {id}"), &error);
-                self.shared.in_trouble();
-            }
-        }
     }
 }

@@ -48,10 +48,8 @@ fn count_instead(seed: u64, steps: &mut [Step]) {
     if random.below(4) != 0 {
         return;
     }
-    for step in steps {
-        if let Step::Client { op, .. } = step
-            && random.below(3) == 0
-        {
+    for op in steps::ops_mut(steps) {
+        if random.below(3) == 0 {
             let way = match random.below(3) {
                 0 => Way::Transact { pessimistic: random.below(2) == 0 },
                 1 => Way::FetchUpdate,
@@ -63,16 +61,9 @@ fn count_instead(seed: u64, steps: &mut [Step]) {
 }
 
 fn mix(random: &mut Salted, keys: u64) -> Mix {
-    // Most seeds omit some kinds and favour others.
-    let mut vary = |weights: &[u64]| -> Vec<u64> {
-        let varied = weights.iter().map(|weight| match random.below(5) {
-            0 => 0,
-            1 => weight * 4,
-            _ => *weight,
-        });
-        varied.collect()
-    };
-    let (mut ops, mut acts) = (vary(&OPS), vary(&ACTS));
+    let (mut ops, mut acts) = (OPS.to_vec(), ACTS.to_vec());
+    steps::vary(random, &mut ops);
+    steps::vary(random, &mut acts);
     (ops[0], acts[4]) = (ops[0].max(20), acts[4].max(1));
     let levels = [[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 1]][random.below(5) as usize];
     Mix {
@@ -94,7 +85,7 @@ fn op(random: &mut Salted, mix: &Mix) -> Op {
         0 => {
             let acts = (0..1 + random.below(mix.acts_max)).flat_map(|_| act(random, mix)).collect();
             let close = match random.below(100) {
-                draw if draw < mix.commit_percent => Close::Commit(level(random, mix)),
+                draw if draw < mix.commit_percent => Close::Commit(Level::draw(random, &mix.levels)),
                 draw if draw % 2 == 0 => Close::RollBack,
                 _ => Close::Drop,
             };
@@ -111,12 +102,12 @@ fn op(random: &mut Salted, mix: &Mix) -> Op {
                 let until = (bytes.is_none() && random.below(2) == 0).then_some(key + 1);
                 Write { key, bytes, merge: false, until, ttl_us: None }
             });
-            Op::Write { writes: writes.collect(), level: level(random, mix) }
+            Op::Write { writes: writes.collect(), level: Level::draw(random, &mix.levels) }
         }
         2 => Op::Audit { back: random.below(2) == 0 },
         3 => Op::Flush,
         4 => Op::Compact,
-        5 => Op::Persist { level: level(random, mix) },
+        5 => Op::Persist { level: Level::draw(random, &mix.levels) },
         _ => Op::Sleep { us: 1 << random.below(14) },
     }
 }
@@ -160,10 +151,6 @@ fn account(random: &mut Salted, mix: &Mix) -> KeyId {
 
 fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
     VALUE_BYTES_MIN + random.below(mix.bytes_max) as u32
-}
-
-fn level(random: &mut Salted, mix: &Mix) -> Level {
-    [Level::Buffered, Level::Os, Level::Sync][random.weighted(&mix.levels)]
 }
 
 fn scan(random: &mut Salted, mix: &Mix) -> Scan {

@@ -4,43 +4,31 @@ use super::client::Client;
 use super::opened::Opened;
 use super::{Shared, counter};
 use crate::check::durability::Content;
-use crate::check::history::Promise;
 use crate::check::locks::Locks;
 use crate::check::{bank, cycles, serial};
-use crate::profile::database::OWN_STEP;
 use crate::{SimEnv, Violation};
-use aidb::Error;
-use aidb::lsm::{Durability, TransactionOptions, WriteBatch, WriteOptions};
+use aidb::lsm::{TransactionOptions, WriteBatch};
 use std::time::Duration;
 
 /// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
 pub(super) fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-    shared.opens();
     let Some(mut opened) = open(env, shared) else { return true };
     if !establish(env, shared, &opened) {
         shared.leave(opened.engine, false);
         return true;
     }
     opened.counter = counter::open(env, shared);
-    shared.run_clients(env, |number| {
-        let client = Client { env: env.clone(), opened: opened.clone(), shared: shared.clone(), number };
-        move || client.run()
-    });
+    let client = || Client { env: env.clone(), opened: opened.clone(), shared: shared.clone() };
+    shared.run_clients(env, client, |client, id, op| client.step(id, op));
     if shared.failed() {
         return true;
     }
     nothing_is_locked(shared, &opened);
-    let (end, done) = shared.ending();
-    shared.leave(opened.engine, end.close || !done);
-    if done {
-        shared.next_segment();
-    }
-    done
+    shared.end_opening(|close| drop(shared.leave(opened.engine, close)))
 }
 
 /// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
 pub(super) fn finish(env: &SimEnv, shared: &Shared) {
-    shared.opens();
     let Some(opened) = open(env, shared) else { return };
     if !establish(env, shared, &opened) {
         shared.leave(opened.engine, true);
@@ -48,13 +36,9 @@ pub(super) fn finish(env: &SimEnv, shared: &Shared) {
     }
     drop(counter::open(env, shared));
     let engine = opened.engine.clone();
-    if let Err(error) = engine.flush() {
-        shared.complain(|| "flush of the last opening".into(), &error);
-    }
-    write_once_more(shared, &opened);
-    shared.verify(&engine, "of the last opening");
-    shared.judge_reads();
-    shared.with(|state| state.finished = true);
+    let mut batch = WriteBatch::new();
+    opened.push(&mut batch, shared.keys(), 0, None);
+    shared.finish(&engine, batch);
     shared.leave(engine, true);
 }
 
@@ -65,9 +49,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
 
 /// Reads every entry, has the checkers judge them, and starts a new history from them. Returns false if there is a violation.
 fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
-    let backward = shared.with(|state| state.counts.recoveries % 3 == 1);
-    let read = || read_all(shared, opened, backward);
-    let Some(content) = shared.try_again(env, "reading everything", Error::is_corruption, read).flatten() else {
+    let Some(content) = shared.read_all(env, |backward| read_all(shared, opened, backward)) else {
         return false;
     };
     let visible = opened.engine.visible_seq().0;
@@ -120,20 +102,6 @@ fn nothing_is_locked(shared: &Shared, opened: &Opened) {
             }
             Err(error) => shared.complain(|| "get_for_update at the end".into(), &error),
             Ok(_) => {}
-        }
-    }
-}
-
-/// Checks that the recovered database accepts a write and gives it the highest sequence number.
-fn write_once_more(shared: &Shared, opened: &Opened) {
-    let mut batch = WriteBatch::new();
-    opened.push(&mut batch, shared.keys(), 0, None);
-    let index = shared.commit_called(OWN_STEP, vec![(0, None)], 1, Promise::Power);
-    match opened.engine.write_opt(batch, WriteOptions { durability: Some(Durability::Sync) }) {
-        Ok(info) => shared.commit_acknowledged(index, info.seq.0),
-        Err(error) => {
-            shared.complain(|| "the last write".into(), &error);
-            shared.commit_failed(index, &error);
         }
     }
 }
