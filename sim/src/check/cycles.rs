@@ -91,22 +91,17 @@ fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Resu
     };
     for (at, node) in nodes.iter().enumerate() {
         for (key, stamp) in node.reads.iter().flat_map(each_key) {
+            let wrong = |seen: &str, why| format!("{} saw {seen} for key {key}, and {why}", node.name());
             let from = match stamp {
-                Some(stamp) => Some(*writer.get(&(key, stamp)).ok_or_else(|| {
-                    format!(
-                        "{} saw the value of step {} for key {key}, and no commit left it there",
-                        node.name(),
-                        stamp.step
-                    )
-                })?),
+                Some(stamp) => *writer
+                    .get(&(key, stamp))
+                    .ok_or_else(|| wrong(&format!("the value of step {}", stamp.step), "no commit left it there"))?,
                 None => match left_absent(key) {
-                    (from, false) => Some(from.ok_or_else(|| {
-                        format!("{} saw nothing for key {key}, and nobody has deleted it", node.name())
-                    })?),
-                    (_, true) => None,
+                    (from, false) => from.ok_or_else(|| wrong("nothing", "nobody has deleted it"))?,
+                    (_, true) => continue,
                 },
             };
-            if let Some(from) = from.filter(|from| *from != at) {
+            if from != at {
                 keys.entry(key).or_default().reads.push((from, at));
             }
         }
@@ -170,11 +165,9 @@ impl Graph {
                 self.add(*writer, *reader, Why::Wr(*key));
             }
         }
-        loop {
-            if !self.close() {
-                return;
-            }
-            let mut more = false;
+        let mut more = true;
+        while more && self.close() {
+            more = false;
             for (key, of) in keys {
                 for (writer, reader) in &of.reads {
                     for other in of.writers.iter().filter(|other| **other != *writer && **other != *reader) {
@@ -186,9 +179,6 @@ impl Graph {
                         }
                     }
                 }
-            }
-            if !more {
-                return;
             }
         }
     }
@@ -294,29 +284,20 @@ mod tests {
 
     #[test]
     fn a_lost_update_is_a_cycle() {
-        let mut story = Story::default();
-        let (a, b) = (story.begin(1, vec![saw(1, 0)]), story.begin(2, vec![saw(1, 0)]));
-        story.commit(a, &[(1, true)]);
-        story.commit(b, &[(1, true)]);
+        let story = Story::concurrent((saw(1, 0), 1), (saw(1, 0), 1));
         assert!(check(&story).is_err());
     }
 
     #[test]
     fn write_skew_is_a_cycle() {
-        let mut story = Story::default();
-        let (a, b) = (story.begin(1, vec![saw(2, 0)]), story.begin(2, vec![saw(1, 0)]));
-        story.commit(a, &[(1, true)]);
-        story.commit(b, &[(2, true)]);
+        let story = Story::concurrent((saw(2, 0), 1), (saw(1, 0), 2));
         let message = check(&story).unwrap_err();
         assert!(message.contains("step 1") && message.contains("step 2"), "{message}");
     }
 
     #[test]
     fn two_phantoms_are_a_cycle() {
-        let mut story = Story::default();
-        let (a, b) = (story.begin(1, vec![range(0, 9, &[])]), story.begin(2, vec![range(10, 19, &[])]));
-        story.commit(a, &[(15, true)]);
-        story.commit(b, &[(5, true)]);
+        let story = Story::concurrent((range(0, 9, &[]), 15), (range(10, 19, &[]), 5));
         assert!(check(&story).is_err());
     }
 

@@ -64,20 +64,11 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
     let survivors = survivors(history, &line, stop, damages);
 
     let place = |survivors: usize, seq_max: u64| {
-        let target = recovered.content;
+        let (recovered, line) = (recovered.content, &line);
         let (from, to) = history.fading.moments_of_opening();
         // Damage may also affect the recorded time of the clock.
         let moments = (if damages > 0 { 0 } else { from }, to);
-        let mut search = Search {
-            history,
-            recovered: target,
-            moments,
-            line: &line,
-            seq_max,
-            tried: 0,
-            order: Vec::new(),
-            best: None,
-        };
+        let mut search = Search { history, recovered, moments, line, seq_max, tried: 0, order: Vec::new(), best: None };
         let placed = search.place(&unknown, survivors);
         (placed || search.tried >= ARRANGEMENTS_MAX, search.best)
     };
@@ -119,21 +110,19 @@ fn survivors(history: &History, line: &[&Commit], stop: Stop, damages: usize) ->
     if damages == 0 {
         return line.iter().rposition(|commit| promised(commit)).map_or(0, |at| at + 1);
     }
+    let is_synced_before = |commit: &Commit, moment| {
+        history.promise(commit) == Promise::Power && commit.acknowledged().is_some_and(|at| at < moment)
+    };
     // Go back through synced commits that did not overlap in time: damage reaches that far.
     let mut before = u64::MAX;
     for _ in 0..damages.saturating_mul(DAMAGE_COMMITS) {
-        let earlier = line.iter().filter(|commit| {
-            history.promise(commit) == Promise::Power && commit.acknowledged().is_some_and(|at| at < before)
-        });
+        let earlier = line.iter().filter(|commit| is_synced_before(commit, before));
         match earlier.max_by_key(|commit| commit.acknowledged()) {
             Some(commit) => before = commit.called,
             None => return 0,
         }
     }
-    let safe = |commit: &Commit| {
-        history.promise(commit) == Promise::Power && commit.acknowledged().is_some_and(|at| at < before)
-    };
-    line.iter().rposition(|commit| safe(commit)).map_or(0, |at| at + 1)
+    line.iter().rposition(|commit| is_synced_before(commit, before)).map_or(0, |at| at + 1)
 }
 
 /// Tries the possible positions of unanswered commits in the line.
@@ -210,13 +199,8 @@ impl<'a> Search<'a> {
                     self.best = Some(position);
                     return true;
                 }
-                match extra.peek() {
-                    Some((at, commit)) if *at == position => {
-                        content.apply(commit);
-                        extra.next();
-                    }
-                    _ => break,
-                }
+                let Some((_, commit)) = extra.next_if(|(at, _)| *at == position) else { break };
+                content.apply(commit);
             }
             if let Some(commit) = self.line.get(position) {
                 content.apply(commit);

@@ -70,24 +70,15 @@ fn sequence_numbers(history: &History) -> Result<(), Fault> {
     let mut latest_call: Time = 0;
     for commit in &line {
         let Some((first, end)) = commit.seqs() else { continue };
+        let wrong = |what| Err(Fault::Sequence(format!("step {} {what}", commit.step)));
         if first <= last {
-            return Err(Fault::Sequence(format!(
-                "step {} got sequence numbers {first}..={end}, but {last} was taken before",
-                commit.step
-            )));
+            return wrong(format!("got sequence numbers {first}..={end}, but {last} was taken before"));
         }
         if end + 1 - first != commit.operations {
-            let operations = commit.operations;
-            return Err(Fault::Sequence(format!(
-                "step {} of {operations} operations got sequence numbers {first}..={end}",
-                commit.step
-            )));
+            return wrong(format!("of {} operations got sequence numbers {first}..={end}", commit.operations));
         }
         if commit.acknowledged().is_some_and(|at| at < latest_call) {
-            return Err(Fault::Sequence(format!(
-                "step {} got {first}, above a commit that was called only after its acknowledgement",
-                commit.step
-            )));
+            return wrong(format!("got {first}, above a commit that was called only after its acknowledgement"));
         }
         latest_call = latest_call.max(commit.called);
         last = end;
@@ -284,11 +275,8 @@ fn intersect(a: &[Interval], b: &[Interval]) -> Vec<Interval> {
 #[cfg(test)]
 mod tests {
     use super::super::history::Promise;
+    use super::super::txn_history::tests::{range, stamp};
     use super::*;
-
-    fn stamp(step: u32) -> Stamp {
-        Stamp::put(step, 20)
-    }
 
     fn commit(history: &mut History, step: u32, writes: &[(KeyId, bool)], first: u64) {
         let called = history.tick();
@@ -301,16 +289,12 @@ mod tests {
 
     fn view(history: &mut History, found: &[(KeyId, u32)]) {
         let called = history.tick();
+        view_since(history, called, found);
+    }
+
+    fn view_since(history: &mut History, called: Time, found: &[(KeyId, u32)]) {
         let opened = history.tick();
-        let found = found.iter().map(|(key, step)| (*key, stamp(*step))).collect();
-        history.views.push(View {
-            step: 99,
-            called,
-            opened,
-            seq: None,
-            late: false,
-            sights: vec![Sight { start: 0, end: 9, found }],
-        });
+        history.views.push(View { step: 99, called, opened, seq: None, late: false, sights: vec![range(0, 9, found)] });
     }
 
     fn three() -> History {
@@ -341,16 +325,7 @@ mod tests {
             for step in [1, 2] {
                 commit(&mut history, step, &[(1, true), (2, true)], u64::from(step) * 2);
             }
-            let opened = history.tick();
-            let found = found.iter().map(|(key, step)| (*key, stamp(*step))).collect();
-            history.views.push(View {
-                step: 9,
-                called,
-                opened,
-                seq: None,
-                late: false,
-                sights: vec![Sight { start: 0, end: 4, found }],
-            });
+            view_since(&mut history, called, found);
             check(&history)
         };
         assert!(concurrent(&[]).is_ok());

@@ -193,19 +193,13 @@ mod tests {
 
     #[test]
     fn a_lost_update_fails() {
-        let mut story = Story::default();
-        let (a, b) = (story.begin(1, vec![saw(1, 0)]), story.begin(2, vec![saw(1, 0)]));
-        story.commit(a, &[(1, true)]);
-        story.commit(b, &[(1, true)]);
+        let story = Story::concurrent((saw(1, 0), 1), (saw(1, 0), 1));
         assert!(check(&story).unwrap_err().contains("step 2"));
     }
 
     #[test]
     fn write_skew_fails() {
-        let mut story = Story::default();
-        let (a, b) = (story.begin(1, vec![saw(2, 0)]), story.begin(2, vec![saw(1, 0)]));
-        story.commit(a, &[(1, true)]);
-        story.commit(b, &[(2, true)]);
+        let story = Story::concurrent((saw(2, 0), 1), (saw(1, 0), 2));
         assert!(check(&story).is_err());
     }
 
@@ -241,18 +235,16 @@ mod tests {
 
     #[test]
     fn a_commit_without_an_answer_that_nobody_saw_may_have_deleted() {
-        let mut story = Story::default();
-        story.at_once(1, vec![], &[(1, true)]);
-        let lost = story.begin(2, vec![]);
-        story.unanswered(lost, &[(1, false)], true);
-        story.at_once(3, vec![saw(1, 0)], &[(3, true)]);
-        assert_eq!(check(&story), Ok(()));
+        let story = |takes_numbers| {
+            let mut story = Story::default();
+            story.at_once(1, vec![], &[(1, true)]);
+            let lost = story.begin(2, vec![]);
+            story.unanswered(lost, &[(1, false)], takes_numbers);
+            story.at_once(3, vec![saw(1, 0)], &[(3, true)]);
+            story
+        };
+        assert_eq!(check(&story(true)), Ok(()));
         // The commit can only have happened where numbers are free for it.
-        let mut story = Story::default();
-        story.at_once(1, vec![], &[(1, true)]);
-        let lost = story.begin(2, vec![]);
-        story.unanswered(lost, &[(1, false)], false);
-        story.at_once(3, vec![saw(1, 0)], &[(3, true)]);
-        assert!(check(&story).is_err());
+        assert!(check(&story(false)).is_err());
     }
 }

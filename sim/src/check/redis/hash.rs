@@ -2,7 +2,7 @@
 //!
 //! A hash whose last field has expired exists until a command reads it or active expiry removes it.
 
-use super::model::{Call, Code, Collection, Db, ERR, Outcome, Value, number};
+use super::model::{Call, Code, Db, ERR, Outcome, Value, collection, number};
 use super::reply::Reply;
 use std::collections::BTreeMap;
 
@@ -18,19 +18,7 @@ pub struct Field {
     pub expiry: Option<u64>,
 }
 
-impl Collection for Hash {
-    fn of(value: &mut Value) -> Option<&mut Hash> {
-        if let Value::Hash(hash) = value { Some(hash) } else { None }
-    }
-
-    fn into_value(self) -> Value {
-        Value::Hash(self)
-    }
-
-    fn is_empty(&self) -> bool {
-        BTreeMap::is_empty(self)
-    }
-}
+collection!(Hash);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     let work: fn(&mut Hash, Call<'_>) -> Outcome = match name {

@@ -1,23 +1,11 @@
 //! Lists in the model: one vector each.
 
-use super::model::{Call, Code, Collection, Db, ERR, Outcome, Value};
+use super::model::{Call, Code, Db, ERR, Outcome, Value, collection};
 use super::reply::Reply;
 
 type List = Vec<Vec<u8>>;
 
-impl Collection for List {
-    fn of(value: &mut Value) -> Option<&mut List> {
-        if let Value::List(list) = value { Some(list) } else { None }
-    }
-
-    fn into_value(self) -> Value {
-        Value::List(self)
-    }
-
-    fn is_empty(&self) -> bool {
-        Vec::is_empty(self)
-    }
-}
+collection!(List);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     let (key, args) = (call.args.get(1).map_or(&[][..], |key| key), call.args);

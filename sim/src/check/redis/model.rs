@@ -94,6 +94,26 @@ pub(super) trait Collection: Default {
     fn is_empty(&self) -> bool;
 }
 
+/// Implements [`Collection`] for a type that has the name of its variant of [`Value`].
+macro_rules! collection {
+    ($name:ident) => {
+        impl super::model::Collection for $name {
+            fn of(value: &mut Value) -> Option<&mut $name> {
+                if let Value::$name(inner) = value { Some(inner) } else { None }
+            }
+
+            fn into_value(self) -> Value {
+                Value::$name(self)
+            }
+
+            fn is_empty(&self) -> bool {
+                $name::is_empty(self)
+            }
+        }
+    };
+}
+pub(super) use collection;
+
 impl Db {
     /// Returns a key's entry for modification.
     pub(super) fn entry_mut(&mut self, key: &[u8]) -> Option<&mut Entry> {

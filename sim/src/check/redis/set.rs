@@ -1,24 +1,12 @@
 //! Sets in the model: one ordered set each. Where the result is random, the model follows the product's reply if it is legal.
 
-use super::model::{Call, Code, Collection, Db, Outcome, Value};
+use super::model::{Call, Code, Db, Outcome, Value, collection};
 use super::reply::Reply;
 use std::collections::BTreeSet;
 
 type Set = BTreeSet<Vec<u8>>;
 
-impl Collection for Set {
-    fn of(value: &mut Value) -> Option<&mut Set> {
-        if let Value::Set(set) = value { Some(set) } else { None }
-    }
-
-    fn into_value(self) -> Value {
-        Value::Set(self)
-    }
-
-    fn is_empty(&self) -> bool {
-        BTreeSet::is_empty(self)
-    }
-}
+collection!(Set);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     let work: fn(&mut Set, Call<'_>) -> Outcome = match name {

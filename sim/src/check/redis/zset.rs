@@ -1,24 +1,12 @@
 //! Sorted sets in the model: one map from member to score each, sorted on demand.
 
-use super::model::{Call, Code, Collection, Db, ERR, Outcome, Value};
+use super::model::{Call, Code, Db, ERR, Outcome, Value, collection};
 use super::reply::Reply;
 use std::collections::BTreeMap;
 
 pub(super) type Zset = BTreeMap<Vec<u8>, f64>;
 
-impl Collection for Zset {
-    fn of(value: &mut Value) -> Option<&mut Zset> {
-        if let Value::Zset(zset) = value { Some(zset) } else { None }
-    }
-
-    fn into_value(self) -> Value {
-        Value::Zset(self)
-    }
-
-    fn is_empty(&self) -> bool {
-        BTreeMap::is_empty(self)
-    }
-}
+collection!(Zset);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     if ["bzpopmin", "bzpopmax"].contains(&name) {
