@@ -5,7 +5,7 @@
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "drives worlds from the outside")]
 
 use crate::case::Case;
-use crate::profile::Profile;
+use crate::profile::{Profile, Run};
 use crate::shrink::finished;
 use crate::{At, Fault, FaultEvent, FaultPlan, Loss, LossMode, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,8 +68,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, profile: Profile, case: &Case) -> bool {
-        let run = profile.run(case);
+    fn add(&mut self, case: &Case, run: &Run) {
         let Outcome { crashes, incarnations, sim_ns, events, marks, fired, violation, .. } = &run.outcome;
         self.runs += 1;
         self.crash_runs += u64::from(*crashes > 0);
@@ -81,42 +80,15 @@ impl Totals {
         self.sim_ns += sim_ns;
         self.events += events;
         for mark in marks {
-            count(&mut self.marks, mark, 1);
+            *self.marks.entry(mark.clone()).or_default() += 1;
         }
         let kinds: BTreeSet<&'static str> = fired.iter().map(fault_kind).collect();
         for kind in kinds {
-            count(&mut self.faults, kind, 1);
+            *self.faults.entry(kind.into()).or_default() += 1;
         }
         if violation.is_some() {
-            self.failures.push(finished(case, &run));
+            self.failures.push(finished(case, run));
         }
-        violation.is_some()
-    }
-
-    fn merge(&mut self, other: Totals) {
-        self.runs += other.runs;
-        self.crash_runs += other.crash_runs;
-        self.crashes += other.crashes;
-        self.incarnations += other.incarnations;
-        self.recoveries += other.recoveries;
-        self.operations += other.operations;
-        self.unavailable += other.unavailable;
-        self.sim_ns += other.sim_ns;
-        self.events += other.events;
-        for (mark, hits) in other.marks {
-            count(&mut self.marks, &mark, hits);
-        }
-        for (kind, hits) in other.faults {
-            count(&mut self.faults, &kind, hits);
-        }
-        self.failures.extend(other.failures);
-    }
-}
-
-fn count(counts: &mut BTreeMap<String, u64>, name: &str, hits: u64) {
-    match counts.get_mut(name) {
-        Some(known) => *known += hits,
-        None => drop(counts.insert(name.to_owned(), hits)),
     }
 }
 
@@ -187,25 +159,23 @@ fn run_all(
     progress: &mut dyn FnMut(Progress),
 ) -> Totals {
     let start = Instant::now();
-    let (next, done, failures) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let (next, totals) = (AtomicU64::new(0), Mutex::new(Totals::default()));
+    let locked = || totals.lock().expect("no thread panics with the lock");
     let stop = AtomicBool::new(false);
     let work = || {
-        let mut totals = Totals::default();
         while !stop.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
             if number >= of {
                 break;
             }
-            if totals.add(profile, &make(number)) {
-                let failed = failures.fetch_add(1, Ordering::Relaxed) + 1;
-                stop.fetch_or(failed >= campaign.failures_max as u64, Ordering::Relaxed);
-            }
-            done.fetch_add(1, Ordering::Relaxed);
-            stop.fetch_or(campaign.time_max.is_some_and(|max| start.elapsed() > max), Ordering::Relaxed);
+            let case = make(number);
+            let run = profile.run(&case);
+            let mut totals = locked();
+            totals.add(&case, &run);
+            let is_late = campaign.time_max.is_some_and(|max| start.elapsed() > max);
+            stop.fetch_or(is_late || totals.failures.len() >= campaign.failures_max.max(1), Ordering::Relaxed);
         }
-        totals
     };
-    let mut totals = Totals::default();
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..campaign.jobs.max(1)).map(|_| scope.spawn(work)).collect();
         let mut told = Instant::now();
@@ -213,17 +183,17 @@ fn run_all(
             std::thread::sleep(Duration::from_millis(if start.elapsed().as_millis() < 500 { 2 } else { 50 }));
             if told.elapsed() > Duration::from_millis(500) {
                 told = Instant::now();
-                let (done, failures) = (done.load(Ordering::Relaxed), failures.load(Ordering::Relaxed));
+                let totals = locked();
+                let (done, failures) = (totals.runs, totals.failures.len() as u64);
+                drop(totals);
                 progress(Progress { done, of, failures, elapsed: start.elapsed() });
             }
         }
         for worker in workers {
-            match worker.join() {
-                Ok(part) => totals.merge(part),
-                Err(panic) => std::panic::resume_unwind(panic),
-            }
+            worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         }
     });
+    let mut totals = std::mem::take(&mut *locked());
     totals.failures.sort_by_key(|case| case.world.seed);
     totals.took = start.elapsed();
     totals

@@ -10,10 +10,11 @@ use crate::host;
 use crate::scheduler::{Process, Reason};
 use crate::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
 use crate::trace::Event;
-use crate::world::{self, Caller, caller};
+use crate::world::{self, Caller, World, caller};
 use aidb::base::hash::hash64;
 use aidb::env::{Env, Mono, Wall};
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// A handle of the world for the process under test.
@@ -75,9 +76,14 @@ pub(crate) fn clock_restarts(closed: bool) {
     }
 }
 
+/// Returns the world of the caller; `None` outside every world, and in a dying fiber.
+fn live_world() -> Option<Rc<World>> {
+    if let Caller::Fiber(world, _) | Caller::Body(world) = caller() { Some(world) } else { None }
+}
+
 /// See [`SimEnv::tell`].
 pub(crate) fn tell(text: impl FnOnce() -> String) {
-    if let Caller::Fiber(world, _) | Caller::Body(world) = caller() {
+    if let Some(world) = live_world() {
         world.core.borrow_mut().annotate(Event::Told, text);
     }
 }
@@ -131,23 +137,17 @@ impl SimEnv {
 
     /// Returns a number below `n` for the workload, decided by the chooser.
     pub fn below(&self, n: u64) -> u64 {
-        match caller() {
-            Caller::Fiber(world, _) | Caller::Body(world) => world.core.borrow_mut().chooser.below(Stream::Workload, n),
-            Caller::Dying | Caller::Outside => 0,
-        }
+        live_world().map_or(0, |world| world.core.borrow_mut().chooser.below(Stream::Workload, n))
     }
 
     /// Returns 64 random bits for the workload.
     pub fn bits(&self) -> u64 {
-        match caller() {
-            Caller::Fiber(world, _) | Caller::Body(world) => world.core.borrow_mut().chooser.bits(Stream::Workload),
-            Caller::Dying | Caller::Outside => 0,
-        }
+        live_world().map_or(0, |world| world.core.borrow_mut().chooser.bits(Stream::Workload))
     }
 
     /// Adds an event of the workload to hash and trace.
     pub fn note(&self, value: u64, text: impl FnOnce() -> String) {
-        if let Caller::Fiber(world, _) | Caller::Body(world) = caller() {
+        if let Some(world) = live_world() {
             world.core.borrow_mut().event_named(Event::Note, value, 0, text);
         }
     }
@@ -248,15 +248,11 @@ impl Env for SimEnv {
     }
 
     fn rand_u64(&self) -> u64 {
-        match caller() {
-            Caller::Fiber(world, _) | Caller::Body(world) => {
-                let mut core = world.core.borrow_mut();
-                let bits = core.chooser.bits(Stream::Program);
-                core.event(Event::Random, bits, 0);
-                bits
-            }
-            Caller::Dying | Caller::Outside => 0,
-        }
+        let Some(world) = live_world() else { return 0 };
+        let mut core = world.core.borrow_mut();
+        let bits = core.chooser.bits(Stream::Program);
+        core.event(Event::Random, bits, 0);
+        bits
     }
 
     fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<SimJoin> {
@@ -296,7 +292,7 @@ impl Env for SimEnv {
     }
 
     fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        let (Caller::Fiber(world, _) | Caller::Body(world)) = caller() else { return usual };
+        let Some(world) = live_world() else { return usual };
         if let Some(limit) = world.machines.borrow_mut().get(self.process().node).limits.get(name) {
             return *limit;
         }
@@ -330,9 +326,6 @@ impl Env for SimEnv {
     }
 
     fn planted(&self, name: &'static str) -> bool {
-        match caller() {
-            Caller::Fiber(world, _) | Caller::Body(world) => world.planted(name),
-            Caller::Dying | Caller::Outside => false,
-        }
+        live_world().is_some_and(|world| world.planted(name))
     }
 }

@@ -37,6 +37,7 @@ use aidb::env::{DirEntry, Disk, DiskFile, OpenMode, SyncKind};
 use std::cell::RefCell;
 use std::io;
 use std::path::Path;
+use std::rc::Rc;
 
 /// The error numbers of the system: a program sees the same kinds on a real disk.
 const EIO: i32 = if cfg!(windows) { 1117 } else { 5 };
@@ -63,6 +64,15 @@ fn traced_number(error: &io::Error) -> i32 {
 
 fn dead() -> io::Error {
     io::Error::other("the process is gone")
+}
+
+/// Returns the world of a caller that may use a disk.
+fn live_world() -> io::Result<Rc<World>> {
+    match caller() {
+        Caller::Outside => Err(outside_error()),
+        Caller::Dying => Err(dead()),
+        Caller::Body(world) | Caller::Fiber(world, _) => Ok(world),
+    }
 }
 
 /// Hashes `path` with slashes as separators, so that a run has the same hash on every system.
@@ -139,8 +149,13 @@ impl World {
     }
 }
 
+/// Runs a mutating operation whose whole `effect` follows its delay.
+fn mutate<T>(process: Process, effect: impl FnOnce(&World, &Mutation) -> io::Result<T>) -> io::Result<T> {
+    mutate_in_two_steps(process, |_, _| Ok(()), |world, (), mutation| effect(world, mutation))
+}
+
 /// Runs a mutating operation: `begin` before its delay, `effect` after.
-fn mutate<T, B>(
+fn mutate_in_two_steps<T, B>(
     process: Process,
     begin: impl FnOnce(&World, Option<u32>) -> io::Result<B>,
     effect: impl FnOnce(&World, B, &Mutation) -> io::Result<T>,
@@ -221,22 +236,18 @@ impl SimDisk {
         grows: bool,
         change: impl FnOnce(&mut DiskState) -> io::Result<u32>,
     ) -> io::Result<u32> {
-        mutate(
-            self.process,
-            |_, _| Ok(()),
-            |world, (), mutation| {
-                if grows && mutation.no_space(world).is_some_and(|salt| salt.is_multiple_of(2)) {
-                    return Err(no_space());
-                }
-                let inode = change(&mut world.disk(self.process).borrow_mut())?;
-                let names = mix(hash_path(first), second.map_or(0, hash_path));
-                world.core.borrow_mut().event_named(event, u64::from(inode), names, || match second {
-                    Some(second) => format!("{} -> {}", first.display(), second.display()),
-                    None => first.display().to_string(),
-                });
-                Ok(inode)
-            },
-        )
+        mutate(self.process, |world, mutation| {
+            if grows && mutation.no_space(world).is_some_and(|salt| salt.is_multiple_of(2)) {
+                return Err(no_space());
+            }
+            let inode = change(&mut world.disk(self.process).borrow_mut())?;
+            let names = mix(hash_path(first), second.map_or(0, hash_path));
+            world.core.borrow_mut().event_named(event, u64::from(inode), names, || match second {
+                Some(second) => format!("{} -> {}", first.display(), second.display()),
+                None => first.display().to_string(),
+            });
+            Ok(inode)
+        })
     }
 }
 
@@ -279,18 +290,9 @@ impl Disk for SimDisk {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        match caller() {
-            Caller::Outside => return Err(outside_error()),
-            Caller::Dying => return Err(dead()),
-            Caller::Fiber(..) | Caller::Body(_) => {}
-        }
         let mut missing = Vec::new();
         for ancestor in dir.ancestors() {
-            let exists = match caller() {
-                Caller::Fiber(world, _) | Caller::Body(world) => world.disk(self.process).borrow().is_dir(ancestor)?,
-                Caller::Outside | Caller::Dying => return Err(dead()),
-            };
-            if exists {
+            if live_world()?.disk(self.process).borrow().is_dir(ancestor)? {
                 if let Some(parent) = ancestor.parent() {
                     self.sync_dir(parent)?;
                 }
@@ -313,7 +315,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        mutate(
+        mutate_in_two_steps(
             self.process,
             |world, me| {
                 let begun = world.disk(self.process).borrow_mut().begin_sync_dir(dir)?;
@@ -391,24 +393,16 @@ impl DiskFile for SimFile {
         if !self.writable {
             return Err(io::Error::from_raw_os_error(EBADF));
         }
-        mutate(
-            self.process,
-            |_, _| Ok(()),
-            |world, (), mutation| {
-                let (fitting, error) = self.fits(world, bytes.len() as u64, offset, mutation);
-                let written = &bytes[..fitting as usize];
-                world.disk(self.process).borrow_mut().write(self.inode, offset, written);
-                let hash = hash64(written, offset);
-                world.core.borrow_mut().event_named(Event::Write, u64::from(self.inode), hash, || {
-                    format!(
-                        "{} {} bytes at {offset}",
-                        world.disk(self.process).borrow().path_of(self.inode),
-                        written.len()
-                    )
-                });
-                error.map_or(Ok(()), Err)
-            },
-        )
+        mutate(self.process, |world, mutation| {
+            let (fitting, error) = self.fits(world, bytes.len() as u64, offset, mutation);
+            let written = &bytes[..fitting as usize];
+            world.disk(self.process).borrow_mut().write(self.inode, offset, written);
+            let hash = hash64(written, offset);
+            world.core.borrow_mut().event_named(Event::Write, u64::from(self.inode), hash, || {
+                format!("{} {fitting} bytes at {offset}", mutation.disk(world).borrow().path_of(self.inode))
+            });
+            error.map_or(Ok(()), Err)
+        })
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -443,7 +437,7 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self, _kind: SyncKind) -> io::Result<()> {
-        mutate(
+        mutate_in_two_steps(
             self.process,
             |world, me| {
                 let begun = world.disk(self.process).borrow_mut().begin_sync(self.inode);
@@ -459,34 +453,24 @@ impl DiskFile for SimFile {
         if !self.writable {
             return Err(io::Error::from_raw_os_error(EBADF));
         }
-        mutate(
-            self.process,
-            |_, _| Ok(()),
-            |world, (), mutation| {
-                let len = world.disk(self.process).borrow().file_bytes(self.inode);
-                let (fitting, error) =
-                    if bytes > len { self.fits(world, bytes - len, len, mutation) } else { (0, None) };
-                if let Some(error) = error {
-                    let _ = fitting; // Growing succeeds completely or not at all.
-                    return Err(error);
-                }
-                world.disk(self.process).borrow_mut().truncate(self.inode, bytes);
-                world.core.borrow_mut().event_named(Event::Truncate, u64::from(self.inode), bytes, || {
-                    format!("{} to {bytes} bytes", world.disk(self.process).borrow().path_of(self.inode))
-                });
-                Ok(())
-            },
-        )
+        mutate(self.process, |world, mutation| {
+            let len = world.disk(self.process).borrow().file_bytes(self.inode);
+            // Growing succeeds completely or not at all.
+            if bytes > len
+                && let (_, Some(error)) = self.fits(world, bytes - len, len, mutation)
+            {
+                return Err(error);
+            }
+            world.disk(self.process).borrow_mut().truncate(self.inode, bytes);
+            world.core.borrow_mut().event_named(Event::Truncate, u64::from(self.inode), bytes, || {
+                format!("{} to {bytes} bytes", world.disk(self.process).borrow().path_of(self.inode))
+            });
+            Ok(())
+        })
     }
 
     fn len(&self) -> io::Result<u64> {
-        match caller() {
-            Caller::Outside => Err(outside_error()),
-            Caller::Dying => Err(dead()),
-            Caller::Body(world) | Caller::Fiber(world, _) => {
-                Ok(world.disk(self.process).borrow().file_bytes(self.inode))
-            }
-        }
+        Ok(live_world()?.disk(self.process).borrow().file_bytes(self.inode))
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) enum Node {
     Gone,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DiskState {
     pub(super) nodes: Vec<Node>,
     pub(crate) seq: u64,
@@ -84,28 +84,9 @@ pub(crate) struct DiskState {
     pub(crate) ailments: super::ailments::Ailments,
 }
 
-fn kind(kind: io::ErrorKind) -> io::Error {
-    kind.into()
-}
-
 impl DiskState {
     pub(crate) fn new(grows_in_order: bool) -> DiskState {
-        DiskState {
-            nodes: vec![Node::Dir(DirNode::default())],
-            seq: 0,
-            losses: 0,
-            used: 0,
-            incarnation: 0,
-            locks: BTreeMap::new(),
-            unlinked: 0,
-            damage: Vec::new(),
-            history: None,
-            grows_in_order,
-            quota: None,
-            unmounted: None,
-            undeletable: None,
-            ailments: Default::default(),
-        }
+        DiskState { nodes: vec![Node::Dir(DirNode::default())], grows_in_order, ..DiskState::default() }
     }
 
     /// Returns the content that a process reads at `path`, if there is a file.
@@ -164,7 +145,7 @@ impl DiskState {
     fn dir(&self, inode: u32) -> io::Result<&DirNode> {
         match &self.nodes[inode as usize] {
             Node::Dir(dir) => Ok(dir),
-            _ => Err(kind(io::ErrorKind::NotADirectory)),
+            _ => Err(io::ErrorKind::NotADirectory.into()),
         }
     }
 
@@ -200,10 +181,9 @@ impl DiskState {
             match component {
                 Component::RootDir | Component::CurDir => {}
                 Component::Normal(name) => {
-                    at =
-                        *self.dir(at)?.seen.get(self.mounted(at, name)).ok_or_else(|| kind(io::ErrorKind::NotFound))?;
+                    at = *self.dir(at)?.seen.get(self.mounted(at, name)).ok_or(io::ErrorKind::NotFound)?;
                 }
-                Component::ParentDir | Component::Prefix(_) => return Err(kind(io::ErrorKind::InvalidInput)),
+                Component::ParentDir | Component::Prefix(_) => return Err(io::ErrorKind::InvalidInput.into()),
             }
         }
         Ok(at)
@@ -211,28 +191,29 @@ impl DiskState {
 
     /// Returns the directory of `path`, and the last part of its name.
     fn parent<'a>(&self, path: &'a Path) -> io::Result<(u32, &'a OsStr)> {
-        let name = path.file_name().ok_or_else(|| kind(io::ErrorKind::InvalidInput))?;
+        let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let dir = self.find(path.parent().unwrap_or(Path::new("/")))?;
         self.dir(dir)?;
         Ok((dir, self.mounted(dir, name)))
     }
 
-    fn add(&mut self, dir: u32, name: &OsStr, inode: u32) -> u64 {
+    /// Changes the entries that a process sees in `dir`; returns the number of the pending change.
+    fn change_dir(&mut self, dir: u32, change: DirChange) -> u64 {
         let seq = self.next_seq();
         let node = self.dir_mut(dir);
-        node.seen.insert(name.to_owned(), inode);
-        node.pending.push(DirPending { seq, change: DirChange::Add { name: name.to_owned(), inode } });
+        change.apply(&mut node.seen);
+        node.pending.push(DirPending { seq, change });
         seq
     }
 
     fn new_node(&mut self, path: &Path, node: Node) -> io::Result<u32> {
         let (dir, name) = self.parent(path)?;
         if self.dir(dir)?.seen.contains_key(name) {
-            return Err(kind(io::ErrorKind::AlreadyExists));
+            return Err(io::ErrorKind::AlreadyExists.into());
         }
         let inode = u32::try_from(self.nodes.len()).map_err(io::Error::other)?;
         self.nodes.push(node);
-        self.add(dir, name, inode);
+        self.change_dir(dir, DirChange::Add { name: name.to_owned(), inode });
         Ok(inode)
     }
 
@@ -251,7 +232,7 @@ impl DiskState {
                 file.handles += 1;
                 Ok(inode)
             }
-            _ => Err(kind(io::ErrorKind::IsADirectory)),
+            _ => Err(io::ErrorKind::IsADirectory.into()),
         }
     }
 
@@ -286,16 +267,13 @@ impl DiskState {
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<u32> {
         let inode = self.find(path)?;
         if self.undeletable.is_some_and(|dir| path.starts_with(dir)) {
-            return Err(kind(io::ErrorKind::PermissionDenied));
+            return Err(io::ErrorKind::PermissionDenied.into());
         }
         if matches!(self.nodes[inode as usize], Node::Dir(_)) {
-            return Err(kind(io::ErrorKind::IsADirectory));
+            return Err(io::ErrorKind::IsADirectory.into());
         }
         let (dir, name) = self.parent(path)?;
-        let seq = self.next_seq();
-        let node = self.dir_mut(dir);
-        node.seen.remove(name);
-        node.pending.push(DirPending { seq, change: DirChange::Remove { name: name.to_owned(), inode } });
+        self.change_dir(dir, DirChange::Remove { name: name.to_owned(), inode });
         self.unlink(inode);
         Ok(inode)
     }
@@ -304,13 +282,10 @@ impl DiskState {
     pub(super) fn remove_dir(&mut self, path: &Path) -> io::Result<u32> {
         let inode = self.find(path)?;
         if !self.dir(inode)?.seen.is_empty() {
-            return Err(kind(io::ErrorKind::DirectoryNotEmpty));
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         let (dir, name) = self.parent(path)?;
-        let seq = self.next_seq();
-        let node = self.dir_mut(dir);
-        node.seen.remove(name);
-        node.pending.push(DirPending { seq, change: DirChange::Remove { name: name.to_owned(), inode } });
+        self.change_dir(dir, DirChange::Remove { name: name.to_owned(), inode });
         Ok(inode)
     }
 
@@ -322,21 +297,13 @@ impl DiskState {
             return Ok(inode);
         }
         if replaced.is_some_and(|replaced| matches!(self.nodes[replaced as usize], Node::Dir(_))) {
-            return Err(kind(io::ErrorKind::IsADirectory));
+            return Err(io::ErrorKind::IsADirectory.into());
         }
         if from_dir == to_dir {
-            let seq = self.next_seq();
-            let change = DirChange::Rename { from: from_name.to_owned(), to: to_name.to_owned(), inode };
-            let node = self.dir_mut(from_dir);
-            change.apply(&mut node.seen);
-            node.pending.push(DirPending { seq, change });
+            self.change_dir(from_dir, DirChange::Rename { from: from_name.to_owned(), to: to_name.to_owned(), inode });
         } else {
-            let added = self.add(to_dir, to_name, inode);
-            let seq = self.next_seq();
-            let change = DirChange::RemoveMoved { name: from_name.to_owned(), inode, added };
-            let node = self.dir_mut(from_dir);
-            change.apply(&mut node.seen);
-            node.pending.push(DirPending { seq, change });
+            let added = self.change_dir(to_dir, DirChange::Add { name: to_name.to_owned(), inode });
+            self.change_dir(from_dir, DirChange::RemoveMoved { name: from_name.to_owned(), inode, added });
         }
         if let Some(replaced) = replaced {
             self.unlink(replaced);
@@ -348,13 +315,13 @@ impl DiskState {
         let inode = self.find(from)?;
         let (dir, name) = self.parent(to)?;
         if self.dir(dir)?.seen.contains_key(name) {
-            return Err(kind(io::ErrorKind::AlreadyExists));
+            return Err(io::ErrorKind::AlreadyExists.into());
         }
         match &mut self.nodes[inode as usize] {
             Node::File(file) => file.links += 1,
-            _ => return Err(kind(io::ErrorKind::IsADirectory)),
+            _ => return Err(io::ErrorKind::IsADirectory.into()),
         }
-        self.add(dir, name, inode);
+        self.change_dir(dir, DirChange::Add { name: name.to_owned(), inode });
         Ok(inode)
     }
 
@@ -382,7 +349,7 @@ impl DiskState {
             self.file_mut(lock).handles = 0;
         }
         if self.locks.contains_key(&inode) {
-            return Err(kind(io::ErrorKind::WouldBlock));
+            return Err(io::ErrorKind::WouldBlock.into());
         }
         self.locks.insert(inode, self.incarnation);
         Ok(inode)
