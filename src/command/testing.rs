@@ -1,44 +1,95 @@
-//! A test client that counts store accesses, over databases in memory.
+//! Tools of the tests: a store that counts accesses and injects faults, and functions that run requests.
 
-use crate::base::Result;
-use crate::command::db::{Context, Databases, Plan};
-use crate::command::registry::Registry;
+use crate::base::key::ValueKind;
+use crate::base::{Error, Result};
+use crate::command::db::{Batch, Context, Databases, Executed, Plan};
+use crate::command::registry::{Registered, Registry};
 use crate::command::store::{MemoryStore, Position, Store, Walk};
 use crate::command::{COMMANDS, CommandFn};
-use crate::env::StdEnv;
+use crate::env::{Mutex, StdEnv};
 use crate::lsm::{Value, WriteBatch};
 use crate::resp::{Encoder, Protocol};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 static REGISTRY: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(COMMANDS));
 
+/// Splits a request whose words have no spaces.
+pub(super) fn split(request: &str) -> Vec<&[u8]> {
+    request.split(' ').map(str::as_bytes).collect()
+}
+
+/// Finds the command that a request calls, or the error that it gets.
+pub(super) fn called(args: &[&[u8]]) -> Result<&'static Registered<CommandFn>, Vec<u8>> {
+    REGISTRY.get(args[0]).expect("a data command").called(args)
+}
+
+/// Executes a valid request that the batch has planned.
+pub(super) fn execute(batch: &mut Batch<'_, StdEnv>, db: usize, args: &[&[u8]], out: &mut Encoder) -> Executed {
+    let command = called(args).expect("valid");
+    batch.execute(db, command.run, command, args, out)
+}
+
+impl Plan {
+    /// Replaces the planned requests by these, which are valid.
+    pub(super) fn only<'a>(&mut self, requests: &[impl AsRef<[&'a [u8]]>]) -> &mut Plan {
+        self.clear();
+        requests.iter().map(AsRef::as_ref).for_each(|args| self.add(called(args).expect("valid"), args));
+        self
+    }
+}
+
+impl Databases<StdEnv> {
+    /// Runs a valid request in its own batch. Returns the reply.
+    pub(super) fn reply_to(&self, context: Context, db: usize, protocol: Protocol, args: &[&[u8]]) -> Vec<u8> {
+        let (mut plan, mut out) = (Plan::new(), Encoder::new(protocol));
+        let mut batch = self.begin(plan.only(&[args]), context);
+        let _ = execute(&mut batch, db, args, &mut out);
+        batch.commit().expect("a store that works");
+        out.bytes().to_vec()
+    }
+}
+
 /// The cost of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cost {
     pub(super) gets: u64,
     pub(super) walks: u64,
     /// The steps of all scans.
     pub(super) steps: u64,
+    /// All written operations, and the puts and range deletes among them.
     pub(super) writes: u64,
+    pub(super) puts: u64,
+    pub(super) ranges: u64,
     /// Bytes of keys and values written.
     pub(super) bytes: u64,
 }
 
-/// A store in memory that counts its calls.
+/// A store in memory that counts its calls. On request it refuses writes or fails to read. It may have a planted bug.
 #[derive(Default)]
-pub(super) struct Counting {
+pub(super) struct TestStore {
     memory: MemoryStore,
-    counters: [AtomicU64; 5],
+    cost: Mutex<StdEnv, Cost>,
+    is_persistent: bool,
+    bug: &'static str,
+    pub(super) refuses: AtomicBool,
+    /// The number of the next read that fails, counted from 1; 0 for none.
+    pub(super) fails: AtomicU64,
 }
 
-impl Counting {
-    fn count(&self, counter: usize, by: usize) {
-        self.counters[counter].fetch_add(by as u64, Ordering::Relaxed);
+impl TestStore {
+    /// Creates a store that counts as persistent. It has the planted `bug`, unless that is empty.
+    pub(super) fn as_on_disk(bug: &'static str) -> Arc<TestStore> {
+        Arc::new(TestStore { is_persistent: true, bug, ..TestStore::default() })
+    }
+
+    /// Returns the cost since the last call.
+    pub(super) fn take_cost(&self) -> Cost {
+        std::mem::take(&mut self.cost.lock())
     }
 }
 
-struct CountingWalk<'s>(Box<dyn Walk + 's>, &'s Counting);
+struct CountingWalk<'s>(Box<dyn Walk + 's>, &'s TestStore);
 
 impl Walk for CountingWalk<'_> {
     fn key(&self) -> Option<&[u8]> {
@@ -50,7 +101,7 @@ impl Walk for CountingWalk<'_> {
     }
 
     fn next(&mut self) -> Result<()> {
-        self.1.count(2, 1);
+        self.1.cost.lock().steps += 1;
         self.0.next()
     }
 
@@ -59,20 +110,29 @@ impl Walk for CountingWalk<'_> {
     }
 }
 
-impl Store for Counting {
+impl Store for TestStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.count(0, 1);
+        if self.fails.fetch_sub(1, Ordering::Relaxed) == 1 {
+            return Err(Error::io("read", "table".as_ref(), std::io::ErrorKind::Other.into()));
+        }
+        self.cost.lock().gets += 1;
         self.memory.get(key)
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
-        self.count(1, 1);
+        self.cost.lock().walks += 1;
         Ok(Box::new(CountingWalk(self.memory.walk(from, to, backward)?, self)))
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        self.count(3, writes.len());
-        self.count(4, writes.bytes());
+        if self.refuses.load(Ordering::Relaxed) {
+            return Err(Error::io("write", "wal".as_ref(), std::io::ErrorKind::StorageFull.into()));
+        }
+        let count = |kind| writes.iter().filter(|operation| operation.kind == kind).count() as u64;
+        self.cost.lock().writes += writes.len() as u64;
+        self.cost.lock().puts += count(ValueKind::Put);
+        self.cost.lock().ranges += count(ValueKind::RangeDelete);
+        self.cost.lock().bytes += writes.bytes() as u64;
         self.memory.write(writes)
     }
 
@@ -89,28 +149,31 @@ impl Store for Counting {
     }
 
     fn persistent(&self) -> bool {
-        false
+        self.is_persistent
+    }
+
+    fn planted(&self, name: &'static str) -> bool {
+        self.bug == name
     }
 }
 
 /// A client whose requests are counted.
 pub(super) struct Counted {
-    pub(super) store: Arc<Counting>,
+    pub(super) store: Arc<TestStore>,
     pub(super) databases: Databases<StdEnv>,
     pub(super) context: Context,
 }
 
 impl Counted {
     pub(super) fn new() -> Counted {
-        let store = Arc::new(Counting::default());
+        let store = Arc::new(TestStore::default());
         let databases = Databases::open(store.clone(), 2).expect("memory works");
         Counted { store, databases, context: Context { now_ms: 1, seed: 1 } }
     }
 
     /// Runs a request in its own batch. Returns the reply and the cost.
     pub(super) fn run(&mut self, args: &[&[u8]]) -> (Vec<u8>, Cost) {
-        let command = REGISTRY.get(args[0]).expect("known").called(args).expect("valid");
-        self.run_as(command.run, args)
+        self.run_as(called(args).expect("valid").run, args)
     }
 
     /// As [`run`](Self::run), with another function instead of the command's own.
@@ -120,9 +183,8 @@ impl Counted {
 
     /// Runs requests in one batch, each with a function instead of the command's own.
     pub(super) fn batch(&mut self, requests: &[(CommandFn, Vec<&[u8]>)]) -> (Vec<u8>, Cost) {
-        let command = |args: &[&[u8]]| REGISTRY.get(args[0]).expect("known").called(args).expect("valid");
-        let read = || self.store.counters.each_ref().map(|counter| counter.load(Ordering::Relaxed));
-        let before = read();
+        let command = |args: &[&[u8]]| called(args).expect("valid");
+        self.store.take_cost();
         let mut plan = Plan::new();
         requests.iter().for_each(|(_, args)| plan.add(command(args), args));
         let mut batch = self.databases.begin(&mut plan, self.context);
@@ -132,17 +194,20 @@ impl Counted {
         }
         batch.commit().expect("memory works");
         self.context = self.context.next();
-        let after = read();
-        let [gets, walks, steps, writes, bytes] = std::array::from_fn(|at| after[at] - before[at]);
-        (out.bytes().to_vec(), Cost { gets, walks, steps, writes, bytes })
+        (out.bytes().to_vec(), self.store.take_cost())
     }
 
     /// Runs a request of words without spaces, which must succeed.
     pub(super) fn words(&mut self, request: &str) -> (String, Cost) {
-        let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-        let (reply, cost) = self.run(&args);
+        let (reply, cost) = self.run(&split(request));
         assert!(!reply.starts_with(b"-"), "{request}: {}", String::from_utf8_lossy(&reply));
         (String::from_utf8_lossy(&reply).into_owned(), cost)
+    }
+
+    /// As [`words`](Self::words). Returns the gets, the scans, their steps, and the writes.
+    pub(super) fn cost(&mut self, request: &str) -> [u64; 4] {
+        let Cost { gets, walks, steps, writes, .. } = self.words(request).1;
+        [gets, walks, steps, writes]
     }
 
     /// Panics if the databases are inconsistent.

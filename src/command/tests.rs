@@ -2,20 +2,19 @@
 #![allow(clippy::disallowed_methods, reason = "reads scripts of the source tree")]
 
 use crate::base::test_scale::scaled;
-use crate::base::{Error, Result};
 use crate::command::CommandFn;
-use crate::command::db::{Context, Databases, Executed, Plan};
+use crate::command::db::{Batch, Context, Databases, Executed, Maintained, Plan};
 use crate::command::model::format::{Encoding, Zone};
-use crate::command::registry::{Registered, Registry};
-use crate::command::store::{EngineStore, MemoryStore, Position, Store, Walk};
+use crate::command::store::{EngineStore, MemoryStore, Store};
+use crate::command::testing::{TestStore, called, execute, split};
 use crate::env::StdEnv;
-use crate::lsm::{Engine, Options, Value, WriteBatch};
+use crate::lsm::{Engine, Options};
 use crate::resp::{Encoder, Protocol};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 mod details;
 mod events;
@@ -39,13 +38,6 @@ mod zset_costs;
 const START_MS: u64 = 1_750_000_000_000;
 const DATABASES: usize = 16;
 
-static COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(crate::command::COMMANDS));
-
-/// Finds the command that a request calls, or the error that it gets.
-fn called(args: &[&[u8]]) -> Result<&'static Registered<CommandFn>, Vec<u8>> {
-    COMMANDS.get(args[0]).expect("a data command").called(args)
-}
-
 /// A client of databases with its own clock.
 struct Client {
     databases: Databases<StdEnv>,
@@ -64,6 +56,16 @@ fn engine(dir: &tempfile::TempDir) -> Client {
     Client::new(Arc::new(EngineStore::with_cache(engine)))
 }
 
+/// Opens an engine with the default options, and without a cache of records.
+fn plain_engine(dir: &tempfile::TempDir) -> Arc<dyn Store> {
+    Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), Options::default()).expect("a fresh directory")))
+}
+
+/// Returns `front`, followed by `count` times `item` with its number in place of `#`.
+fn numbered(front: &str, count: usize, item: &str) -> String {
+    (0..count).fold(front.to_owned(), |line, number| line + " " + &item.replace('#', &number.to_string()))
+}
+
 impl Client {
     fn new(store: Arc<dyn Store>) -> Client {
         let databases = Databases::open(store, DATABASES).expect("a store that works");
@@ -71,16 +73,11 @@ impl Client {
     }
 
     /// Runs requests as one batch. Returns the reply of each.
-    fn batch(&mut self, requests: &[Vec<Vec<u8>>]) -> Vec<Vec<u8>> {
-        let requests: Vec<Vec<&[u8]>> = requests.iter().map(|args| args.iter().map(Vec::as_slice).collect()).collect();
+    fn batch(&mut self, requests: &[Vec<impl AsRef<[u8]>>]) -> Vec<Vec<u8>> {
+        let requests: Vec<Vec<&[u8]>> = requests.iter().map(|args| args.iter().map(AsRef::as_ref).collect()).collect();
         let selects = |args: &[&[u8]]| args[0].eq_ignore_ascii_case(b"select");
-        self.plan.clear();
-        for args in requests.iter().filter(|args| !selects(args)) {
-            if let Ok(command) = called(args) {
-                self.plan.add(command, args);
-            }
-        }
-        let mut batch = self.databases.begin(&mut self.plan, self.context);
+        let planned: Vec<_> = requests.iter().filter(|args| !selects(args) && called(args).is_ok()).collect();
+        let mut batch = self.databases.begin(self.plan.only(&planned), self.context);
         let mut replies = Vec::new();
         for args in &requests {
             let mut out = Encoder::new(Protocol::Resp2);
@@ -89,10 +86,7 @@ impl Client {
                 out.ok();
             } else {
                 match called(args) {
-                    Ok(command) => {
-                        let came = batch.execute(self.db, command.run, command, args, &mut out);
-                        assert_ne!(came, Executed::Unlocked);
-                    }
+                    Ok(_) => assert_ne!(execute(&mut batch, self.db, args, &mut out), Executed::Unlocked),
                     Err(text) => out.error(text),
                 }
             }
@@ -102,27 +96,50 @@ impl Client {
         replies
     }
 
-    fn run(&mut self, args: &[&str]) -> String {
-        let args = args.iter().map(|arg| arg.as_bytes().to_vec()).collect();
-        Reply::parse(&self.batch(&[args])[0]).render(0)
+    /// Executes a valid request in database 0, and leaves its batch open.
+    fn begin(&mut self, request: &str) -> (Batch<'_, StdEnv>, Executed) {
+        let args = split(request);
+        let mut batch = self.databases.begin(self.plan.only(&[&args]), self.context);
+        let executed = execute(&mut batch, 0, &args, &mut Encoder::new(Protocol::Resp2));
+        (batch, executed)
     }
 
-    fn scan_all(&mut self, options: &[Vec<u8>]) -> Reply {
-        let (mut cursor, mut keys) = (b"0".to_vec(), BTreeSet::new());
-        loop {
-            let request = [vec![b"SCAN".to_vec(), cursor], options.to_vec()].concat();
-            let Reply::Array(mut parts) = Reply::parse(&self.batch(&[request])[0]) else {
-                panic!("SCAN replies an array")
-            };
-            let (Some(Reply::Array(found)), Some(Reply::Bulk(next))) = (parts.pop(), parts.pop()) else {
-                panic!("SCAN replies a cursor and keys")
-            };
-            keys.extend(found);
-            if next == b"0" {
-                return Reply::Array(keys.into_iter().collect());
-            }
-            cursor = next;
+    fn reply_to(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
+        Reply::parse(&self.batch(&[args.iter().map(AsRef::as_ref).collect::<Vec<_>>()])[0])
+    }
+
+    fn reply(&mut self, request: &str) -> Reply {
+        self.reply_to(&split(request))
+    }
+
+    fn run(&mut self, args: &[&str]) -> String {
+        self.reply_to(args).render(0)
+    }
+
+    /// Runs requests that are separated by semicolons, each in its own batch. Returns the last reply.
+    fn run_all(&mut self, requests: &str) -> String {
+        requests.split(';').fold(String::new(), |_, request| self.reply(request).render(0))
+    }
+
+    fn remove_expired(&mut self, limit: usize) -> Maintained {
+        self.databases.remove_expired(&mut self.plan, self.context, limit, &mut |_| {}).expect("a store that works")
+    }
+
+    /// Runs a scan to its end, and calls `before` ahead of each request. Returns the pages.
+    fn scan(&mut self, command: &str, options: &str, mut before: impl FnMut(&mut Client, usize)) -> Vec<Vec<Reply>> {
+        let (mut cursor, mut pages) = (b"0".to_vec(), Vec::new());
+        while pages.is_empty() || cursor != b"0" {
+            before(self, pages.len());
+            let reply = self.reply_to(&[words(command), vec![cursor], words(options)].concat());
+            let [next, page] = <[Reply; 2]>::try_from(reply.into_array()).expect("a cursor and a page");
+            cursor = next.into_bulk();
+            pages.push(page.into_array());
         }
+        pages
+    }
+
+    fn scan_keys(&mut self, options: &str) -> BTreeSet<Reply> {
+        self.scan("SCAN", options, |_, _| ()).into_iter().flatten().collect()
     }
 
     fn check(&mut self) {
@@ -175,6 +192,16 @@ impl Reply {
         }
     }
 
+    fn into_array(self) -> Vec<Reply> {
+        let Reply::Array(replies) = self else { panic!("an array, not {self:?}") };
+        replies
+    }
+
+    fn into_bulk(self) -> Vec<u8> {
+        let Reply::Bulk(bytes) = self else { panic!("a string, not {self:?}") };
+        bytes
+    }
+
     fn render(&self, depth: usize) -> String {
         let indent = "  ".repeat(depth);
         match self {
@@ -190,19 +217,8 @@ impl Reply {
 }
 
 fn quote(bytes: &[u8]) -> String {
-    let inner: String = bytes
-        .iter()
-        .map(|&byte| match byte {
-            b'"' => "\\\"".to_owned(),
-            b'\\' => "\\\\".to_owned(),
-            b'\n' => "\\n".to_owned(),
-            b'\r' => "\\r".to_owned(),
-            b'\t' => "\\t".to_owned(),
-            b' '..=b'~' => char::from(byte).to_string(),
-            _ => format!("\\x{byte:02x}"),
-        })
-        .collect();
-    format!("\"{inner}\"")
+    // Scripts do not escape single quotes.
+    format!("\"{}\"", bytes.escape_ascii()).replace("\\'", "'")
 }
 
 /// Splits a script's line into words; `"..."` is one word, with escapes.
@@ -252,15 +268,12 @@ fn replay(client: &mut Client, script: &str) -> String {
             client.context.now_ms += millis.parse::<u64>().expect("milliseconds");
             out.push_str(&format!("{line}\n"));
         } else if let Some(options) = line.strip_prefix("@scan") {
-            let reply = client.scan_all(&words(options));
+            let reply = Reply::Array(Vec::from_iter(client.scan_keys(options)));
             out.push_str(&format!("{line}\n{}", reply.render(0)));
         } else if let Some(command) = line.strip_prefix("> ") {
-            let mut args = words(command);
+            let args = words(command);
             let sorted = args[0] == b"sort";
-            if sorted {
-                args.remove(0);
-            }
-            let mut reply = Reply::parse(&client.batch(&[args])[0]);
+            let mut reply = client.reply_to(&args[usize::from(sorted)..]);
             if let Reply::Array(elements) = &mut reply
                 && sorted
             {
@@ -297,9 +310,10 @@ fn assert_same(path: &std::path::Path, expected: &str, found: &str) {
     assert_eq!(expected.lines().count(), found.lines().count(), "{}", path.display());
 }
 
-fn scripts_hold(new: impl Fn() -> Client) {
+fn scripts_hold(new: impl Fn(&tempfile::TempDir) -> Client) {
     for (path, script) in scripts() {
-        let mut client = new();
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut client = new(&dir);
         assert_same(&path, &script, &replay(&mut client, &script));
         client.check();
     }
@@ -307,21 +321,12 @@ fn scripts_hold(new: impl Fn() -> Client) {
 
 #[test]
 fn scripts_give_the_replies_of_redis_in_memory() {
-    scripts_hold(memory);
+    scripts_hold(|_| memory());
 }
 
 #[test]
 fn scripts_give_the_replies_of_redis_on_the_engine() {
-    let dirs = tempfile::tempdir().expect("a temporary directory");
-    let dir = tempfile::tempdir_in(dirs.path()).expect("a temporary directory");
-    let mut number = 0;
-    for (path, script) in scripts() {
-        number += 1;
-        let dir = tempfile::Builder::new().prefix(&number.to_string()).tempdir_in(dir.path()).expect("a directory");
-        let mut client = engine(&dir);
-        assert_same(&path, &script, &replay(&mut client, &script));
-        client.check();
-    }
+    scripts_hold(engine);
 }
 
 #[derive(Debug, Clone)]
@@ -497,35 +502,20 @@ fn step() -> impl Strategy<Value = Step> {
 impl Client {
     fn step(&mut self, step: &Step) -> Vec<Vec<u8>> {
         match step {
-            Step::Batch(requests) => {
-                let bytes = |args: &Vec<String>| args.iter().map(|arg| arg.clone().into_bytes()).collect();
-                self.batch(&requests.iter().map(bytes).collect::<Vec<_>>())
-            }
-            Step::Sleep(millis) => {
-                self.context.now_ms += millis;
-                Vec::new()
-            }
-            Step::Maintain(limit) => {
-                self.databases
-                    .remove_expired(&mut self.plan, self.context, *limit, &mut |_| {})
-                    .expect("a store that works");
-                Vec::new()
-            }
+            Step::Batch(requests) => return self.batch(requests),
+            Step::Sleep(millis) => self.context.now_ms += millis,
+            Step::Maintain(limit) => _ = self.remove_expired(*limit),
         }
+        Vec::new()
     }
 
     /// Compares the counters with a full scan, once no expired key is left.
     fn check_sizes(&mut self) {
-        while self
-            .databases
-            .remove_expired(&mut self.plan, self.context, 1000, &mut |_| {})
-            .expect("a store that works")
-            .more
-        {}
+        while self.remove_expired(1000).more {}
         self.check();
         for db in 0..DATABASES {
             self.db = db;
-            let Reply::Array(keys) = self.scan_all(&[]) else { unreachable!("scan_all returns an array") };
+            let keys = self.scan_keys("");
             assert_eq!(self.run(&["DBSIZE"]), format!(":{}\n", keys.len()));
         }
     }
@@ -580,21 +570,11 @@ fn a_scan_returns_what_stays_whatever_comes_and_goes() {
     for number in 0..500 {
         client.run(&["SET", &format!("stays:{number}"), "v"]);
     }
-    let (mut cursor, mut seen, mut calls) = ("0".to_owned(), BTreeSet::new(), 0);
-    loop {
-        client.run(&["SET", &format!("comes:{calls}"), "v"]);
-        client.run(&["DEL", &format!("comes:{}", calls / 2)]);
-        let request = ["SCAN", &cursor, "COUNT", "7"].map(|word| word.as_bytes().to_vec()).to_vec();
-        let Reply::Array(parts) = Reply::parse(&client.batch(&[request])[0]) else { panic!("SCAN replies an array") };
-        let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else { panic!("a cursor and keys") };
-        assert!(keys.len() <= 8, "{} keys for COUNT 7", keys.len());
-        seen.extend(keys.iter().cloned());
-        calls += 1;
-        cursor = String::from_utf8_lossy(next).into_owned();
-        if cursor == "0" {
-            break;
-        }
-    }
+    let pages = client.scan("SCAN", "COUNT 7", |client, calls| {
+        client.run_all(&format!("SET comes:{calls} v;DEL comes:{}", calls / 2));
+    });
+    pages.iter().for_each(|keys| assert!(keys.len() <= 8, "{} keys for COUNT 7", keys.len()));
+    let seen = pages.concat();
     for number in 0..500 {
         assert!(seen.contains(&Reply::Bulk(format!("stays:{number}").into_bytes())), "stays:{number}");
     }
@@ -604,12 +584,7 @@ fn a_scan_returns_what_stays_whatever_comes_and_goes() {
 fn everything_is_there_again_after_reopening() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut client = engine(&dir);
-    client.run(&["MSET", "a", "1", "b", "2"]);
-    client.run(&["SET", "c", "3", "PX", "1000"]);
-    client.run(&["SWAPDB", "0", "5"]);
-    client.run(&["SET", "d", "4"]);
-    client.run(&["FLUSHDB"]);
-    client.run(&["SET", "e", "5"]);
+    client.run_all("MSET a 1 b 2;SET c 3 PX 1000;SWAPDB 0 5;SET d 4;FLUSHDB;SET e 5");
     drop(client);
     let mut client = engine(&dir);
     assert_eq!(client.databases.size(0), (1, 0));
@@ -630,48 +605,31 @@ fn a_flush_leaves_nothing_in_the_store() {
     }
     client.run(&["FLUSHALL"]);
     assert_eq!(client.run(&["DBSIZE"]), ":0\n");
-    let left =
-        |client: &Client| client.databases.store().walk(&[1], &[255], false).expect("memory works").key().is_some();
-    assert!(!left(&client));
+    assert!(client.databases.store().walk(&[1], &[255], false).expect("memory works").key().is_none());
     client.check();
 }
 
 /// Counts the searches of maintenance in the store.
 #[test]
 fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due() {
-    let store = Arc::new(Refusing::default());
+    let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
     for number in 0..250 {
         client.run(&["SET", &format!("k{number}"), "v", "PX", "10"]);
     }
     client.run(&["SET", "later", "v", "PX", "1000"]);
     client.context.now_ms += 10;
-    let mut removed = Vec::new();
-    loop {
-        let done =
-            client.databases.remove_expired(&mut client.plan, client.context, 100, &mut |_| {}).expect("memory works");
-        removed.push(done.expired);
-        if !done.more {
-            break;
-        }
-    }
-    assert_eq!(removed, [100, 100, 50]);
-    let walks = store.walks.load(Ordering::Relaxed);
+    let rounds = [(); 3].map(|()| client.remove_expired(100)).map(|done| (done.expired, done.more));
+    assert_eq!(rounds, [(100, true), (100, true), (50, false)]);
+    store.take_cost();
     for _ in 0..100 {
         client.context.now_ms += 1;
-        client.databases.remove_expired(&mut client.plan, client.context, 100, &mut |_| {}).expect("memory works");
+        client.remove_expired(100);
     }
-    assert_eq!(store.walks.load(Ordering::Relaxed), walks, "nothing is due");
+    assert_eq!(store.take_cost().walks, 0, "nothing is due");
     client.run(&["SET", "sooner", "v", "PX", "5"]);
     client.context.now_ms += 5;
-    assert_eq!(
-        client
-            .databases
-            .remove_expired(&mut client.plan, client.context, 100, &mut |_| {})
-            .expect("memory works")
-            .expired,
-        1
-    );
+    assert_eq!(client.remove_expired(100).expired, 1);
     client.check();
 }
 
@@ -686,61 +644,9 @@ fn a_failing_command_leaves_nothing_of_itself() {
     client.check();
 }
 
-/// A store in memory that counts as persistent and records scans. On request it refuses writes or fails to read. It may have a planted bug.
-#[derive(Default)]
-struct Refusing {
-    memory: MemoryStore,
-    refuses: AtomicBool,
-    /// The number of the next read that fails, counted from 1; 0 for none.
-    fails: AtomicU64,
-    walks: AtomicU64,
-    bug: &'static str,
-}
-
-impl Store for Refusing {
-    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        if self.fails.fetch_sub(1, Ordering::Relaxed) == 1 {
-            return Err(Error::io("read", "table".as_ref(), std::io::ErrorKind::Other.into()));
-        }
-        self.memory.get(key)
-    }
-
-    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
-        self.walks.fetch_add(1, Ordering::Relaxed);
-        self.memory.walk(from, to, backward)
-    }
-
-    fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        if self.refuses.load(Ordering::Relaxed) {
-            return Err(Error::io("write", "wal".as_ref(), std::io::ErrorKind::StorageFull.into()));
-        }
-        self.memory.write(writes)
-    }
-
-    fn sync_to(&self, position: Position) -> Result<()> {
-        self.memory.sync_to(position)
-    }
-
-    fn sync(&self) -> Result<()> {
-        self.memory.sync()
-    }
-
-    fn freeze(&self) -> Result<Arc<dyn Store>> {
-        self.memory.freeze()
-    }
-
-    fn persistent(&self) -> bool {
-        true
-    }
-
-    fn planted(&self, name: &'static str) -> bool {
-        self.bug == name
-    }
-}
-
 #[test]
 fn maintenance_deletes_an_unfinished_load_once_the_store_takes_writes() {
-    let store = Arc::new(Refusing::default());
+    let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
     let records = || store.walk(&[Zone::Record as u8], &[Zone::Record as u8 + 1], false).unwrap().key().is_some();
     let mut loading = client.databases.begin_loading(client.context).unwrap();
@@ -750,40 +656,33 @@ fn maintenance_deletes_an_unfinished_load_once_the_store_takes_writes() {
     drop(loading);
     for refuses in [true, false] {
         store.refuses.store(refuses, Ordering::Relaxed);
-        client.databases.remove_expired(&mut client.plan, client.context, 100, &mut |_| {}).unwrap();
+        client.remove_expired(100);
         assert_eq!((records(), client.databases.check().unwrap()), (refuses, Vec::new()));
     }
 }
 
 #[test]
 fn a_refused_commit_changes_nothing_and_takes_its_replies_back() {
-    let store = Arc::new(Refusing::default());
+    let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
     client.run(&["SET", "a", "1", "EX", "100"]);
     let full = "-MISCONF Errors writing to storage: cannot write wal: no storage space\r\n";
-    let cases: [(&[&[&str]], &str); 3] = [
-        (
-            &[&["GET", "a"], &["SET", "a", "2"], &["GET", "a"], &["SET", "b", "3"]],
-            &format!("$1\r\n1\r\n{full}+PONG\r\n{full}{full}"),
-        ),
-        (&[&["SWAPDB", "0", "1"], &["DBSIZE"]], &format!("{full}+PONG\r\n{full}")),
-        (&[&["SET", "c", "1"], &["FLUSHALL"]], &format!("{full}+PONG\r\n{full}")),
+    let cases = [
+        ("GET a;SET a 2;GET a;SET b 3", format!("$1\r\n1\r\n{full}+PONG\r\n{full}{full}")),
+        ("SWAPDB 0 1;DBSIZE", format!("{full}+PONG\r\n{full}")),
+        ("SET c 1;FLUSHALL", format!("{full}+PONG\r\n{full}")),
     ];
     store.refuses.store(true, Ordering::Relaxed);
     for (requests, expected) in cases {
-        let requests: Vec<Vec<&[u8]>> =
-            requests.iter().map(|args| args.iter().map(|arg| arg.as_bytes()).collect()).collect();
+        let requests: Vec<_> = requests.split(';').map(split).collect();
         let mut out = Encoder::new(Protocol::Resp2);
-        client.plan.clear();
-        requests.iter().for_each(|args| client.plan.add(called(args).expect("valid"), args));
-        let mut batch = client.databases.begin(&mut client.plan, client.context);
+        let mut batch = client.databases.begin(client.plan.only(&requests), client.context);
         let middle = requests.len() / 2;
         for (at, args) in requests.iter().enumerate() {
             if at == middle {
                 out.simple("PONG");
             }
-            let command = called(args).expect("valid");
-            let _ = batch.execute(0, command.run, command, args, &mut out);
+            let _ = execute(&mut batch, 0, args, &mut out);
         }
         batch.commit().expect_err("the store refuses").rewrite(&mut out);
         assert_eq!(String::from_utf8_lossy(out.bytes()), expected);
@@ -797,7 +696,7 @@ fn a_refused_commit_changes_nothing_and_takes_its_replies_back() {
 
 #[test]
 fn sessions_on_many_threads_lose_no_update() {
-    let databases = Databases::<StdEnv>::open(Arc::new(Refusing::default()), DATABASES).expect("memory works");
+    let databases = Databases::<StdEnv>::open(TestStore::as_on_disk(""), DATABASES).expect("memory works");
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
             let databases = &databases;
@@ -812,14 +711,11 @@ fn sessions_on_many_threads_lose_no_update() {
                         vec![b"DEL", if round % 3 == 0 { own.as_bytes() } else { b"none" }],
                         if round % 100 == 99 { vec![b"SWAPDB", b"1", b"2"] } else { vec![b"DBSIZE"] },
                     ];
-                    plan.clear();
-                    let commands = requests.iter().map(|args| called(args).expect("valid"));
-                    commands.clone().zip(&requests).for_each(|(command, args)| plan.add(command, args));
                     let context = Context { now_ms: START_MS + round, seed: round };
-                    let mut batch = databases.begin(&mut plan, context);
+                    let mut batch = databases.begin(plan.only(&requests), context);
                     let mut out = Encoder::new(Protocol::Resp2);
-                    for (command, args) in commands.zip(&requests) {
-                        let _ = batch.execute(0, command.run, command, args, &mut out);
+                    for args in &requests {
+                        let _ = execute(&mut batch, 0, args, &mut out);
                     }
                     batch.commit().expect("memory works");
                     if round % 10 == 0 {

@@ -3,6 +3,7 @@
 use super::keys::{Begin, Find, KeySpec, OnKey};
 use super::syntax::{Kind, parse};
 use super::*;
+use crate::command::testing::split;
 
 type Run = fn() -> u32;
 type Command = super::Command<Run>;
@@ -50,10 +51,6 @@ fn registry() -> Registry<Run> {
     Registry::new(&[FAMILY])
 }
 
-fn words(request: &str) -> Vec<&[u8]> {
-    request.split(' ').map(str::as_bytes).collect()
-}
-
 #[test]
 fn a_command_is_found_in_any_case() {
     let registry = registry();
@@ -98,7 +95,7 @@ fn arity_follows_from_the_syntax() {
 fn a_request_calls_a_command_or_a_subcommand() {
     let registry = registry();
     let called = |request: &str| {
-        let args = words(request);
+        let args = split(request);
         let called = registry.get(args[0]).expect("known").called(&args);
         called.map(|called| (called.run)()).map_err(|text| String::from_utf8(text).unwrap())
     };
@@ -113,14 +110,10 @@ fn a_request_calls_a_command_or_a_subcommand() {
 fn keys_are_found_by_position() {
     let registry = registry();
     let keys = |request: &str| {
-        let args = words(request);
+        let args = split(request);
         let mut found = Vec::new();
-        registry
-            .get(args[0])
-            .expect("known")
-            .called(&args)
-            .expect("valid")
-            .key_positions(&args, &mut |at| found.push(at));
+        let command = registry.get(args[0]).expect("known").called(&args).expect("valid");
+        command.key_positions(&args, &mut |at| found.push(at));
         found
     };
     assert_eq!(keys("hset k f v"), [1]);
@@ -173,7 +166,7 @@ fn key_specs_follow_from_positions_and_uses() {
     assert_eq!([range(b"bitop"), range(b"blpop"), range(b"zunion")], [(2, -1, 1), (1, -2, 1), (0, 0, 0)]);
     assert_eq!([range(b"zunionstore"), range(b"sort"), range(b"quit")], [(1, 1, 1), (1, 1, 1), (0, 0, 0)]);
     let mut uses = Vec::new();
-    registry.get(b"bitop").expect("known").key_uses(&words("bitop or d a b"), &mut |at, what| uses.push((at, what)));
+    registry.get(b"bitop").expect("known").key_uses(&split("bitop or d a b"), &mut |at, what| uses.push((at, what)));
     assert_eq!(uses, [(2, "OW update"), (3, "RO access"), (4, "RO access")]);
 }
 

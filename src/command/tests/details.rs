@@ -6,10 +6,6 @@ use crate::command::testing::Counted;
 use crate::command::transfer::dump;
 use crate::replication::ReplicationId;
 
-fn numbered(front: &str, count: usize, item: &str) -> String {
-    (0..count).fold(front.to_owned(), |line, number| line + " " + &item.replace('#', &number.to_string()))
-}
-
 #[test]
 fn the_last_member_of_a_large_collection_may_be_named_twice() {
     let dir = tempfile::tempdir().unwrap();

@@ -4,18 +4,15 @@ use super::*;
 use crate::command::db::Class;
 
 /// Returns the events of a request, and the keys that it has changed for watchers and caching clients.
-fn told(databases: &Databases<StdEnv>, plan: &mut Plan, context: Context, request: &str) -> String {
-    let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-    let mut out = Encoder::new(Protocol::Resp2);
-    let Ok(command) = called(&args) else { return String::new() };
-    plan.clear();
-    plan.add(command, &args);
-    let mut batch = databases.begin(plan, context);
-    let came = batch.execute(0, command.run, command, &args, &mut out);
+fn told(client: &mut Client, request: &str) -> String {
+    if called(&split(request)).is_err() {
+        return String::new();
+    }
+    let (batch, came) = client.begin(request);
     assert_ne!(came, Executed::Unlocked, "{request}");
     batch.commit().expect("memory works");
     let (mut text, mut modified) = (String::new(), BTreeSet::new());
-    for change in plan.changes() {
+    for change in client.plan.changes() {
         let key = String::from_utf8_lossy(change.key);
         let db = if change.db == 0 { String::new() } else { format!("db{}:", change.db) };
         if !change.event.is_empty() {
@@ -35,15 +32,13 @@ fn told(databases: &Databases<StdEnv>, plan: &mut Plan, context: Context, reques
 #[test]
 fn events_and_changes_are_those_of_redis() {
     let script = include_str!("../../../corpus/scripts/events.txt");
-    let databases =
-        Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), DATABASES).expect("memory works");
-    databases.record_all_events(true);
-    let (mut plan, mut context) = (Plan::new(), Context { now_ms: START_MS, seed: 1 });
+    let mut client = memory();
+    client.databases.record_all_events(true);
     let mut wrong = Vec::new();
     for part in script.split("> ").skip(1) {
         let (request, expected) = part.split_once('\n').expect("a line for each request");
-        context = context.next();
-        let found = told(&databases, &mut plan, context, request);
+        client.context = client.context.next();
+        let found = told(&mut client, request);
         if found != expected {
             wrong.push(format!("{request}\n  Redis: {expected:?}\n  here:  {found:?}"));
         }

@@ -35,16 +35,14 @@ const WRITES: &[&str] = &[
 ];
 
 fn fill(client: &mut Client) {
-    let line =
-        |front: &str, each: fn(usize) -> String| words(&(0..600).map(each).fold(front.to_owned(), |a, b| a + &b));
     let entries: Vec<_> = (1..=600).map(|id| words(&format!("XADD x {id}-0 f v"))).collect();
     client.batch(&entries);
     client.batch(&[
-        line("RPUSH l", |n| format!(" m{n}")),
-        line("HSET h", |n| format!(" m{n} v")),
-        line("SADD s", |n| format!(" m{n}")),
-        line("ZADD z", |n| format!(" {n} m{n}")),
-        line("SET t ", |n| format!("{n:040}")),
+        words(&numbered("RPUSH l", 600, "m#")),
+        words(&numbered("HSET h", 600, "m# v")),
+        words(&numbered("SADD s", 600, "m#")),
+        words(&numbered("ZADD z", 600, "# m#")),
+        words(&(0..600).fold("SET t ".to_owned(), |line, n| line + &format!("{n:040}"))),
         words("XGROUP CREATE x g 0"),
     ]);
 }
@@ -67,9 +65,7 @@ fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSna
     let first = if is_dropped { "keep" } else { "undo" };
     let args: Vec<&[u8]> = [&first].into_iter().chain(lines).map(|line| line.as_bytes()).collect();
     let exclusive = called(&[b"flushall"]).expect("valid");
-    client.plan.clear();
-    client.plan.add(exclusive, &[b"flushall"]);
-    let mut batch = client.databases.begin(&mut client.plan, client.context);
+    let mut batch = client.databases.begin(client.plan.only(&[split("flushall")]), client.context);
     let mut out = Encoder::new(Protocol::Resp2);
     assert_eq!(batch.execute(0, calls_and_undoes, exclusive, &args, &mut out), Executed::Done);
     assert!(!out.bytes().starts_with(b"-"), "{lines:?}");

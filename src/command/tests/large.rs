@@ -6,8 +6,7 @@ const FIELDS: usize = 300;
 
 /// Executes one request, given as words.
 fn ask(client: &mut Client, line: &str) -> String {
-    let request = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
-    String::from_utf8_lossy(&client.batch(&[request]).concat()).into_owned()
+    String::from_utf8_lossy(&client.batch(&[split(line)]).concat()).into_owned()
 }
 
 /// Adds 3 MB by requests in which `#` is a number and `@` a value that ends with it.
@@ -45,16 +44,10 @@ fn copy_and_move_take_values_beyond_the_limit_of_a_command() {
 fn parts_of_a_copy_without_a_commit_are_deleted() {
     for restarts in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let store = Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap()));
+        let store = plain_engine(&dir);
         let mut client = Client::new(store.clone());
         fill(&mut client, "HSET large # @");
-        let args: [&[u8]; 3] = [b"COPY", b"large", b"second"];
-        let copy = called(&args).unwrap();
-        client.plan.clear();
-        client.plan.add(copy, &args);
-        let mut batch = client.databases.begin(&mut client.plan, client.context);
-        assert_eq!(batch.execute(0, copy.run, copy, &args, &mut Encoder::new(Protocol::Resp2)), Executed::Done);
-        drop(batch);
+        assert_eq!(client.begin("COPY large second").1, Executed::Done);
         if restarts {
             client = Client::new(store);
         }
@@ -70,9 +63,7 @@ fn a_stored_sort_of_a_set_does_not_depend_on_its_layout() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
     let [one, other] = ["b c a", "c a b"].map(|members| {
-        for request in ["DEL s", &format!("SADD s {members}"), "SORT s BY none* ALPHA STORE t"] {
-            ask(client, request);
-        }
+        client.run_all(&format!("DEL s;SADD s {members};SORT s BY none* ALPHA STORE t"));
         ask(client, "LRANGE t 0 -1")
     });
     assert!(one == other && one.starts_with("*3"), "{one} {other}");
@@ -140,20 +131,15 @@ fn a_scan_passes_few_tombstones_in_one_call() {
         ("ZADD z 1 #", "ZREM z", "ZSCAN z"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let client = &mut Client::new(Arc::new(EngineStore::new(
-            Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap(),
-        )));
+        let client = &mut Client::new(plain_engine(&dir));
         let names: Vec<String> = (0..ADDED).map(|at| format!("name:{at}")).collect();
         names.iter().for_each(|name| drop(ask(client, &add.replace('#', name))));
         ask(client, &format!("{remove} {}", names[3..].join(" ")));
-        let (mut cursor, mut calls, mut found) = ("0".to_owned(), 0, Vec::new());
-        while calls == 0 || cursor != "0" {
-            let reply = ask(client, &format!("{scan} {cursor}"));
-            found.extend(reply.lines().filter(|line| line.starts_with("name:")).map(str::to_owned));
-            (cursor, calls) = (reply.lines().nth(2).unwrap().to_owned(), calls + 1);
-        }
+        let pages = client.scan(scan, "", |_, _| ());
+        let all = pages.concat().into_iter().map(|item| String::from_utf8(item.into_bulk()).unwrap());
+        let mut found: Vec<_> = all.filter(|item| item.starts_with("name:")).collect();
         found.sort();
         assert_eq!(found, names[..3], "{scan}");
-        assert_eq!(calls, ADDED.div_ceil(320), "{scan}");
+        assert_eq!(pages.len(), ADDED.div_ceil(320), "{scan}");
     }
 }

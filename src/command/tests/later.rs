@@ -5,16 +5,12 @@ use super::*;
 use crate::command::Replayer;
 use crate::persistence::append_only::{Replay, load_aof};
 
-fn run_all(client: &mut Client, requests: &str) -> String {
-    requests.split(';').map(|request| client.run(&request.split(' ').collect::<Vec<_>>())).last().unwrap()
-}
-
 /// Returns the logged commands of the last request, without those of a transaction.
 fn logged_as(before: &str, request: &[&[u8]]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut client = logged(&dir, 5000);
-    run_all(&mut client, &format!("{before};SET mark 1"));
-    client.batch(&[request.iter().map(|word| word.to_vec()).collect()]);
+    client.run_all(&format!("{before};SET mark 1"));
+    client.batch(&[request.to_vec()]);
     drop(client);
     let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
     let log = log.iter().map(|command| command.join(" ")).skip_while(|command| command != "SET mark 1").skip(1);
@@ -45,7 +41,7 @@ fn the_log_has_only_commands_of_redis_7() {
         (STREAM, "XADD x MAXLEN ~ 0 * a 1", "XADD x 5000-0 a 1;XTRIM x MAXLEN 0"),
         (STREAM, "XREADGROUP GROUP g c CLAIM 0 STREAMS x >", "XCLAIM x g c 0 2-0 TIME 5000 RETRYCOUNT 2 FORCE JUSTID"),
     ] {
-        assert_eq!(logged_as(before, &request.split(' ').map(str::as_bytes).collect::<Vec<_>>()), expected);
+        assert_eq!(logged_as(before, &split(request)), expected);
     }
 }
 
@@ -64,11 +60,11 @@ fn restored_keys_are_logged_for_every_replica() {
 #[test]
 fn idle_entries_are_claimed_before_new_ones() {
     let mut client = memory();
-    run_all(&mut client, "XADD x 1 a 1;XADD x 2 a 2;XADD x 3 a 3;XGROUP CREATE x g 0;XREADGROUP GROUP g c STREAMS x >");
+    client.run_all("XADD x 1 a 1;XADD x 2 a 2;XADD x 3 a 3;XGROUP CREATE x g 0;XREADGROUP GROUP g c STREAMS x >");
     client.context.now_ms += 10;
-    run_all(&mut client, "XCLAIM x g c 0 1;XNACK x g FATAL IDS 1 3;XADD x 4 a 4;XADD x 5 a 5");
+    client.run_all("XCLAIM x g c 0 1;XNACK x g FATAL IDS 1 3;XADD x 4 a 4;XADD x 5 a 5");
     client.context.now_ms += 5;
-    let reply = run_all(&mut client, "XREADGROUP GROUP g d CLAIM 15 COUNT 3 STREAMS x >");
+    let reply = client.run_all("XREADGROUP GROUP g d CLAIM 15 COUNT 3 STREAMS x >");
     let facts: Vec<&str> = reply.lines().map(str::trim).filter(|line| line.contains([':', '-'])).collect();
     let (unowned, most) = (format!(":{}", client.context.now_ms), format!(":{}", i64::MAX));
     assert_eq!(facts, ["\"3-0\"", &unowned, &most, "\"2-0\"", ":15", ":1", "\"4-0\"", ":0", ":0"]);
@@ -78,9 +74,7 @@ fn idle_entries_are_claimed_before_new_ones() {
 /// Replays requests as a log, up to the first that is refused.
 fn replay_log(client: &Client, requests: &str) -> Result<(), String> {
     let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);
-    requests
-        .split(';')
-        .try_for_each(|request| replayer.command(&request.split(' ').map(str::as_bytes).collect::<Vec<_>>()))
+    requests.split(';').try_for_each(|request| replayer.command(&split(request)))
 }
 
 #[test]
@@ -95,11 +89,11 @@ fn forms_of_masters_are_applied_and_refused_from_clients() {
         "XTRIM x LIMIT 1 MINID = 3",
         "HSETEX h EX 1 PXAT 9223372036854775807 FIELDS 1 a 1",
     ] {
-        assert!(run_all(&mut client, request).starts_with("-ERR"), "{request}");
+        assert!(client.run_all(request).starts_with("-ERR"), "{request}");
         assert_eq!(replay_log(&client, request), Ok(()));
     }
-    assert_eq!(run_all(&mut client, "XRANGE x - +"), "*1\n  *2\n    \"3-1\"\n    *2\n      \"a\"\n      \"1\"\n");
-    assert_eq!(run_all(&mut client, "HPEXPIRETIME h FIELDS 1 a"), format!("*1\n  :{}\n", i64::MAX));
+    assert_eq!(client.run_all("XRANGE x - +"), "*1\n  *2\n    \"3-1\"\n    *2\n      \"a\"\n      \"1\"\n");
+    assert_eq!(client.run_all("HPEXPIRETIME h FIELDS 1 a"), format!("*1\n  :{}\n", i64::MAX));
 }
 
 #[test]
@@ -113,10 +107,10 @@ fn a_log_ends_at_a_command_that_cannot_be_parsed() {
 #[test]
 fn a_store_names_its_features_and_an_unknown_one_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap()));
+    let store = plain_engine(&dir);
     let mut client = Client::new(store.clone());
     for (requests, is_marked) in [(STREAM, false), ("XNACK x g FAIL IDS 1 2", true)] {
-        run_all(&mut client, requests);
+        client.run_all(requests);
         assert_eq!(store.get(b"\0featurestream-xnack").unwrap().is_some(), is_marked);
     }
     client.check();

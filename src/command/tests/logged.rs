@@ -33,55 +33,43 @@ impl Client {
         let mut content = Vec::new();
         for db in 0..DATABASES {
             self.db = db;
-            let Reply::Array(mut keys) = Reply::parse(&self.batch(&[words("KEYS *")])[0]) else { panic!("an array") };
+            let mut keys = self.reply("KEYS *").into_array();
             keys.sort();
-            for key in keys {
-                let Reply::Bulk(key) = key else { panic!("a name") };
-                let mut ask = |before: &str, after: &str| {
-                    let request = [words(before), vec![key.clone()], words(after)].concat();
-                    Reply::parse(&self.batch(&[request])[0])
-                };
-                let Reply::Line(kind) = ask("TYPE", "") else { panic!("a type") };
-                let value = match kind.as_str() {
-                    "+string" => ask("GET", ""),
-                    "+list" => ask("LRANGE", "0 -1"),
-                    "+set" => ask("SMEMBERS", ""),
-                    "+zset" => ask("ZRANGE", "0 -1 WITHSCORES"),
-                    "+hash" => ask("HGETALL", ""),
-                    "+stream" => ask("XINFO STREAM", "FULL COUNT 0"),
-                    _ => ask("DUMP", ""),
-                };
-                let value = match value {
-                    Reply::Array(mut members) if kind == "+set" => {
-                        members.sort();
-                        Reply::Array(members)
-                    }
-                    Reply::Array(cells) if kind == "+hash" => {
-                        let (cells, _) = cells.as_chunks::<2>();
-                        let mut fields: Vec<_> = cells.to_vec();
-                        fields.sort();
-                        let timed = fields.into_iter().map(|[name, value]| {
-                            let Reply::Bulk(field) = &name else { panic!("a name") };
-                            let mut request = [words("HPEXPIRETIME"), vec![key.clone()], words("FIELDS 1")].concat();
-                            request.push(field.clone());
-                            let time = Reply::parse(&self.batch(&[request])[0]);
-                            Reply::Array(vec![name, value, time])
-                        });
-                        Reply::Array(timed.collect())
-                    }
-                    other => other,
-                };
-                // The log does not have the times when consumers were active.
-                let (mut shown, mut is_time) = (String::new(), false);
-                for line in value.render(0).lines() {
-                    shown.push_str(if is_time { "" } else { line });
-                    is_time = kind == "+stream" && ["\"seen-time\"", "\"active-time\""].contains(&line.trim());
-                }
-                let expiry = Reply::parse(&self.batch(&[[words("PEXPIRETIME"), vec![key.clone()]].concat()])[0]);
-                content.push(format!("{db} {} {kind} {} {shown}", quote(&key), expiry.render(0)));
-            }
+            content.extend(keys.into_iter().map(|key| format!("{db} {}", self.describe(&key.into_bulk()))));
         }
         content
+    }
+
+    fn describe(&mut self, key: &[u8]) -> String {
+        let mut ask = |before: &str, after: &str| self.reply_to(&words(&format!("{before} {} {after}", quote(key))));
+        let Reply::Line(kind) = ask("TYPE", "") else { panic!("a type") };
+        let sorted = |mut replies: Vec<Reply>| {
+            replies.sort();
+            Reply::Array(replies)
+        };
+        let value = match kind.as_str() {
+            "+string" => ask("GET", ""),
+            "+list" => ask("LRANGE", "0 -1"),
+            "+set" => sorted(ask("SMEMBERS", "").into_array()),
+            "+zset" => ask("ZRANGE", "0 -1 WITHSCORES"),
+            "+hash" => {
+                let cells = ask("HGETALL", "").into_array();
+                let timed = cells.chunks(2).map(|field| {
+                    let time = ask("HPEXPIRETIME", &format!("FIELDS 1 {}", quote(&field[0].clone().into_bulk())));
+                    Reply::Array([field, &[time]].concat())
+                });
+                sorted(timed.collect())
+            }
+            "+stream" => ask("XINFO STREAM", "FULL COUNT 0"),
+            _ => ask("DUMP", ""),
+        };
+        // The log does not have the times when consumers were active.
+        let (mut shown, mut is_time) = (String::new(), false);
+        for line in value.render(0).lines() {
+            shown.push_str(if is_time { "" } else { line });
+            is_time = kind == "+stream" && ["\"seen-time\"", "\"active-time\""].contains(&line.trim());
+        }
+        format!("{} {kind} {} {shown}", quote(key), ask("PEXPIRETIME", "").render(0))
     }
 }
 
@@ -151,9 +139,7 @@ fn the_log_has_effects_where_commands_would_differ() {
     let mut client = logged(&dir, 5000);
     let requests = "SADD s a;SPOP s;SPOP s;SET k 1 EX 5 NX EX 10;GETEX k PX 1 PX 7;EXPIRE k -1;SET f 1;INCRBYFLOAT f 0.5;GET f;RPUSH l x;BLPOP none l 0;\
                     HSET h a 1 b 2;HPEXPIRE h 1 FIELDS 1 a;SET t 1 PX 5;SADD t a;DEL none";
-    for request in requests.split(';') {
-        client.run(&request.split(' ').collect::<Vec<_>>());
-    }
+    client.run_all(requests);
     client.context.now_ms += 5;
     client.run(&["HGET", "h", "b"]);
     client.run(&["APPEND", "t", "2"]);
@@ -170,19 +156,13 @@ fn the_log_has_effects_where_commands_would_differ() {
 fn a_reload_logs_what_has_expired() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut client = logged(&dir, START_MS);
-    for request in
-        ["SET k 1 PX 5", "HSET h a 1 b 1", "HPEXPIRE h 5 FIELDS 1 a", "HSET gone a 1", "HPEXPIRE gone 5 FIELDS 1 a"]
-    {
-        client.run(&request.split(' ').collect::<Vec<_>>());
-    }
+    client.run_all("SET k 1 PX 5;HSET h a 1 b 1;HPEXPIRE h 5 FIELDS 1 a;HSET gone a 1;HPEXPIRE gone 5 FIELDS 1 a");
     client.context.now_ms += 5;
     let path = dir.path().join("dump.rdb");
     let snapshot = client.databases.freeze(client.context.now_ms).expect("a store that works");
     dump::save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).expect("room");
     dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).expect("a whole file");
-    for request in ["APPEND k 2", "HSETNX h a 2", "HSETNX gone b 2"] {
-        client.run(&request.split(' ').collect::<Vec<_>>());
-    }
+    client.run_all("APPEND k 2;HSETNX h a 2;HSETNX gone b 2");
     let now_ms = client.context.now_ms;
     client.databases.change_log(|log| *log = None);
     assert_eq!(logged(&dir, now_ms).content(), client.content());

@@ -18,14 +18,10 @@ fn flat(reply: &Reply) -> String {
 }
 
 impl Client {
-    fn reply_to(&mut self, args: &[&[u8]]) -> Reply {
-        Reply::parse(&self.batch(&[args.iter().map(|arg| arg.to_vec()).collect()])[0])
-    }
-
     /// Runs lines of the form `request => reply`. An error needs only its beginning.
     fn expect(&mut self, lines: &str) {
         for (request, expected) in lines.lines().map(|line| line.trim().split_once(" => ").expect("an arrow")) {
-            let reply = flat(&self.reply_to(&request.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
+            let reply = flat(&self.reply(request));
             assert!(
                 reply == expected || reply.starts_with('-') && reply.starts_with(expected),
                 "{request:.200}: {reply:.200}"
@@ -144,10 +140,9 @@ fn an_add_costs_the_same_in_a_megabyte_and_in_a_gigabyte() {
 
 /// Creates small and large values of both types.
 fn fill(client: &mut Client) {
-    let items: Vec<String> = (0..150).map(|item| item.to_string()).collect();
     client.run(&["BF.RESERVE", "wide", "0.001", "50000"]);
     for key in ["grown", "wide"] {
-        client.run(&["BF.MADD", key].into_iter().chain(items.iter().map(String::as_str)).collect::<Vec<_>>());
+        client.reply(&numbered(&format!("BF.MADD {key}"), 150, "#"));
     }
     client.run(&["BF.INSERT", "full", "CAPACITY", "1", "NONSCALING", "ITEMS", "a", "b"]);
     client.run(&["JSON.MSET", "number", "$", "7", "long", "$", &format!("[\"{}\"]", "x".repeat(40_000))]);
@@ -176,8 +171,8 @@ fn both_types_move_to_other_databases() {
     let from = dump::Source::Databases(&snapshot);
     dump::load_parts(&StdEnv, [&target.databases], from, target.context, &mut |_, _| ()).unwrap();
     for key in [b"wide", b"long"] {
-        let Reply::Bulk(payload) = target.reply_to(&[b"DUMP", key]) else { panic!("a payload") };
-        assert_eq!(flat(&target.reply_to(&[b"RESTORE", key, b"0", &payload, b"REPLACE"])), "+OK");
+        let payload = target.reply_to(&[b"DUMP", key]).into_bulk();
+        assert_eq!(flat(&target.reply_to(&[&b"RESTORE"[..], key, b"0", &payload, b"REPLACE"])), "+OK");
     }
     assert_eq!(dump::digest(&target.databases.freeze(START_MS).unwrap()).unwrap(), dump::digest(&snapshot).unwrap());
     target.expect("BF.EXISTS wide 149 => :1\nDEL wide grown long => :3");
@@ -193,7 +188,7 @@ fn other_forms_are_refused_by_name() {
         let fields = [Field::Begin(ModuleId::new(name, version))].into_iter().chain(early).chain([Field::End]);
         fields.for_each(|field| field.put(&mut payload, None, false));
         end_payload(&mut payload);
-        assert!(flat(&client.reply_to(&[b"RESTORE", b"k", b"0", &payload])).contains(named));
+        assert!(flat(&client.reply_to(&[&b"RESTORE"[..], b"k", b"0", &payload])).contains(named));
         client.expect("DBSIZE => :0");
     }
 }

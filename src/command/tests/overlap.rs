@@ -1,11 +1,12 @@
 //! Batches that overlap act as if they ran one at a time.
 
 use super::*;
-use crate::command::db::{Batch, Ticket, find_command};
+use crate::command::db::{Ticket, find_command};
 use crate::command::model::eviction;
-use crate::command::registry::{Keys, REACHES};
+use crate::command::registry::{Keys, REACHES, Registry};
 use crate::command::{Command, Ctx, Failure, Outcome, db, registry};
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{self, Waker};
 
 /// Calls each of its arguments as a request, as a script does.
@@ -27,7 +28,7 @@ struct Session {
 }
 
 fn session(request: &'static str) -> Session {
-    let (args, mut plan) = (Vec::from_iter(request.split(' ').map(str::as_bytes)), Plan::new());
+    let (args, mut plan) = (split(request), Plan::new());
     plan.clear_for_shared_reads();
     plan.add(command(&args).1, &args);
     Session { args, plan }
@@ -61,7 +62,7 @@ fn has_turn(ticket: &mut Ticket<StdEnv>) -> bool {
 }
 
 fn with_bug(bug: &'static str) -> Client {
-    Client::new(Arc::new(Refusing { bug, ..Refusing::default() }))
+    Client::new(TestStore::as_on_disk(bug))
 }
 
 #[test]
@@ -135,13 +136,8 @@ fn an_undo_keeps_each_changed_value_once() {
         let mut client = Client::new(Arc::new(store));
         client.batch(&[words("SETRANGE whole 9000 x"), words("SETRANGE pieces 50000 x")]);
         client.databases.set_has_events(false);
-        let mut script = session(
-            format!(
-                "CALL{} FAIL",
-                " SETBIT_whole_7_1 SETBIT_pieces_7_1 SETBIT_whole_7_0 SETBIT_pieces_7_0 SETBIT_pieces_9_1".repeat(400)
-            )
-            .leak(),
-        );
+        let calls = " SETBIT_whole_7_1 SETBIT_pieces_7_1 SETBIT_whole_7_0 SETBIT_pieces_7_0 SETBIT_pieces_9_1";
+        let mut script = session(format!("CALL{} FAIL", calls.repeat(400)).leak());
         let peak = allocation_counter::measure(|| _ = script.begin(&client).unwrap().commit().unwrap()).bytes_max;
         assert!(peak < 1 << 20, "{peak} bytes");
         assert_eq!(["whole", "pieces"].map(|key| client.run(&["BITCOUNT", key])), [":4\n", ":4\n"]);

@@ -4,17 +4,13 @@ use super::*;
 use crate::command::db::WatchFlag;
 
 fn add(command: &str, count: usize) -> Vec<Vec<u8>> {
-    let scored = command == "ZADD k";
-    words(
-        &(0..count)
-            .fold(command.to_owned(), |line, n| line + &if scored { format!(" {n} m{n}") } else { format!(" m{n}") }),
-    )
+    words(&numbered(command, count, if command == "ZADD k" { "# m#" } else { "m#" }))
 }
 
 /// Runs `story` with and without a bug. Only without it may the databases be consistent and the result be true.
-fn is_noticed(bug: &'static str, story: impl Fn(&mut Client, &Refusing) -> bool) {
+fn is_noticed(bug: &'static str, story: impl Fn(&mut Client, &TestStore) -> bool) {
     for planted in ["", bug] {
-        let store = Arc::new(Refusing { bug: planted, ..Refusing::default() });
+        let store = TestStore::as_on_disk(planted);
         let mut client = Client::new(store.clone());
         let is_right = story(&mut client, &store);
         store.fails.store(0, Ordering::Relaxed);

@@ -40,49 +40,37 @@ impl Limited {
     fn make_room(&mut self, coming: u64, bytes_max: u64) -> Eviction {
         let Limited { client, evicted, .. } = self;
         client.context = client.context.next();
-        let tell = &mut |change: &crate::command::Change<'_>| {
-            assert_eq!(change.event, "evicted");
-            evicted.push(String::from_utf8_lossy(change.key).into_owned());
+        let notify = &mut |plan: &Plan| {
+            for change in plan.changes() {
+                assert_eq!(change.event, "evicted");
+                evicted.push(String::from_utf8_lossy(change.key).into_owned());
+            }
         };
-        client
-            .databases
-            .evict(client.context, coming, bytes_max, &mut |plan| plan.changes().for_each(|change| tell(&change)))
-            .expect("memory works")
+        client.databases.evict(client.context, coming, bytes_max, notify).expect("memory works")
     }
 
     /// Runs a request as the server does. Returns the reply.
-    fn run(&mut self, request: &[&str]) -> String {
-        let coming = bytes_of(&request.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
+    fn run(&mut self, request: &str) -> String {
+        let coming = bytes_of(&split(request));
         self.make_room(coming, coming);
         let before = self.client.databases.counted_bytes();
-        let reply = self.client.run(request);
+        let reply = self.client.run_all(request);
         let taken = self.client.databases.counted_bytes().saturating_sub(before);
         self.make_room(0, taken);
         reply
     }
 }
 
-#[derive(Clone, Debug)]
-struct Request {
-    kind: u8,
-    key: u16,
-    bytes: usize,
-    expires: bool,
-}
-
-impl Request {
-    fn words(&self) -> Vec<String> {
-        let (key, value) = (format!("k{}:{}", self.kind, self.key), "v".repeat(self.bytes));
-        let member = format!("{}{value}", self.bytes);
-        let words = match self.kind {
-            0 | 1 if self.expires => vec!["SET", &key, &value, "PX", "100000000"],
-            0 | 1 => vec!["SET", &key, &value],
-            2 => vec!["RPUSH", &key, &value, &value],
-            3 => vec!["HSET", &key, &member, "1"],
-            4 => vec!["ZADD", &key, "1", &member],
-            _ => vec!["COPY", "k0:1", &key],
-        };
-        words.into_iter().map(str::to_owned).collect()
+/// Returns a write of one of six kinds, with a value of so many `bytes`.
+fn write_request((kind, key, bytes, expires): (u8, u16, usize, bool)) -> String {
+    let (key, value) = (format!("k{kind}:{key}"), "v".repeat(bytes));
+    match kind {
+        0 | 1 if expires => format!("SET {key} {value} PX 100000000"),
+        0 | 1 => format!("SET {key} {value}"),
+        2 => format!("RPUSH {key} {value} {value}"),
+        3 => format!("HSET {key} {bytes}{value} 1"),
+        4 => format!("ZADD {key} 1 {bytes}{value}"),
+        _ => format!("COPY k0:1 {key}"),
     }
 }
 
@@ -95,10 +83,8 @@ proptest! {
         requests in prop::collection::vec((0u8..6, 0u16..40, 1usize..600, any::<bool>()), 100..400),
     ) {
         let mut limited = Limited::new(policy, 60_000);
-        for (kind, key, bytes, expires) in requests {
-            let request = Request { kind, key, bytes, expires };
-            let words = request.words();
-            let reply = limited.run(&words.iter().map(String::as_str).collect::<Vec<_>>());
+        for request in requests {
+            let reply = limited.run(&write_request(request));
             let (held, counted) = (limited.store.held_bytes(), limited.store.counted_bytes());
             prop_assert_eq!(held, counted, "memory counted is the sum over what is stored");
             let refused = reply.contains("OOM command not allowed when used memory > 'maxmemory'.");
@@ -115,18 +101,18 @@ proptest! {
 /// Fills databases with keys, uses the first half, and then adds others until some are evicted.
 fn evicted_of(policy: &str) -> (Vec<String>, Limited) {
     let mut limited = Limited::new(policy, 1_000_000);
-    let name = |number: usize| format!("key:{number:05}");
+    let value = "v".repeat(80);
     for number in 0..4000 {
-        limited.run(&["SET", &name(number), &"v".repeat(80), "EX", &(100_000 - number).to_string()]);
+        limited.run(&format!("SET key:{number:05} {value} EX {}", 100_000 - number));
     }
     for round in 0..6 {
         limited.client.context.now_ms += 60_000;
-        (0..2000).for_each(|number| drop(limited.run(&["GET", &name(number)])));
+        (0..2000).for_each(|number| drop(limited.run(&format!("GET key:{number:05}"))));
         assert!(limited.evicted.is_empty(), "{round}: there is room");
     }
     limited.client.context.now_ms += 60_000;
     for number in 4000.. {
-        limited.run(&["SET", &name(number), &"v".repeat(80), "EX", "200000"]);
+        limited.run(&format!("SET key:{number:05} {value} EX 200000"));
         if limited.evicted.len() >= 1000 {
             break;
         }
@@ -162,34 +148,28 @@ fn keys_in_use_stay_and_the_same_keys_go_each_time() {
 #[test]
 fn keys_tell_of_their_use() {
     let mut limited = Limited::new("allkeys-lru", 1_000_000);
-    limited.run(&["SET", "k", "v"]);
+    limited.run("SET k v");
     limited.client.context.now_ms += 9_000;
-    for looks in
-        [&["EXISTS", "k"][..], &["TTL", "k"], &["TYPE", "k"], &["OBJECT", "ENCODING", "k"], &["MEMORY", "USAGE", "k"]]
-    {
+    for looks in ["EXISTS k", "TTL k", "TYPE k", "OBJECT ENCODING k", "MEMORY USAGE k"] {
         limited.run(looks);
-        assert_eq!(limited.run(&["OBJECT", "IDLETIME", "k"]), ":9\n", "{looks:?}");
+        assert_eq!(limited.run("OBJECT IDLETIME k"), ":9\n", "{looks:?}");
     }
-    assert!(limited.run(&["OBJECT", "FREQ", "k"]).contains("An LFU maxmemory policy is not selected"));
-    limited.run(&["TOUCH", "k"]);
-    assert_eq!(limited.run(&["OBJECT", "IDLETIME", "k"]), ":0\n");
+    assert!(limited.run("OBJECT FREQ k").contains("An LFU maxmemory policy is not selected"));
+    limited.run("TOUCH k");
+    assert_eq!(limited.run("OBJECT IDLETIME k"), ":0\n");
     let restore = |limited: &mut Limited, option: &str, value: &str| {
-        let Reply::Bulk(payload) = Reply::parse(&limited.client.batch(&[words("DUMP k")])[0]) else {
-            panic!("a payload")
-        };
-        let request =
-            [words("RESTORE restored 0"), vec![payload], words(&format!("REPLACE {option} {value}"))].concat();
-        limited.client.batch(&[request]);
+        let payload = quote(&limited.client.reply("DUMP k").into_bulk());
+        limited.client.batch(&[words(&format!("RESTORE restored 0 {payload} REPLACE {option} {value}"))]);
     };
     restore(&mut limited, "IDLETIME", "1000");
-    assert_eq!(limited.run(&["OBJECT", "IDLETIME", "restored"]), ":1000\n");
+    assert_eq!(limited.run("OBJECT IDLETIME restored"), ":1000\n");
     limited.set("allkeys-lfu");
     restore(&mut limited, "FREQ", "100");
-    assert_eq!(limited.run(&["OBJECT", "FREQ", "restored"]), ":100\n");
-    limited.run(&["SET", "new", "v"]);
-    assert_eq!(limited.run(&["OBJECT", "FREQ", "new"]), ":5\n");
-    (0..200).for_each(|_| drop(limited.run(&["GET", "new"])));
-    let count = limited.run(&["OBJECT", "FREQ", "new"]);
+    assert_eq!(limited.run("OBJECT FREQ restored"), ":100\n");
+    limited.run("SET new v");
+    assert_eq!(limited.run("OBJECT FREQ new"), ":5\n");
+    (0..200).for_each(|_| drop(limited.run("GET new")));
+    let count = limited.run("OBJECT FREQ new");
     assert!(count[1..].trim().parse::<u32>().expect("a number") > 8, "{count}");
-    assert!(limited.run(&["OBJECT", "IDLETIME", "new"]).contains("An LFU maxmemory policy is selected"));
+    assert!(limited.run("OBJECT IDLETIME new").contains("An LFU maxmemory policy is selected"));
 }

@@ -136,40 +136,23 @@ impl Model {
         let members = self.set.iter().map(|member| vec![member.clone()]).collect::<Vec<_>>();
         for (tell, scan, expected) in [("HGETALL h", "HSCAN h", &pairs), ("SMEMBERS s", "SSCAN s", &members)] {
             let width = expected.first().map_or(1, Vec::len);
-            assert_eq!(&chunks(client.reply(tell), width), expected, "{tell}");
-            let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
-            loop {
-                let Reply::Array(mut parts) = client.reply(&format!("{scan} {cursor} COUNT 100")) else { panic!() };
-                seen.extend(chunks(parts.pop().expect("members"), width));
-                let Some(Reply::Bulk(next)) = parts.pop() else { panic!("a cursor") };
-                cursor = String::from_utf8_lossy(&next).into_owned();
-                if cursor == "0" {
-                    break;
-                }
-            }
-            seen.sort();
-            assert_eq!(&seen, expected, "{scan}");
+            assert_eq!(&chunks(client.reply(tell).into_array(), width), expected, "{tell}");
+            let pages = client.scan(scan, "COUNT 100", |_, _| ());
+            assert!(pages.iter().all(|page| page.len().is_multiple_of(width)), "{scan}");
+            assert_eq!(&chunks(pages.concat(), width), expected, "{scan}");
         }
     }
 }
 
 /// Divides a list into groups and sorts them.
-fn chunks(reply: Reply, width: usize) -> Vec<Vec<Vec<u8>>> {
-    let Reply::Array(items) = reply else { panic!("a list, not {reply:?}") };
-    let bytes = |reply: &Reply| match reply {
-        Reply::Bulk(bytes) => bytes.clone(),
-        other => panic!("a string, not {other:?}"),
-    };
-    let mut groups: Vec<Vec<_>> = items.chunks(width).map(|group| group.iter().map(bytes).collect()).collect();
+fn chunks(items: Vec<Reply>, width: usize) -> Vec<Vec<Vec<u8>>> {
+    let items: Vec<_> = items.into_iter().map(Reply::into_bulk).collect();
+    let mut groups: Vec<_> = items.chunks(width).map(<[_]>::to_vec).collect();
     groups.sort();
     groups
 }
 
 impl Client {
-    fn reply(&mut self, request: &str) -> Reply {
-        Reply::parse(&self.batch(&[super::words(request)])[0])
-    }
-
     /// Returns the header of the only key.
     fn only_header(&self) -> Header {
         let walk = self.databases.store().walk(&[Zone::Record as u8], &[Zone::Record as u8 + 1], false);
@@ -194,7 +177,7 @@ proptest! {
             client.context = client.context.next();
             client.context.now_ms += 7;
             if batch.len() == 1 {
-                client.databases.remove_expired(&mut client.plan, client.context, 50, &mut |_| ()).expect("memory works");
+                client.remove_expired(50);
             }
         }
         model.pass(client.context.now_ms);
@@ -210,12 +193,7 @@ fn due_fields_are_removed_in_slices() {
     client.batch(&[Act::Add(Of::Hash, 0..250, false).request(), Act::Expire(0..250, 10).request()]);
     client.context.now_ms += 10;
     let mut sizes = Vec::new();
-    while client
-        .databases
-        .remove_expired(&mut client.plan, client.context, 100, &mut |_| ())
-        .expect("memory works")
-        .more
-    {
+    while client.remove_expired(100).more {
         sizes.push(client.only_header().split.map(|(_, size)| size));
         client.check();
     }
@@ -227,13 +205,13 @@ fn due_fields_are_removed_in_slices() {
 /// A hash whose fields have all expired is deleted as one range, for any number of fields.
 #[test]
 fn fields_that_are_all_due_cost_no_write_each() {
-    let store = Arc::new(Counting::default());
+    let store = Arc::new(TestStore::default());
     let mut client = Client::new(store.clone());
     client.batch(&[Act::Add(Of::Hash, 0..1000, false).request(), Act::Expire(0..1000, 10).request()]);
     client.context.now_ms += 10;
-    let before = store.writes.load(Ordering::Relaxed);
+    store.take_cost();
     assert_eq!(client.run(&["HLEN", "h"]), ":0\n");
-    assert_eq!(store.writes.load(Ordering::Relaxed) - before, 3, "elements, record, the time of the next field");
+    assert_eq!(store.take_cost().writes, 3, "elements, record, the time of the next field");
     assert_eq!(client.run(&["EXISTS", "h"]), ":0\n");
     client.check();
 }
@@ -287,52 +265,10 @@ fn every_member_is_as_likely() {
     }
 }
 
-/// A store in memory that counts its calls.
-#[derive(Default)]
-struct Counting {
-    memory: MemoryStore,
-    gets: AtomicU64,
-    walks: AtomicU64,
-    writes: AtomicU64,
-}
-
-impl Store for Counting {
-    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.gets.fetch_add(1, Ordering::Relaxed);
-        self.memory.get(key)
-    }
-
-    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
-        self.walks.fetch_add(1, Ordering::Relaxed);
-        self.memory.walk(from, to, backward)
-    }
-
-    fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        self.writes.fetch_add(writes.iter().count() as u64, Ordering::Relaxed);
-        self.memory.write(writes)
-    }
-
-    fn sync_to(&self, position: Position) -> Result<()> {
-        self.memory.sync_to(position)
-    }
-
-    fn sync(&self) -> Result<()> {
-        self.memory.sync()
-    }
-
-    fn freeze(&self) -> Result<Arc<dyn Store>> {
-        self.memory.freeze()
-    }
-
-    fn persistent(&self) -> bool {
-        false
-    }
-}
-
 /// Counts gets, scans and writes of commands on a large hash and a large set.
 #[test]
 fn commands_cost_what_the_design_says() {
-    let store = Arc::new(Counting::default());
+    let store = Arc::new(TestStore::default());
     let mut client = Client::new(store.clone());
     client.batch(&[Act::Add(Of::Hash, 0..1000, false).request(), Act::Add(Of::Set, 0..1000, false).request()]);
     for (request, expected) in [
@@ -349,26 +285,24 @@ fn commands_cost_what_the_design_says() {
         ("SREM s new", [2, 0, 2]),
         ("SMEMBERS s", [1, 1, 0]),
     ] {
-        let counts = || [&store.gets, &store.walks, &store.writes].map(|count| count.load(Ordering::Relaxed));
-        let before = counts();
+        store.take_cost();
         client.reply(request);
-        let after = counts();
-        assert_eq!(std::array::from_fn(|at| after[at] - before[at]), expected, "{request}");
+        let cost = store.take_cost();
+        assert_eq!([cost.gets, cost.walks, cost.writes], expected, "{request}");
     }
-    let before = [&store.gets, &store.walks, &store.writes].map(|count| count.load(Ordering::Relaxed));
     for _ in 0..100 {
         client.reply("SPOP s");
         client.context = client.context.next();
     }
-    let after = [&store.gets, &store.walks, &store.writes].map(|count| count.load(Ordering::Relaxed));
-    assert_eq!([after[0] - before[0], after[2] - before[2]], [100, 200]);
-    assert!(after[1] - before[1] < 40, "{} walks for 100 members", after[1] - before[1]);
+    let cost = store.take_cost();
+    assert_eq!([cost.gets, cost.writes], [100, 200]);
+    assert!(cost.walks < 40, "{} walks for 100 members", cost.walks);
     for _ in 0..20 {
         client.reply("SRANDMEMBER s 5");
         client.reply("SPOP s 5");
         client.context = client.context.next();
     }
-    let walks = store.walks.load(Ordering::Relaxed) - after[1];
+    let walks = store.take_cost().walks;
     assert!(walks < 20, "{walks} walks for 40 draws of 5 members");
 }
 
@@ -399,15 +333,7 @@ fn resp3_has_maps_sets_and_pairs() {
         ("SPOP s 0", "~0 "),
         ("SPOP s 1", "~1 $1 a "),
     ] {
-        let request = super::words(request);
-        let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
-        let command = called(&args).expect("valid");
-        client.plan.clear();
-        client.plan.add(command, &args);
-        let mut out = Encoder::new(Protocol::Resp3);
-        let mut batch = client.databases.begin(&mut client.plan, client.context);
-        let _ = batch.execute(0, command.run, command, &args, &mut out);
-        batch.commit().expect("memory works");
-        assert_eq!(String::from_utf8_lossy(out.bytes()).replace("\r\n", " "), expected, "{request:?}");
+        let reply = client.databases.reply_to(client.context, 0, Protocol::Resp3, &split(request));
+        assert_eq!(String::from_utf8_lossy(&reply).replace("\r\n", " "), expected, "{request:?}");
     }
 }

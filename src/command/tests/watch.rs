@@ -1,20 +1,16 @@
 //! Tests watches together with clients that are blocked on the same keys.
 
-use super::{Client, called, memory, words};
+use super::{Client, called, memory, split};
 use crate::command::db::{Executed, Request, WatchFlag};
 use crate::command::{Context, Plan};
-use crate::resp::{Encoder, Protocol};
+use crate::resp::Protocol;
 use std::sync::Arc;
 
 /// Blocks a client with a command that finds nothing.
-fn wait(client: &Client, request: &str) {
-    let request = words(request);
-    let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+fn wait(client: &mut Client, request: &str) {
+    let args = split(request);
     let row = called(&args).unwrap();
-    let (mut plan, mut out) = (Plan::new(), Encoder::new(Protocol::Resp2));
-    plan.add(row, &args);
-    let mut batch = client.databases.begin(&mut plan, Context::default());
-    let Executed::Empty(empty) = batch.execute(0, row.run, row, &args, &mut out) else { panic!("it found something") };
+    let (mut batch, Executed::Empty(empty)) = client.begin(request) else { panic!("it found something") };
     let deliver = Box::new(|_| ());
     batch.wait(Request { db: 0, run: row.run, spec: row, args: &args, protocol: Protocol::Resp2, deliver }, empty);
     batch.commit().unwrap();
@@ -25,7 +21,7 @@ fn a_watch_is_raised_also_if_a_client_waits_to_move_elements_elsewhere() {
     // In one of the two directions, the lock of the other key comes first.
     for (from, to) in [("a", "b"), ("b", "a")] {
         let mut client = memory();
-        wait(&client, &format!("blmove {from} {to} left left 0"));
+        wait(&mut client, &format!("blmove {from} {to} left left 0"));
         let watch = Arc::new(WatchFlag::default());
         let key = client.databases.watch(&mut Plan::new(), Context::default(), 0, from.as_bytes(), &watch).unwrap();
         client.run(&["set", "other", "1"]);

@@ -109,10 +109,7 @@ fn apply(model: &mut Model, act: &Act) -> (Vec<String>, String) {
 /// Runs all kinds of queries.
 fn ask(client: &mut Client, model: &Model, (a, b): (i32, i32), member: u16) {
     let all = model.sorted();
-    let mut is = |request: &str, expected: String| {
-        let words: Vec<&str> = request.split(' ').collect();
-        assert_eq!(client.run(&words), expected, "{request}");
-    };
+    let mut is = |request: &str, expected: String| assert_eq!(client.run_all(request), expected, "{request}");
     is("ZRANGE z 0 -1 WITHSCORES", with_scores(&all));
     let rank = all.iter().position(|(_, other)| *other == name(member));
     let reply = |rank: Option<usize>| rank.map_or("nil\n".to_owned(), |rank| format!(":{rank}\n"));
@@ -140,12 +137,11 @@ proptest! {
     #[test]
     fn sorted_sets_match_a_model(batches in prop::collection::vec((prop::collection::vec(act(), 1..6), (-30i32..30, -30i32..30), 0u16..300), 1..25)) {
         // Sets are ranked in the first store, and as on disk in the second.
-        let (mut clients, mut model) = ([memory(), Client::new(Arc::new(Refusing::default()))], Model::default());
+        let (mut clients, mut model) = ([memory(), Client::new(TestStore::as_on_disk(""))], Model::default());
         for (acts, bounds, member) in batches {
             let (requests, expected): (Vec<Vec<String>>, Vec<String>) = acts.iter().map(|act| apply(&mut model, act)).unzip();
-            let bytes = |args: &Vec<String>| args.iter().map(|arg| arg.clone().into_bytes()).collect();
             for client in &mut clients {
-                let replies = client.batch(&requests.iter().map(bytes).collect::<Vec<_>>());
+                let replies = client.batch(&requests);
                 let found: Vec<String> = replies.iter().map(|reply| Reply::parse(reply).render(0)).collect();
                 prop_assert_eq!(&found, &expected);
                 client.check();
@@ -157,19 +153,13 @@ proptest! {
 
 #[test]
 fn a_refused_commit_takes_the_directory_with_it() {
-    let store = Arc::new(Refusing::default());
+    let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
     let mut model = Model::default();
     let (request, _) = apply(&mut model, &Act::Append(0..200, true));
-    client.run(&request.iter().map(String::as_str).collect::<Vec<_>>());
-    let pop: [&[u8]; 3] = [b"ZPOPMIN", b"z", b"50"];
-    let command = called(&pop).expect("valid");
-    client.plan.clear();
-    client.plan.add(command, &pop);
+    client.reply_to(&request);
     store.refuses.store(true, Ordering::Relaxed);
-    let mut batch = client.databases.begin(&mut client.plan, client.context);
-    let _ = batch.execute(0, command.run, command, &pop, &mut Encoder::new(Protocol::Resp2));
-    batch.commit().expect_err("the store refuses");
+    client.begin("ZPOPMIN z 50").0.commit().expect_err("the store refuses");
     store.refuses.store(false, Ordering::Relaxed);
     ask(&mut client, &model, (1000, 1100), 120);
     client.check();

@@ -2,17 +2,15 @@
 
 use super::{load, save};
 use crate::command::db::format::{encode_library, function_key};
-use crate::command::db::{Context, Databases, Plan};
-use crate::command::registry::Registry;
+use crate::command::db::{Context, Databases};
 use crate::command::store::{EngineStore, MemoryStore, Store};
-use crate::command::{COMMANDS, CommandFn};
+use crate::command::testing::split;
 use crate::env::{StdDisk, StdEnv, read_file, write_file_atomic};
 use crate::lsm::{Engine, Options, WriteBatch};
-use crate::resp::{Encoder, Protocol};
+use crate::resp::Protocol;
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-static REGISTRY: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(COMMANDS));
 const NOW: Context = Context { now_ms: 1_000_000, seed: 7 };
 
 /// Databases that run one request at a time.
@@ -28,19 +26,11 @@ impl Client {
     }
 
     fn bytes(&self, db: usize, args: &[&[u8]]) -> Vec<u8> {
-        let command = REGISTRY.get(args[0]).expect("known").called(args).expect("valid");
-        let mut plan = Plan::new();
-        plan.add(command, args);
-        let mut batch = self.0.begin(&mut plan, NOW);
-        let mut out = Encoder::new(Protocol::Resp2);
-        let _ = batch.execute(db, command.run, command, args, &mut out);
-        batch.commit().expect("written");
-        out.bytes().to_vec()
+        self.0.reply_to(NOW, db, Protocol::Resp2, args)
     }
 
     fn ask(&self, db: usize, request: &str) -> String {
-        let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-        String::from_utf8_lossy(&self.bytes(db, &args)).into_owned()
+        String::from_utf8_lossy(&self.bytes(db, &split(request))).into_owned()
     }
 
     /// Fills databases 0 and 2 with small and large values of each type.

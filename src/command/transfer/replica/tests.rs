@@ -3,10 +3,11 @@
 use super::*;
 use crate::command::db::{Common, find_command};
 use crate::command::model::slot::{part_of, slot, slots_of};
-use crate::command::{Context, MemoryStore, Plan};
+use crate::command::testing::split;
+use crate::command::{Context, MemoryStore};
 use crate::env::StdEnv;
 use crate::persistence::append_only::format::put_command;
-use crate::resp::{Encoder, Protocol};
+use crate::resp::Protocol;
 use std::sync::Arc;
 
 const GROUPS: usize = 2;
@@ -54,14 +55,8 @@ fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, 
 }
 
 fn ask(databases: &Databases<StdEnv>, request: &str) -> String {
-    let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-    let ((run, spec), mut plan) = (find_command(&args).unwrap(), Plan::new());
-    let mut out = Encoder::new(Protocol::Resp2);
-    plan.add(spec, &args);
-    let mut batch = databases.begin(&mut plan, Context::default());
-    let _ = batch.execute(0, run, spec, &args, &mut out);
-    batch.commit().unwrap();
-    String::from_utf8_lossy(out.bytes()).trim_end().rsplit('\n').next().unwrap().to_owned()
+    let reply = databases.reply_to(Context::default(), 0, Protocol::Resp2, &split(request));
+    String::from_utf8_lossy(&reply).trim_end().rsplit('\n').next().unwrap().to_owned()
 }
 
 fn values(groups: &[Databases<StdEnv>]) -> [String; 2] {

@@ -8,7 +8,7 @@ use crate::base::test_scale::scaled;
 use crate::command::db::Ctx;
 use crate::command::model::format::{Header, Kind, Zone, epoch_range};
 use crate::command::store::Store;
-use crate::command::testing::{Cost, Counted};
+use crate::command::testing::Counted;
 use crate::command::{CommandFn, Outcome};
 use crate::resp::Encoder;
 use proptest::prelude::*;
@@ -94,10 +94,7 @@ fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, st
 fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
     STEP.with_borrow_mut(|(steps, model)| {
         let step = steps.pop_front().expect("set by the test");
-        let mut list = match List::open_with(ctx, args[1], SMALL)? {
-            Some(list) => list,
-            None => List::new_with(args[1], SMALL),
-        };
+        let mut list = List::open_with(ctx, args[1], SMALL)?.unwrap_or_else(|| List::new_with(args[1], SMALL));
         assert_eq!(list.len(), model.len() as u64);
         if model.is_empty() && !matches!(step, Step::Push(..)) {
             return Ok(());
@@ -189,12 +186,8 @@ proptest! {
 #[test]
 fn commands_cost_what_they_return_or_change() {
     let mut client = Counted::new();
-    let mut cost = |request: &str| {
-        let Cost { gets, walks, steps, writes, .. } = client.words(request).1;
-        [gets, walks, steps, writes]
-    };
     let long = "x".repeat(50);
-    cost(&format!("RPUSH q{}", format!(" {long}").repeat(2000)));
+    client.cost(&format!("RPUSH q{}", format!(" {long}").repeat(2000)));
     for (request, expected) in [
         ("LPUSH q a", [1, 0, 0, 2]),
         ("RPUSH q a b", [1, 0, 0, 3]),
@@ -209,16 +202,16 @@ fn commands_cost_what_they_return_or_change() {
         ("LSET q 500 x", [1, 0, 0, 2]),
         ("LTRIM q 300 -301", [1, 0, 0, 3]),
     ] {
-        assert_eq!(cost(request), expected, "{request}");
+        assert_eq!(client.cost(request), expected, "{request}");
     }
     // A queue costs the same at both ends. With a hole in its middle, it needs two more reads of counts.
-    assert_eq!(cost("LSET q 700 hole"), [1, 0, 0, 2]);
-    assert_eq!(cost("LREM q 1 hole"), [2, 1, 700, 3]);
-    assert_eq!(cost("LPOP q"), [4, 0, 0, 2]);
-    assert_eq!(cost("RPOP q"), [4, 0, 0, 2]);
-    assert_eq!(cost("LTRIM q 0 199"), [2, 1, 0, 3]);
-    while cost("LPOP q") == [2, 0, 0, 2] {}
-    assert_eq!(cost("LLEN q"), [1, 0, 0, 0]);
+    assert_eq!(client.cost("LSET q 700 hole"), [1, 0, 0, 2]);
+    assert_eq!(client.cost("LREM q 1 hole"), [2, 1, 700, 3]);
+    assert_eq!(client.cost("LPOP q"), [4, 0, 0, 2]);
+    assert_eq!(client.cost("RPOP q"), [4, 0, 0, 2]);
+    assert_eq!(client.cost("LTRIM q 0 199"), [2, 1, 0, 3]);
+    while client.cost("LPOP q") == [2, 0, 0, 2] {}
+    assert_eq!(client.cost("LLEN q"), [1, 0, 0, 0]);
     assert_eq!(client.databases.size(0), (0, 0));
 }
 

@@ -2,7 +2,7 @@
 
 use super::transfer::{Parts, export};
 use crate::base::test_scale::scaled;
-use crate::command::testing::{Cost, Counted};
+use crate::command::testing::Counted;
 use crate::command::types::transfer::{Importer, Receiver};
 use crate::command::{CommandFn, Ctx, Outcome};
 use crate::persistence::value::{Piece, Shape, StreamId};
@@ -202,12 +202,6 @@ proptest! {
     }
 }
 
-/// Returns the cost of `request`: reads, scans, their steps, writes.
-fn cost(client: &mut Counted, request: &str) -> [u64; 4] {
-    let Cost { gets, walks, steps, writes, .. } = client.words(request).1;
-    [gets, walks, steps, writes]
-}
-
 #[test]
 fn commands_cost_what_they_return_or_change() {
     let mut client = Counted::new();
@@ -230,7 +224,7 @@ fn commands_cost_what_they_return_or_change() {
         ("XTRIM s MAXLEN 0", [1, 1, 99, 101]),
         ("XLEN s", [1, 0, 0, 0]),
     ] {
-        assert_eq!(cost(&mut client, request), expected, "{request}");
+        assert_eq!(client.cost(request), expected, "{request}");
     }
     client.check();
 }
@@ -243,7 +237,7 @@ fn an_approximate_trim_costs_what_it_may_remove() {
         client.words(&format!("XADD s {number} f v"));
     }
     for _ in 0..3 {
-        assert_eq!(cost(&mut client, "XTRIM s MINID ~ 1500 LIMIT 100"), [1, 3, 300, 101]);
+        assert_eq!(client.cost("XTRIM s MINID ~ 1500 LIMIT 100"), [1, 3, 300, 101]);
     }
     assert_eq!(client.words("XTRIM s MINID ~ 1500 LIMIT 0").0, ":1100\r\n");
     client.check();
@@ -271,7 +265,7 @@ fn rounds_end_when_most_was_acknowledged() {
         client.words(&format!("XADD s {number} f v"));
         client.words("XREADGROUP GROUP g c STREAMS s >");
         if number > 10 {
-            dear += u64::from(cost(&mut client, &format!("XACK s g {number}"))[3] > 4);
+            dear += u64::from(client.cost(&format!("XACK s g {number}"))[3] > 4);
         }
     }
     assert_eq!(dear, 4, "a round for each 1,064 entries");
