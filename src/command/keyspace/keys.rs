@@ -5,6 +5,7 @@
 //! Source: `db.c` and `object.c` of Redis 7.0, for the order of checks and the error texts.
 
 use crate::command::db::{Class, Ctx, Object};
+use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Encoding;
 use crate::command::model::number::{integer_32, parse_integer};
 use crate::command::registry::{DENYOOM, FAST, GENERIC, Keys, LOADING, READONLY, STALE, WRITE, help};
@@ -122,29 +123,22 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
     Ok(())
 }
 
-/// Parses a database number. If there is no such database, it fails with `range`.
-fn database(ctx: &Ctx<'_>, text: &[u8], range: Failure) -> Result<usize, Failure> {
+/// Parses a database number.
+fn database(ctx: &Ctx<'_>, text: &[u8]) -> Result<usize, Failure> {
     let number = integer_32(text)?;
-    usize::try_from(number).ok().filter(|&db| db < ctx.db_count()).ok_or(range)
+    usize::try_from(number).ok().filter(|&db| db < ctx.db_count()).ok_or(Failure::DB_RANGE)
 }
 
 fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (from, to) = (args[1], args[2]);
     let (mut to_db, mut replace) = (ctx.db(), false);
-    let mut rest = &args[3..];
-    loop {
-        rest = match rest {
-            [] => break,
-            [name, tail @ ..] if name.eq_ignore_ascii_case(b"replace") => {
-                replace = true;
-                tail
-            }
-            [name, number, tail @ ..] if name.eq_ignore_ascii_case(b"db") => {
-                to_db = database(ctx, number, Failure::DB_RANGE)?;
-                tail
-            }
+    let mut rest = Arguments(&args[3..]);
+    while let Some(name) = rest.word() {
+        match name.to_ascii_lowercase().as_slice() {
+            b"replace" => replace = true,
+            b"db" => to_db = database(ctx, rest.value()?)?,
             _ => return Err(Failure::SYNTAX),
-        };
+        }
     }
     let db = ctx.db();
     if to_db == db && from == to {
@@ -180,7 +174,7 @@ fn exists_in(ctx: &mut Ctx<'_>, db: usize, key: &[u8]) -> Result<bool, Failure> 
 
 fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (key, db) = (args[1], ctx.db());
-    let to_db = database(ctx, args[2], Failure::DB_RANGE)?;
+    let to_db = database(ctx, args[2])?;
     if to_db == db {
         return Err(SAME_OBJECT);
     }

@@ -10,9 +10,10 @@
 //! Source: `scanGenericCommand` of Redis 7.0, for options and error texts.
 
 use crate::command::db::Ctx;
+use crate::command::model::arguments::Arguments;
 use crate::command::model::format::POSITION_END;
 use crate::command::model::glob;
-use crate::command::model::number::{integer, parse_cursor};
+use crate::command::model::number::parse_cursor;
 use crate::command::registry::{GENERIC, Keys, READONLY, WHOLE, acl};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -74,22 +75,14 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let cursor = parse_cursor(args[1]).ok_or(Failure::Text("ERR invalid cursor"))?;
     let (mut count, mut pattern, mut kind) = (10, None, None);
-    let (options, rest) = args[2..].as_chunks::<2>();
-    for [name, value] in options {
+    let mut rest = Arguments(&args[2..]);
+    while let Some(name) = rest.word() {
         match name.to_ascii_lowercase().as_slice() {
-            b"count" => {
-                count = integer(value)?;
-                if count < 1 {
-                    return Err(Failure::SYNTAX);
-                }
-            }
-            b"match" => pattern = Some(*value).filter(|&pattern| pattern != b"*"),
-            b"type" => kind = Some(*value),
+            b"count" => count = rest.scan_count()?,
+            b"match" => pattern = Some(rest.value()?).filter(|&pattern| pattern != b"*"),
+            b"type" => kind = Some(rest.value()?),
             _ => return Err(Failure::SYNTAX),
         }
-    }
-    if !rest.is_empty() {
-        return Err(Failure::SYNTAX);
     }
     let end = ctx.scan_end(cursor, count)?;
     let (mut found, mut examined, mut last, mut next) = (Found::default(), 0, cursor, end.unwrap_or(0));

@@ -6,8 +6,8 @@
 //! Source: `sort.c` of Redis 7, for the order of checks, the error texts, and the order of equal elements.
 
 use crate::command::db::Class;
+use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Kind;
-use crate::command::model::number::integer;
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
 use crate::command::registry::{DENYOOM, GENERIC, Keys, REACHES, READONLY, WRITE, acl};
 use crate::command::types::hash;
@@ -54,29 +54,16 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(args: &[&'a [u8]], stores: bool) -> Result<Options<'a>, Failure> {
-        let (mut options, mut rest) = (Options::default(), args);
-        while let [name, tail @ ..] = rest {
-            rest = tail;
-            match (name.to_ascii_lowercase().as_slice(), tail) {
-                (b"asc", _) => options.descending = false,
-                (b"desc", _) => options.descending = true,
-                (b"alpha", _) => options.alphabetic = true,
-                (b"limit", [offset, count, tail @ ..]) => {
-                    options.limit = Some((integer(offset)?, integer(count)?));
-                    rest = tail;
-                }
-                (b"store", [key, tail @ ..]) if stores => {
-                    options.target = Some(key);
-                    rest = tail;
-                }
-                (b"by", [pattern, tail @ ..]) => {
-                    options.by = Some(Pattern::parse(pattern));
-                    rest = tail;
-                }
-                (b"get", [pattern, tail @ ..]) => {
-                    options.get.push(Pattern::parse(pattern));
-                    rest = tail;
-                }
+        let (mut options, mut rest) = (Options::default(), Arguments(args));
+        while let Some(name) = rest.word() {
+            match name.to_ascii_lowercase().as_slice() {
+                b"asc" => options.descending = false,
+                b"desc" => options.descending = true,
+                b"alpha" => options.alphabetic = true,
+                b"limit" => options.limit = Some(rest.limit()?),
+                b"store" if stores => options.target = Some(rest.value()?),
+                b"by" => options.by = Some(Pattern::parse(rest.value()?)),
+                b"get" => options.get.push(Pattern::parse(rest.value()?)),
                 _ => return Err(Failure::SYNTAX),
             }
         }

@@ -86,6 +86,11 @@ impl Failure {
     /// There is no database with this number.
     pub const DB_RANGE: Failure = Failure::Text("ERR DB index is out of range");
 
+    /// Returns the error for a number of arguments that `command` does not take.
+    pub(in crate::command) fn arity(command: &str) -> Failure {
+        Failure::Message(format!("ERR wrong number of arguments for '{command}' command"))
+    }
+
     /// Returns the store's error, where no other failure is possible.
     pub fn into_error(self) -> Error {
         match self {

@@ -8,6 +8,8 @@
 //!
 //! Source: `string2ld` and `ld2string` of Redis' `util.c`; IEEE 754 extended precision.
 
+use super::number::split_sign;
+
 const EXPONENT_MIN: i64 = -16445;
 /// Exponent of the least significant bit of the largest finite number.
 const EXPONENT_MAX: i64 = 16383 - 63;
@@ -67,11 +69,7 @@ impl LongDouble {
         if text.is_empty() || text.len() > TEXT_BYTES_MAX {
             return None;
         }
-        let (negative, rest) = match text {
-            [b'-', rest @ ..] => (true, rest),
-            [b'+', rest @ ..] => (false, rest),
-            rest => (false, rest),
-        };
+        let (negative, rest) = split_sign(text);
         if rest.eq_ignore_ascii_case(b"inf") || rest.eq_ignore_ascii_case(b"infinity") {
             return Some(LongDouble::infinity(negative));
         }
@@ -177,11 +175,7 @@ impl LongDouble {
 
 /// Parses the exponent after its letter; `None` if it is malformed. Values far outside the range are clamped.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
+    let (negative, digits) = split_sign(text);
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }

@@ -39,9 +39,36 @@ pub fn integer(text: &[u8]) -> Result<i64, Failure> {
 /// # Errors
 /// It is not a 32-bit integer.
 pub fn integer_32(text: &[u8]) -> Result<i32, Failure> {
-    let (min, max) = (i32::MIN, i32::MAX);
-    i32::try_from(integer(text)?)
-        .map_err(|_| Failure::Message(format!("ERR value is out of range, value must between {min} and {max}")))
+    i32::try_from(integer(text)?).map_err(|_| not_between(i32::MIN.into(), i32::MAX.into()))
+}
+
+/// Parses an integer that is at least `least`. Any other text gets `error`.
+pub(in crate::command) fn at_least(text: &[u8], least: i64, error: &'static str) -> Result<u64, Failure> {
+    parse_integer(text).filter(|&number| number >= least).map(i64::unsigned_abs).ok_or(Failure::Text(error))
+}
+
+/// As [`integer`]. A negative number gets `error`.
+pub(in crate::command) fn unsigned(text: &[u8], error: &'static str) -> Result<u64, Failure> {
+    u64::try_from(integer(text)?).map_err(|_| Failure::Text(error))
+}
+
+/// Parses an integer that can be negated.
+pub(in crate::command) fn negatable(text: &[u8]) -> Result<i64, Failure> {
+    Some(integer(text)?).filter(|&number| number != i64::MIN).ok_or_else(|| not_between(-i64::MAX, i64::MAX))
+}
+
+fn not_between(min: i64, max: i64) -> Failure {
+    Failure::Message(format!("ERR value is out of range, value must between {min} and {max}"))
+}
+
+/// Removes the sign of a number. Returns whether it is negative, and the rest.
+#[inline]
+pub(in crate::command) fn split_sign(text: &[u8]) -> (bool, &[u8]) {
+    match text {
+        [b'-', digits @ ..] => (true, digits),
+        [b'+', digits @ ..] => (false, digits),
+        digits => (false, digits),
+    }
 }
 
 /// Parses a `SCAN` cursor as `strtoul` does; `None` if other text follows, or it exceeds 64 bits.
@@ -50,11 +77,7 @@ pub fn parse_cursor(text: &[u8]) -> Option<u64> {
     if text.is_empty() {
         return Some(0);
     }
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
+    let (negative, digits) = split_sign(text);
     if digits.is_empty() {
         return None;
     }

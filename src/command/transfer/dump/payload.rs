@@ -5,7 +5,8 @@
 use super::{Receiver, ValueBuilder, export};
 use crate::base::{ErrorKind, Result};
 use crate::command::db::{Class, Ctx, damaged};
-use crate::command::model::number::parse_integer;
+use crate::command::model::arguments::Arguments;
+use crate::command::model::number::{integer, unsigned};
 use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, WRITE, acl};
 use crate::command::types::hash;
@@ -83,24 +84,18 @@ struct Options {
 
 impl Options {
     fn parse(args: &[&[u8]]) -> Result<Options, Failure> {
-        let mut options = Options::default();
-        let mut rest = args;
-        while let [name, tail @ ..] = rest {
-            rest = tail;
-            match (name.to_ascii_lowercase().as_slice(), tail) {
-                (b"replace", _) => options.replace = true,
-                (b"absttl", _) => options.absolute = true,
-                (b"idletime", [seconds, tail @ ..]) if options.frequency.is_none() => {
-                    let seconds = u64::try_from(parse_integer(seconds).ok_or(Failure::NOT_INTEGER)?);
-                    let seconds = seconds.map_err(|_| Failure::Text("ERR Invalid IDLETIME value, must be >= 0"))?;
+        let (mut options, mut rest) = (Options::default(), Arguments(args));
+        while let Some(name) = rest.word() {
+            match name.to_ascii_lowercase().as_slice() {
+                b"replace" => options.replace = true,
+                b"absttl" => options.absolute = true,
+                b"idletime" if options.frequency.is_none() => {
+                    let seconds = unsigned(rest.value()?, "ERR Invalid IDLETIME value, must be >= 0")?;
                     options.idle_seconds = Some(u32::try_from(seconds).unwrap_or(u32::MAX));
-                    rest = tail;
                 }
-                (b"freq", [count, tail @ ..]) if options.idle_seconds.is_none() => {
-                    let count = u8::try_from(parse_integer(count).ok_or(Failure::NOT_INTEGER)?);
-                    let count = count.map_err(|_| Failure::Text("ERR Invalid FREQ value, must be >= 0 and <= 255"))?;
-                    options.frequency = Some(count);
-                    rest = tail;
+                b"freq" if options.idle_seconds.is_none() => {
+                    let invalid = Failure::Text("ERR Invalid FREQ value, must be >= 0 and <= 255");
+                    options.frequency = Some(u8::try_from(integer(rest.value()?)?).map_err(|_| invalid)?);
                 }
                 _ => return Err(Failure::SYNTAX),
             }
@@ -116,8 +111,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if exists && !options.replace {
         return Err(Failure::Text("BUSYKEY Target key name already exists."));
     }
-    let ttl = parse_integer(args[2]).ok_or(Failure::NOT_INTEGER)?;
-    let ttl = u64::try_from(ttl).map_err(|_| Failure::Text("ERR Invalid TTL value, must be >= 0"))?;
+    let ttl = unsigned(args[2], "ERR Invalid TTL value, must be >= 0")?;
     if !rdb::is_whole(payload) {
         return Err(Failure::Text("ERR DUMP payload version or checksum are wrong"));
     }

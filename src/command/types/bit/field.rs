@@ -5,6 +5,7 @@
 
 use super::offset;
 use crate::command::db::{Class, Ctx};
+use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{integer, parse_integer};
 use crate::command::types::string::Body;
 use crate::command::{Failure, Outcome};
@@ -82,34 +83,28 @@ struct Operation {
 
 /// Parses all operations of a request.
 fn parse(args: &[&[u8]]) -> Result<Vec<Operation>, Failure> {
-    let (mut operations, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, args);
-    while let [name, tail @ ..] = rest {
-        let name = name.to_ascii_lowercase();
-        if let (b"overflow", [how, tail @ ..]) = (&name[..], tail) {
-            overflow = match how.to_ascii_lowercase().as_slice() {
-                b"wrap" => Overflow::Wrap,
-                b"sat" => Overflow::Saturate,
-                b"fail" => Overflow::Fail,
-                _ => return Err(Failure::Text("ERR Invalid OVERFLOW type specified")),
-            };
-            rest = tail;
-            continue;
-        }
-        let takes = match &name[..] {
-            b"get" => 2,
-            b"set" | b"incrby" => 3,
+    let (mut operations, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, Arguments(args));
+    while let Some(name) = rest.word() {
+        let action: Option<fn(i64) -> Action> = match name.to_ascii_lowercase().as_slice() {
+            b"get" => None,
+            b"set" => Some(Action::Set),
+            b"incrby" => Some(Action::Add),
+            b"overflow" => {
+                overflow = match rest.value()?.to_ascii_lowercase().as_slice() {
+                    b"wrap" => Overflow::Wrap,
+                    b"sat" => Overflow::Saturate,
+                    b"fail" => Overflow::Fail,
+                    _ => return Err(Failure::Text("ERR Invalid OVERFLOW type specified")),
+                };
+                continue;
+            }
             _ => return Err(Failure::SYNTAX),
         };
-        let (own, tail) = tail.split_at_checked(takes).ok_or(Failure::SYNTAX)?;
+        let own = rest.take(if action.is_some() { 3 } else { 2 }).ok_or(Failure::SYNTAX)?;
         let kind = Type::parse(own[0])?;
         let offset = offset(own[1], Some(kind.bits))?;
-        let action = match &name[..] {
-            b"get" => Action::Get,
-            b"set" => Action::Set(integer(own[2])?),
-            _ => Action::Add(integer(own[2])?),
-        };
+        let action = action.map_or(Ok(Action::Get), |action| integer(own[2]).map(action))?;
         operations.push(Operation { action, kind, offset, overflow });
-        rest = tail;
     }
     Ok(operations)
 }

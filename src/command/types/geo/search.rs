@@ -5,6 +5,7 @@
 use super::area::{Area, Shape};
 use super::grid::{self, GeoPoint};
 use super::{parse_point, reply_distance, reply_point, unit};
+use crate::command::model::arguments::Arguments;
 use crate::command::model::number::integer;
 use crate::command::types::zset::{ScoredMember, Zset, parse_score, store};
 use crate::command::{Ctx, Failure, Outcome};
@@ -120,50 +121,40 @@ impl<'a> Query<'a> {
     fn parse(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Outcome {
         let searches = kind.searches();
         let stores = matches!(kind, GeoCommand::Point { stores: true } | GeoCommand::Member { stores: true });
-        let (mut by_point, mut rest) = (None, args);
-        while let [name, tail @ ..] = rest {
-            rest = match (&name.to_ascii_lowercase()[..], tail) {
-                (b"withdist", _) => set(&mut self.with_distance, tail),
-                (b"withhash", _) => set(&mut self.with_score, tail),
-                (b"withcoord", _) => set(&mut self.with_point, tail),
-                (b"any", _) => set(&mut self.any, tail),
-                (b"asc", _) => set_to(&mut self.descending, false, tail),
-                (b"desc", _) => set_to(&mut self.descending, true, tail),
-                (b"count", [count, tail @ ..]) => {
-                    let count = u64::try_from(integer(count)?).ok().filter(|count| *count > 0);
+        let (mut by_point, mut rest) = (None, Arguments(args));
+        while let Some(name) = rest.word() {
+            match name.to_ascii_lowercase().as_slice() {
+                b"withdist" => self.with_distance = true,
+                b"withhash" => self.with_score = true,
+                b"withcoord" => self.with_point = true,
+                b"any" => self.any = true,
+                b"asc" => self.descending = Some(false),
+                b"desc" => self.descending = Some(true),
+                b"count" => {
+                    let count = u64::try_from(integer(rest.value()?)?).ok().filter(|count| *count > 0);
                     self.count = Some(count.ok_or(Failure::Text("ERR COUNT must be > 0"))?);
-                    tail
                 }
-                (b"store" | b"storedist", [key, tail @ ..]) if stores => {
-                    self.target = Some(Target { key, distances: name.len() > b"store".len() });
-                    tail
-                }
-                (b"storedist", _) if kind == GeoCommand::SearchStore => {
+                b"store" if stores => self.target = Some(Target { key: rest.value()?, distances: false }),
+                b"storedist" if stores => self.target = Some(Target { key: rest.value()?, distances: true }),
+                b"storedist" if kind == GeoCommand::SearchStore => {
                     self.target = self.target.map(|target| Target { distances: true, ..target });
-                    tail
                 }
-                (b"frommember", [name, tail @ ..]) if searches && by_point != Some(true) => {
+                b"frommember" if searches && by_point != Some(true) => {
                     by_point = Some(false);
-                    self.set_member(zset, name)?;
-                    tail
+                    self.set_member(zset, rest.value()?)?;
                 }
-                (b"fromlonlat", [longitude, latitude, tail @ ..]) if searches && by_point != Some(false) => {
+                b"fromlonlat" if searches && by_point != Some(false) => {
                     by_point = Some(true);
-                    (self.middle, self.has_middle) = (Some(parse_point(longitude, latitude)?), true);
-                    tail
+                    (self.middle, self.has_middle) = (Some(parse_point(rest.value()?, rest.value()?)?), true);
                 }
-                (b"byradius", [radius, unit, tail @ ..]) if searches && !matches!(self.shape, Some(Shape::Box(..))) => {
-                    self.set_radius(radius, unit)?;
-                    tail
+                b"byradius" if searches && !matches!(self.shape, Some(Shape::Box(..))) => {
+                    self.set_radius(rest.value()?, rest.value()?)?;
                 }
-                (b"bybox", [width, height, unit, tail @ ..])
-                    if searches && !matches!(self.shape, Some(Shape::Circle(_))) =>
-                {
-                    self.set_box(width, height, unit)?;
-                    tail
+                b"bybox" if searches && !matches!(self.shape, Some(Shape::Circle(_))) => {
+                    self.set_box(rest.value()?, rest.value()?, rest.value()?)?;
                 }
                 _ => return Err(Failure::SYNTAX),
-            };
+            }
         }
         Ok(())
     }
@@ -237,18 +228,6 @@ impl<'a> Query<'a> {
             }
         }
     }
-}
-
-/// Sets an option without a value. Returns the remaining arguments.
-fn set<'r, 'a>(option: &mut bool, rest: &'r [&'a [u8]]) -> &'r [&'a [u8]] {
-    *option = true;
-    rest
-}
-
-/// As [`set`], for an option that excludes others.
-fn set_to<'r, 'a>(option: &mut Option<bool>, value: bool, rest: &'r [&'a [u8]]) -> &'r [&'a [u8]] {
-    *option = Some(value);
-    rest
 }
 
 /// A member within the area.

@@ -5,7 +5,7 @@
 use super::data::Hash;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::expiry::{Conditions, When, invalid};
-use crate::command::model::number::{integer, parse_integer};
+use crate::command::model::number::{at_least, parse_integer, unsigned};
 use crate::command::model::propagation::words;
 use crate::command::types::member_table::MemberChange;
 use crate::command::{Failure, Outcome};
@@ -37,8 +37,7 @@ pub(super) fn fields<'a, 'b>(
     if !word.eq_ignore_ascii_case(b"fields") && !ctx.is_replayed() {
         return Err(Failure::Text("ERR Mandatory argument FIELDS is missing or not at the right position"));
     }
-    let count = integer(count).ok().filter(|count| *count > 0).ok_or(Failure::Text(wrong_count))?;
-    if count != fields.len() as i64 {
+    if at_least(count, 1, wrong_count)? != fields.len() as u64 {
         return Err(Failure::Text("ERR The `numfields` parameter must match the number of arguments"));
     }
     Ok(fields)
@@ -59,10 +58,7 @@ fn conditions<'a, 'b>(args: &'b [&'a [u8]]) -> (Conditions, &'b [&'a [u8]]) {
 
 /// Parses the expiry for a field.
 pub(super) fn time(ctx: &Ctx<'_>, when: When, text: &[u8]) -> Result<u64, Failure> {
-    let time = integer(text)?;
-    if time < 0 {
-        return Err(Failure::Text("ERR invalid expire time, must be >= 0"));
-    }
+    let time = unsigned(text, "ERR invalid expire time, must be >= 0")? as i64;
     // Valkey has no latest time.
     let time = when.resolve(time, ctx.now_ms).filter(|time| *time <= TIME_MAX || ctx.is_replayed());
     time.map(|time| time as u64).ok_or_else(|| invalid(ctx.command))

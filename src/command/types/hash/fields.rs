@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 pub(super) fn set_all(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<i64, Failure> {
     let (pairs, rest) = args[2..].as_chunks::<2>();
     if !rest.is_empty() {
-        return Err(Failure::Message(format!("ERR wrong number of arguments for '{}' command", ctx.command)));
+        return Err(Failure::arity(ctx.command));
     }
     let mut hash = Hash::open_or_new(ctx, args[1])?;
     let mut new = 0;

@@ -3,14 +3,15 @@
 //! Source: `hrandfieldCommand` of Redis 7.4, for the order of checks and the error texts.
 
 use super::data::Hash;
+use crate::command::Outcome;
 use crate::command::db::Ctx;
-use crate::command::types::member_table::{Chances, check_reply, count_argument};
-use crate::command::{Failure, Outcome};
+use crate::command::model::arguments::draw_count;
+use crate::command::types::member_table::{Chances, check_reply};
 use crate::resp::{Encoder, Protocol};
 use std::ops::ControlFlow;
 
 pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let Some(count) = args.get(2) else {
+    let (Some(count), valued) = draw_count(&args[2..], b"withvalues")? else {
         let mut chances = Chances::new(ctx);
         match Hash::open(ctx, args[1])? {
             Some(hash) => hash.draw(ctx, &mut chances, &mut |field, _| out.bulk(field))?,
@@ -18,15 +19,6 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
         }
         return Ok(());
     };
-    let count = count_argument(count)?;
-    let valued = match &args[3..] {
-        [] => false,
-        [word] if word.eq_ignore_ascii_case(b"withvalues") => true,
-        _ => return Err(Failure::SYNTAX),
-    };
-    if valued && count.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(Failure::Text("ERR value is out of range"));
-    }
     let Some(hash) = Hash::open(ctx, args[1])?.filter(|_| count != 0) else {
         out.array(0);
         return Ok(());

@@ -7,6 +7,7 @@
 use super::data::Hash;
 use super::expire::{NOT_POSITIVE, fields, log_expiry, save_expiry, time};
 use crate::command::db::{Class, Ctx};
+use crate::command::model::arguments::Arguments;
 use crate::command::model::expiry::When;
 use crate::command::model::number::parse_integer;
 use crate::command::model::propagation::words;
@@ -36,7 +37,7 @@ struct Request<'r, 'a> {
 
 impl<'r, 'a> Request<'r, 'a> {
     /// Parses the arguments after the key: those of `HSETEX` if `sets`.
-    fn parse(ctx: &Ctx<'_>, mut rest: &'r [&'a [u8]], sets: bool) -> Result<Request<'r, 'a>, Failure> {
+    fn parse(ctx: &Ctx<'_>, args: &'r [&'a [u8]], sets: bool) -> Result<Request<'r, 'a>, Failure> {
         let mut request = Request { items: &[], expiry: None, key_exists: None, fields_exist: None };
         let plain = if sets { "KEEPTTL" } else { "PERSIST" };
         let only_one = |is_repeated: bool, names: &str| match is_repeated {
@@ -46,32 +47,28 @@ impl<'r, 'a> Request<'r, 'a> {
             }
             _ => Ok(()),
         };
-        while let [name, tail @ ..] = rest {
-            rest = tail;
+        let mut rest = Arguments(args);
+        while let Some(name) = rest.word() {
             let is = |wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
             let when = When::from_option(name);
             if is("fields") {
                 if !request.items.is_empty() {
                     return Err(Failure::Text("ERR FIELDS keyword specified multiple times"));
                 }
-                if rest.is_empty() {
-                    return Err(Failure::Message(format!(
-                        "ERR wrong number of arguments for '{}' command",
-                        ctx.command
-                    )));
-                }
-                (request.items, rest) = counted(rest[0], &rest[1..], 1 + usize::from(sets))?;
+                let count = parse_integer(rest.word().ok_or_else(|| Failure::arity(ctx.command))?);
+                let count = count.filter(|count| (1..=i32::MAX.into()).contains(count));
+                let count = count.ok_or(Failure::Text("ERR invalid number of fields"))? as u64;
+                let items = rest.take(if sets { 2 * count } else { count });
+                request.items = items.ok_or(Failure::Text("ERR wrong number of arguments"))?;
             } else if when.is_some() || is(plain) {
                 if request.expiry.is_some() {
                     only_one(true, &format!("EX, PX, EXAT, PXAT or {plain}"))?;
                 }
-                request.expiry = Some(match (when, rest) {
-                    (None, _) if sets => FieldExpiry::Keep,
-                    (None, _) => FieldExpiry::Never,
-                    (Some(_), []) => return Err(Failure::Text("ERR missing expire time")),
-                    (Some(when), [text, tail @ ..]) => {
-                        rest = tail;
-                        FieldExpiry::At(time(ctx, when, text)?)
+                request.expiry = Some(match when {
+                    None if sets => FieldExpiry::Keep,
+                    None => FieldExpiry::Never,
+                    Some(when) => {
+                        FieldExpiry::At(time(ctx, when, rest.word().ok_or(Failure::Text("ERR missing expire time"))?)?)
                     }
                 });
             } else if sets && (is("fnx") || is("fxx")) {
@@ -96,16 +93,6 @@ impl<'r, 'a> Request<'r, 'a> {
         }
         Ok(self.key_exists.is_none_or(|wanted| wanted == hash.is_some()))
     }
-}
-
-/// Arguments, and those after them.
-type Divided<'r, 'a> = (&'r [&'a [u8]], &'r [&'a [u8]]);
-
-/// Parses a count, and as many items of `step` arguments.
-fn counted<'r, 'a>(count: &[u8], rest: &'r [&'a [u8]], step: usize) -> Result<Divided<'r, 'a>, Failure> {
-    const SHORT: Failure = Failure::Text("ERR wrong number of arguments");
-    let count = parse_integer(count).filter(|count| (1..=i32::MAX.into()).contains(count));
-    rest.split_at_checked(count.ok_or(Failure::Text("ERR invalid number of fields"))? as usize * step).ok_or(SHORT)
 }
 
 pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -6,7 +6,7 @@ use super::end;
 use super::handle::List;
 use super::span::End;
 use crate::command::db::{Class, Ctx};
-use crate::command::model::number::parse_integer;
+use crate::command::model::arguments::{MultiPop, pop_count};
 use crate::command::registry::{DENYOOM, FAST, Keys, LIST, READONLY, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -76,12 +76,9 @@ fn push(ctx: &mut Ctx<'_>, end: End, only_present: bool, args: &[&[u8]], out: &m
 /// `LPOP` and `RPOP`.
 fn pop(ctx: &mut Ctx<'_>, end: End, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if args.len() > 3 {
-        return Err(Failure::Message(format!("ERR wrong number of arguments for '{}' command", ctx.command)));
+        return Err(Failure::arity(ctx.command));
     }
-    let count = match args.get(2) {
-        Some(text) => Some(at_least(text, 0, "ERR value is out of range, must be positive")?),
-        None => None,
-    };
+    let count = pop_count(&args[2..])?;
     let Some(list) = List::open(ctx, args[1])? else {
         if count.is_some() {
             out.null_array();
@@ -110,12 +107,6 @@ pub(super) fn take(
     list.pop(ctx, end, count, &mut |item| out.bulk(item))?;
     ctx.note(key, Class::List, pop_event(end));
     list.store(ctx)
-}
-
-/// Parses a number that is at least `least`.
-fn at_least(text: &[u8], least: i64, error: &'static str) -> Result<u64, Failure> {
-    let number = parse_integer(text).filter(|&number| number >= least);
-    number.map(i64::unsigned_abs).ok_or(Failure::Text(error))
 }
 
 fn lmove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -166,19 +157,18 @@ fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// `LMPOP`, from the number of its keys on. Returns false without a reply if all lists are empty.
 pub(super) fn pop_many(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Result<bool, Failure> {
-    let keys = at_least(args[0], 1, "ERR numkeys should be greater than 0")?;
-    let keys = usize::try_from(keys).ok().filter(|&keys| keys < args.len() - 1).ok_or(Failure::SYNTAX)?;
-    let (keys, options) = args[1..].split_at(keys);
-    let from = end(options[0])?;
-    let count = match &options[1..] {
-        [] => 1,
-        [name, count, rest @ ..] if name.eq_ignore_ascii_case(b"count") => {
-            let count = at_least(count, 1, "ERR count should be greater than 0")?;
-            if rest.is_empty() { count } else { return Err(Failure::SYNTAX) }
-        }
-        _ => return Err(Failure::SYNTAX),
-    };
-    pop_first(ctx, keys, from, count, out)
+    let MultiPop { keys, end, count } = MultiPop::parse(args, [("left", End::Left), ("right", End::Right)])?;
+    for key in keys {
+        let Some(list) = List::open(ctx, key)? else { continue };
+        let count = count.min(list.len());
+        out.array(2);
+        out.bulk(key);
+        out.array(count as usize);
+        log_pop(ctx, key, end, count);
+        take(ctx, key, list, end, count, out)?;
+        return Ok(true);
+    }
+    Ok(false)
 }
 
 /// Logs a pop from one of several keys as one from `key`, which replicas older than `LMPOP` know too.
@@ -188,21 +178,4 @@ pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from: End, count: u64) {
         let words = [name, key, count.as_bytes()];
         ctx.instead(if count == "1" { &words[..2] } else { &words });
     }
-}
-
-/// Removes up to `count` elements from the first existing list, and replies with its key and the elements. Returns false without a reply if
-/// there is none.
-fn pop_first(ctx: &mut Ctx<'_>, keys: &[&[u8]], from: End, count: u64, out: &mut Encoder) -> Result<bool, Failure> {
-    for key in keys {
-        if let Some(list) = List::open(ctx, key)? {
-            let count = count.min(list.len());
-            out.array(2);
-            out.bulk(key);
-            out.array(count as usize);
-            log_pop(ctx, key, from, count);
-            take(ctx, key, list, from, count, out)?;
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

@@ -5,9 +5,9 @@
 
 use super::handle::List;
 use super::span::End;
-use super::{from_start, within};
 use crate::command::db::{Class, Ctx};
-use crate::command::model::number::{integer, parse_integer};
+use crate::command::model::arguments::{from_start, within};
+use crate::command::model::number::{at_least, integer, negatable};
 use crate::command::registry::{DENYOOM, Keys, LIST, READONLY, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -97,18 +97,8 @@ fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     list.store(ctx)
 }
 
-/// Parses a number that can be negated.
-fn signed(text: &[u8]) -> Result<i64, Failure> {
-    let number = integer(text)?;
-    if number == i64::MIN {
-        let range = format!("ERR value is out of range, value must between {} and {}", -i64::MAX, i64::MAX);
-        return Err(Failure::Message(range));
-    }
-    Ok(number)
-}
-
 fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let count = signed(args[2])?;
+    let count = negatable(args[2])?;
     let Some(mut list) = List::open(ctx, args[1])? else {
         out.integer(0);
         return Ok(());
@@ -151,23 +141,19 @@ struct Search {
 impl Search {
     fn parse(args: &[&[u8]]) -> Result<Search, Failure> {
         let mut search = Search { skip: 0, from: End::Left, count: None, most: 0 };
-        let positive = |text: &[u8], error| {
-            let number = parse_integer(text).filter(|&number| number >= 0);
-            number.map(i64::unsigned_abs).ok_or(Failure::Text(error))
-        };
         for option in args.chunks(2) {
             let [name, value] = option else { return Err(Failure::SYNTAX) };
             if name.eq_ignore_ascii_case(b"rank") {
-                let rank = signed(value)?;
+                let rank = negatable(value)?;
                 if rank == 0 {
                     return Err(Failure::Text(RANK_ZERO));
                 }
                 search.from = if rank < 0 { End::Right } else { End::Left };
                 search.skip = rank.unsigned_abs() - 1;
             } else if name.eq_ignore_ascii_case(b"count") {
-                search.count = Some(positive(value, "ERR COUNT can't be negative")?);
+                search.count = Some(at_least(value, 0, "ERR COUNT can't be negative")?);
             } else if name.eq_ignore_ascii_case(b"maxlen") {
-                search.most = positive(value, "ERR MAXLEN can't be negative")?;
+                search.most = at_least(value, 0, "ERR MAXLEN can't be negative")?;
             } else {
                 return Err(Failure::SYNTAX);
             }

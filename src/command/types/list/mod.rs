@@ -61,15 +61,3 @@ fn end(word: &[u8]) -> Result<End, Failure> {
         _ => Err(Failure::SYNTAX),
     }
 }
-
-/// Converts an index that may count from the end into one from the beginning; `None` if it lies before the beginning.
-fn from_start(index: i64, len: u64) -> Option<u64> {
-    if index < 0 { len.checked_sub(index.unsigned_abs()) } else { Some(index as u64) }
-}
-
-/// Returns the part of a list in a range of indexes, both inclusive: its first index, and the exclusive end.
-fn within(start: i64, stop: i64, len: u64) -> Option<(u64, u64)> {
-    let from = from_start(start, len).unwrap_or(0);
-    let to = from_start(stop, len)?.saturating_add(1).min(len);
-    (from < to).then_some((from, to))
-}

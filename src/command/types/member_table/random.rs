@@ -9,7 +9,6 @@ use super::Table;
 use super::format::{self, Cell, SORT_KEY_AT};
 use super::{Found, element};
 use crate::command::db::{Ctx, damaged};
-use crate::command::model::number::integer;
 use crate::command::{Failure, Outcome};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -42,19 +41,6 @@ impl Chances {
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         (mixed ^ mixed >> 31) % end
     }
-}
-
-/// Parses the number of members to return. A negative number allows duplicates.
-///
-/// # Errors
-/// It is not a number, or cannot be negated.
-pub(in crate::command) fn count_argument(text: &[u8]) -> Result<i64, Failure> {
-    let count = integer(text)?;
-    if count == i64::MIN {
-        let (min, max) = (-i64::MAX, i64::MAX);
-        return Err(Failure::Message(format!("ERR value is out of range, value must between {min} and {max}")));
-    }
-    Ok(count)
 }
 
 /// Limits the length of a reply that otherwise depends only on the client's number.

@@ -7,9 +7,10 @@
 
 use super::{Found, Table};
 use crate::command::db::Ctx;
+use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Kind;
 use crate::command::model::glob;
-use crate::command::model::number::{integer, parse_cursor};
+use crate::command::model::number::parse_cursor;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -54,33 +55,19 @@ impl<'a> Options<'a> {
     ///
     /// # Errors
     /// The options are invalid.
-    pub(in crate::command) fn parse(mut args: &[&'a [u8]], kind: Kind) -> Result<Options<'a>, Failure> {
+    pub(in crate::command) fn parse(args: &[&'a [u8]], kind: Kind) -> Result<Options<'a>, Failure> {
         let mut options = Options { count: 10, pattern: None, values: kind != Kind::Set };
-        while let [name, rest @ ..] = args {
-            args = match (&name.to_ascii_lowercase()[..], rest) {
-                (b"count", [count, rest @ ..]) => {
-                    options.count = integer(count)?;
-                    if options.count < 1 {
-                        return Err(Failure::SYNTAX);
-                    }
-                    rest
-                }
-                (b"match", [pattern, rest @ ..]) => {
-                    options.pattern = Some(*pattern).filter(|&pattern| pattern != b"*");
-                    rest
-                }
-                (b"novalues", _) if kind != Kind::Hash => {
-                    return Err(Failure::Text("ERR NOVALUES option can only be used in HSCAN"));
-                }
-                (b"noscores", _) if kind != Kind::Zset => {
-                    return Err(Failure::Text("ERR NOSCORES option can only be used in ZSCAN"));
-                }
-                (b"novalues" | b"noscores", rest) => {
-                    options.values = false;
-                    rest
-                }
+        let mut rest = Arguments(args);
+        while let Some(name) = rest.word() {
+            match name.to_ascii_lowercase().as_slice() {
+                b"count" => options.count = rest.scan_count()?,
+                b"match" => options.pattern = Some(rest.value()?).filter(|&pattern| pattern != b"*"),
+                b"novalues" if kind == Kind::Hash => options.values = false,
+                b"noscores" if kind == Kind::Zset => options.values = false,
+                b"novalues" => return Err(Failure::Text("ERR NOVALUES option can only be used in HSCAN")),
+                b"noscores" => return Err(Failure::Text("ERR NOSCORES option can only be used in ZSCAN")),
                 _ => return Err(Failure::SYNTAX),
-            };
+            }
         }
         Ok(options)
     }

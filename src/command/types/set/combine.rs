@@ -7,7 +7,8 @@
 
 use super::data::Set;
 use crate::command::db::{Class, Ctx};
-use crate::command::model::number::{integer, parse_integer};
+use crate::command::model::arguments::Arguments;
+use crate::command::model::number::{at_least, parse_integer};
 use crate::command::types::member_table::{Found, Ordered};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
@@ -191,23 +192,14 @@ pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &
 }
 
 pub(super) fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let count = integer(args[1]).ok().filter(|count| *count > 0);
-    let count = count.ok_or(Failure::Text("ERR numkeys should be greater than 0"))?;
-    let rest = args.len() - 2;
-    let count = usize::try_from(count).ok().filter(|count| *count <= rest);
-    let count = count.ok_or(Failure::Text("ERR Number of keys can't be greater than number of args"))?;
-    let (keys, mut options) = args[2..].split_at(count);
-    let mut limit = 0;
-    while let [name, value, rest @ ..] = options {
+    let (mut limit, mut rest) = (0, Arguments(&args[2..]));
+    let keys = rest.take(at_least(args[1], 1, "ERR numkeys should be greater than 0")?);
+    let keys = keys.ok_or(Failure::Text("ERR Number of keys can't be greater than number of args"))?;
+    while let Some(name) = rest.word() {
         if !name.eq_ignore_ascii_case(b"limit") {
             return Err(Failure::SYNTAX);
         }
-        let given = integer(value).ok().filter(|limit| *limit >= 0);
-        limit = given.ok_or(Failure::Text("ERR LIMIT can't be negative"))?;
-        options = rest;
-    }
-    if !options.is_empty() {
-        return Err(Failure::SYNTAX);
+        limit = at_least(rest.value()?, 0, "ERR LIMIT can't be negative")? as i64;
     }
     let mut found = 0;
     combine(ctx, SetOperation::Intersection, keys, &mut |_| {

@@ -5,23 +5,17 @@
 use super::data::Set;
 use super::members::smembers;
 use crate::command::db::{Class, Ctx};
-use crate::command::model::number::integer;
+use crate::command::model::arguments::pop_count;
+use crate::command::model::number::negatable;
 use crate::command::model::propagation::words;
-use crate::command::types::member_table::{Chances, Found, check_reply, count_argument};
+use crate::command::types::member_table::{Chances, Found, check_reply};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let key = args[1];
-    let count = match &args[2..] {
-        [] => None,
-        [count] => {
-            let count = integer(count).ok().and_then(|count| u64::try_from(count).ok());
-            Some(count.ok_or(Failure::Text("ERR value is out of range, must be positive"))?)
-        }
-        _ => return Err(Failure::SYNTAX),
-    };
+    let count = pop_count(&args[2..])?;
     let Some(mut set) = Set::open(ctx, key)? else {
         if count.is_some() {
             out.set(0)
@@ -62,7 +56,7 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let count = match &args[2..] {
         [] => None,
-        [count] => Some(count_argument(count)?),
+        [count] => Some(negatable(count)?),
         _ => return Err(Failure::SYNTAX),
     };
     let Some(set) = Set::open(ctx, args[1])?.filter(|_| count != Some(0)) else {

@@ -8,6 +8,7 @@ use super::group::{Group, open};
 use super::handle::Stream;
 use super::id::Id;
 use crate::command::db::Ctx;
+use crate::command::model::arguments::Arguments;
 use crate::command::model::number::parse_integer;
 use crate::command::registry::{FAST, Keys, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
@@ -109,46 +110,27 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let now_ms = ctx.now_ms;
     let mut claim = Claim { consumer: args[3], min_idle, time: now_ms, count: None, force: false, just_ids: false };
     let mut last = Id::MIN;
-    let mut rest = &args[5 + ids.len()..];
+    let mut rest = Arguments(&args[5 + ids.len()..]);
     // A time in the future or before 1970 becomes the current time. While a log is loaded, the clock is 0, and every logged time is in the
     // past.
     let is_past = |time: &u64| *time <= now_ms || now_ms == 0;
     let time = |millis: i64| u64::try_from(millis).ok().filter(is_past).unwrap_or(now_ms);
-    while let [name, tail @ ..] = rest {
-        rest = match (name.to_ascii_lowercase().as_slice(), tail) {
-            (b"force", tail) => {
-                claim.force = true;
-                tail
-            }
-            (b"justid", tail) => {
-                claim.just_ids = true;
-                tail
-            }
-            (b"idle", [millis, tail @ ..]) => {
-                let idle = parse_integer(millis).ok_or(Failure::Text("ERR Invalid IDLE option argument for XCLAIM"))?;
-                claim.time = time((now_ms as i64).saturating_sub(idle));
-                tail
-            }
-            (b"time", [millis, tail @ ..]) => {
-                let millis =
-                    parse_integer(millis).ok_or(Failure::Text("ERR Invalid TIME option argument for XCLAIM"))?;
-                claim.time = time(millis);
-                tail
-            }
-            (b"retrycount", [count, tail @ ..]) => {
-                let invalid = Failure::Text("ERR Invalid RETRYCOUNT option argument for XCLAIM");
-                claim.count = u64::try_from(parse_integer(count).ok_or(invalid)?).ok();
-                tail
-            }
-            (b"lastid", [id, tail @ ..]) => {
-                last = Id::parse(id, 0)?;
-                tail
-            }
-            _ => {
-                let name = String::from_utf8_lossy(name);
-                return Err(Failure::Message(format!("ERR Unrecognized XCLAIM option '{name}'")));
-            }
+    while let Some(name) = rest.word() {
+        let unknown =
+            || Failure::Message(format!("ERR Unrecognized XCLAIM option '{}'", String::from_utf8_lossy(name)));
+        let mut number = |option: &str| {
+            let number = parse_integer(rest.word().ok_or_else(unknown)?);
+            number.ok_or_else(|| Failure::Message(format!("ERR Invalid {option} option argument for XCLAIM")))
         };
+        match name.to_ascii_lowercase().as_slice() {
+            b"force" => claim.force = true,
+            b"justid" => claim.just_ids = true,
+            b"idle" => claim.time = time((now_ms as i64).saturating_sub(number("IDLE")?)),
+            b"time" => claim.time = time(number("TIME")?),
+            b"retrycount" => claim.count = u64::try_from(number("RETRYCOUNT")?).ok(),
+            b"lastid" => last = Id::parse(rest.word().ok_or_else(unknown)?, 0)?,
+            _ => return Err(unknown()),
+        }
     }
     group.head.last = group.head.last.max(last);
     let now_ms = claim.now_ms(ctx);
@@ -165,20 +147,16 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let min_idle = min_idle(args[4], Failure::Text("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
     let from = Id::parse_start(args[5])?;
-    let (mut count, mut just_ids, mut rest) = (100, false, &args[6..]);
-    while !rest.is_empty() {
-        rest = match rest {
-            [name, number, tail @ ..] if name.eq_ignore_ascii_case(b"count") => {
-                let number = parse_integer(number).filter(|number| (1..=COUNT_MAX).contains(number));
+    let (mut count, mut just_ids, mut rest) = (100, false, Arguments(&args[6..]));
+    while let Some(name) = rest.word() {
+        match name.to_ascii_lowercase().as_slice() {
+            b"count" => {
+                let number = parse_integer(rest.value()?).filter(|number| (1..=COUNT_MAX).contains(number));
                 count = number.ok_or(Failure::Text("ERR COUNT must be > 0"))? as u64;
-                tail
             }
-            [name, tail @ ..] if name.eq_ignore_ascii_case(b"justid") => {
-                just_ids = true;
-                tail
-            }
+            b"justid" => just_ids = true,
             _ => return Err(Failure::SYNTAX),
-        };
+        }
     }
     let (stream, mut group) = open(ctx, args[1], args[2], "")?;
     let claim = Claim { consumer: args[3], min_idle, time: ctx.now_ms, count: None, force: false, just_ids };

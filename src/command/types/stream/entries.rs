@@ -7,7 +7,8 @@ use super::idempotent;
 use super::trim::Trim;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::command::db::{Class, Ctx, damaged};
-use crate::command::model::number::integer;
+use crate::command::model::arguments::Arguments;
+use crate::command::model::number::{integer, unsigned};
 use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
@@ -170,17 +171,12 @@ pub(super) fn reply_range(
 fn xrange(ctx: &mut Ctx<'_>, args: &[&[u8]], backward: bool, out: &mut Encoder) -> Outcome {
     let (start, end) = if backward { (args[3], args[2]) } else { (args[2], args[3]) };
     let range = (Id::parse_start(start)?, Id::parse_end(end)?);
-    let mut count = None;
-    let mut rest = &args[4..];
-    while !rest.is_empty() {
-        rest = match rest {
-            [name, number, tail @ ..] if name.eq_ignore_ascii_case(b"count") => {
-                let number = integer(number)?;
-                count = Some(u64::try_from(number).unwrap_or(0));
-                tail
-            }
-            _ => return Err(Failure::SYNTAX),
-        };
+    let (mut count, mut rest) = (None, Arguments(&args[4..]));
+    while let Some(name) = rest.word() {
+        if !name.eq_ignore_ascii_case(b"count") {
+            return Err(Failure::SYNTAX);
+        }
+        count = Some(u64::try_from(integer(rest.value()?)?).unwrap_or(0));
     }
     let Some(stream) = Stream::open(ctx, args[1])? else {
         out.array(0);
@@ -233,25 +229,20 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let last = Id::parse(args[2], 0)?;
     let (mut added, mut deleted) = (None, Id::MIN);
-    let mut rest = &args[3..];
-    while !rest.is_empty() {
-        rest = match rest {
-            [name, number, tail @ ..] if name.eq_ignore_ascii_case(b"entriesadded") => {
-                let number = u64::try_from(integer(number)?);
-                added = Some(number.map_err(|_| Failure::Text("ERR entries_added must be positive"))?);
-                tail
-            }
-            [name, id, tail @ ..] if name.eq_ignore_ascii_case(b"maxdeletedid") => {
-                deleted = Id::parse(id, 0)?;
+    let mut rest = Arguments(&args[3..]);
+    while let Some(name) = rest.word() {
+        match name.to_ascii_lowercase().as_slice() {
+            b"entriesadded" => added = Some(unsigned(rest.value()?, "ERR entries_added must be positive")?),
+            b"maxdeletedid" => {
+                deleted = Id::parse(rest.value()?, 0)?;
                 if last < deleted {
                     return Err(Failure::Text(
                         "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                     ));
                 }
-                tail
             }
             _ => return Err(Failure::SYNTAX),
-        };
+        }
     }
     let mut stream = Stream::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
     // Redis 7.0 accepts such an id, so its replicas and its append-only files have to.

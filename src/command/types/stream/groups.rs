@@ -4,6 +4,7 @@ use super::group::Group;
 use super::handle::Stream;
 use super::id::Id;
 use crate::command::db::{Class, Ctx};
+use crate::command::model::arguments::Arguments;
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, Keys, LOADING, STALE, STREAM, WRITE, help};
 use crate::command::{Command, Failure, Outcome};
@@ -72,24 +73,16 @@ struct Options {
 
 impl Options {
     fn parse(args: &[&[u8]], creates: bool) -> Result<Options, Failure> {
-        let mut options = Options::default();
-        let mut rest = &args[5..];
-        while !rest.is_empty() {
-            rest = match rest {
-                [name, tail @ ..] if creates && name.eq_ignore_ascii_case(b"mkstream") => {
-                    options.makes_stream = true;
-                    tail
-                }
-                [name, read, tail @ ..] if name.eq_ignore_ascii_case(b"entriesread") => {
-                    let read = integer(read)?;
-                    if read < -1 {
-                        return Err(Failure::Text("ERR value for ENTRIESREAD must be positive or -1"));
-                    }
-                    options.read = u64::try_from(read).ok();
-                    tail
-                }
+        let (mut options, mut rest) = (Options::default(), Arguments(&args[5..]));
+        while let Some(name) = rest.word() {
+            match name.to_ascii_lowercase().as_slice() {
+                b"mkstream" if creates => options.makes_stream = true,
+                b"entriesread" => match integer(rest.word().ok_or_else(|| malformed(args))?)? {
+                    ..-1 => return Err(Failure::Text("ERR value for ENTRIESREAD must be positive or -1")),
+                    read => options.read = u64::try_from(read).ok(),
+                },
                 _ => return Err(malformed(args)),
-            };
+            }
         }
         Ok(options)
     }

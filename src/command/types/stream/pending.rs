@@ -5,7 +5,8 @@ use super::group::{Group, open};
 use super::handle::Stream;
 use super::id::Id;
 use crate::command::db::{Class, Ctx};
-use crate::command::model::number::{integer, parse_integer};
+use crate::command::model::arguments::Arguments;
+use crate::command::model::number::{at_least, integer, unsigned};
 use crate::command::registry::{FAST, Keys, READONLY, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -61,7 +62,7 @@ struct Returned {
 }
 
 impl Returned {
-    fn parse(mode: &[u8], mut rest: &[&[u8]]) -> Result<Returned, Failure> {
+    fn parse(mode: &[u8], mut rest: Arguments<'_, '_>) -> Result<Returned, Failure> {
         let deliveries: fn(u64) -> u64 = match mode.to_ascii_lowercase().as_slice() {
             b"silent" => |count| count.saturating_sub(1),
             b"fail" => |count| count,
@@ -69,32 +70,19 @@ impl Returned {
             _ => return Err(Failure::Text("ERR mode must be SILENT, FAIL, or FATAL")),
         };
         let (mut ids, mut count, mut force) = (None, None, false);
-        while let [name, tail @ ..] = rest {
-            rest = match (name.to_ascii_lowercase().as_slice(), tail) {
-                (b"force", tail) => {
-                    force = true;
-                    tail
+        while let Some(name) = rest.word() {
+            let unknown =
+                || Failure::Message(format!("ERR Unrecognized XNACK option '{}'", String::from_utf8_lossy(name)));
+            let mut value = || rest.word().ok_or_else(unknown);
+            match name.to_ascii_lowercase().as_slice() {
+                b"force" => force = true,
+                b"retrycount" => count = Some(unsigned(value()?, "ERR Invalid RETRYCOUNT value, must be >= 0")?),
+                b"ids" => {
+                    let number = at_least(value()?, 1, "ERR numids must be a positive integer")?;
+                    ids = Some(rest.take(number).ok_or(Failure::Text("ERR number of IDs doesn't match numids"))?);
                 }
-                (b"retrycount", [number, tail @ ..]) => {
-                    let number = u64::try_from(integer(number)?);
-                    count = Some(number.map_err(|_| Failure::Text("ERR Invalid RETRYCOUNT value, must be >= 0"))?);
-                    tail
-                }
-                (b"ids", [number, tail @ ..]) => {
-                    let number = parse_integer(number).and_then(|number| usize::try_from(number).ok());
-                    let number = number
-                        .filter(|number| *number > 0)
-                        .ok_or(Failure::Text("ERR numids must be a positive integer"))?;
-                    let (given, tail) =
-                        tail.split_at_checked(number).ok_or(Failure::Text("ERR number of IDs doesn't match numids"))?;
-                    ids = Some(given);
-                    tail
-                }
-                _ => {
-                    let name = String::from_utf8_lossy(name);
-                    return Err(Failure::Message(format!("ERR Unrecognized XNACK option '{name}'")));
-                }
-            };
+                _ => return Err(unknown()),
+            }
         }
         let ids = Id::parse_all(ids.ok_or(Failure::Text("ERR syntax error, expected IDS keyword"))?)?;
         Ok(Returned { ids, deliveries, count, force })
@@ -103,7 +91,7 @@ impl Returned {
 
 fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (stream, mut group) = open(ctx, args[1], args[2], "")?;
-    let (request, mut returned) = (Returned::parse(args[3], &args[4..])?, 0);
+    let (request, mut returned) = (Returned::parse(args[3], Arguments(&args[4..]))?, 0);
     for id in request.ids {
         let old = group.pending(ctx, id)?;
         if old.is_some() || request.force && stream.get(ctx, id)?.is_some() {

@@ -13,6 +13,7 @@ use super::group::{Group, open};
 use super::handle::Stream;
 use super::id::Id;
 use crate::command::db::{BlockOptions, Ctx, EmptyReply};
+use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{integer, parse_integer};
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
 use crate::command::registry::{BLOCKING, Keys, READONLY, STREAM, WRITE};
@@ -74,39 +75,24 @@ struct Asked<'a> {
 impl<'a> Asked<'a> {
     fn parse(args: &'a [&'a [u8]], of_group: bool) -> Result<Asked<'a>, Failure> {
         let mut asked = Asked::default();
-        let mut rest = &args[1..];
+        let mut rest = Arguments(&args[1..]);
         let streams = loop {
-            let [word, tail @ ..] = rest else { return Err(Failure::SYNTAX) };
-            rest = match (word.to_ascii_lowercase().as_slice(), tail) {
-                (b"block", [millis, tail @ ..]) => {
-                    asked.timeout_ms = Some(timeout(millis)?);
-                    tail
-                }
-                (b"count", [count, tail @ ..]) => {
-                    asked.count = u64::try_from(integer(count)?).ok().filter(|count| *count > 0);
-                    tail
-                }
-                (b"streams", [_, ..]) => break tail,
-                (b"group", [_, _, ..]) | (b"noack", _) | (b"claim", [_, ..]) if !of_group => {
+            let word = rest.value()?;
+            match (word.to_ascii_lowercase().as_slice(), rest.0.len()) {
+                (b"block", _) => asked.timeout_ms = Some(timeout(rest.value()?)?),
+                (b"count", _) => asked.count = u64::try_from(integer(rest.value()?)?).ok().filter(|count| *count > 0),
+                (b"streams", 1..) => break rest.0,
+                (b"group", 2..) | (b"noack", _) | (b"claim", 1..) if !of_group => {
                     let name = String::from_utf8_lossy(word).to_uppercase();
                     return Err(Failure::Message(format!(
                         "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
                     )));
                 }
-                (b"group", [group, consumer, tail @ ..]) => {
-                    asked.group = Some((group, consumer));
-                    tail
-                }
-                (b"claim", [millis, tail @ ..]) => {
-                    asked.min_idle = Some(min_idle(millis)?);
-                    tail
-                }
-                (b"noack", tail) => {
-                    asked.no_ack = true;
-                    tail
-                }
+                (b"group", _) => asked.group = Some((rest.value()?, rest.value()?)),
+                (b"claim", _) => asked.min_idle = Some(min_idle(rest.value()?)?),
+                (b"noack", _) => asked.no_ack = true,
                 _ => return Err(Failure::SYNTAX),
-            };
+            }
         };
         if streams.len() % 2 != 0 {
             let (name, id) = if of_group { ("xreadgroup", '>') } else { ("xread", '$') };

@@ -6,7 +6,8 @@ use super::group::{Group, walk_groups};
 use super::handle::Stream;
 use super::id::Id;
 use crate::command::db::{Class, Ctx};
-use crate::command::model::number::parse_integer;
+use crate::command::model::arguments::Arguments;
+use crate::command::model::number::at_least;
 use crate::command::model::propagation::words;
 use crate::command::registry::{FAST, Keys, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
@@ -118,25 +119,16 @@ pub(super) fn log_removed(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) {
 }
 
 /// Parses the option and `IDS numids id ..`, in any order.
-fn parse<'r, 'a>(mut rest: &'r [&'a [u8]]) -> Result<(References, &'r [&'a [u8]]), Failure> {
-    const UNCOUNTED: Failure = Failure::Text("ERR Number of IDs must be a positive integer");
+fn parse<'r, 'a>(mut rest: Arguments<'r, 'a>) -> Result<(References, &'r [&'a [u8]]), Failure> {
     const MISCOUNTED: Failure = Failure::Text("ERR The `numids` parameter must match the number of arguments");
     let (mut references, mut ids) = (None, None);
-    while let [word, tail @ ..] = rest {
-        rest = match tail {
-            [count, tail @ ..] if word.eq_ignore_ascii_case(b"ids") => {
-                let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
-                let (given, tail) =
-                    tail.split_at_checked(count.filter(|count| *count > 0).ok_or(UNCOUNTED)?).ok_or(MISCOUNTED)?;
-                ids = Some(given);
-                tail
-            }
-            _ if references.is_none() => {
-                references = Some(References::parse(word).ok_or(Failure::SYNTAX)?);
-                tail
-            }
-            _ => return Err(Failure::SYNTAX),
-        };
+    while let Some(word) = rest.word() {
+        if word.eq_ignore_ascii_case(b"ids") {
+            let count = at_least(rest.value()?, 1, "ERR Number of IDs must be a positive integer")?;
+            ids = Some(rest.take(count).ok_or(MISCOUNTED)?);
+        } else {
+            references = Some(References::parse(word).filter(|_| references.is_none()).ok_or(Failure::SYNTAX)?);
+        }
     }
     Ok((references.unwrap_or(References::Keep), ids.ok_or(Failure::Text("ERR IDS option is required"))?))
 }
@@ -144,7 +136,7 @@ fn parse<'r, 'a>(mut rest: &'r [&'a [u8]]) -> Result<(References, &'r [&'a [u8]]
 /// `XDELEX`; and `XACKDEL`, which removes only entries that are pending in `group`.
 fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]], out: &mut Encoder) -> Outcome {
     let stream = Stream::open(ctx, key)?;
-    let (references, ids) = parse(options)?;
+    let (references, ids) = parse(Arguments(options))?;
     ctx.instead_nothing();
     out.array(ids.len());
     let mut stream = match (stream, group) {

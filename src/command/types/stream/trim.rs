@@ -8,7 +8,7 @@ use super::handle::{Stays, Stream};
 use super::id::Id;
 use super::nodes;
 use super::references::{Groups, References, log_removed};
-use crate::command::model::number::integer;
+use crate::command::model::number::unsigned;
 use crate::command::{Ctx, Failure};
 use std::ops::ControlFlow;
 
@@ -65,9 +65,13 @@ impl Trim {
             self.references = Some(references);
             return Ok(Some(rest));
         }
+        if !rest.is_empty() && name.eq_ignore_ascii_case(b"limit") {
+            self.limit = Some(unsigned(rest[0], "ERR The LIMIT argument must be >= 0.")?);
+            return Ok(Some(&rest[1..]));
+        }
         let by_length = name.eq_ignore_ascii_case(b"maxlen");
         if rest.is_empty() || !(by_length || name.eq_ignore_ascii_case(b"minid")) {
-            return self.limit(args);
+            return Ok(None);
         }
         if self.keep.is_some() {
             return Err(Failure::Text(
@@ -81,24 +85,11 @@ impl Trim {
         };
         self.approximate = approximate;
         self.keep = Some(if by_length {
-            let length = integer(rest[0])?;
-            Keep::Length(u64::try_from(length).map_err(|_| Failure::Text("ERR The MAXLEN argument must be >= 0."))?)
+            Keep::Length(unsigned(rest[0], "ERR The MAXLEN argument must be >= 0.")?)
         } else {
             Keep::From(Id::parse(rest[0], 0)?)
         });
         Ok(Some(&rest[1..]))
-    }
-
-    fn limit<'r, 'a>(&mut self, args: &'r [&'a [u8]]) -> Result<Option<&'r [&'a [u8]]>, Failure> {
-        match args {
-            [name, limit, rest @ ..] if name.eq_ignore_ascii_case(b"limit") => {
-                let limit = integer(limit)?;
-                let limit = u64::try_from(limit).map_err(|_| Failure::Text("ERR The LIMIT argument must be >= 0."))?;
-                self.limit = Some(limit);
-                Ok(Some(rest))
-            }
-            _ => Ok(None),
-        }
     }
 
     /// Checks the combination of options. `must` means that a way of trimming is required.

@@ -7,6 +7,7 @@
 use super::pieces::Text;
 use super::whole::{NewExpiry, log_set};
 use crate::command::db::{Class, Ctx};
+use crate::command::model::arguments::Arguments;
 use crate::command::model::expiry::{self, When};
 use crate::command::model::format::Encoding;
 use crate::command::model::long_double::LongDouble;
@@ -137,26 +138,21 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut rest: &[&'a [u8]]) -> Result<Options<'a>, Failure> {
+    fn parse(mut rest: Arguments<'_, 'a>) -> Result<Options<'a>, Failure> {
         let mut options = Options::default();
         let set = |flag: &mut bool| std::mem::replace(flag, true);
-        while let [name, tail @ ..] = rest {
-            let is_repeated;
-            (is_repeated, rest) = match (name.to_ascii_lowercase().as_slice(), tail) {
-                (b"saturate", _) => (set(&mut options.saturates), tail),
-                (b"persist", _) => (set(&mut options.persists), tail),
-                (b"enx", _) => (set(&mut options.only_first_expiry), tail),
-                (b"lbound", [bound, tail @ ..]) => (options.low.replace(bound).is_some(), tail),
-                (b"ubound", [bound, tail @ ..]) => (options.high.replace(bound).is_some(), tail),
-                (by @ (b"byint" | b"byfloat"), [increment, tail @ ..]) => {
+        while let Some(name) = rest.word() {
+            let is_repeated = match name.to_ascii_lowercase().as_slice() {
+                b"saturate" => set(&mut options.saturates),
+                b"persist" => set(&mut options.persists),
+                b"enx" => set(&mut options.only_first_expiry),
+                b"lbound" => options.low.replace(rest.value()?).is_some(),
+                b"ubound" => options.high.replace(rest.value()?).is_some(),
+                by @ (b"byint" | b"byfloat") => {
                     options.has_fraction = by == b"byfloat";
-                    (options.increment.replace(increment).is_some(), tail)
+                    options.increment.replace(rest.value()?).is_some()
                 }
-                (_, [time, tail @ ..]) => {
-                    let when = When::from_option(name).ok_or(Failure::SYNTAX)?;
-                    (options.expiry.replace((when, time)).is_some(), tail)
-                }
-                _ => return Err(Failure::SYNTAX),
+                _ => options.expiry.replace((When::from_option(name).ok_or(Failure::SYNTAX)?, rest.value()?)).is_some(),
             };
             if is_repeated || options.persists && (options.expiry.is_some() || options.only_first_expiry) {
                 return Err(Failure::SYNTAX);
@@ -170,7 +166,7 @@ impl<'a> Options<'a> {
 }
 
 fn increx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let options = Options::parse(&args[2..])?;
+    let options = Options::parse(Arguments(&args[2..]))?;
     if !options.has_fraction {
         return add::<i64>(ctx, args[1], &options, out);
     }

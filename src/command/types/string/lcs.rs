@@ -8,6 +8,7 @@
 
 use super::{STRING_BYTES_MAX, Text};
 use crate::command::db::Ctx;
+use crate::command::model::arguments::Arguments;
 use crate::command::model::number::integer;
 use crate::command::registry::{Keys, READONLY, STRING};
 use crate::command::{Command, Failure, Outcome};
@@ -31,18 +32,13 @@ struct Options {
 
 impl Options {
     fn parse(args: &[&[u8]]) -> Result<Options, Failure> {
-        let mut options = Options::default();
-        let mut rest = args;
-        while let [name, tail @ ..] = rest {
-            rest = tail;
-            match (name.to_ascii_lowercase().as_slice(), rest) {
-                (b"len", _) => options.len = true,
-                (b"idx", _) => options.idx = true,
-                (b"withmatchlen", _) => options.with_match_len = true,
-                (b"minmatchlen", [value, tail @ ..]) => {
-                    options.match_len_min = usize::try_from(integer(value)?).unwrap_or(0);
-                    rest = tail;
-                }
+        let (mut options, mut rest) = (Options::default(), Arguments(args));
+        while let Some(name) = rest.word() {
+            match name.to_ascii_lowercase().as_slice() {
+                b"len" => options.len = true,
+                b"idx" => options.idx = true,
+                b"withmatchlen" => options.with_match_len = true,
+                b"minmatchlen" => options.match_len_min = usize::try_from(integer(rest.value()?)?).unwrap_or(0),
                 _ => return Err(Failure::SYNTAX),
             }
         }

@@ -308,8 +308,7 @@ fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 /// `MSET`, and `MSETNX` if `only_absent`.
 fn mset(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if args.len().is_multiple_of(2) {
-        let name = if only_absent { "msetnx" } else { "mset" };
-        return Err(Failure::Message(format!("ERR wrong number of arguments for '{name}' command")));
+        return Err(Failure::arity(if only_absent { "msetnx" } else { "mset" }));
     }
     if only_absent {
         for pair in args[1..].chunks_exact(2) {

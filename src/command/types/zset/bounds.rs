@@ -7,6 +7,7 @@ use super::handle::Zset;
 use super::long::is_in_run;
 use super::span::Span;
 use crate::command::Failure;
+use crate::command::model::number::split_sign;
 use std::ops::ControlFlow;
 
 /// Up to this size, a set with different scores is searched linearly, as Redis does with small sets.
@@ -31,11 +32,7 @@ pub(super) fn score(text: &[u8]) -> Result<f64, Failure> {
 
 /// Parses the same texts as `strtod`, except `nan`: decimal, hexadecimal, `inf`.
 fn number(text: &[u8]) -> Option<f64> {
-    let (negative, digits) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        rest => (false, rest),
-    };
+    let (negative, digits) = split_sign(text);
     let value = match digits {
         [b'+' | b'-', ..] => return None,
         [b'0', b'x' | b'X', digits @ ..] => hexadecimal(digits)?,

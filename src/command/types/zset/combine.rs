@@ -10,8 +10,9 @@ use super::bounds::parse_score;
 use super::handle::{ScoredMember, Zset};
 use super::range::{entries_len, reply_entry, store};
 use super::span::Span;
+use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Kind;
-use crate::command::model::number::integer;
+use crate::command::model::number::{at_least, integer};
 use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
 use crate::command::types::member_table::Table;
@@ -190,40 +191,31 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
         let text = format!("ERR at least 1 input key is needed for '{}' command", ctx.command);
         return Err(Failure::Message(text));
     }
-    let keys = usize::try_from(keys).ok().filter(|keys| *keys < args.len()).ok_or(Failure::SYNTAX)?;
-    let (keys, mut rest) = args[1..].split_at(keys);
+    let mut rest = Arguments(&args[1..]);
+    let keys = rest.take(keys as u64).ok_or(Failure::SYNTAX)?;
     let inputs = keys.iter().map(|key| Input::new(ctx, key)).collect::<Result<Vec<_>, _>>()?;
     let mut request = Request { inputs, aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
-    while let [name, more @ ..] = rest {
-        rest = match (&name.to_ascii_lowercase()[..], more) {
-            (b"weights", more) if allowed.weights && more.len() >= keys.len() => {
-                let (weights, more) = more.split_at(keys.len());
+    while let Some(name) = rest.word() {
+        match name.to_ascii_lowercase().as_slice() {
+            b"weights" if allowed.weights => {
+                let weights = rest.take(keys.len() as u64).ok_or(Failure::SYNTAX)?;
                 for (input, weight) in request.inputs.iter_mut().zip(weights) {
                     input.weight = parse_score(weight).ok_or(Failure::Text("ERR weight value is not a float"))?;
                 }
-                more
             }
-            (b"aggregate", [how, more @ ..]) if allowed.weights => {
-                request.aggregate = match &how.to_ascii_lowercase()[..] {
+            b"aggregate" if allowed.weights => {
+                request.aggregate = match rest.value()?.to_ascii_lowercase().as_slice() {
                     b"sum" => Aggregate::Sum,
                     b"count" => Aggregate::Count,
                     b"min" => Aggregate::Min,
                     b"max" => Aggregate::Max,
                     _ => return Err(Failure::SYNTAX),
                 };
-                more
             }
-            (b"withscores", more) if allowed.scores => {
-                request.with_scores = true;
-                more
-            }
-            (b"limit", [limit, more @ ..]) if allowed.limit => {
-                let limit = integer(limit).ok().and_then(|limit| u64::try_from(limit).ok());
-                request.limit = limit.ok_or(Failure::Text("ERR LIMIT can't be negative"))?;
-                more
-            }
+            b"withscores" if allowed.scores => request.with_scores = true,
+            b"limit" if allowed.limit => request.limit = at_least(rest.value()?, 0, "ERR LIMIT can't be negative")?,
             _ => return Err(Failure::SYNTAX),
-        };
+        }
     }
     Ok(request)
 }

@@ -8,11 +8,12 @@
 use super::handle::Zset;
 use super::range::{entries_len, reply_entry};
 use super::span::Span;
+use crate::command::model::arguments::draw_count;
 use crate::command::model::format::Kind;
 use crate::command::model::glob;
 use crate::command::model::number::parse_cursor;
 use crate::command::registry::{Keys, READONLY, SORTED_SET};
-use crate::command::types::member_table::{Chances, ScanOptions, check_reply, count_argument};
+use crate::command::types::member_table::{Chances, ScanOptions, check_reply};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
 use std::collections::BTreeSet;
@@ -32,20 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
 const PICK_STEPS: u64 = 64;
 
 fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (count, with_scores) = match &args[2..] {
-        [] => (None, false),
-        [count] => (Some(count_argument(count)?), false),
-        [count, option, more @ ..] => {
-            let count = count_argument(count)?;
-            if !more.is_empty() || !option.eq_ignore_ascii_case(b"withscores") {
-                return Err(Failure::SYNTAX);
-            }
-            if count.unsigned_abs() > i64::MAX as u64 / 2 {
-                return Err(Failure::Text("ERR value is out of range"));
-            }
-            (Some(count), true)
-        }
-    };
+    let (count, with_scores) = draw_count(&args[2..], b"withscores")?;
     ctx.will_collect(count.map_or(1, i64::unsigned_abs));
     let mut chances = Chances::new(ctx);
     let Some(mut zset) = Zset::open(ctx, args[1])?.filter(|_| count != Some(0)) else {

@@ -5,6 +5,7 @@
 use super::bounds::Bounds;
 use super::handle::{ScoredMember, Zset};
 use super::span::Span;
+use crate::command::model::arguments::{Arguments, within};
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
@@ -55,29 +56,7 @@ enum By {
 struct Options {
     by: Option<By>,
     backward: Option<bool>,
-    limit: Option<(i64, i64)>,
     with_scores: bool,
-}
-
-impl Options {
-    fn parse(&mut self, args: &[&[u8]], stores: bool) -> Outcome {
-        let mut rest = args;
-        while let [name, tail @ ..] = rest {
-            rest = tail;
-            match (name.to_ascii_lowercase().as_slice(), rest) {
-                (b"withscores", _) if !stores => self.with_scores = true,
-                (b"limit", [offset, count, tail @ ..]) => {
-                    self.limit = Some((integer(offset)?, integer(count)?));
-                    rest = tail;
-                }
-                (b"rev", _) if self.backward.is_none() => self.backward = Some(true),
-                (b"bylex", _) if self.by.is_none() => self.by = Some(By::Name),
-                (b"byscore", _) if self.by.is_none() => self.by = Some(By::Score),
-                _ => return Err(Failure::SYNTAX),
-            }
-        }
-        Ok(())
-    }
 }
 
 /// The range of members that a command requests.
@@ -86,21 +65,11 @@ pub(super) enum Query<'a> {
     SortKeys(Bounds<'a>, (i64, i64)),
 }
 
-/// Converts the first and last rank, which may count from the end, into the first rank and the number of members.
-fn ranks(start: i64, stop: i64, len: u64) -> Option<(u64, u64)> {
-    let len = len as i64;
-    let from_end = |rank: i64| if rank < 0 { len.saturating_add(rank).max(0) } else { rank };
-    // If the last rank is before the first member, the range is empty. A first rank before it means the first member.
-    let last = if stop < 0 { len.saturating_add(stop) } else { stop.min(len - 1) };
-    let first = from_end(start);
-    (first <= last && first < len).then_some((first as u64, (last - first + 1) as u64))
-}
-
 impl Query<'_> {
     /// Returns whether the range includes all entries, without reading them.
     pub(super) fn is_everything(&self, zset: &Zset<'_, '_>) -> bool {
         match self {
-            Query::Ranks(start, stop) => ranks(*start, *stop, zset.len()) == Some((0, zset.len())),
+            Query::Ranks(start, stop) => within(*start, *stop, zset.len()) == Some((0, zset.len())),
             Query::SortKeys(bounds, limit) => bounds.are_open() && *limit == (0, -1),
         }
     }
@@ -108,8 +77,8 @@ impl Query<'_> {
     /// Visits the entries in the requested order.
     pub(super) fn run(self, zset: &mut Zset<'_, '_>, backward: bool, visit: &mut dyn FnMut(f64, &[u8])) -> Outcome {
         match self {
-            Query::Ranks(start, stop) => match ranks(start, stop, zset.len()) {
-                Some((first, count)) => zset.walk(Span::ranks(first, count, backward), visit),
+            Query::Ranks(start, stop) => match within(start, stop, zset.len()) {
+                Some((from, to)) => zset.walk(Span::ranks(from, to - from, backward), visit),
                 None => Ok(()),
             },
             Query::SortKeys(bounds, (offset, count)) => {
@@ -124,9 +93,18 @@ impl Query<'_> {
 
 /// Parses `min max` or `start stop`, and the options after them.
 fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Query<'a>, Options), Failure> {
-    options.parse(&args[2..], stores)?;
+    let (mut limit, mut rest) = ((0, -1), Arguments(&args[2..]));
+    while let Some(name) = rest.word() {
+        match name.to_ascii_lowercase().as_slice() {
+            b"withscores" if !stores => options.with_scores = true,
+            b"limit" => limit = rest.limit()?,
+            b"rev" if options.backward.is_none() => options.backward = Some(true),
+            b"bylex" if options.by.is_none() => options.by = Some(By::Name),
+            b"byscore" if options.by.is_none() => options.by = Some(By::Score),
+            _ => return Err(Failure::SYNTAX),
+        }
+    }
     let by = options.by.unwrap_or(By::Rank);
-    let limit = options.limit.unwrap_or((0, -1));
     if limit.1 != -1 && by == By::Rank {
         return Err(Failure::Text(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -146,7 +124,7 @@ fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Q
 
 /// Runs every command that lists a range.
 fn range(ctx: &mut Ctx<'_>, args: &[&[u8]], by: Option<By>, backward: Option<bool>, out: &mut Encoder) -> Outcome {
-    let options = Options { by, backward, limit: None, with_scores: false };
+    let options = Options { by, backward, with_scores: false };
     let (query, options) = parse(&args[2..], options, false)?;
     let (mut found, mut count) = (Encoder::new(out.protocol), 0);
     if let Some(mut zset) = Zset::open(ctx, args[1])? {
@@ -177,7 +155,7 @@ pub(super) fn reply_entry(score: f64, name: &[u8], with_scores: bool, out: &mut 
 }
 
 fn zrangestore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let options = Options { by: None, backward: None, limit: None, with_scores: false };
+    let options = Options { by: None, backward: None, with_scores: false };
     let (query, options) = parse(&args[3..], options, true)?;
     let mut found: Vec<ScoredMember> = Vec::new();
     ctx.reads(true);

@@ -79,7 +79,7 @@ fn zrank(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscore") => true,
         [_] => return Err(Failure::SYNTAX),
-        _ => return Err(Failure::Message(format!("ERR wrong number of arguments for '{}' command", ctx.command))),
+        _ => return Err(Failure::arity(ctx.command)),
     };
     let mut found = None;
     if let Some(mut zset) = Zset::open(ctx, args[1])?

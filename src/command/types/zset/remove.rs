@@ -3,6 +3,7 @@
 use super::bounds::Bounds;
 use super::handle::{ScoredMember, Zset};
 use super::range::{Query, entries_len, reply_entry};
+use crate::command::model::arguments::{MultiPop, pop_count};
 use crate::command::model::number::integer;
 use crate::command::registry::{FAST, Keys, SORTED_SET, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
@@ -81,14 +82,7 @@ pub(super) fn pop(
 
 /// `ZPOPMIN`, or `ZPOPMAX` if `from_end`.
 fn zpop(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -> Outcome {
-    let count = match &args[2..] {
-        [] => None,
-        [count] => {
-            let count = integer(count).ok().and_then(|count| u64::try_from(count).ok());
-            Some(count.ok_or(Failure::Text("ERR value is out of range, must be positive"))?)
-        }
-        _ => return Err(Failure::SYNTAX),
-    };
+    let count = pop_count(&args[2..])?;
     let popped = match count {
         Some(0) => Zset::open(ctx, args[1])?.map(|_| Vec::new()),
         count => pop(ctx, args[1], from_end, count.unwrap_or(1))?,
@@ -126,29 +120,7 @@ pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from_end: bool, count: u64)
 
 /// `ZMPOP`, from the number of its keys on. Returns false without a reply if all sets are empty.
 pub(super) fn pop_many(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Result<bool, Failure> {
-    let positive = |text: &[u8], message| {
-        let number = integer(text).ok().filter(|number| *number > 0);
-        number.ok_or(Failure::Text(message)).map(|number| number as u64)
-    };
-    let keys = positive(args[0], "ERR numkeys should be greater than 0")?;
-    let keys = usize::try_from(keys).ok().filter(|keys| *keys < args.len() - 1).ok_or(Failure::SYNTAX)?;
-    let (keys, rest) = args[1..].split_at(keys);
-    let from_end = match &rest[0].to_ascii_lowercase()[..] {
-        b"min" => false,
-        b"max" => true,
-        _ => return Err(Failure::SYNTAX),
-    };
-    let count = match &rest[1..] {
-        [] => 1,
-        [name, count, more @ ..] if name.eq_ignore_ascii_case(b"count") => {
-            let count = positive(count, "ERR count should be greater than 0")?;
-            if !more.is_empty() {
-                return Err(Failure::SYNTAX);
-            }
-            count
-        }
-        _ => return Err(Failure::SYNTAX),
-    };
+    let MultiPop { keys, end: from_end, count } = MultiPop::parse(args, [("min", false), ("max", true)])?;
     for key in keys {
         let Some(popped) = pop(ctx, key, from_end, count)? else { continue };
         log_pop(ctx, key, from_end, count);
