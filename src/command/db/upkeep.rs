@@ -49,7 +49,7 @@ pub(in crate::command) struct StoredValue<'v> {
     pub(in crate::command) epoch: u32,
     pub(in crate::command) header: &'v Header,
     pub(in crate::command) payload: &'v [u8],
-    pub(super) companion: Option<&'v dyn Companion>,
+    pub(in crate::command) companion: Option<&'v dyn Companion>,
 }
 
 impl StoredValue<'_> {

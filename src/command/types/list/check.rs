@@ -6,30 +6,23 @@ use super::span::End;
 use super::weight::{WEIGHT_EMPTY, entry_bytes};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
-use crate::command::model::format::{Encoding, Header, element_range};
-use crate::command::store::Store;
+use crate::command::model::format::Encoding;
 use crate::command::types::packed;
 use std::collections::BTreeMap;
 
 /// Reports the broken invariants of a value, and of its companion.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
-    let StoredValue { store, epoch, header, payload, .. } = *value;
-    let ends = value.companion::<OpenEnds>();
     value.check_count(report)?;
-    if let Some((ends, (id, _))) = ends.zip(header.split) {
-        check_ends(store, epoch, id, ends, report)?;
+    if let Some(ends) = value.companion::<OpenEnds>().filter(|_| value.header.split.is_some()) {
+        check_ends(value, ends, report)?;
     }
-    check_with(LIMITS, store, epoch, header, payload, report)
+    check_with(LIMITS, value, report)
 }
 
 /// Compares the elements in memory with the stored ones.
-fn check_ends(store: &dyn Store, epoch: u32, id: u64, ends: &OpenEnds, report: &mut dyn FnMut(String)) -> Result<()> {
-    let (mut items, (low, high)) = (Vec::<Vec<u8>>::new(), element_range(epoch, id));
-    let mut walk = store.walk(&low, &high, false)?;
-    while walk.key().is_some_and(|raw| ElementPosition::parse(raw).is_some()) {
-        items.push(walk.value()?.to_vec());
-        walk.next()?;
-    }
+fn check_ends(value: &StoredValue<'_>, ends: &OpenEnds, report: &mut Report<'_>) -> Result<()> {
+    let mut items = Vec::new();
+    value.visit_elements(|raw, item| items.extend(ElementPosition::parse(raw).map(|_| item.to_vec())))?;
     for end in [End::Left, End::Right] {
         let kept = ends.end(end).items();
         let is_equal = |(kept, stored): (&[u8], &Vec<u8>)| kept == stored;
@@ -45,22 +38,16 @@ fn check_ends(store: &dyn Store, epoch: u32, id: u64, ends: &OpenEnds, report: &
     Ok(())
 }
 
-pub(super) fn check_with(
-    limits: ListLimits,
-    store: &dyn Store,
-    epoch: u32,
-    header: &Header,
-    payload: &[u8],
-    report: &mut dyn FnMut(String),
-) -> Result<()> {
-    let Some((id, _)) = header.split else {
+pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
+    let StoredValue { header, payload, .. } = *value;
+    if header.split.is_none() {
         let items = packed::items(payload).try_fold(0, |count, item| item.map(|_| count + 1)).unwrap_or(0);
         let small = items <= limits.items && payload.len() <= limits.bytes;
         if items == 0 || !small || header.encoding != Encoding::ByValue {
             report(format!("a packed list of {items} elements and {} bytes, {:?}", payload.len(), header.encoding));
         }
         return Ok(());
-    };
+    }
     let Some(span) = Payload::decode(payload) else {
         report(format!("a split list keeps {payload:?}"));
         return Ok(());
@@ -68,7 +55,15 @@ pub(super) fn check_with(
     if (span.weight == 0) != (header.encoding == Encoding::Raw) {
         report(format!("{span:?} of a list that is {:?}", header.encoding));
     }
-    let (locations, counts, weight) = entries(store, epoch, id, report)?;
+    let (mut locations, mut counts, mut weight) = (Vec::new(), BTreeMap::new(), WEIGHT_EMPTY);
+    value.visit_elements(|raw, stored| match (ElementPosition::parse(raw), parse_count(raw, stored)) {
+        (Some(location), _) => {
+            locations.push(location);
+            weight += entry_bytes(stored);
+        }
+        (_, Some((stretch, count))) => drop(counts.insert(stretch, count)),
+        _ => report(format!("an unknown element of a list: {raw:?}")),
+    })?;
     if span.weight != 0 && span.weight != weight {
         report(format!("{span:?} of a list that weighs {weight}"));
     }
@@ -82,36 +77,12 @@ pub(super) fn check_with(
     Ok(())
 }
 
-/// Reads the positions of all elements, the stored counts, and the weight of the elements.
-fn entries(
-    store: &dyn Store,
-    epoch: u32,
-    id: u64,
-    report: &mut dyn FnMut(String),
-) -> Result<(Vec<ElementPosition>, BTreeMap<u64, u64>, u32)> {
-    let (mut locations, mut counts, mut weight) = (Vec::new(), BTreeMap::new(), WEIGHT_EMPTY);
-    let (low, high) = element_range(epoch, id);
-    let mut walk = store.walk(&low, &high, false)?;
-    while let Some(raw) = walk.key() {
-        match (ElementPosition::parse(raw), parse_count(raw, walk.value()?)) {
-            (Some(location), _) => {
-                locations.push(location);
-                weight += entry_bytes(walk.value()?);
-            }
-            (_, Some((stretch, count))) => drop(counts.insert(stretch, count)),
-            _ => report(format!("an unknown element of a list: {raw:?}")),
-        }
-        walk.next()?;
-    }
-    Ok((locations, counts, weight))
-}
-
 fn check_stretches(
     limits: ListLimits,
     span: &Payload,
     locations: &[ElementPosition],
     mut counts: BTreeMap<u64, u64>,
-    report: &mut dyn FnMut(String),
+    report: &mut Report<'_>,
 ) {
     let stretch = |position: u64| position / limits.stretch;
     let mut next = stretch(span.first);

@@ -5,7 +5,7 @@ use super::format::ListLimits;
 use super::handle::List;
 use super::span::End;
 use crate::base::test_scale::scaled;
-use crate::command::db::Ctx;
+use crate::command::db::{Ctx, StoredValue};
 use crate::command::model::format::{Header, Kind, Zone, epoch_range};
 use crate::command::store::Store;
 use crate::command::testing::Counted;
@@ -156,7 +156,8 @@ fn check(store: &dyn Store) {
         assert_eq!(header.kind, Kind::List);
         let mut wrong = Vec::new();
         let payload = &record[header.payload_at..];
-        check_with(SMALL, store, 0, &header, payload, &mut |what| wrong.push(what)).expect("memory works");
+        let value = StoredValue { store, epoch: 0, header: &header, payload, companion: None };
+        check_with(SMALL, &value, &mut |what| wrong.push(what)).expect("memory works");
         assert_eq!(wrong, Vec::<String>::new());
     } else {
         let (low, high) = epoch_range(Zone::Element, 0);

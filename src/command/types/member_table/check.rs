@@ -4,20 +4,19 @@ use super::format::{self, Cell, SORT_KEY_AT, decode_element};
 use super::{PackedMember, Sample, Table};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
-use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind, element_range};
+use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind};
 use crate::command::model::number::parse_integer;
-use crate::command::store::Store;
 use crate::command::types::packed;
 use std::collections::BTreeSet;
 
 /// Reports the broken invariants of a value, and of its companion.
 pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
-    let StoredValue { store, epoch, header, payload, .. } = *value;
+    let StoredValue { header, payload, .. } = *value;
     let sample = value.companion::<Sample>();
     value.check_count(report)?;
     let mut seen = Seen { integers: true, ..Seen::default() };
     match header.split {
-        Some((id, _)) => seen.elements(store, element_range(epoch, id), header.kind, payload, report)?,
+        Some(_) => seen.elements(value, report)?,
         None => seen.packed(header, payload, report),
     }
     let kept =
@@ -58,16 +57,8 @@ impl Seen {
         self.members.contains(&sort_key)
     }
 
-    fn packed(&mut self, header: &Header, payload: &[u8], report: &mut dyn FnMut(String)) {
-        let table = Table {
-            key: &[],
-            header: *header,
-            payload: payload.to_vec(),
-            removed: 0,
-            packed_len: None,
-            changed: false,
-            hidden_until: None,
-        };
+    fn packed(&mut self, header: &Header, payload: &[u8], report: &mut Report<'_>) {
+        let table = Table::with(&[], *header, payload.to_vec(), 0);
         let mut len = 0;
         for entry in table.entries() {
             match entry {
@@ -81,24 +72,17 @@ impl Seen {
         }
     }
 
-    fn elements(
-        &mut self,
-        store: &dyn Store,
-        (low, high): (Vec<u8>, Vec<u8>),
-        kind: Kind,
-        payload: &[u8],
-        report: &mut dyn FnMut(String),
-    ) -> Result<()> {
+    fn elements(&mut self, value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
+        let (kind, payload) = (value.header.kind, value.payload);
         if format::decode_removed(payload).is_none() {
             report(format!("unknown payload {payload:?}"));
         }
         let mut listed = BTreeSet::new();
-        let mut walk = store.walk(&low, &high, false)?;
-        while let Some(raw) = walk.key() {
+        value.visit_elements(|raw, stored| {
             let rest = &raw[ELEMENT_PREFIX_BYTES..];
             if rest.first() == Some(&format::MEMBERS) {
                 let sort_key = &raw[SORT_KEY_AT..];
-                match decode_element(kind, sort_key, walk.value()?) {
+                match decode_element(kind, sort_key, stored) {
                     Some((member, cell)) => self.member(member, cell),
                     None => report(format!("unknown element {raw:?}")),
                 }
@@ -111,8 +95,7 @@ impl Seen {
                     None => report(format!("unknown element {raw:?}")),
                 }
             }
-            walk.next()?;
-        }
+        })?;
         if listed != self.times {
             report(format!("times listed: {listed:?}, times of fields: {:?}", self.times));
         }

@@ -94,15 +94,11 @@ pub(in crate::command) struct Table<'k> {
 impl<'k> Table<'k> {
     /// Creates an empty table, for a new key or to replace a value.
     pub(in crate::command) fn new(key: &'k [u8], kind: Kind) -> Table<'k> {
-        Table {
-            key,
-            header: Header::new(kind),
-            payload: Vec::new(),
-            removed: 0,
-            packed_len: None,
-            changed: false,
-            hidden_until: None,
-        }
+        Table::with(key, Header::new(kind), Vec::new(), 0)
+    }
+
+    fn with(key: &'k [u8], header: Header, payload: Vec<u8>, removed: u32) -> Table<'k> {
+        Table { key, header, payload, removed, packed_len: None, changed: false, hidden_until: None }
     }
 
     /// Opens the table of a key; `None` if there is no such key.
@@ -115,7 +111,7 @@ impl<'k> Table<'k> {
             Some(_) => format::decode_removed(&payload).ok_or_else(|| damaged("unknown payload of a hash or set"))?,
             None => 0,
         };
-        Ok(Some(Table { key, header, payload, removed, packed_len: None, changed: false, hidden_until: None }))
+        Ok(Some(Table::with(key, header, payload, removed)))
     }
 
     /// Returns the header of the record, including unsaved changes.

@@ -6,26 +6,22 @@ use super::format::{
 use super::id::Id;
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
-use crate::command::model::format::element_range;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports the broken invariants of a value.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
-    let StoredValue { store, epoch, header, payload, .. } = *value;
+    let StoredValue { header, payload, .. } = *value;
     value.check_count(report)?;
-    let (Some((id, _)), Some((head, names))) = (header.split, Names::split_off(payload.to_vec())) else {
+    let (Some(_), Some((head, names))) = (header.split, Names::split_off(payload.to_vec())) else {
         report(format!("a stream that is {header:?} keeps {payload:?}"));
         return Ok(());
     };
     let mut seen = Seen { names, ..Seen::default() };
-    let (low, high) = element_range(epoch, id);
-    let mut walk = store.walk(&low, &high, false)?;
-    while let Some(raw) = walk.key() {
-        if !seen.element(raw, walk.value()?) {
+    value.visit_elements(|raw, stored| {
+        if !seen.element(raw, stored) {
             report(format!("an unknown element of a stream: {raw:?}"));
         }
-        walk.next()?;
-    }
+    })?;
     seen.entries(&head, report);
     seen.groups(&head, report);
     Ok(())

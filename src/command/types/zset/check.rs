@@ -6,21 +6,19 @@ use super::pages::{LIVE_MAX, WORN};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::Encoding;
-use crate::command::model::format::element_range;
-use crate::command::store::Store;
 use crate::command::types::packed;
 use std::collections::BTreeMap;
 
 /// Reports the broken invariants of a value, and of its companion.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
-    let StoredValue { store, epoch, header, payload, .. } = *value;
+    let StoredValue { header, payload, .. } = *value;
     let idle = value.companion::<Directory>();
     value.check_count(report)?;
-    let Some((id, size)) = header.split else {
+    let Some((_, size)) = header.split else {
         check_packed(header.encoding, payload, report);
         return Ok(());
     };
-    let Stored { mut members, mut entries, fences } = read(store, epoch, id, report)?;
+    let Stored { mut members, mut entries, fences } = read(value, report)?;
     if members.len() as u64 != size {
         report(format!("{} members, the record says {size}", members.len()));
     }
@@ -71,12 +69,9 @@ struct Stored {
     fences: Vec<(Vec<u8>, Page)>,
 }
 
-fn read(store: &dyn Store, epoch: u32, id: u64, report: &mut dyn FnMut(String)) -> Result<Stored> {
-    let (low, high) = element_range(epoch, id);
+fn read(set: &StoredValue<'_>, report: &mut Report<'_>) -> Result<Stored> {
     let (mut members, mut entries, mut fences) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-    let mut walk = store.walk(&low, &high, false)?;
-    while let Some(key) = walk.key() {
-        let value = walk.value()?;
+    set.visit_elements(|key, value| {
         let known = match format::part_of(key) {
             Some(Part::Member) => format::parse_member(key, value).map(|(_, name, score)| {
                 members.insert(format::sort_key(score, name), name.to_vec());
@@ -90,13 +85,12 @@ fn read(store: &dyn Store, epoch: u32, id: u64, report: &mut dyn FnMut(String)) 
         if known.is_none() {
             report(format!("unknown element {key:?}"));
         }
-        walk.next()?;
-    }
+    })?;
     Ok(Stored { members, entries, fences })
 }
 
 /// Compares the directory in memory with the stored `size` and `fences`.
-fn check_directory(idle: &Directory, size: u64, fences: &[(Vec<u8>, Page)], report: &mut dyn FnMut(String)) {
+fn check_directory(idle: &Directory, size: u64, fences: &[(Vec<u8>, Page)], report: &mut Report<'_>) {
     let is_stored = |number| fences.iter().any(|(_, page)| page.number == number);
     if idle.live() != size || !idle.open().all(|open| is_stored(open.number())) {
         report("memory has other pages, or counts other entries".to_owned());
@@ -112,7 +106,7 @@ fn agrees<'p>(idle: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p
     kept.into_iter().all(|kept| kept.iter().map(|(sort_key, _)| sort_key).eq(sort_keys.clone()))
 }
 
-fn check_packed(encoding: Encoding, payload: &[u8], report: &mut dyn FnMut(String)) {
+fn check_packed(encoding: Encoding, payload: &[u8], report: &mut Report<'_>) {
     let items: Vec<&[u8]> = packed::items(payload).map_while(|item| item.ok()).collect();
     let (pairs, odd) = items.as_chunks::<2>();
     let scores = pairs.iter().map_while(|[name, score]| Some(format::sort_key(format::member_score(score)?, name)));
