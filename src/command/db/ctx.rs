@@ -318,10 +318,7 @@ impl<'c> Ctx<'c> {
         let changed = self.find(&key);
         let (value, header) = match changed {
             Some(at) => (None, self.work.records.entries[at].header()),
-            None => match self.load(&key)? {
-                Some((value, header)) => (Some(value), Some(header)),
-                None => (None, None),
-            },
+            None => self.load(&key)?.unzip(),
         };
         let header = match header {
             Some(header) if self.has_expired(&header) => {
@@ -463,6 +460,16 @@ impl<'c> Ctx<'c> {
             self.stage(&key, KeyState::Absent)?;
         }
         Ok(exists)
+    }
+
+    /// As [`remove`](Self::remove), and records the event `del` if the key existed.
+    #[inline]
+    pub(in crate::command) fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        let existed = self.remove(key)?;
+        if existed {
+            self.note(key, Class::Generic, "del");
+        }
+        Ok(existed)
     }
 
     /// Removes a key whose elements the caller has already deleted.
@@ -616,11 +623,8 @@ impl<'c> Ctx<'c> {
         assert!(!self.shares, "{} writes under a shared lock", self.command);
         match self.trees {
             Some(trees) => {
-                _ = self.work.in_place.change(
-                    trees,
-                    raw,
-                    value.as_ref().map_or(Edit::Remove, |value| Edit::Set(value.as_ref())),
-                )
+                let edit = value.as_ref().map_or(Edit::Remove, |value| Edit::Set(value.as_ref()));
+                _ = self.work.in_place.change(trees, raw, edit);
             }
             None => self.work.elements.set(raw, value.map(Into::into)),
         }
@@ -675,9 +679,16 @@ impl<'c> Ctx<'c> {
             self.delete_collection(id);
             return Ok(());
         }
-        let ((low, high), mut keys) = (format::element_range(self.epoch, id), Vec::new());
-        let mut walk = self.elements(&low, &high, false)?;
-        while let Some((raw, _)) = walk.next()? {
+        let (low, high) = format::element_range(self.epoch, id);
+        self.delete_singly(&low, &high, usize::MAX)
+    }
+
+    /// Removes the first `count` elements from `from` to below `to`, one by one.
+    pub(in crate::command) fn delete_singly(&mut self, from: &[u8], to: &[u8], count: usize) -> Result<(), Failure> {
+        let (mut walk, mut keys) = (self.elements(from, to, false)?, Vec::new());
+        while keys.len() < count
+            && let Some((raw, _)) = walk.next()?
+        {
             keys.push(raw.to_vec());
         }
         drop(walk);

@@ -50,16 +50,12 @@ fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> O
 /// `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`; `when` gives the form of the reply.
 fn answer(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.no_touch();
-    let millis = match ctx.header(args[1])? {
-        None => Err(-2),
-        Some(header) => header.expiry.ok_or(-1),
-    };
     let relative = matches!(when, When::InSeconds | When::InMillis);
-    let now_ms = ctx.now_ms;
-    out.integer(match millis {
-        Err(why_not) => why_not,
-        Ok(at) => {
-            let millis = if relative { at.saturating_sub(now_ms) } else { at };
+    out.integer(match ctx.header(args[1])?.map(|header| header.expiry) {
+        None => -2,
+        Some(None) => -1,
+        Some(Some(at)) => {
+            let millis = if relative { at.saturating_sub(ctx.now_ms) } else { at };
             let value = if when.in_seconds() { millis.saturating_add(500) / 1000 } else { millis };
             i64::try_from(value).unwrap_or(i64::MAX)
         }

@@ -69,10 +69,7 @@ const SAME_OBJECT: Failure = Failure::Text("ERR source and destination objects a
 fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut removed = 0;
     for key in &args[1..] {
-        if ctx.remove(key)? {
-            ctx.note(key, Class::Generic, "del");
-            removed += 1;
-        }
+        removed += i64::from(ctx.delete(key)?);
     }
     out.integer(removed);
     Ok(())
@@ -147,29 +144,22 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.reads(true);
     let exists = ctx.header(from)?.is_some();
     ctx.reads(false);
-    let copies = exists && (replace || !exists_in(ctx, to_db, to)?);
+    let copies = exists && (replace || in_db(ctx, to_db, |ctx| ctx.header(to))?.is_none());
     if copies {
         ctx.copy(from, to, to_db)?;
-        note_in(ctx, to_db, to, "copy_to");
+        in_db(ctx, to_db, |ctx| ctx.note(to, Class::Generic, "copy_to"));
     }
     out.integer(i64::from(copies));
     Ok(())
 }
 
-/// Records an event for a key in another database.
-fn note_in(ctx: &mut Ctx<'_>, db: usize, key: &[u8], event: &'static str) {
+/// Runs `work` with database `db` selected.
+fn in_db<R>(ctx: &mut Ctx<'_>, db: usize, work: impl FnOnce(&mut Ctx<'_>) -> R) -> R {
     let here = ctx.db();
     ctx.select(db);
-    ctx.note(key, Class::Generic, event);
+    let result = work(ctx);
     ctx.select(here);
-}
-
-fn exists_in(ctx: &mut Ctx<'_>, db: usize, key: &[u8]) -> Result<bool, Failure> {
-    let here = ctx.db();
-    ctx.select(db);
-    let header = ctx.header(key);
-    ctx.select(here);
-    Ok(header?.is_some())
+    result
 }
 
 fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -178,11 +168,11 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if to_db == db {
         return Err(SAME_OBJECT);
     }
-    let moves = ctx.header(key)?.is_some() && !exists_in(ctx, to_db, key)?;
+    let moves = ctx.header(key)?.is_some() && in_db(ctx, to_db, |ctx| ctx.header(key))?.is_none();
     if moves {
         ctx.rename(key, key, to_db)?;
         ctx.note(key, Class::Generic, "move_from");
-        note_in(ctx, to_db, key, "move_to");
+        in_db(ctx, to_db, |ctx| ctx.note(key, Class::Generic, "move_to"));
     }
     out.integer(i64::from(moves));
     Ok(())
@@ -232,28 +222,20 @@ const FREQUENCY_ON_DISK: Failure = Failure::Text(
 );
 
 fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let answer = |ctx: &mut Ctx<'_>| ctx.idle_seconds(args[2])?.ok_or(IDLE_UNKNOWN);
-    object_use(ctx, args[2], out, answer)
+    ctx.no_touch();
+    match ctx.header(args[2])? {
+        Some(_) => out.integer(ctx.idle_seconds(args[2])?.ok_or(IDLE_UNKNOWN)?.into()),
+        None => out.null(),
+    }
+    Ok(())
 }
 
 fn object_freq(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let unknown = |ctx: &Ctx<'_>| if ctx.lacks_frequency() { FREQUENCY_ON_DISK } else { FREQUENCY_UNKNOWN };
-    let answer = |ctx: &mut Ctx<'_>| ctx.use_frequency(args[2])?.ok_or_else(|| unknown(ctx));
-    object_use(ctx, args[2], out, answer)
-}
-
-/// Replies with a number about the uses of a key.
-fn object_use(
-    ctx: &mut Ctx<'_>,
-    key: &[u8],
-    out: &mut Encoder,
-    answer: impl Fn(&mut Ctx<'_>) -> Result<u32, Failure>,
-) -> Outcome {
+    let unknown = if ctx.lacks_frequency() { FREQUENCY_ON_DISK } else { FREQUENCY_UNKNOWN };
     ctx.no_touch();
-    if ctx.get(key)?.is_some() {
-        out.integer(i64::from(answer(ctx)?));
-    } else {
-        out.null();
+    match ctx.header(args[2])? {
+        Some(_) => out.integer(ctx.use_frequency(args[2])?.ok_or(unknown)?.into()),
+        None => out.null(),
     }
     Ok(())
 }

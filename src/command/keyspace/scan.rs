@@ -15,6 +15,7 @@ use crate::command::model::format::POSITION_END;
 use crate::command::model::glob;
 use crate::command::model::number::parse_cursor;
 use crate::command::registry::{GENERIC, Keys, READONLY, WHOLE, acl};
+use crate::command::types::member_table::Found;
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -34,29 +35,6 @@ pub(super) const COMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output", "request_policy:special"]),
 ];
 
-/// The keys found so far.
-#[derive(Default)]
-struct Found {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
-}
-
-impl Found {
-    fn push(&mut self, key: &[u8]) {
-        self.bytes.extend_from_slice(key);
-        self.ends.push(self.bytes.len());
-    }
-
-    fn reply(&self, out: &mut Encoder) {
-        out.array(self.ends.len());
-        let mut start = 0;
-        for &end in &self.ends {
-            out.bulk(&self.bytes[start..end]);
-            start = end;
-        }
-    }
-}
-
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (pattern, mut found) = (args[1], Found::default());
     let (collected, mut counted) = (ctx.collected().clone(), Ok(()));
@@ -68,6 +46,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         if counted.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
+    out.array(found.len());
     found.reply(out);
     Ok(())
 }
@@ -88,7 +67,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (mut found, mut examined, mut last, mut next) = (Found::default(), 0, cursor, end.unwrap_or(0));
     let (bytes_max, now_ms) = (ctx.collected().scan_bytes_max(), ctx.now_ms);
     ctx.walk_records(cursor, end, &mut |position, key, header| {
-        if (examined >= count || found.bytes.len() >= bytes_max) && position != last {
+        if (examined >= count || found.text_bytes() >= bytes_max) && position != last {
             next = position;
             return ControlFlow::Break(());
         }
@@ -102,6 +81,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     })?;
     out.array(2);
     out.bulk(next.to_string().as_bytes());
+    out.array(found.len());
     found.reply(out);
     Ok(())
 }

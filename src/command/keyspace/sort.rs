@@ -291,8 +291,8 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], found: &[Option<Vec<u8>>], out: &mut Enc
         list.push(ctx, End::Right, &items)?;
         list.store(ctx)?;
         ctx.note(key, Class::List, "sortstore");
-    } else if ctx.remove(key)? {
-        ctx.note(key, Class::Generic, "del");
+    } else {
+        ctx.delete(key)?;
     }
     out.integer(found.len() as i64);
     Ok(())

@@ -108,8 +108,8 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
         operation.run(ctx, &mut found, &sources[0], &sources[1..])?;
         ctx.put_string(key, Encoding::Raw, None, &[&found])?;
         ctx.note(key, Class::String, "set");
-    } else if ctx.remove(key)? {
-        ctx.note(key, Class::Generic, "del");
+    } else {
+        ctx.delete(key)?;
     }
     // Redis 7.4 lacks these operations.
     match operation {

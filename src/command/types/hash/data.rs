@@ -10,7 +10,7 @@ use crate::command::types::member_table::format::Cell;
 use crate::command::types::member_table::{MemberChange, Table};
 use crate::command::{Failure, Outcome};
 use crate::planted;
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 
 /// An open hash. A command first changes fields, then records the event, and then [saves](Hash::save) the hash.
 pub(super) struct Hash<'k>(Table<'k>);
@@ -20,6 +20,12 @@ impl<'k> Deref for Hash<'k> {
 
     fn deref(&self) -> &Table<'k> {
         &self.0
+    }
+}
+
+impl<'k> DerefMut for Hash<'k> {
+    fn deref_mut(&mut self) -> &mut Table<'k> {
+        &mut self.0
     }
 }
 
@@ -90,19 +96,6 @@ impl<'k> Hash<'k> {
         Ok(new)
     }
 
-    /// Removes a field. Returns whether it existed.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub(super) fn remove_field(&mut self, ctx: &mut Ctx<'_>, field: &[u8]) -> Result<bool, Failure> {
-        let mut found = false;
-        self.0.update(ctx, field, |old| {
-            found = old.is_some();
-            Ok(MemberChange::Remove)
-        })?;
-        Ok(found)
-    }
-
     /// Writes the record; an empty hash is removed.
     ///
     /// # Errors
@@ -117,10 +110,7 @@ impl<'k> Hash<'k> {
 /// # Errors
 /// The key has another type, or the store fails.
 pub(in crate::command) fn value_of(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
-    match Hash::read(ctx, key)? {
-        Some(hash) => hash.find(ctx, field, |cell| cell.value.to_vec()),
-        None => Ok(None),
-    }
+    Hash::read(ctx, key)?.map_or(Ok(None), |hash| hash.find(ctx, field, |cell| cell.value.to_vec()))
 }
 
 /// As [`Hash::read`].

@@ -45,7 +45,7 @@ pub(super) fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
     let mut removed = 0;
     if let Some(mut hash) = Hash::open(ctx, args[1])? {
         for field in &args[2..] {
-            removed += i64::from(hash.remove_field(ctx, field)?);
+            removed += i64::from(hash.remove_member(ctx, field)?);
         }
         if removed > 0 {
             ctx.note(args[1], Class::Hash, "hdel");
@@ -56,49 +56,35 @@ pub(super) fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
     Ok(())
 }
 
-/// Passes the value of a field to `answer`; replies with null if there is none.
-fn value(
-    ctx: &Ctx<'_>,
-    hash: Option<&Hash<'_>>,
-    field: &[u8],
-    out: &mut Encoder,
-    answer: impl FnOnce(&[u8], &mut Encoder),
-) -> Result<bool, Failure> {
-    let Some(hash) = hash else { return Ok(false) };
-    Ok(hash.find(ctx, field, |cell| answer(cell.value, out))?.is_some())
-}
-
-pub(super) fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::read(ctx, args[1])?;
-    if !value(ctx, hash.as_ref(), args[2], out, |value, out| out.bulk(value))? {
+/// Replies with the value of a field, or with null if there is none.
+#[inline]
+fn reply_value(ctx: &Ctx<'_>, hash: Option<&Hash<'_>>, field: &[u8], out: &mut Encoder) -> Outcome {
+    if hash.map_or(Ok(None), |hash| hash.find(ctx, field, |cell| out.bulk(cell.value)))?.is_none() {
         out.null();
     }
     Ok(())
 }
 
+pub(super) fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let hash = Hash::read(ctx, args[1])?;
+    reply_value(ctx, hash.as_ref(), args[2], out)
+}
+
 pub(super) fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let hash = Hash::read(ctx, args[1])?;
     out.array(args.len() - 2);
-    for field in &args[2..] {
-        if !value(ctx, hash.as_ref(), field, out, |value, out| out.bulk(value))? {
-            out.null();
-        }
-    }
-    Ok(())
+    args[2..].iter().try_for_each(|field| reply_value(ctx, hash.as_ref(), field, out))
 }
 
 pub(super) fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::read(ctx, args[1])?;
-    if !value(ctx, hash.as_ref(), args[2], out, |value, out| out.integer(value.len() as i64))? {
-        out.integer(0);
-    }
+    let len = Hash::read(ctx, args[1])?.map_or(Ok(None), |hash| hash.find(ctx, args[2], |cell| cell.value.len()))?;
+    out.integer(len.unwrap_or(0) as i64);
     Ok(())
 }
 
 pub(super) fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::read(ctx, args[1])?;
-    let found = value(ctx, hash.as_ref(), args[2], out, |_, _| ())?;
-    out.integer(i64::from(found));
+    let found = Hash::read(ctx, args[1])?.map_or(Ok(None), |hash| hash.find(ctx, args[2], |_| ()))?;
+    out.integer(i64::from(found.is_some()));
     Ok(())
 }
 

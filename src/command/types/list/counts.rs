@@ -60,15 +60,7 @@ impl Span {
         if u64::from(count) > self.limits.singles {
             ctx.delete_elements(&low, &high);
         } else {
-            let mut keys = Vec::new();
-            let mut walk = ctx.elements(&low, &high, false)?;
-            while keys.len() < count as usize
-                && let Some((raw, _)) = walk.next()?
-            {
-                keys.push(raw.to_vec());
-            }
-            drop(walk);
-            keys.iter().for_each(|raw| ctx.delete_element(raw));
+            ctx.delete_singly(&low, &high, count as usize)?;
         }
         self.uneven -= count;
         Ok(())

@@ -92,7 +92,8 @@ impl<'k> List<'k> {
             Form::Packed(_, payload) => ctx.put_record(self.key, header, &[payload]),
             Form::Split(span) => {
                 let encoding = if self.weight.is_counted() { Encoding::ByValue } else { Encoding::Raw };
-                let payload = Payload { weight: self.weight.to_store(), ..Payload::from(span) };
+                let Span { first, last, uneven, .. } = *span;
+                let payload = Payload { first, last, uneven, weight: self.weight.to_store() };
                 let header = Header { split: Some((span.id, span.len)), encoding, ..header };
                 ctx.put_record(self.key, header, &[&payload.encode()])
             }

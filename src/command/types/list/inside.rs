@@ -46,17 +46,13 @@ fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let Some(list) = List::open(ctx, args[1])? else {
-        out.null();
-        return Ok(());
-    };
-    match from_start(integer(args[2])?, list.len()).filter(|&index| index < list.len()) {
-        Some(index) => list.range(ctx, index, 1, End::Left, &mut |item| out.bulk(item)),
-        None => {
-            out.null();
-            Ok(())
-        }
+    if let Some(list) = List::open(ctx, args[1])?
+        && let Some(index) = from_start(integer(args[2])?, list.len()).filter(|&index| index < list.len())
+    {
+        return list.range(ctx, index, 1, End::Left, &mut |item| out.bulk(item));
     }
+    out.null();
+    Ok(())
 }
 
 fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -191,14 +187,11 @@ fn lpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         Some(list) => search.run(ctx, &list, args[2])?,
         None => Vec::new(),
     };
-    if search.count.is_some() {
-        out.array(found.len());
-        found.iter().for_each(|&index| out.integer(index as i64));
-    } else {
-        match found.first() {
-            Some(&index) => out.integer(index as i64),
-            None => out.null(),
-        }
+    match search.count {
+        Some(_) => out.array(found.len()),
+        None if found.is_empty() => out.null(),
+        None => {}
     }
+    found.iter().for_each(|&index| out.integer(index as i64));
     Ok(())
 }

@@ -79,14 +79,11 @@ impl Span {
 
     /// Adds an element at an end.
     pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, item: &[u8]) -> Result<(), Failure> {
-        let stretch = match end {
-            End::Left => self.first,
-            End::Right => self.last,
-        } / self.limits.stretch;
-        let position = match end {
-            End::Left => self.first - 1,
-            End::Right => self.last + 1,
+        let (outermost, position) = match end {
+            End::Left => (self.first, self.first - 1),
+            End::Right => (self.last, self.last + 1),
         };
+        let stretch = outermost / self.limits.stretch;
         if self.uneven > 0
             && position / self.limits.stretch == stretch
             && let Some(count) = self.count(ctx, stretch)?
@@ -226,11 +223,5 @@ impl Span {
             let raw = self.key(ctx, *location);
             ctx.delete_element(&raw);
         }
-    }
-}
-
-impl From<&Span> for Payload {
-    fn from(span: &Span) -> Payload {
-        Payload { first: span.first, last: span.last, uneven: span.uneven, weight: 0 }
     }
 }

@@ -32,11 +32,11 @@ pub(in crate::command) use walk::{Found, Ordered};
 
 use self::format::{Cell, SORT_KEY_AT, decode_element, encode_element};
 use super::packed;
-use crate::command::db::{Class, Ctx, damaged};
+use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::propagation::words;
 use crate::command::{Failure, Outcome};
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 /// A table is rewritten when the removed members outnumber the remaining ones by this factor, plus a constant.
 const WORN_FACTOR: u64 = 4;
@@ -186,6 +186,19 @@ impl<'k> Table<'k> {
         Ok(())
     }
 
+    /// Removes a member. Returns whether it existed.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn remove_member(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Result<bool, Failure> {
+        let mut found = false;
+        self.update(ctx, member, |old| {
+            found = old.is_some();
+            Ok(MemberChange::Remove)
+        })?;
+        Ok(found)
+    }
+
     /// Removes a member without an expiry. The table must have it, which is not checked.
     ///
     /// # Errors
@@ -209,16 +222,10 @@ impl<'k> Table<'k> {
             return Ok(());
         }
         self.split_if_large(ctx)?;
-        let Some((_, size)) = self.header.split else {
-            return if self.payload.is_empty() {
-                self.remove(ctx)
-            } else {
-                ctx.put_record(self.key, self.header, &[&self.payload])
-            };
-        };
-        if size == 0 {
-            return self.remove(ctx);
+        if self.header.split.map_or(self.payload.is_empty(), |(_, size)| size == 0) {
+            return ctx.delete(self.key).map(drop);
         }
+        let Some((_, size)) = self.header.split else { return ctx.put_record(self.key, self.header, &[&self.payload]) };
         let removed = u64::from(self.removed);
         let worn = WORN_FACTOR * size + ctx.internal_limit("cmd.hashed_worn", WORN_BEYOND);
         if size <= ANEW_MEMBERS_MAX && removed > worn {
@@ -227,17 +234,6 @@ impl<'k> Table<'k> {
         let removed = format::encode_removed(self.removed);
         let payload = if self.header.split.is_some() { &removed[..] } else { &self.payload };
         ctx.put_record(self.key, self.header, &[payload])
-    }
-
-    /// Removes the key with all its members.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub(in crate::command) fn remove(self, ctx: &mut Ctx<'_>) -> Outcome {
-        if ctx.remove(self.key)? {
-            ctx.note(self.key, Class::Generic, "del");
-        }
-        Ok(())
     }
 
     // --- packed -------------------------------------------------------------------------------------------------------
@@ -361,10 +357,8 @@ impl<'k> Table<'k> {
         let (change, old) = (decide(old)?.with_value(old, &mut value), old.map(|cell| cell.expiry));
         let new = match change {
             MemberChange::Keep | MemberChange::Expire(_) => return Ok(()),
+            MemberChange::Remove if old.is_none() => return Ok(()),
             MemberChange::Remove => {
-                if old.is_none() {
-                    return Ok(());
-                }
                 ctx.delete_element(&raw);
                 self.resize(-1);
                 None
@@ -424,11 +418,7 @@ impl<'k> Table<'k> {
         self.walk(ctx, 0, &mut |_, member, cell| {
             format::put_packed(&mut payload, kind, timed, member, cell);
             len += 1;
-            if payload.len() > ANEW_BYTES_MAX {
-                std::ops::ControlFlow::Break(())
-            } else {
-                std::ops::ControlFlow::Continue(())
-            }
+            if payload.len() > ANEW_BYTES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         self.removed = 0;
         if payload.len() > ANEW_BYTES_MAX {

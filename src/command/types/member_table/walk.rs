@@ -63,9 +63,7 @@ impl Table<'_> {
         }
         Ok(())
     }
-}
 
-impl Table<'_> {
     /// Lists the members of a packed table in the order of a [`walk`](Self::walk); `None` if it is split.
     ///
     /// # Errors
@@ -117,6 +115,11 @@ impl Found {
     /// Returns the memory in bytes.
     pub(in crate::command) fn bytes(&self) -> usize {
         self.bytes.capacity() + self.ends.capacity() * size_of::<usize>()
+    }
+
+    /// Returns the length of all strings together.
+    pub(in crate::command) fn text_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     /// Returns the number of strings.
@@ -209,24 +212,19 @@ impl<'t> Ordered<'t> {
     pub(in crate::command) fn next(&mut self) -> Outcome {
         self.sort_key.clear();
         self.long.clear();
-        let (sort_key, member) = match &mut self.source {
-            Source::Packed(members) => match members.next() {
-                Some((sort_key, member)) => {
-                    self.sort_key = sort_key;
-                    (&self.sort_key[..], member)
-                }
-                None => return Ok(()),
-            },
-            Source::Split { walk, .. } => match walk.next()? {
-                Some((raw, stored)) => {
-                    let sort_key = &raw[SORT_KEY_AT..];
-                    self.sort_key.extend_from_slice(sort_key);
-                    (sort_key, element(Kind::Set, sort_key, stored)?.0)
-                }
-                None => return Ok(()),
-            },
+        let member = match &mut self.source {
+            Source::Packed(members) => {
+                let Some((sort_key, member)) = members.next() else { return Ok(()) };
+                self.sort_key = sort_key;
+                member
+            }
+            Source::Split { walk, .. } => {
+                let Some((raw, stored)) = walk.next()? else { return Ok(()) };
+                self.sort_key.extend_from_slice(&raw[SORT_KEY_AT..]);
+                element(Kind::Set, &raw[SORT_KEY_AT..], stored)?.0
+            }
         };
-        if sort_key[4..] != *member {
+        if self.sort_key[4..] != *member {
             self.long.extend_from_slice(member);
         }
         Ok(())

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 /// The operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SetOperation {
+pub(in crate::command::types) enum SetOperation {
     /// Members of all sets.
     Intersection,
     /// Members of any set.
@@ -25,8 +25,11 @@ pub(super) enum SetOperation {
     Difference,
 }
 
+/// Receives a member of the result, and returns whether to continue.
+type OnMember<'a> = &'a mut dyn FnMut(&[u8]) -> bool;
+
 /// Visits the members of the result, until `visit` returns false.
-fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: OnMember<'_>) -> Outcome {
     // Check the types of all keys, even if one of the sets is empty.
     let sets = keys.iter().map(|key| Set::open(ctx, key)).collect::<Result<Vec<_>, _>>()?;
     let is_empty = match how {
@@ -37,7 +40,7 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: &mut dyn
     if is_empty {
         return Ok(());
     }
-    let mut tables: Vec<_> = sets.iter().flatten().map(|set| &**set).collect();
+    let tables: Vec<_> = sets.iter().flatten().map(|set| &**set).collect();
     let packed = tables.iter().map(|table| table.packed_members(ctx)).collect::<Result<Option<Vec<_>>, _>>()?;
     if let Some(packed) = packed {
         combine_packed(how, packed, visit);
@@ -51,10 +54,8 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: &mut dyn
         }
         SetOperation::Intersection => {
             // Scan the smallest set, and seek in the others.
-            let mut sizes = Vec::with_capacity(tables.len());
-            for table in tables.drain(..) {
-                sizes.push((table.len()?, table));
-            }
+            let sizes = tables.into_iter().map(|table| Ok((table.len()?, table)));
+            let mut sizes = sizes.collect::<Result<Vec<_>, Failure>>()?;
             sizes.sort_by_key(|(size, _)| *size);
             let walks = sizes.iter().map(|(_, table)| Ordered::all(ctx, &[table]));
             intersection(walks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), visit)
@@ -63,7 +64,7 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: &mut dyn
 }
 
 /// Visits the result for small sets, in the same order as Redis, since some programs rely on it.
-fn combine_packed(how: SetOperation, mut sets: Vec<Vec<Vec<u8>>>, visit: &mut dyn FnMut(&[u8]) -> bool) {
+fn combine_packed(how: SetOperation, mut sets: Vec<Vec<Vec<u8>>>, visit: OnMember<'_>) {
     if how == SetOperation::Intersection {
         sets.sort_by_key(Vec::len);
     }
@@ -88,7 +89,7 @@ fn combine_packed(how: SetOperation, mut sets: Vec<Vec<Vec<u8>>>, visit: &mut dy
     found.iter().all(|member| visit(member));
 }
 
-fn intersection(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+fn intersection(mut walks: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {
     let (first, others) = walks.split_first_mut().expect("a command names a key");
     'members: while let Some(sort_key) = first.sort_key() {
         for other in &mut *others {
@@ -107,7 +108,7 @@ fn intersection(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> boo
     Ok(())
 }
 
-fn union(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+fn union(mut walks: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {
     let mut sort_key = Vec::new();
     loop {
         walks.retain(|walk| walk.sort_key().is_some());
@@ -125,11 +126,7 @@ fn union(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> bool) -> O
     }
 }
 
-fn difference(
-    mut first: Vec<Ordered<'_>>,
-    mut others: Vec<Ordered<'_>>,
-    visit: &mut dyn FnMut(&[u8]) -> bool,
-) -> Outcome {
+fn difference(mut first: Vec<Ordered<'_>>, mut others: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {
     let first = &mut first[0];
     while let Some(sort_key) = first.sort_key() {
         let mut found = false;
@@ -174,18 +171,10 @@ pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &
         set.add_unknown(ctx, member)?;
     }
     if found.len() > 0 {
-        ctx.note(
-            key,
-            Class::Set,
-            match how {
-                SetOperation::Intersection => "sinterstore",
-                SetOperation::Union => "sunionstore",
-                SetOperation::Difference => "sdiffstore",
-            },
-        );
+        ctx.note(key, Class::Set, ctx.command);
         set.save(ctx)?;
     } else {
-        set.remove(ctx)?;
+        ctx.delete(key)?;
     }
     out.integer(found.len() as i64);
     Ok(())

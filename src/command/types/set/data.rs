@@ -5,9 +5,9 @@ use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::limits::Limit;
 use crate::command::model::number::parse_integer;
 use crate::command::types::member_table::format::Cell;
-use crate::command::types::member_table::{Chances, Found, MemberChange, Table};
+use crate::command::types::member_table::{MemberChange, Table};
 use crate::command::{Failure, Outcome};
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 
 /// An open set. A command first changes members, then records the event, and then [saves](Set::save) the set.
 pub(super) struct Set<'k>(Table<'k>);
@@ -17,6 +17,12 @@ impl<'k> Deref for Set<'k> {
 
     fn deref(&self) -> &Table<'k> {
         &self.0
+    }
+}
+
+impl<'k> DerefMut for Set<'k> {
+    fn deref_mut(&mut self) -> &mut Table<'k> {
+        &mut self.0
     }
 }
 
@@ -68,55 +74,12 @@ impl<'k> Set<'k> {
         self.grown(ctx, member)
     }
 
-    /// Removes a member. Returns whether it existed.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub(super) fn remove_member(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Result<bool, Failure> {
-        let mut found = false;
-        self.0.update(ctx, member, |old| {
-            found = old.is_some();
-            Ok(MemberChange::Remove)
-        })?;
-        Ok(found)
-    }
-
-    /// Removes a random member of a set, which must not be empty, and adds it to `popped`.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub(super) fn pop(&mut self, ctx: &mut Ctx<'_>, chances: &mut Chances, popped: &mut Found) -> Outcome {
-        self.0.pop(ctx, chances, popped)
-    }
-
-    /// Removes `count` random members, and adds them to `popped`. The set must have more.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub(super) fn pop_several(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        chances: &mut Chances,
-        count: u64,
-        popped: &mut Found,
-    ) -> Outcome {
-        self.0.pop_several(ctx, chances, count, popped)
-    }
-
     /// Writes the record; an empty set is removed.
     ///
     /// # Errors
     /// The store fails, or the key is too long.
     pub(super) fn save(self, ctx: &mut Ctx<'_>) -> Outcome {
         self.0.save(ctx)
-    }
-
-    /// Removes the key.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub(super) fn remove(self, ctx: &mut Ctx<'_>) -> Outcome {
-        self.0.remove(ctx)
     }
 
     /// Updates the encoding of a set after `member` was added.

@@ -39,27 +39,19 @@ pub(super) fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 
 pub(super) fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (from, to, member) = (args[1], args[2], args[3]);
-    let source = Set::open(ctx, from)?;
-    let moved = match source {
-        None => false,
-        Some(mut source) => {
-            let target = Set::open(ctx, to)?;
-            if from == to {
-                source.contains(ctx, member)?
-            } else if source.remove_member(ctx, member)? {
-                ctx.note(from, Class::Set, "srem");
-                source.save(ctx)?;
-                let mut target = target.unwrap_or_else(|| Set::new(to));
-                if target.add(ctx, member)? {
-                    ctx.note(to, Class::Set, "sadd");
-                    target.save(ctx)?;
-                }
-                true
-            } else {
-                false
+    let mut moved = false;
+    if let Some(mut source) = Set::open(ctx, from)? {
+        let mut target = Set::open(ctx, to)?.unwrap_or_else(|| Set::new(to));
+        moved = if from == to { source.contains(ctx, member)? } else { source.remove_member(ctx, member)? };
+        if moved && from != to {
+            ctx.note(from, Class::Set, "srem");
+            source.save(ctx)?;
+            if target.add(ctx, member)? {
+                ctx.note(to, Class::Set, "sadd");
+                target.save(ctx)?;
             }
         }
-    };
+    }
     out.integer(i64::from(moved));
     Ok(())
 }

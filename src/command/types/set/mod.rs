@@ -22,7 +22,7 @@ use crate::command::db::Upkeep;
 use crate::command::model::format::Kind;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, SET, WRITE};
 use crate::persistence::value;
-use combine::SetOperation;
+pub(super) use combine::SetOperation;
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Set,

@@ -37,7 +37,7 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             smembers(ctx, args, out)?;
             ctx.note(key, Class::Set, "spop");
             ctx.instead(&[b"DEL", key]);
-            return set.remove(ctx);
+            return ctx.delete(key).map(drop);
         }
         Some(count) => {
             set.pop_several(ctx, &mut chances, count, &mut popped)?;

@@ -165,11 +165,7 @@ impl<'g> Group<'g> {
         if consumer.pending == self.head.pending {
             self.keys.round(&self.head).iter().for_each(|(low, high)| ctx.delete_elements(low, high));
         } else {
-            let mut ids = Vec::new();
-            self.walk_owned(ctx, &consumer, Id::MIN, &mut |id| {
-                ids.push(id);
-                ControlFlow::Continue(())
-            })?;
+            let ids = self.owned(ctx, &consumer, Id::MIN, None)?;
             ids.iter().for_each(|id| ctx.delete_element(&self.keys.pending(&self.head, *id)));
             let (low, high) = (Id::MIN, Id::MAX);
             let low = self.keys.owned(&self.head, consumer.number, low);
@@ -338,6 +334,16 @@ impl<'g> Group<'g> {
             }
         }
         Ok(())
+    }
+
+    /// Lists the first `count` ids of [`walk_owned`](Self::walk_owned), or all.
+    pub(super) fn owned(&self, ctx: &Ctx<'_>, by: &Consumer, from: Id, count: Option<u64>) -> Result<Vec<Id>, Failure> {
+        let mut ids = Vec::new();
+        self.walk_owned(ctx, by, from, &mut |id| {
+            ids.push(id);
+            if count == Some(ids.len() as u64) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(ids)
     }
 }
 

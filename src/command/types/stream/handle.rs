@@ -123,13 +123,10 @@ impl<'k> Stream<'k> {
         Ok(())
     }
 
-    /// Returns the first entry from `from` on.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub(super) fn first_from(&self, ctx: &Ctx<'_>, from: Id) -> Result<Option<Id>, Failure> {
+    /// Returns the first entry, or the last one if `backward`.
+    fn outermost(&self, ctx: &Ctx<'_>, backward: bool) -> Result<Option<Id>, Failure> {
         let mut found = None;
-        self.walk(ctx, (from, Id::MAX), false, &mut |id, _| {
+        self.walk(ctx, (Id::MIN, Id::MAX), backward, &mut |id, _| {
             found = Some(id);
             ControlFlow::Break(())
         })?;
@@ -141,12 +138,7 @@ impl<'k> Stream<'k> {
     /// # Errors
     /// The store fails.
     pub(super) fn last(&self, ctx: &Ctx<'_>) -> Result<Option<Id>, Failure> {
-        let mut found = None;
-        self.walk(ctx, (Id::MIN, Id::MAX), true, &mut |id, _| {
-            found = Some(id);
-            ControlFlow::Break(())
-        })?;
-        Ok(found)
+        self.outermost(ctx, true)
     }
 
     /// Returns the value of an entry.
@@ -196,7 +188,7 @@ impl<'k> Stream<'k> {
             first_gone |= id == self.head.first;
         }
         if first_gone {
-            self.head.first = self.first_from(ctx, self.head.first)?.unwrap_or_default();
+            self.head.first = self.outermost(ctx, false)?.unwrap_or_default();
         }
         Ok(before - self.len)
     }

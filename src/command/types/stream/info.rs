@@ -187,11 +187,7 @@ fn reply_consumer(
     out.integer(consumer.active.map_or(-1, |active| active as i64));
     number(out, "pel-count", consumer.pending);
     out.bulk(b"pending");
-    let mut ids = Vec::new();
-    group.walk_owned(ctx, consumer, Id::MIN, &mut |id| {
-        ids.push(id);
-        if count == Some(ids.len() as u64) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
+    let ids = group.owned(ctx, consumer, Id::MIN, count)?;
     out.array(ids.len());
     for id in ids {
         out.array(3);

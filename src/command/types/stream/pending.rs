@@ -27,11 +27,7 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.reads(true);
     let stream = Stream::open(ctx, args[1])?;
     ctx.reads(false);
-    let group = match stream {
-        Some(stream) => Group::open(ctx, &stream, args[2])?,
-        None => None,
-    };
-    let Some(mut group) = group else {
+    let Some(mut group) = stream.map_or(Ok(None), |stream| Group::open(ctx, &stream, args[2]))? else {
         out.integer(0);
         return Ok(());
     };

@@ -244,14 +244,14 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     for (key, from) in &wanted {
         // Open the stream again for each key, since a request may name a key twice.
         let (stream, mut group) = open(ctx, key, group, WHERE)?;
-        let now_ms = ctx.now_ms;
-        group.see_consumer(ctx, key, consumer, now_ms)?;
+        group.see_consumer(ctx, key, consumer, ctx.now_ms)?;
+        let mut reader = GroupReader { stream, group, name: consumer, asked: &asked };
         replies.add(key, |out| match from {
-            From::New => deliver(ctx, &stream, &mut group, consumer, &asked, out),
-            From::Own(behind) => reply_own(ctx, &stream, &mut group, consumer, *behind, asked.count, out),
+            From::New => reader.deliver(ctx, out),
+            From::Own(behind) => reader.reply_own(ctx, *behind, out),
         })?;
-        group.log(ctx, key);
-        group.store(ctx)?;
+        reader.group.log(ctx, key);
+        reader.group.store(ctx)?;
     }
     let block_options = BlockOptions { fails: true, keeps: true, ..BlockOptions::default() };
     if replies.finish() {
@@ -280,79 +280,101 @@ fn until_idle(ctx: &mut Ctx<'_>, keys: &[&[u8]], name: &[u8], min_idle: u64) -> 
     Ok(min_idle - longest)
 }
 
-/// Delivers new entries to a consumer. Returns false if there are none.
-fn deliver(
-    ctx: &mut Ctx<'_>,
-    stream: &Stream<'_>,
-    group: &mut Group<'_>,
-    name: &[u8],
-    asked: &Asked<'_>,
-    out: &mut Encoder,
-) -> Result<bool, Failure> {
-    let (start, count) = (out.len(), asked.count.unwrap_or(u64::MAX));
-    let claimed =
-        asked.min_idle.map_or(Ok(0), |min_idle| claim_idle(ctx, stream, group, name, min_idle, count, out))?;
-    let (mut ids, mut outcome) = (Vec::new(), Ok(()));
-    if let Some(from) = group.head.last.next().filter(|_| claimed < count) {
-        stream.walk(ctx, (from, Id::MAX), false, &mut |id, value| {
-            outcome = if asked.min_idle.is_some() {
-                reply_claimed(out, id, value, 0, 0)
-            } else {
-                reply_entry(out, id, value)
-            };
-            ids.push(id);
-            if outcome.is_err() || claimed + ids.len() as u64 == count {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        })?;
-    }
-    outcome?;
-    out.before(start, |out| out.array(claimed as usize + ids.len()));
-    let now_ms = ctx.now_ms;
-    for &id in &ids {
-        group.head.read = read_up_to(stream, group, id);
-        group.head.last = id;
-        if !asked.no_ack {
-            let old = group.pending(ctx, id)?;
-            group.hand(ctx, id, old.as_ref(), &Pending { time: now_ms, count: 1, consumer: name.to_vec() })?;
-        }
-    }
-    if (claimed > 0 || !ids.is_empty() && !asked.no_ack)
-        && let Some(consumer) = group.consumer(ctx, name)?
-    {
-        consumer.active = Some(now_ms);
-    }
-    Ok(claimed > 0 || !ids.is_empty())
+/// The consumer `name`, while it reads one stream.
+struct GroupReader<'r> {
+    stream: Stream<'r>,
+    group: Group<'r>,
+    name: &'r [u8],
+    asked: &'r Asked<'r>,
 }
 
-/// Gives a consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with each. Returns their number.
-fn claim_idle(
-    ctx: &mut Ctx<'_>,
-    stream: &Stream<'_>,
-    group: &mut Group<'_>,
-    name: &[u8],
-    min_idle: u64,
-    count: u64,
-    out: &mut Encoder,
-) -> Result<u64, Failure> {
-    let (now_ms, mut idle, mut claimed) = (ctx.now_ms, Vec::new(), 0);
-    group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
-        idle.extend(pending.is_idle_for(min_idle, now_ms).then_some((pending.delivered_ms(), id)));
-        ControlFlow::Continue(())
-    })?;
-    idle.sort_unstable();
-    for (delivered_ms, id) in idle {
-        let (Some(entry), Some(old)) = (stream.get(ctx, id)?, group.pending(ctx, id)?) else { continue };
-        reply_claimed(out, id, &entry, now_ms.saturating_sub(delivered_ms), old.count)?;
-        group.hand(ctx, id, Some(&old), &Pending { time: now_ms, count: old.next_count(), consumer: name.to_vec() })?;
-        claimed += 1;
-        if claimed == count {
-            break;
+impl GroupReader<'_> {
+    /// Delivers new entries to the consumer. Returns false if there are none.
+    fn deliver(&mut self, ctx: &mut Ctx<'_>, out: &mut Encoder) -> Result<bool, Failure> {
+        let (start, count) = (out.len(), self.asked.count.unwrap_or(u64::MAX));
+        let claimed = self.asked.min_idle.map_or(Ok(0), |min_idle| self.claim_idle(ctx, min_idle, count, out))?;
+        let (mut ids, mut outcome) = (Vec::new(), Ok(()));
+        if let Some(from) = self.group.head.last.next().filter(|_| claimed < count) {
+            self.stream.walk(ctx, (from, Id::MAX), false, &mut |id, value| {
+                outcome = match self.asked.min_idle {
+                    Some(_) => reply_claimed(out, id, value, 0, 0),
+                    None => reply_entry(out, id, value),
+                };
+                ids.push(id);
+                let is_done = outcome.is_err() || claimed + ids.len() as u64 == count;
+                if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
         }
+        outcome?;
+        out.before(start, |out| out.array(claimed as usize + ids.len()));
+        let now_ms = ctx.now_ms;
+        for &id in &ids {
+            self.group.head.read = read_up_to(&self.stream, &self.group, id);
+            self.group.head.last = id;
+            if !self.asked.no_ack {
+                let old = self.group.pending(ctx, id)?;
+                self.group.hand(
+                    ctx,
+                    id,
+                    old.as_ref(),
+                    &Pending { time: now_ms, count: 1, consumer: self.name.to_vec() },
+                )?;
+            }
+        }
+        if (claimed > 0 || !ids.is_empty() && !self.asked.no_ack)
+            && let Some(consumer) = self.group.consumer(ctx, self.name)?
+        {
+            consumer.active = Some(now_ms);
+        }
+        Ok(claimed > 0 || !ids.is_empty())
     }
-    Ok(claimed)
+
+    /// Gives the consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with each. Returns their number.
+    fn claim_idle(&mut self, ctx: &mut Ctx<'_>, min_idle: u64, count: u64, out: &mut Encoder) -> Result<u64, Failure> {
+        let (now_ms, mut idle, mut claimed) = (ctx.now_ms, Vec::new(), 0);
+        self.group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
+            idle.extend(pending.is_idle_for(min_idle, now_ms).then_some((pending.delivered_ms(), id)));
+            ControlFlow::Continue(())
+        })?;
+        idle.sort_unstable();
+        for (delivered_ms, id) in idle {
+            let (Some(entry), Some(old)) = (self.stream.get(ctx, id)?, self.group.pending(ctx, id)?) else { continue };
+            reply_claimed(out, id, &entry, now_ms.saturating_sub(delivered_ms), old.count)?;
+            self.group.hand(
+                ctx,
+                id,
+                Some(&old),
+                &Pending { time: now_ms, count: old.next_count(), consumer: self.name.to_vec() },
+            )?;
+            claimed += 1;
+            if claimed == count {
+                break;
+            }
+        }
+        Ok(claimed)
+    }
+
+    /// Replies with the consumer's pending entries after an id. For deleted entries, the reply has only the ids.
+    fn reply_own(&mut self, ctx: &mut Ctx<'_>, behind: Id, out: &mut Encoder) -> Result<bool, Failure> {
+        let start = self.group.consumer(ctx, self.name)?.copied().zip(behind.next());
+        let ids = start
+            .map_or(Ok(Vec::new()), |(consumer, from)| self.group.owned(ctx, &consumer, from, self.asked.count))?;
+        out.array(ids.len());
+        for id in ids {
+            let Some(entry) = self.stream.get(ctx, id)? else {
+                out.array(2);
+                id.reply(out);
+                out.null_array();
+                continue;
+            };
+            reply_entry(out, id, &entry)?;
+            if let Some(old) = self.group.pending(ctx, id)? {
+                let new = Pending { time: ctx.now_ms, count: old.next_count(), consumer: old.consumer.clone() };
+                self.group.hand(ctx, id, Some(&old), &new)?;
+            }
+        }
+        Ok(true)
+    }
 }
 
 /// Replies with an entry, its idle time and the number of its earlier deliveries.
@@ -372,38 +394,4 @@ fn read_up_to(stream: &Stream<'_>, group: &Group<'_>, id: Id) -> Option<u64> {
         read if stream.head.added == 0 => read,
         _ => stream.added_up_to(id),
     }
-}
-
-/// Replies with a consumer's pending entries after an id. For deleted entries, the reply has only the ids.
-fn reply_own(
-    ctx: &mut Ctx<'_>,
-    stream: &Stream<'_>,
-    group: &mut Group<'_>,
-    name: &[u8],
-    behind: Id,
-    count: Option<u64>,
-    out: &mut Encoder,
-) -> Result<bool, Failure> {
-    let mut ids = Vec::new();
-    if let (Some(consumer), Some(from)) = (group.consumer(ctx, name)?.copied(), behind.next()) {
-        group.walk_owned(ctx, &consumer, from, &mut |id| {
-            ids.push(id);
-            if count == Some(ids.len() as u64) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-    }
-    out.array(ids.len());
-    for id in ids {
-        let Some(entry) = stream.get(ctx, id)? else {
-            out.array(2);
-            id.reply(out);
-            out.null_array();
-            continue;
-        };
-        reply_entry(out, id, &entry)?;
-        if let Some(old) = group.pending(ctx, id)? {
-            let new = Pending { time: ctx.now_ms, count: old.next_count(), consumer: old.consumer.clone() };
-            group.hand(ctx, id, Some(&old), &new)?;
-        }
-    }
-    Ok(true)
 }

@@ -86,33 +86,18 @@ type Match = (usize, usize, usize);
 /// Traces the table back. Returns the subsequence, and its substrings from the last to the first.
 fn trace(table: &Table, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
     let (mut i, mut j) = (a.len(), b.len());
-    let (mut common, mut matches) = (Vec::new(), Vec::new());
-    let mut open: Option<Match> = None;
+    let (mut common, mut matches) = (Vec::new(), Vec::<Match>::new());
     while i > 0 && j > 0 {
-        let mut close = false;
         if a[i - 1] == b[j - 1] {
             common.push(a[i - 1]);
-            open = match open {
-                None => Some((i - 1, j - 1, 1)),
-                Some((in_a, in_b, len)) if in_a == i && in_b == j => Some((i - 1, j - 1, len + 1)),
-                broken => {
-                    close = true;
-                    broken
-                }
-            };
-            close |= open.is_some_and(|(in_a, in_b, _)| in_a == 0 || in_b == 0);
+            // A substring that begins right after this byte grows by it.
+            let after = matches.pop_if(|(in_a, in_b, _)| (*in_a, *in_b) == (i, j)).map_or(0, |(.., len)| len);
+            (i, j) = (i - 1, j - 1);
+            matches.push((i, j, after + 1));
+        } else if table.at(i - 1, j) > table.at(i, j - 1) {
             i -= 1;
-            j -= 1;
         } else {
-            if table.at(i - 1, j) > table.at(i, j - 1) {
-                i -= 1
-            } else {
-                j -= 1
-            }
-            close = true;
-        }
-        if close {
-            matches.extend(open.take());
+            j -= 1;
         }
     }
     common.reverse();
@@ -127,15 +112,12 @@ fn reply_range(out: &mut Encoder, start: usize, len: usize) {
 
 fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut read = |key: &[u8]| {
-        let pieces = match ctx.get(key)? {
-            Some(object) => match Text::of(&object) {
-                Ok(Text::Whole(value)) => return Ok(value.to_vec()),
-                Ok(Text::Pieces(pieces)) => pieces,
-                Err(_) => return Err(Failure::Text("ERR The specified keys must contain string values")),
-            },
-            None => return Ok(Vec::new()),
-        };
-        pieces.to_vec(ctx)
+        let Some(object) = ctx.get(key)? else { return Ok(Vec::new()) };
+        match Text::of(&object) {
+            Ok(Text::Whole(value)) => Ok(value.to_vec()),
+            Ok(Text::Pieces(pieces)) => pieces.to_vec(ctx),
+            Err(_) => Err(Failure::Text("ERR The specified keys must contain string values")),
+        }
     };
     let (a, b) = (read(args[1])?, read(args[2])?);
     let options = Options::parse(&args[3..])?;

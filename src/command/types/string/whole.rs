@@ -195,20 +195,14 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) -> Outcom
 
 /// Replies with a string, or null.
 fn reply_value(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder) -> Result<bool, Failure> {
-    let pieces = match ctx.read(key)? {
-        Some(object) => match Text::of(&object)? {
-            Text::Whole(bytes) => {
-                out.bulk(bytes);
-                return Ok(true);
-            }
-            Text::Pieces(pieces) => pieces,
-        },
-        None => {
-            out.null();
-            return Ok(false);
-        }
+    let Some(object) = ctx.read(key)? else {
+        out.null();
+        return Ok(false);
     };
-    pieces.reply(ctx, 0, pieces.len(), out)?;
+    match Text::of(&object)? {
+        Text::Whole(bytes) => out.bulk(bytes),
+        Text::Pieces(pieces) => pieces.reply(ctx, 0, pieces.len(), out)?,
+    }
     Ok(true)
 }
 

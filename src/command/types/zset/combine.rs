@@ -16,6 +16,7 @@ use crate::command::model::number::{at_least, integer};
 use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
 use crate::command::types::member_table::Table;
+use crate::command::types::set::SetOperation;
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, spell};
 use std::ops::ControlFlow;
@@ -24,44 +25,36 @@ const STORING: &[&str] = &["OW update", "RO access"];
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("zdiff", |ctx, args, out| answer(ctx, ZsetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
+    Command::new("zdiff", |ctx, args, out| answer(ctx, SetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Returns the members that only the first sorted set contains."),
-    Command::new("zdiffstore", |ctx, args, out| keep(ctx, ZsetOperation::Difference, args, "zdiffstore", out), "destination numkeys (key)+",
+    Command::new("zdiffstore", |ctx, args, out| keep(ctx, SetOperation::Difference, args, "zdiffstore", out), "destination numkeys (key)+",
         Keys::FirstAndCounted(2), WRITE | DENYOOM)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Stores the members that only the first sorted set contains.")
         .key_flags(STORING),
-    Command::new("zinter", |ctx, args, out| answer(ctx, ZsetOperation::Intersection, args, out),
+    Command::new("zinter", |ctx, args, out| answer(ctx, SetOperation::Intersection, args, out),
         "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of the smallest set * sets)",
             "Returns the members common to all given sorted sets."),
     Command::new("zintercard", zintercard, "numkeys (key)+ [LIMIT limit]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "7.0.0", "O(members of the smallest set * sets)",
             "Counts the members common to all given sorted sets."),
-    Command::new("zinterstore", |ctx, args, out| keep(ctx, ZsetOperation::Intersection, args, "zinterstore", out),
+    Command::new("zinterstore", |ctx, args, out| keep(ctx, SetOperation::Intersection, args, "zinterstore", out),
         "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
         .docs(SORTED_SET, "2.0.0", "O(members of the smallest set * sets)",
             "Stores the members common to all given sorted sets.")
         .key_flags(STORING),
-    Command::new("zunion", |ctx, args, out| answer(ctx, ZsetOperation::Union, args, out),
+    Command::new("zunion", |ctx, args, out| answer(ctx, SetOperation::Union, args, out),
         "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Returns the members found in any of the given sorted sets."),
-    Command::new("zunionstore", |ctx, args, out| keep(ctx, ZsetOperation::Union, args, "zunionstore", out),
+    Command::new("zunionstore", |ctx, args, out| keep(ctx, SetOperation::Union, args, "zunionstore", out),
         "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
         .docs(SORTED_SET, "2.0.0", "O(members of all sets * log(N))",
             "Stores the members found in any of the given sorted sets.")
         .key_flags(STORING),
 ];
-
-/// The operation.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ZsetOperation {
-    Union,
-    Intersection,
-    Difference,
-}
 
 /// The function that combines a member's scores in several sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -221,10 +214,10 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
 }
 
 /// Computes the result, in order.
-fn combine(ctx: &mut Ctx<'_>, how: ZsetOperation, mut request: Request<'_>) -> Result<Vec<ScoredMember>, Failure> {
+fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>) -> Result<Vec<ScoredMember>, Failure> {
     let aggregate = request.aggregate;
     request.inputs.iter_mut().for_each(|input| input.is_counted = aggregate == Aggregate::Count);
-    if how != ZsetOperation::Difference {
+    if how != SetOperation::Difference {
         // Add up the scores in the order of Redis, since sums are rounded.
         request.inputs.sort_by_key(|input| input.len);
     }
@@ -232,16 +225,16 @@ fn combine(ctx: &mut Ctx<'_>, how: ZsetOperation, mut request: Request<'_>) -> R
     let mut found = first.entries(ctx)?;
     for other in others {
         match how {
-            ZsetOperation::Union => found.extend(other.entries(ctx)?),
-            ZsetOperation::Intersection => {
+            SetOperation::Union => found.extend(other.entries(ctx)?),
+            SetOperation::Intersection => {
                 other.filter(ctx, &mut found, |score, other| other.map(|other| aggregate.join(score, other)))?;
             }
-            ZsetOperation::Difference => {
+            SetOperation::Difference => {
                 other.filter(ctx, &mut found, |score, other| other.is_none().then_some(score))?
             }
         }
     }
-    if how == ZsetOperation::Union {
+    if how == SetOperation::Union {
         // The sort is stable, so the scores of a member stay in the order of their sets.
         found.sort_by(|a, b| a.1.cmp(&b.1));
         found.dedup_by(|next, kept| {
@@ -257,9 +250,9 @@ fn combine(ctx: &mut Ctx<'_>, how: ZsetOperation, mut request: Request<'_>) -> R
 }
 
 /// `ZUNION`, `ZINTER` and `ZDIFF`.
-fn answer(ctx: &mut Ctx<'_>, how: ZsetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let request =
-        parse(ctx, &args[1..], Allowed { weights: how != ZsetOperation::Difference, scores: true, limit: false })?;
+        parse(ctx, &args[1..], Allowed { weights: how != SetOperation::Difference, scores: true, limit: false })?;
     let with_scores = request.with_scores;
     let found = combine(ctx, how, request)?;
     out.array(entries_len(found.len(), with_scores, out.protocol));
@@ -268,9 +261,9 @@ fn answer(ctx: &mut Ctx<'_>, how: ZsetOperation, args: &[&[u8]], out: &mut Encod
 }
 
 /// `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
-fn keep(ctx: &mut Ctx<'_>, how: ZsetOperation, args: &[&[u8]], event: &'static str, out: &mut Encoder) -> Outcome {
+fn keep(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], event: &'static str, out: &mut Encoder) -> Outcome {
     let request =
-        parse(ctx, &args[2..], Allowed { weights: how != ZsetOperation::Difference, scores: false, limit: false })?;
+        parse(ctx, &args[2..], Allowed { weights: how != SetOperation::Difference, scores: false, limit: false })?;
     let found = combine(ctx, how, request)?;
     // Redis 7.4 lacks `COUNT`, also where a later option overrides it.
     if ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1])) {
@@ -297,7 +290,7 @@ fn log_result(ctx: &mut Ctx<'_>, key: &[u8], entries: &[ScoredMember]) {
 fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let request = parse(ctx, &args[1..], Allowed { weights: false, scores: false, limit: true })?;
     let limit = if request.limit == 0 { u64::MAX } else { request.limit };
-    let found = combine(ctx, ZsetOperation::Intersection, request)?;
+    let found = combine(ctx, SetOperation::Intersection, request)?;
     out.integer((found.len() as u64).min(limit) as i64);
     Ok(())
 }

@@ -8,7 +8,7 @@ use super::span::Span;
 use crate::command::model::arguments::{Arguments, within};
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
-use crate::command::{Class, Command, Ctx, Failure, Outcome};
+use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
 
 #[rustfmt::skip]
@@ -181,8 +181,8 @@ pub(in crate::command) fn store(
     if !entries.is_empty() {
         let entries: Vec<(f64, &[u8])> = entries.iter().map(|(score, name)| (*score, &name[..])).collect();
         Zset::store(ctx, key, &entries, event)?;
-    } else if ctx.remove(key)? {
-        ctx.note(key, Class::Generic, "del");
+    } else {
+        ctx.delete(key)?;
     }
     out.integer(entries.len() as i64);
     Ok(())

@@ -44,33 +44,22 @@ fn count(ctx: &mut Ctx<'_>, args: &[&[u8]], bounds: Bounds<'_>, out: &mut Encode
     Ok(())
 }
 
-fn reply_score(score: Option<f64>, out: &mut Encoder) {
-    match score {
+fn reply_score(zset: Option<&Zset<'_, '_>>, member: &[u8], out: &mut Encoder) -> Outcome {
+    match zset.map_or(Ok(None), |zset| zset.score(member))? {
         Some(score) => out.double(score),
         None => out.null(),
     }
+    Ok(())
 }
 
 fn zscore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let score = match Zset::open(ctx, args[1])? {
-        Some(zset) => zset.score(args[2])?,
-        None => None,
-    };
-    reply_score(score, out);
-    Ok(())
+    reply_score(Zset::open(ctx, args[1])?.as_ref(), args[2], out)
 }
 
 fn zmscore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let zset = Zset::open(ctx, args[1])?;
     out.array(args.len() - 2);
-    for member in &args[2..] {
-        let score = match &zset {
-            Some(zset) => zset.score(member)?,
-            None => None,
-        };
-        reply_score(score, out);
-    }
-    Ok(())
+    args[2..].iter().try_for_each(|member| reply_score(zset.as_ref(), member, out))
 }
 
 /// `ZRANK`, or `ZREVRANK` if `from_end`.
