@@ -14,7 +14,6 @@ use crate::command::store::{Store, Walk};
 use crate::lsm::WriteBatch;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
-use std::iter::Peekable;
 use std::ops::Bound;
 
 /// The new bytes of an element; `None` if it was deleted.
@@ -73,8 +72,13 @@ impl Elements {
 
     /// Reverts every change since `mark`.
     pub(super) fn undo_to(&mut self, mark: usize) {
-        while self.undo.len() > mark {
-            self.undo_step();
+        for step in self.undo.drain(mark.min(self.undo.len())..).rev() {
+            match step {
+                Undo::Entry(key, Some(old)) => drop(self.entries.insert(key, old)),
+                Undo::Entry(key, None) => drop(self.entries.remove(&*key)),
+                Undo::RangeAdded(from) => drop(self.ranges.remove(&from)),
+                Undo::RangeRemoved(from, to) => drop(self.ranges.insert(from, to)),
+            }
         }
     }
 
@@ -93,16 +97,6 @@ impl Elements {
     fn save(&mut self, step: Undo) {
         self.undo_bytes += step.value_bytes();
         self.undo.push(step);
-    }
-
-    fn undo_step(&mut self) {
-        match self.undo.pop() {
-            Some(Undo::Entry(key, Some(old))) => drop(self.entries.insert(key, old)),
-            Some(Undo::Entry(key, None)) => drop(self.entries.remove(&*key)),
-            Some(Undo::RangeAdded(from)) => drop(self.ranges.remove(&from)),
-            Some(Undo::RangeRemoved(from, to)) => drop(self.ranges.insert(from, to)),
-            None => {}
-        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -190,32 +184,23 @@ impl Elements {
         to: &[u8],
         backward: bool,
     ) -> Result<Merged<'e>> {
-        let range = self.entries.range::<[u8], _>(between(from, to));
-        let changed = if backward { Changed::Down(range.rev().peekable()) } else { Changed::Up(range.peekable()) };
+        let mut changed = Changed { current: None, rest: self.entries.range::<[u8], _>(between(from, to)) };
+        changed.advance(backward);
         let stored = store.walk(from, to, backward)?;
         Ok(Merged { elements: self, stored, changed, backward, last: Last::None, collected: None, counts_values: true })
     }
 }
 
-enum Changed<'e> {
-    Up(Peekable<btree_map::Range<'e, InlineKey, New>>),
-    Down(Peekable<std::iter::Rev<btree_map::Range<'e, InlineKey, New>>>),
+/// The changes in a range, in the direction of a walk.
+struct Changed<'e> {
+    current: Option<(&'e [u8], Option<&'e [u8]>)>,
+    rest: btree_map::Range<'e, InlineKey, New>,
 }
 
-impl<'e> Changed<'e> {
-    fn peek(&mut self) -> Option<(&'e [u8], Option<&'e [u8]>)> {
-        let entry = match self {
-            Changed::Up(range) => range.peek().copied(),
-            Changed::Down(range) => range.peek().copied(),
-        };
-        entry.map(|(key, new)| (&key[..], new.as_deref()))
-    }
-
-    fn skip(&mut self) {
-        match self {
-            Changed::Up(range) => range.next(),
-            Changed::Down(range) => range.next(),
-        };
+impl Changed<'_> {
+    fn advance(&mut self, backward: bool) {
+        let entry = if backward { self.rest.next_back() } else { self.rest.next() };
+        self.current = entry.map(|(key, new)| (&key[..], new.as_deref()));
     }
 }
 
@@ -253,12 +238,12 @@ impl<'e> Merged<'e> {
         match self.last {
             Last::None => {}
             Last::Stored => self.stored.next()?,
-            Last::Changed => self.changed.skip(),
+            Last::Changed => self.changed.advance(self.backward),
         }
         self.last = Last::None;
         loop {
             self.skip_deleted()?;
-            let changed = self.changed.peek();
+            let changed = self.changed.current;
             let order = match (self.stored.key(), changed) {
                 (None, None) => return Ok(None),
                 (Some(_), None) => Ordering::Less,
@@ -283,7 +268,7 @@ impl<'e> Merged<'e> {
                     self.last = Last::Changed;
                     return Ok(Some((key, value)));
                 }
-                _ => self.changed.skip(),
+                _ => self.changed.advance(self.backward),
             }
         }
     }
@@ -297,8 +282,8 @@ impl<'e> Merged<'e> {
         if self.stored.key().is_some_and(|stored| stored < key) {
             self.stored.seek(key)?;
         }
-        while self.changed.peek().is_some_and(|(changed, _)| changed < key) {
-            self.changed.skip();
+        while self.changed.current.is_some_and(|(changed, _)| changed < key) {
+            self.changed.advance(self.backward);
         }
         self.last = Last::None;
         Ok(())
