@@ -28,6 +28,9 @@ const REPLICATED_BATCH_BYTES: usize = 128 << 10;
 /// The least length of a file that is read on a thread of its own.
 const PARALLEL_BYTES_MIN: u64 = 1 << 20;
 
+/// Receives the amount that was read so far, and the total.
+type Progress<'p> = &'p mut dyn FnMut(u64, u64);
+
 /// The result of a load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
@@ -91,7 +94,7 @@ pub fn load<E: Env>(
     databases: &Databases<E>,
     path: &Path,
     context: Context,
-    progress: &mut dyn FnMut(u64, u64),
+    progress: Progress<'_>,
 ) -> Result<Loaded> {
     let mut loader = Loader { origin: Origin::File, ..Loader::begin([Some(databases)], context)? };
     read_whole(env, &mut loader, path, progress)?;
@@ -124,7 +127,7 @@ pub fn load_parts<'d, E: Env>(
     groups: impl IntoIterator<Item = &'d Databases<E>>,
     source: Source<'_>,
     context: Context,
-    progress: &mut dyn FnMut(u64, u64),
+    progress: Progress<'_>,
 ) -> Result<Loaded> {
     load_from(groups, context, |loader| match source {
         Source::File(path) => read_whole(env, loader, path, progress),
@@ -155,7 +158,7 @@ pub fn load_if<E: Env>(
     databases: &Databases<E>,
     path: &Path,
     context: Context,
-    progress: &mut dyn FnMut(u64, u64),
+    progress: Progress<'_>,
     still: &dyn Fn() -> bool,
 ) -> Result<Option<Loaded>> {
     reload_if(env, databases, path, context, false, progress, still)
@@ -172,7 +175,7 @@ pub fn reload_if<E: Env>(
     path: &Path,
     context: Context,
     may_differ: bool,
-    progress: &mut dyn FnMut(u64, u64),
+    progress: Progress<'_>,
     still: &dyn Fn() -> bool,
 ) -> Result<Option<Loaded>> {
     let mut loader = Loader::begin([Some(databases)], context)?;
@@ -183,12 +186,7 @@ pub fn reload_if<E: Env>(
 }
 
 /// Reads a file beside the current databases.
-fn read_whole<E: Env>(
-    env: &E,
-    loader: &mut dyn Content,
-    path: &Path,
-    progress: &mut dyn FnMut(u64, u64),
-) -> Result<()> {
+fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: Progress<'_>) -> Result<()> {
     let (file, end) = open(env, path)?;
     if end < PARALLEL_BYTES_MIN {
         read_opened(&file, path, end, loader, progress)?;

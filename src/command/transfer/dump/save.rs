@@ -12,6 +12,9 @@ use crate::persistence::value::{KeyUse, Piece, Shape};
 use crate::replication::{ReplicationId, StreamPosition};
 use std::path::Path;
 
+/// Receives the number of keys so far. An error stops the save.
+type Progress<'p> = &'p mut dyn FnMut(u64) -> Result<()>;
+
 /// The result of a save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Saved {
@@ -56,12 +59,7 @@ impl<E: Env> Receiver for Writer<'_, E> {
 ///
 /// # Errors
 /// The store or the device fails, or `progress` does.
-pub fn save<E: Env>(
-    env: &E,
-    snapshot: &DatabaseSnapshot,
-    path: &Path,
-    progress: &mut dyn FnMut(u64) -> Result<()>,
-) -> Result<Saved> {
+pub fn save<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, progress: Progress<'_>) -> Result<Saved> {
     save_parts(env, std::slice::from_ref(snapshot), path, progress)
 }
 
@@ -73,7 +71,7 @@ pub fn save_parts<E: Env>(
     env: &E,
     snapshots: &[DatabaseSnapshot],
     path: &Path,
-    progress: &mut dyn FnMut(u64) -> Result<()>,
+    progress: Progress<'_>,
 ) -> Result<Saved> {
     save_parts_as(env, snapshots, path, SaveOptions::default(), progress)
 }
@@ -87,7 +85,7 @@ pub fn save_parts_as<E: Env>(
     snapshots: &[DatabaseSnapshot],
     path: &Path,
     options: SaveOptions,
-    progress: &mut dyn FnMut(u64) -> Result<()>,
+    progress: Progress<'_>,
 ) -> Result<Saved> {
     let mut saver = Saver::create_as(env, path, version(snapshots, VERSION)?)?.with_options(options);
     if let [snapshot] = snapshots
@@ -156,7 +154,7 @@ pub fn save_with_remote<E: Env>(
     (snapshots, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
     path: &Path,
     options: SaveOptions,
-    progress: &mut dyn FnMut(u64) -> Result<()>,
+    progress: Progress<'_>,
 ) -> Result<Saved> {
     let begin = |version| Ok(Saver::create_as(env, path, version)?.with_options(options));
     write_with_remote(begin, snapshots, remote, progress)
@@ -181,7 +179,7 @@ fn write_with_remote<E: Env>(
     begin: impl FnOnce(u16) -> Result<Saver<E>>,
     snapshots: &[DatabaseSnapshot],
     remote: &mut [Box<dyn RemoteKeys + Send>],
-    progress: &mut dyn FnMut(u64) -> Result<()>,
+    progress: Progress<'_>,
 ) -> Result<Saved> {
     let all: Vec<KeySummary> = remote.iter().map(|part| part.summary()).chain([KeySummary::of(snapshots)?]).collect();
     let version = if all.iter().any(|part| part.expires_fields) { VERSION_TIMED } else { VERSION };
@@ -207,7 +205,7 @@ fn write_with_remote<E: Env>(
 fn write_first_database<E: Env>(
     saver: &mut Saver<E>,
     snapshots: &[DatabaseSnapshot],
-    progress: &mut dyn FnMut(u64) -> Result<()>,
+    progress: Progress<'_>,
 ) -> Result<u64> {
     let mut keys = 0;
     snapshots.iter().try_for_each(|snapshot| write_keys(saver, snapshot, 0, 0, &mut keys, &|_| (), progress))?;
@@ -285,11 +283,7 @@ fn version(snapshots: &[DatabaseSnapshot], plain: u16) -> Result<u16> {
     Ok(plain)
 }
 
-fn write<E: Env>(
-    mut saver: Saver<E>,
-    snapshots: &[DatabaseSnapshot],
-    progress: &mut dyn FnMut(u64) -> Result<()>,
-) -> Result<Saved> {
+fn write<E: Env>(mut saver: Saver<E>, snapshots: &[DatabaseSnapshot], progress: Progress<'_>) -> Result<Saved> {
     write_libraries(&mut saver, snapshots)?;
     let keys = write_databases(&mut saver, snapshots, progress)?;
     Ok(Saved { keys, bytes: saver.finish()? })
@@ -312,7 +306,7 @@ fn sizes(snapshots: &[DatabaseSnapshot], db: usize) -> (u64, u64) {
 fn write_databases<E: Env>(
     saver: &mut Saver<E>,
     snapshots: &[DatabaseSnapshot],
-    progress: &mut dyn FnMut(u64) -> Result<()>,
+    progress: Progress<'_>,
 ) -> Result<u64> {
     let (mut keys, count) = (0, snapshots.first().map_or(0, |snapshot| snapshot.sizes().count()));
     for db in 0..count {
@@ -335,7 +329,7 @@ fn write_keys<E: Env>(
     before: u64,
     keys: &mut u64,
     begin: &dyn Fn(&mut Saver<E>),
-    progress: &mut dyn FnMut(u64) -> Result<()>,
+    progress: Progress<'_>,
 ) -> Result<()> {
     const PROGRESS_KEYS: u64 = 1024;
     let visited = snapshot.visit(db, &mut |ctx, key| {

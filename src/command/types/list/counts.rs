@@ -10,8 +10,8 @@
 
 use super::format::{ElementPosition, decode_count, encode_count, parse_count, put_stretch};
 use super::span::{End, Span};
-use crate::command::Failure;
 use crate::command::db::{Ctx, damaged};
+use crate::command::{Failure, Outcome};
 use std::ops::ControlFlow;
 
 /// The result of a lookup by index.
@@ -52,7 +52,7 @@ impl Span {
     }
 
     /// Deletes the `count` stored counts of the stretches from `from` to below `to`.
-    pub(super) fn forget_counts(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64, count: u32) -> Result<(), Failure> {
+    pub(super) fn forget_counts(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64, count: u32) -> Outcome {
         if count == 0 {
             return Ok(());
         }
@@ -132,7 +132,7 @@ impl Span {
     }
 
     /// Changes the number of elements of a stretch, and stores its count.
-    fn recount(&mut self, ctx: &mut Ctx<'_>, stretch: u64, change: i64) -> Result<(), Failure> {
+    fn recount(&mut self, ctx: &mut Ctx<'_>, stretch: u64, change: i64) -> Outcome {
         let count = match self.count(ctx, stretch)? {
             Some(count) => count,
             None => {
@@ -153,7 +153,7 @@ impl Span {
     }
 
     /// Inserts an element before the one at `index`, which must not be the first. Space is kept beside the neighbour `pivot`.
-    pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, index: u64, pivot: End, item: Vec<u8>) -> Result<(), Failure> {
+    pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, index: u64, pivot: End, item: Vec<u8>) -> Outcome {
         let location = loop {
             let (low, high) = (self.locate(ctx, index - 1)?.location, self.locate(ctx, index)?.location);
             match between(low, high, pivot, self.limits.fraction) {
@@ -169,7 +169,7 @@ impl Span {
     }
 
     /// Spreads the elements of a stretch evenly.
-    fn spread(&mut self, ctx: &mut Ctx<'_>, stretch: u64) -> Result<(), Failure> {
+    fn spread(&mut self, ctx: &mut Ctx<'_>, stretch: u64) -> Outcome {
         let (low, high) = self.positions(stretch);
         let (from, to) = (self.key(ctx, ElementPosition::at(low)), self.key_behind(ctx, ElementPosition::last(high)));
         let (mut locations, mut items) = (Vec::new(), Vec::new());
@@ -196,7 +196,7 @@ impl Span {
     }
 
     /// Removes elements from the middle. The first and the last one must not be among them.
-    pub(super) fn punch(&mut self, ctx: &mut Ctx<'_>, locations: &[ElementPosition]) -> Result<(), Failure> {
+    pub(super) fn punch(&mut self, ctx: &mut Ctx<'_>, locations: &[ElementPosition]) -> Outcome {
         let stretch = |location: &ElementPosition| location.position / self.limits.stretch;
         let counts: Vec<(u64, usize)> = locations
             .chunk_by(|a, b| stretch(a) == stretch(b))

@@ -12,14 +12,14 @@ use super::open_ends::{ITEMS_MAX, OpenEnds};
 use super::span::{End, Span};
 use super::weight::Weight;
 use crate::base::coding::varint_len;
-use crate::command::Failure;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::types::packed;
+use crate::command::{Failure, Outcome};
 use std::ops::ControlFlow;
 
 /// Receives each element, and returns whether to continue.
-pub(in crate::command) type OnItem<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
+pub(super) type OnItem<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
 
 /// The list at a key; see the module.
 pub(in crate::command) struct List<'k> {
@@ -78,7 +78,7 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails, or the key is too long.
-    pub(in crate::command) fn store(mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+    pub(in crate::command) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         if self.len() == 0 {
             ctx.remove_record(self.key)?;
             ctx.note(self.key, Class::Generic, "del");
@@ -107,13 +107,7 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn walk(
-        &self,
-        ctx: &Ctx<'_>,
-        index: u64,
-        from: End,
-        each: OnItem<'_>,
-    ) -> Result<(), Failure> {
+    pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnItem<'_>) -> Outcome {
         match &self.form {
             Form::Split(span) => span.walk(ctx, index, from, &mut |_, item| each(item)),
             Form::Packed(_, payload) => {
@@ -141,7 +135,7 @@ impl<'k> List<'k> {
         count: u64,
         from: End,
         each: &mut dyn FnMut(&[u8]),
-    ) -> Result<(), Failure> {
+    ) -> Outcome {
         if let (Form::Split(span), 1) = (&self.form, count) {
             each(&span.get(ctx, index)?.1);
             return Ok(());
@@ -161,13 +155,13 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn range_again(
+    pub(super) fn range_again(
         &self,
         ctx: &mut Ctx<'_>,
         index: u64,
         count: u64,
         each: &mut dyn FnMut(&[u8]),
-    ) -> Result<(), Failure> {
+    ) -> Outcome {
         let behind = self.len() - index - count;
         let (end, outside) = if index <= behind { (End::Left, index) } else { (End::Right, behind) };
         let id = match &self.form {
@@ -205,7 +199,7 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, items: &[&[u8]]) -> Result<(), Failure> {
+    pub(in crate::command) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, items: &[&[u8]]) -> Outcome {
         let bytes: usize = items.iter().map(|item| varint_len(item.len() as u64) + item.len()).sum();
         if let Form::Packed(len, payload) = &mut self.form {
             if *len + items.len() as u64 <= self.limits.items && payload.len() + bytes <= self.limits.bytes {
@@ -233,13 +227,7 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn pop(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        end: End,
-        count: u64,
-        each: &mut dyn FnMut(&[u8]),
-    ) -> Result<(), Failure> {
+    pub(super) fn pop(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64, each: &mut dyn FnMut(&[u8])) -> Outcome {
         let index = if end == End::Left { 0 } else { self.len() - 1 };
         let mut weight = self.weight;
         let mut each = |item: &[u8]| {
@@ -274,7 +262,7 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn keep(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64) -> Result<(), Failure> {
+    pub(super) fn keep(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64) -> Outcome {
         let behind = self.len() - to;
         if self.weight.is_counted() && matches!(self.form, Form::Split(_)) {
             let mut weight = self.weight;
@@ -289,7 +277,7 @@ impl<'k> List<'k> {
     }
 
     /// Removes elements from an end. The caller has already subtracted their weight.
-    fn cut(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64) -> Result<(), Failure> {
+    fn cut(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64) -> Outcome {
         match &mut self.form {
             Form::Packed(len, payload) => {
                 let border = if end == End::Left { count } else { *len - count };
@@ -312,7 +300,7 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn set(&mut self, ctx: &mut Ctx<'_>, index: u64, item: &[u8]) -> Result<(), Failure> {
+    pub(super) fn set(&mut self, ctx: &mut Ctx<'_>, index: u64, item: &[u8]) -> Outcome {
         match &mut self.form {
             Form::Packed(_, payload) => {
                 let (from, to) = (offset(payload, index)?, offset(payload, index + 1)?);
@@ -340,13 +328,7 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn insert(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        pivot: u64,
-        side: End,
-        item: &[u8],
-    ) -> Result<(), Failure> {
+    pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, pivot: u64, side: End, item: &[u8]) -> Outcome {
         let index = pivot + u64::from(side == End::Right);
         if let Form::Split(span) = &self.form {
             OpenEnds::forget(ctx, span.id);
@@ -371,13 +353,7 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn remove(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        item: &[u8],
-        from: End,
-        count: u64,
-    ) -> Result<u64, Failure> {
+    pub(super) fn remove(&mut self, ctx: &mut Ctx<'_>, item: &[u8], from: End, count: u64) -> Result<u64, Failure> {
         let last = self.len() - 1;
         let start = if from == End::Left { 0 } else { last };
         let mut index = start;
@@ -402,7 +378,7 @@ impl<'k> List<'k> {
     }
 
     /// Removes elements by index and location, in ascending order. Elements at the ends are cut off, so that they leave no holes.
-    fn remove_found(&mut self, ctx: &mut Ctx<'_>, found: &[(u64, ElementPosition)]) -> Result<(), Failure> {
+    fn remove_found(&mut self, ctx: &mut Ctx<'_>, found: &[(u64, ElementPosition)]) -> Outcome {
         let len = self.len();
         let left = (0..).zip(found).take_while(|(number, (index, _))| number == index).count();
         let rest = &found[left..];
@@ -426,7 +402,7 @@ impl<'k> List<'k> {
 
     // --- forms --------------------------------------------------------------------------------------------------------
 
-    fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+    fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         match &self.form {
             Form::Packed(len, payload) if *len > self.limits.items || payload.len() > self.limits.bytes => {
                 self.split(ctx)
@@ -436,7 +412,7 @@ impl<'k> List<'k> {
     }
 
     /// Converts a packed list to the split form.
-    fn split(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+    fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let Form::Packed(_, payload) = &self.form else { return Ok(()) };
         let mut span = Span::empty(ctx.new_id(self.key)?, self.limits);
         self.weight = Weight::EMPTY;
@@ -450,7 +426,7 @@ impl<'k> List<'k> {
     }
 
     /// Rewrites a split list, packed if it is small. The old elements are deleted with their id.
-    fn rewrite(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+    fn rewrite(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let (count, mut items) = (self.len(), Vec::new());
         self.range(ctx, 0, count, End::Left, &mut |item| items.push(item.to_vec()))?;
         *self = List { expiry: self.expiry, ..List::new_with(self.key, self.limits) };

@@ -8,8 +8,8 @@
 //! elements. The fields match the store when each method returns.
 
 use super::format::{ElementPosition, ListLimits, POSITION_START, Payload};
-use crate::command::Failure;
 use crate::command::db::{Ctx, damaged};
+use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
 use crate::planted;
 use std::ops::ControlFlow;
@@ -78,7 +78,7 @@ impl Span {
     }
 
     /// Adds an element at an end.
-    pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, item: &[u8]) -> Result<(), Failure> {
+    pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, item: &[u8]) -> Outcome {
         let (outermost, position) = match end {
             End::Left => (self.first, self.first - 1),
             End::Right => (self.last, self.last + 1),
@@ -121,7 +121,7 @@ impl Span {
     }
 
     /// Visits the elements from an index on towards the other end, until `each` breaks off.
-    pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnElement<'_>) -> Result<(), Failure> {
+    pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnElement<'_>) -> Outcome {
         let location = self.locate(ctx, index)?.location;
         let (low, high) = match from {
             End::Left => (self.key(ctx, location), self.key(ctx, ElementPosition::at(self.last + 1))),
@@ -131,14 +131,7 @@ impl Span {
     }
 
     /// Visits the elements between two store keys.
-    pub(super) fn walk_keys(
-        &self,
-        ctx: &Ctx<'_>,
-        low: &[u8],
-        high: &[u8],
-        from: End,
-        each: OnElement<'_>,
-    ) -> Result<(), Failure> {
+    pub(super) fn walk_keys(&self, ctx: &Ctx<'_>, low: &[u8], high: &[u8], from: End, each: OnElement<'_>) -> Outcome {
         let mut walk = ctx.elements(low, high, from == End::Right)?;
         while let Some((raw, item)) = walk.next()? {
             let location = ElementPosition::parse(raw).ok_or_else(|| damaged("an unknown element in a list"))?;
@@ -150,7 +143,7 @@ impl Span {
     }
 
     /// Removes `count` elements from an end. Some must remain.
-    pub(super) fn cut(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64) -> Result<(), Failure> {
+    pub(super) fn cut(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64) -> Outcome {
         assert!(count < self.len, "{count} of {} elements", self.len);
         if count == 0 {
             return Ok(());
@@ -188,7 +181,7 @@ impl Span {
     }
 
     /// Removes all elements. The next push continues after them.
-    pub(super) fn clear(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+    pub(super) fn clear(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let (low, high) =
             (self.key(ctx, ElementPosition::at(self.first)), self.key_behind(ctx, ElementPosition::last(self.last)));
         self.delete(ctx, &low, &high, Some(self.first).filter(|_| self.uneven == 0), self.len)?;
@@ -199,7 +192,7 @@ impl Span {
     }
 
     /// Deletes the `count` elements between two store keys. `even` is the position of the first one if their stretches are even.
-    fn delete(&self, ctx: &mut Ctx<'_>, low: &[u8], high: &[u8], even: Option<u64>, count: u64) -> Result<(), Failure> {
+    fn delete(&self, ctx: &mut Ctx<'_>, low: &[u8], high: &[u8], even: Option<u64>, count: u64) -> Outcome {
         if count > self.limits.singles {
             ctx.delete_elements(low, high);
         } else if let Some(first) = even {

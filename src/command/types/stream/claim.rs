@@ -207,7 +207,7 @@ impl Candidates {
         Ok(self.found.pop())
     }
 
-    fn read(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, wanted: u64) -> Result<(), Failure> {
+    fn read(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, wanted: u64) -> Outcome {
         let Some(from) = self.next else { return Ok(()) };
         group.walk(ctx, (from, Id::MAX), &mut |id, _| {
             self.found.push(id);

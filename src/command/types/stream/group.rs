@@ -24,7 +24,7 @@ const REMOVED_MAX: u64 = 1024;
 const REWRITTEN_MAX: u64 = 4096;
 
 /// Receives the name and the state of a consumer.
-pub(super) type EachConsumer<'e> = &'e mut dyn FnMut(&[u8], &Consumer) -> Result<(), Failure>;
+pub(super) type EachConsumer<'e> = &'e mut dyn FnMut(&[u8], &Consumer) -> Outcome;
 
 /// A consumer group; see the module.
 pub(super) struct Group<'g> {
@@ -83,7 +83,7 @@ impl<'g> Group<'g> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn store(mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+    pub(super) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let (removed, pending) = (u64::from(self.head.removed), self.head.pending);
         let removed_max = ctx.internal_limit("cmd.group_removed", REMOVED_MAX);
         if removed > 4 * pending + removed_max && pending <= REWRITTEN_MAX {
@@ -97,7 +97,7 @@ impl<'g> Group<'g> {
     }
 
     /// Rewrites the pending entries under the next round, to skip the tombstones of the old one.
-    fn begin_round(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+    fn begin_round(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let Some(next) = self.head.round.checked_add(1).filter(|next| *next < u32::MAX) else { return Ok(()) };
         let mut left = Vec::new();
         self.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
@@ -183,7 +183,7 @@ impl<'g> Group<'g> {
     ///
     /// # Errors
     /// The store fails, or `each` does.
-    pub(super) fn walk_consumers(&self, ctx: &Ctx<'_>, each: EachConsumer<'_>) -> Result<(), Failure> {
+    pub(super) fn walk_consumers(&self, ctx: &Ctx<'_>, each: EachConsumer<'_>) -> Outcome {
         let (low, high) = self.keys.consumers(self.head.number);
         let mut walk = ctx.elements(&low, &high, false)?;
         for _ in 0..self.head.consumers {
@@ -212,13 +212,7 @@ impl<'g> Group<'g> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn hand(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        id: Id,
-        old: Option<&Pending>,
-        new: &Pending,
-    ) -> Result<(), Failure> {
+    pub(super) fn hand(&mut self, ctx: &mut Ctx<'_>, id: Id, old: Option<&Pending>, new: &Pending) -> Outcome {
         if old.is_none_or(|old| old.owner() != new.owner()) {
             match old {
                 Some(old) => self.disown(ctx, id, old)?,
@@ -245,7 +239,7 @@ impl<'g> Group<'g> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn release(&mut self, ctx: &mut Ctx<'_>, id: Id, old: &Pending) -> Result<(), Failure> {
+    pub(super) fn release(&mut self, ctx: &mut Ctx<'_>, id: Id, old: &Pending) -> Outcome {
         self.disown(ctx, id, old)?;
         ctx.delete_element(&self.keys.pending(&self.head, id));
         self.head.pending -= 1;
@@ -255,7 +249,7 @@ impl<'g> Group<'g> {
         Ok(())
     }
 
-    fn disown(&mut self, ctx: &mut Ctx<'_>, id: Id, old: &Pending) -> Result<(), Failure> {
+    fn disown(&mut self, ctx: &mut Ctx<'_>, id: Id, old: &Pending) -> Outcome {
         if let Some(owner) = old.owner() {
             let consumer = self.consumer(ctx, owner)?.ok_or_else(ownerless)?;
             consumer.pending -= 1;
@@ -279,7 +273,7 @@ impl<'g> Group<'g> {
         ctx: &Ctx<'_>,
         (from, to): (Id, Id),
         each: &mut dyn FnMut(Id, Pending) -> ControlFlow<()>,
-    ) -> Result<(), Failure> {
+    ) -> Outcome {
         let to = to.min(self.head.top);
         if self.head.pending == 0 || from > to {
             return Ok(());
@@ -320,7 +314,7 @@ impl<'g> Group<'g> {
         consumer: &Consumer,
         from: Id,
         each: &mut dyn FnMut(Id) -> ControlFlow<()>,
-    ) -> Result<(), Failure> {
+    ) -> Outcome {
         if consumer.pending == 0 {
             return Ok(());
         }
@@ -373,11 +367,7 @@ pub(super) fn open<'k>(
 ///
 /// # Errors
 /// The store fails, or `each` does.
-pub(super) fn walk_groups(
-    ctx: &Ctx<'_>,
-    stream: &Stream<'_>,
-    each: &mut dyn FnMut(&Group<'_>) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+pub(super) fn walk_groups(ctx: &Ctx<'_>, stream: &Stream<'_>, each: &mut dyn FnMut(&Group<'_>) -> Outcome) -> Outcome {
     if stream.head.groups == 0 {
         return Ok(());
     }

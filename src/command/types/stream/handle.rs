@@ -8,9 +8,9 @@
 
 use super::format::{Group, Keys, Names, Payload, behind, decode_entry, encode_entry, parse_entry};
 use super::id::Id;
-use crate::command::Failure;
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{Header, Kind};
+use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -88,7 +88,7 @@ impl<'k> Stream<'k> {
     ///
     /// # Errors
     /// The store fails, or the key is too long.
-    pub(super) fn store(&self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+    pub(super) fn store(&self, ctx: &mut Ctx<'_>) -> Outcome {
         let header = Header { expiry: self.expiry, split: Some((self.id, self.len)), ..Header::new(Kind::Stream) };
         ctx.put_record(self.key, header, &[&self.head.encode(), &self.names.0])
     }
@@ -99,13 +99,7 @@ impl<'k> Stream<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn walk(
-        &self,
-        ctx: &Ctx<'_>,
-        (from, to): (Id, Id),
-        backward: bool,
-        each: OnEntry<'_>,
-    ) -> Result<(), Failure> {
+    pub(super) fn walk(&self, ctx: &Ctx<'_>, (from, to): (Id, Id), backward: bool, each: OnEntry<'_>) -> Outcome {
         let (from, to) = (from.max(self.head.first), to.min(self.head.last));
         if self.len == 0 || from > to {
             return Ok(());

@@ -144,7 +144,7 @@ impl<'o> Replies<'o> {
     }
 
     /// Adds the reply that `write` produces for a stream, unless that returns false.
-    fn add(&mut self, key: &[u8], write: impl FnOnce(&mut Encoder) -> Result<bool, Failure>) -> Result<(), Failure> {
+    fn add(&mut self, key: &[u8], write: impl FnOnce(&mut Encoder) -> Result<bool, Failure>) -> Outcome {
         let start = self.out.len();
         if self.out.protocol == Protocol::Resp2 {
             self.out.array(2);

@@ -9,7 +9,7 @@ use super::id::Id;
 use super::nodes;
 use super::references::{Groups, References, log_removed};
 use crate::command::model::number::unsigned;
-use crate::command::{Ctx, Failure};
+use crate::command::{Ctx, Failure, Outcome};
 use std::ops::ControlFlow;
 
 /// The most nodes that an approximate trim removes without `LIMIT`, and the most entries.
@@ -96,7 +96,7 @@ impl Trim {
     ///
     /// # Errors
     /// The combination is invalid.
-    pub(super) fn validate(&self, ctx: &Ctx<'_>, must: bool) -> Result<(), Failure> {
+    pub(super) fn validate(&self, ctx: &Ctx<'_>, must: bool) -> Outcome {
         let limits = self.limit.is_some();
         if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));

@@ -301,13 +301,7 @@ impl Ctx<'_> {
     /// # Errors
     /// The store fails, or the key is too long.
     #[inline]
-    pub fn put_string(
-        &mut self,
-        key: &[u8],
-        encoding: Encoding,
-        expiry: Option<u64>,
-        parts: &[&[u8]],
-    ) -> Result<(), Failure> {
+    pub fn put_string(&mut self, key: &[u8], encoding: Encoding, expiry: Option<u64>, parts: &[&[u8]]) -> Outcome {
         put(self, key, Header::string(encoding, expiry), parts)
     }
 }

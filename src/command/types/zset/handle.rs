@@ -13,11 +13,11 @@ use super::pages::Pages;
 use super::ranked::Ranked;
 use super::span::Span;
 use crate::base::coding::varint_len;
-use crate::command::Failure;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::limits::Limit;
 use crate::command::types::{member, packed};
+use crate::command::{Failure, Outcome};
 use std::ops::ControlFlow;
 
 /// A score and its member.
@@ -88,12 +88,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn store(
-        ctx: &'a mut Ctx<'c>,
-        key: &'a [u8],
-        entries: &[(f64, &[u8])],
-        event: &'static str,
-    ) -> Result<(), Failure> {
+    pub(super) fn store(ctx: &'a mut Ctx<'c>, key: &'a [u8], entries: &[(f64, &[u8])], event: &'static str) -> Outcome {
         let mut zset = Zset { ctx, key, header: Header::new(Kind::Zset), body: Body::Packed(Packed::default()) };
         zset.fill(entries)?;
         zset.save(event)
@@ -131,7 +126,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     }
 
     /// Visits the entries of a span.
-    pub(super) fn walk(&mut self, span: Span<'_>, visit: &mut dyn FnMut(f64, &[u8])) -> Result<(), Failure> {
+    pub(super) fn walk(&mut self, span: Span<'_>, visit: &mut dyn FnMut(f64, &[u8])) -> Outcome {
         self.visit(span, &mut |score, name| {
             visit(score, name);
             ControlFlow::Continue(())
@@ -142,12 +137,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn visit_scores(
-        &mut self,
-        from: f64,
-        to: f64,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), Failure> {
+    pub(in crate::command) fn visit_scores(&mut self, from: f64, to: f64, visit: &mut Visit<'_>) -> Outcome {
         let (low, high) = (format::from_score(from), format::from_score(to));
         self.visit(Span { low: &low, high: &high, ..Span::ALL }, visit)
     }
@@ -162,12 +152,12 @@ impl<'a, 'c> Zset<'a, 'c> {
         limit: u64,
         backward: bool,
         visit: &mut Visit<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Outcome {
         self.visit(Span::ranks(start, limit, backward), visit)
     }
 
     /// Visits the entries of a span in the order of the store. There, long members with the same beginning are out of order.
-    pub(super) fn visit_stored(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), Failure> {
+    pub(super) fn visit_stored(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         if span.low >= span.high {
             return Ok(());
         }
@@ -202,7 +192,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     }
 
     /// Sets the score of a member; `old` is its current score, if it exists.
-    pub(super) fn set(&mut self, name: &[u8], old: Option<f64>, score: f64) -> Result<(), Failure> {
+    pub(super) fn set(&mut self, name: &[u8], old: Option<f64>, score: f64) -> Outcome {
         match &mut self.body {
             Body::Packed(packed) => {
                 if old.is_some() {
@@ -248,7 +238,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     }
 
     /// Replaces the content with these entries, which are in order, and chooses the form.
-    pub(super) fn fill(&mut self, entries: &[(f64, &[u8])]) -> Result<(), Failure> {
+    pub(super) fn fill(&mut self, entries: &[(f64, &[u8])]) -> Outcome {
         let lengths = || entries.iter().map(|(_, name)| name.len());
         let (bytes, longest) =
             (lengths().map(|len| varint_len(len as u64) + len + 9).sum(), lengths().max().unwrap_or(0));
@@ -290,7 +280,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     }
 
     /// Removes members, given with their scores in order.
-    pub(super) fn remove(&mut self, entries: &[ScoredMember]) -> Result<(), Failure> {
+    pub(super) fn remove(&mut self, entries: &[ScoredMember]) -> Outcome {
         let left = self.len().checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
         match &mut self.body {
             Body::Packed(packed) => entries.iter().try_for_each(|(_, name)| packed.remove(name))?,
@@ -309,7 +299,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     }
 
     /// Writes the record if it has changed, or removes the key if the set is empty, and records the event.
-    pub(super) fn save(self, event: &'static str) -> Result<(), Failure> {
+    pub(super) fn save(self, event: &'static str) -> Outcome {
         self.ctx.note(self.key, Class::Zset, event);
         if self.len() == 0 {
             self.ctx.note(self.key, Class::Generic, "del");
@@ -322,7 +312,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     }
 
     /// Writes the record if it has changed. The set must not be empty.
-    pub(super) fn put(self) -> Result<(), Failure> {
+    pub(super) fn put(self) -> Outcome {
         match &self.body {
             Body::Packed(packed) => self.ctx.put_record(self.key, self.header, &[packed.payload()]),
             Body::Pages(pages, size) => {

@@ -5,9 +5,9 @@
 use super::format::{self, is_before};
 use super::handle::Visit;
 use super::span::Span;
-use crate::command::Failure;
 use crate::command::db::damaged;
 use crate::command::types::packed;
+use crate::command::{Failure, Outcome};
 use std::ops::Range;
 
 /// The payload; see the module.
@@ -63,7 +63,7 @@ impl Packed {
     }
 
     /// Adds a new member.
-    pub(super) fn insert(&mut self, score: f64, name: &[u8]) -> Result<(), Failure> {
+    pub(super) fn insert(&mut self, score: f64, name: &[u8]) -> Outcome {
         let sort_key = format::sort_key(score, name);
         let mut at = self.payload.len();
         for pair in pairs(&self.payload, 0) {
@@ -87,7 +87,7 @@ impl Packed {
     }
 
     /// Removes an existing member.
-    pub(super) fn remove(&mut self, name: &[u8]) -> Result<(), Failure> {
+    pub(super) fn remove(&mut self, name: &[u8]) -> Outcome {
         let at = self.find(name)?.expect("the caller has seen the member").at;
         self.payload.drain(at);
         self.len -= 1;
@@ -108,7 +108,7 @@ impl Packed {
     }
 
     /// Visits the entries of a span.
-    pub(super) fn walk(&self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), Failure> {
+    pub(super) fn walk(&self, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         let (skip, limit) = (span.skip as usize, usize::try_from(span.limit).unwrap_or(usize::MAX));
         let mut found = Vec::with_capacity(self.len);
         for pair in pairs(&self.payload, 0) {

@@ -26,7 +26,7 @@ use super::members;
 use super::open::{OpenPage, PageEntry};
 use super::span::Span;
 use crate::command::db::damaged;
-use crate::command::{Ctx, Failure};
+use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
 use std::cmp::{max, min};
 use std::ops::ControlFlow;
@@ -169,7 +169,7 @@ impl Pages {
     }
 
     /// Visits the entries of a span, page by page.
-    pub(super) fn walk(&mut self, ctx: &mut Ctx<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), Failure> {
+    pub(super) fn walk(&mut self, ctx: &mut Ctx<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         let Some((mut at, mut skip)) = self.begin(ctx, &span)? else { return Ok(()) };
         let directory = self.directory.as_ref().expect("begin has loaded it");
         let (mut left, by_rank) = (span.limit, span.skip > 0);
@@ -246,7 +246,7 @@ impl Pages {
     // --- writing ------------------------------------------------------------------------------------------------------
 
     /// Adds an entry for a new member.
-    pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) -> Result<(), Failure> {
+    pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) -> Outcome {
         let sort_key = format::sort_key(score, name);
         let directory = self.load(ctx)?;
         let mut at = directory.find(&sort_key);
@@ -348,7 +348,7 @@ impl Pages {
     }
 
     /// Removes the entries of members, given in order. Some must remain.
-    pub(super) fn remove(&mut self, ctx: &mut Ctx<'_>, entries: &[(f64, Vec<u8>)]) -> Result<(), Failure> {
+    pub(super) fn remove(&mut self, ctx: &mut Ctx<'_>, entries: &[(f64, Vec<u8>)]) -> Outcome {
         self.load(ctx)?;
         let mut sort_keys: Vec<Vec<u8>> = entries.iter().map(|(score, name)| format::sort_key(*score, name)).collect();
         // Long members with the same beginning have another order in the store.
@@ -369,7 +369,7 @@ impl Pages {
     }
 
     /// Removes entries of one page.
-    fn remove_from(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page, sort_keys: &[Vec<u8>]) -> Result<(), Failure> {
+    fn remove_from(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page, sort_keys: &[Vec<u8>]) -> Outcome {
         let gone = sort_keys.len() as u32;
         let live = page.live.checked_sub(gone).ok_or_else(|| damaged("a fence counts what its page has not"))?;
         if live == 0 {
@@ -421,7 +421,7 @@ impl Pages {
     }
 
     /// Removes the fence of an empty page. The last fence stays, with a new page.
-    fn empty(&mut self, ctx: &mut Ctx<'_>, at: At) -> Result<(), Failure> {
+    fn empty(&mut self, ctx: &mut Ctx<'_>, at: At) -> Outcome {
         let directory = self.directory();
         if directory.next(at).is_none() {
             let number = self.new_page()?;
