@@ -5,7 +5,7 @@
 //! wrong. [`CommitFailure::rewrite`] replaces those replies with the error.
 
 use super::blocked::{BlockOptions, BlockedClient};
-use super::changed_records::{Delta, KeyState, TouchedKey};
+use super::changed_records::{Delta, KeyState};
 use super::changes::{Called, Change, Class, Message, Notice};
 use super::ctx::{BatchServices, Ctx};
 use super::format::{self, LAYOUT_KEY, Layout};
@@ -566,40 +566,25 @@ pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay)
             KeyState::Present { record, .. } => writes.put(&*raw, record),
             _ => writes.delete(&*raw),
         }
-        for (zone, time) in [
-            (Zone::Expiry, (|header: Header| header.expiry) as fn(Header) -> Option<u64>),
-            (Zone::Fields, |header: Header| header.fields),
-        ] {
-            let (old, new) = (entry.before.and_then(time), now.and_then(time));
-            if old != new {
-                move_time(writes, raw, entry, key, zone, old, new);
-                collected.due = collected.due.min(new.unwrap_or(u64::MAX));
+        let states = [entry.before.as_ref(), now.as_ref()];
+        let expiry = states.map(|header| header?.expiry);
+        let fields = states.map(|header| header?.fields);
+        for (zone, [old, new]) in [(Zone::Expiry, expiry), (Zone::Fields, fields)] {
+            // A key whose time has changed moves in the index by time.
+            if let Some(old) = old.filter(|_| old != new) {
+                raw.clear();
+                keys::put_time_key(raw, zone, entry.epoch, old, entry.position, key);
+                writes.delete(&*raw);
+            }
+            if let Some(new) = new.filter(|_| old != new) {
+                raw.clear();
+                keys::put_time_key(raw, zone, entry.epoch, new, entry.position, key);
+                writes.put(&*raw, b"");
+                collected.due = collected.due.min(new);
             }
         }
     }
     collected
-}
-
-/// Moves a key from one time to another in an index by time.
-fn move_time(
-    writes: &mut WriteBatch,
-    raw: &mut Vec<u8>,
-    entry: &TouchedKey,
-    key: &[u8],
-    zone: Zone,
-    old: Option<u64>,
-    new: Option<u64>,
-) {
-    if let Some(old) = old {
-        raw.clear();
-        keys::put_time_key(raw, zone, entry.epoch, old, entry.position, key);
-        writes.delete(&*raw);
-    }
-    if let Some(new) = new {
-        raw.clear();
-        keys::put_time_key(raw, zone, entry.epoch, new, entry.position, key);
-        writes.put(&*raw, b"");
-    }
 }
 
 /// Writes a batch with its changes to the [counts](super::counts).

@@ -153,7 +153,7 @@ impl<'d, E: Env> Follower<'d, E> {
         if is("multi") || is("exec") {
             self.is_in_transaction = is("multi");
         } else if is("select") {
-            self.db = self.selected(args)?;
+            self.db = self.databases.selected(args)?;
         } else if is("function") {
             put_functions(&mut self.functions, args)?;
             self.function_requests.push(args.iter().map(|arg| arg.to_vec()).collect());
@@ -161,15 +161,6 @@ impl<'d, E: Env> Follower<'d, E> {
             return self.take_data(args);
         }
         Ok(true)
-    }
-
-    fn selected(&self, args: &[&[u8]]) -> Result<usize, String> {
-        let number = args.get(1).and_then(|number| usize::try_from(parse_integer(number)?).ok());
-        let count = self.databases.count();
-        number.filter(|number| *number < count).ok_or_else(|| {
-            let wanted = args.get(1).map(|number| String::from_utf8_lossy(number)).unwrap_or_default();
-            format!("database {wanted} is selected, and there are {count}; the setting databases makes more")
-        })
     }
 
     fn take_data(&mut self, args: &[&[u8]]) -> Result<bool, String> {
@@ -410,6 +401,16 @@ impl<E: Env> Databases<E> {
     /// Returns why commands that write are refused.
     pub(super) fn refusal(&self) -> Refusal {
         if self.follows() { Refusal::Follows } else { self.common.refusal() }
+    }
+
+    /// Returns the database that a `SELECT` of a master or a log names.
+    pub(in crate::command) fn selected(&self, args: &[&[u8]]) -> Result<usize, String> {
+        let number = args.get(1).and_then(|number| usize::try_from(parse_integer(number)?).ok());
+        let count = self.count();
+        number.filter(|number| *number < count).ok_or_else(|| {
+            let wanted = args.get(1).map(|number| String::from_utf8_lossy(number)).unwrap_or_default();
+            format!("database {wanted} is selected, and there are {count}; the setting databases makes more")
+        })
     }
 
     /// Waits until all batches have ended that began before this call.

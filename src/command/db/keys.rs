@@ -72,12 +72,7 @@ impl Ctx<'_> {
         };
         let (low, high) = records_from(self.epoch, from);
         let high = end.map_or(high, |end| records_from(self.epoch, end).0);
-        let mut changed = self
-            .work
-            .records
-            .listed_from(records_from(self.epoch, from).0)
-            .take_while(|(raw, _)| *raw < high)
-            .peekable();
+        let mut changed = self.work.records.listed_from(low.clone()).take_while(|(raw, _)| *raw < high).peekable();
         let mut stored = self.store.walk(&low, &high, false)?;
         loop {
             let changed_first = match (stored.key(), changed.peek()) {

@@ -8,7 +8,6 @@
 use super::dump;
 use crate::base::Result;
 use crate::command::db::{Context, Databases, Executed, Plan, put_functions};
-use crate::command::model::number::parse_integer;
 use crate::command::model::propagation;
 use crate::command::registry::{Registered, Registry};
 use crate::command::{COMMANDS, CommandFn, Failure};
@@ -51,19 +50,6 @@ impl<'d, E: Env> Replayer<'d, E> {
         self.annotated
     }
 
-    fn select(&mut self, args: &[&[u8]]) -> Result<(), String> {
-        let number =
-            args.get(1).and_then(|number| parse_integer(number)).and_then(|number| usize::try_from(number).ok());
-        let count = self.databases.count();
-        self.db = number.filter(|&number| number < count).ok_or_else(|| {
-            let wanted = args.get(1).map(|number| String::from_utf8_lossy(number)).unwrap_or_default();
-            format!("database {wanted} is selected, and there are {count}; the setting databases makes more")
-        })?;
-        Ok(())
-    }
-}
-
-impl<E: Env> Replayer<'_, E> {
     /// Changes the libraries of functions. They are loaded at the end.
     fn function(&self, args: &[&[u8]]) -> Result<(), String> {
         let mut writes = WriteBatch::new();
@@ -108,7 +94,7 @@ impl<E: Env> Replay for Replayer<'_, E> {
 
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String> {
         if args[0].eq_ignore_ascii_case(b"select") {
-            return self.select(args);
+            return self.databases.selected(args).map(|db| self.db = db);
         }
         self.has_data = true;
         if args[0].eq_ignore_ascii_case(b"function") {
