@@ -15,6 +15,7 @@
 //! | `repair`, `lost_dir` | damaged data is replaced by copies; a node with a damaged log or small file joins anew |
 //! | `addresses` | the place of a node after a restart or a move |
 //! | `bus/` | connections to the other nodes, checks of their identity, and their common clock |
+//! | `signatures` | the methods that all TLS verifiers share |
 //! | `address`, `node_list`, `node_dir` | one address; the nodes with theirs; the files of this one |
 //!
 //! The simulator compiles the server as a crate of its own, so the items that the server uses are public. They are no interface for
@@ -23,6 +24,7 @@
 pub mod address;
 mod error;
 pub mod node_dir;
+mod signatures;
 
 pub use error::Failure;
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use hkdf::Hkdf;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
@@ -170,26 +170,34 @@ fn server_config(own: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<Server
 
 /// Accepts a peer that shows one of these public keys and signs the handshake with it.
 #[derive(Debug)]
-struct KnownKeys(Vec<Vec<u8>>);
+struct KnownKeys {
+    keys: Vec<Vec<u8>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
 impl KnownKeys {
     fn of(keys: &[Arc<CertifiedKey>]) -> KnownKeys {
-        KnownKeys(keys.iter().flat_map(|key| &key.cert).map(|public| public.to_vec()).collect())
+        let keys = keys.iter().flat_map(|key| &key.cert).map(|public| public.to_vec()).collect();
+        KnownKeys { keys, algorithms: provider().signature_verification_algorithms }
     }
 
     fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_known = self.0.iter().any(|known| known[..] == shown[..]);
+        let is_known = self.keys.iter().any(|known| known[..] == shown[..]);
         if is_known { Ok(()) } else { Err(CertificateError::UnknownIssuer.into()) }
     }
+}
 
-    fn check_signature(
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let public = SubjectPublicKeyInfoDer::from(&shown[..]);
-        verify_tls13_signature_with_raw_key(message, &public, signed, &provider().signature_verification_algorithms)
-    }
+fn old_version() -> Error {
+    Error::General("nodes speak TLS 1.3".to_owned())
+}
+
+fn verify_with_raw_key(
+    message: &[u8],
+    shown: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    verify_tls13_signature_with_raw_key(message, &SubjectPublicKeyInfoDer::from(&shown[..]), signed, algorithms)
 }
 
 impl ServerCertVerifier for KnownKeys {
@@ -204,23 +212,7 @@ impl ServerCertVerifier for KnownKeys {
         self.check(shown).map(|()| ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _shown: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("nodes speak TLS 1.3".to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        KnownKeys::check_signature(message, shown, signed)
-    }
+    crate::verify_signatures!(|_, _, _, _| Err(old_version()), verify_with_raw_key);
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         vec![SignatureScheme::ED25519]
@@ -245,23 +237,7 @@ impl ClientCertVerifier for KnownKeys {
         self.check(shown).map(|()| ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _shown: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("nodes speak TLS 1.3".to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        KnownKeys::check_signature(message, shown, signed)
-    }
+    crate::verify_signatures!(|_, _, _, _| Err(old_version()), verify_with_raw_key);
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         vec![SignatureScheme::ED25519]

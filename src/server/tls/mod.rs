@@ -253,5 +253,6 @@ fn client_verifier(
     let verifier = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider.clone());
     let verifier = if checks == ClientAuth::Optional { verifier.allow_unauthenticated() } else { verifier };
     let by_chain = verifier.build().map_err(|error| failure!("tls-ca-cert-file: {error}"))?;
-    Ok(Arc::new(ClientCheck { by_chain, listed: authorities.certificates.clone() }))
+    let algorithms = provider.signature_verification_algorithms;
+    Ok(Arc::new(ClientCheck { by_chain, listed: authorities.certificates.clone(), algorithms }))
 }

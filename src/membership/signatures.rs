@@ -1,0 +1,23 @@
+//! The methods with which every certificate verifier of rustls checks the signature of a handshake.
+
+/// Implements `verify_tls12_signature` and `verify_tls13_signature`, which the traits for clients and for servers both need.
+///
+/// The verifier has a field `algorithms`. The arguments are functions like those of the same names in `rustls::crypto`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! verify_signatures {
+    ($tls12:expr, $tls13:expr) => {
+        $crate::verify_signatures!(@method verify_tls12_signature, $tls12);
+        $crate::verify_signatures!(@method verify_tls13_signature, $tls13);
+    };
+    (@method $name:ident, $verify:expr) => {
+        fn $name(
+            &self,
+            message: &[u8],
+            shown: &rustls::pki_types::CertificateDer<'_>,
+            signed: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            $verify(message, shown, signed, &self.algorithms)
+        }
+    };
+}
