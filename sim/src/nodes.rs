@@ -110,12 +110,7 @@ impl SimEnv {
         crate::world::current().map_or(Loss::ALL, |world| world.core.borrow().faults.loss(index))
     }
 
-    /// Reads the segments of the log in `dir`, with the least content that survives a power loss.
-    pub(crate) fn durable_log<R>(&self, dir: &Path, read: impl FnOnce(&[&[u8]]) -> R) -> R {
-        self.durable_log_of(self.process().node, dir, read)
-    }
-
-    /// Like [`durable_log`](Self::durable_log), for any node.
+    /// Reads the segments of the log in `dir` of `node`, with the least content that survives a power loss.
     pub(crate) fn durable_log_of<R>(&self, node: u8, dir: &Path, read: impl FnOnce(&[&[u8]]) -> R) -> R {
         match crate::world::current() {
             Some(world) => read(&world.disks[usize::from(node)].borrow().durable(dir, "log")),

@@ -117,16 +117,14 @@ pub(super) struct State<S: Subject> {
 }
 
 /// The plan and the state of a run.
-pub(super) struct Shared<S: Subject>(Rc<Inner<S>>);
-
-struct Inner<S: Subject> {
-    plan: Plan<S>,
-    state: RefCell<State<S>>,
+pub(super) struct Shared<S: Subject> {
+    plan: Rc<Plan<S>>,
+    state: Rc<RefCell<State<S>>>,
 }
 
 impl<S: Subject> Clone for Shared<S> {
     fn clone(&self) -> Shared<S> {
-        Shared(Rc::clone(&self.0))
+        Shared { plan: Rc::clone(&self.plan), state: Rc::clone(&self.state) }
     }
 }
 
@@ -148,16 +146,16 @@ impl<S: Subject> Shared<S> {
             counts: Counts::default(),
             own,
         };
-        Shared(Rc::new(Inner { plan, state: RefCell::new(state) }))
+        Shared { plan: Rc::new(plan), state: Rc::new(RefCell::new(state)) }
     }
 
     pub(super) fn plan(&self) -> &Plan<S> {
-        &self.0.plan
+        &self.plan
     }
 
     /// Runs `body` on the state.
     pub(super) fn with<R>(&self, body: impl FnOnce(&mut State<S>) -> R) -> R {
-        body(&mut self.0.state.borrow_mut())
+        body(&mut self.state.borrow_mut())
     }
 
     pub(super) fn tick(&self) -> Time {
@@ -288,17 +286,13 @@ impl<S: Subject> Shared<S> {
 
     /// Records that the process closed it with this result, or dropped it. Returns whether it was closed.
     pub(super) fn left(&self, closed: Option<Result<()>>, promised: impl FnOnce(&mut State<S>)) -> bool {
-        let mut stop = Stop::Process;
-        match closed {
-            Some(Ok(())) => {
-                stop = Stop::Close;
-                self.with(promised);
-            }
-            Some(Err(error)) => self.complain(|| "close".into(), &error),
-            None => {}
+        let closed =
+            closed.is_some_and(|closed| closed.map_err(|error| self.complain(|| "close".into(), &error)).is_ok());
+        if closed {
+            self.with(promised);
         }
-        self.with(|state| state.stop = state.stop.max(Some(stop)));
-        stop == Stop::Close
+        self.with(|state| state.stop = state.stop.max(Some(if closed { Stop::Close } else { Stop::Process })));
+        closed
     }
 }
 

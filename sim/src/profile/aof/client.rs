@@ -181,10 +181,8 @@ impl Client {
     }
 
     fn read(&self, step: StepId, back: u64) {
-        let (id, durable) = self.shared.with(|state| {
-            state.history.tick();
-            (state.history.next_known().saturating_sub(back).max(1), state.history.durable)
-        });
+        self.shared.tick();
+        let (id, durable) = (self.shared.id_back(back), self.shared.with(|state| state.history.durable));
         match self.aof.read(id) {
             Ok(record) => {
                 let got = reader::got(&record);
@@ -212,12 +210,8 @@ impl Client {
     }
 
     fn truncate(&self, step: StepId, keep: u64) {
-        let id = self.shared.with(|state| {
-            let id = state.history.next_known().saturating_sub(keep).max(1);
-            let history = &mut state.history;
-            history.first_max = history.first_max.max(id);
-            id
-        });
+        let id = self.shared.id_back(keep);
+        self.shared.with(|state| state.history.first_max = state.history.first_max.max(id));
         match self.aof.truncate_before(id) {
             // A pin may keep older records. Truncated records never return.
             Ok(first) => self.shared.with(|state| state.history.first_min = state.history.first_min.max(first.min(id))),
@@ -226,10 +220,7 @@ impl Client {
     }
 
     fn pin(&self, step: StepId, name: u8, back: u64) {
-        let (id, call) = self.shared.with(|state| {
-            let id = state.history.next_known().saturating_sub(back).max(1);
-            (id, state.history.pin_called(name))
-        });
+        let (id, call) = (self.shared.id_back(back), self.shared.with(|state| state.history.pin_called(name)));
         let pinned = self.aof.pin(&pin_name(name), id);
         self.shared.with(|state| state.history.pin_returned(name, call, pinned.is_ok().then_some(id)));
         match pinned {
@@ -239,10 +230,8 @@ impl Client {
     }
 
     fn flush(&self, step: StepId) {
-        let next = self.shared.with(|state| {
-            state.history.tick();
-            state.history.next_known()
-        });
+        self.shared.tick();
+        let next = self.shared.with(|state| state.history.next_known());
         if self.done(step, "flush", self.aof.flush()) {
             self.shared.promise(next);
         }
@@ -277,19 +266,16 @@ fn pin_name(name: u8) -> String {
 
 /// Converts a position into the cursor's type, and returns the id that it refers to, if known.
 pub(super) fn position(shared: &Shared, position: LogPosition) -> (CursorStart, Option<u64>) {
-    shared.with(|state| {
-        let history = &state.history;
-        let id = |back: u64| history.next_known().saturating_sub(back).max(1);
-        let known = |back: u64| history.known.get(&id(back)).map(|known| (id(back), *known));
-        match position {
-            LogPosition::First => (CursorStart::First, None),
-            LogPosition::Back(back) => (CursorStart::Id(id(back)), Some(id(back))),
-            LogPosition::TailMinus(back) => (CursorStart::TailMinus(back), None),
-            LogPosition::TimeOf(back) => {
-                known(back).map_or((CursorStart::First, None), |(_, known)| (CursorStart::Time(known.ts), None))
-            }
-            LogPosition::LsnOf(back) => known(back)
-                .map_or((CursorStart::First, None), |(id, known)| (CursorStart::Lsn(Lsn(known.lsn)), Some(id))),
+    let known = |id| shared.with(|state| state.history.known.get(&id).copied());
+    let start = match position {
+        LogPosition::First => None,
+        LogPosition::Back(back) => Some((CursorStart::Id(shared.id_back(back)), Some(shared.id_back(back)))),
+        LogPosition::TailMinus(back) => Some((CursorStart::TailMinus(back), None)),
+        LogPosition::TimeOf(back) => known(shared.id_back(back)).map(|known| (CursorStart::Time(known.ts), None)),
+        LogPosition::LsnOf(back) => {
+            let id = shared.id_back(back);
+            known(id).map(|known| (CursorStart::Lsn(Lsn(known.lsn)), Some(id)))
         }
-    })
+    };
+    start.unwrap_or((CursorStart::First, None))
 }

@@ -26,13 +26,12 @@ mod remains;
 mod shared;
 
 use super::focus::{focus, one_of, world};
-use super::{Run, Workload, drive, shared as common};
+use super::{Run, Workload, drive};
 use crate::case::Case;
-use crate::check::aof_history::{History, Time};
-use crate::{Fault, FaultConfig, FaultEvent, Harness, Rate, SimArchive, SimEnv, Violation, WorldConfig, roll};
+use crate::{Fault, FaultConfig, FaultEvent, Harness, Rate, WorldConfig, roll};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use case::ManifestOutcome;
-use shared::{Own, Shared, State};
+use shared::Shared;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -118,65 +117,6 @@ pub fn run(case: &Case) -> Run {
 
 /// The log.
 enum Subject {}
-
-impl common::Subject for Subject {
-    type Workload = case::Workload;
-    type History = History;
-    type Fixed = ();
-    type Own = Own;
-
-    const NAME: &'static str = "log";
-    const OPENINGS_MAX: u32 = 3;
-
-    fn begin(workload: &case::Workload) -> ((), History, Own) {
-        ((), History::new(), Own::new(&workload.options))
-    }
-
-    fn tick(history: &mut History) -> Time {
-        history.tick()
-    }
-
-    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-        process::serve_once(env, shared)
-    }
-
-    fn same_process(state: &State) -> bool {
-        state.own.openings.is_multiple_of(2)
-    }
-
-    fn finish(env: &SimEnv, shared: &Shared) {
-        process::finish(env, shared);
-    }
-
-    fn between(harness: &mut Harness, shared: &Shared, end: case::End) {
-        tamper(harness, shared, end.manifest);
-    }
-
-    fn before_last() {
-        SimArchive.land_all();
-    }
-
-    fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
-        let damaged = !harness.damage().is_empty();
-        // Damage may look like the torn end of the manifest, which then has its earlier content.
-        state.own.manifest_kept &= !damaged;
-        state.own.archive_lost = harness.fired().iter().any(loses_objects);
-        state.own.unless_damaged.take().filter(|_| !damaged)
-    }
-
-    fn tampered(state: &State) -> bool {
-        !state.own.manifest_always_kept
-    }
-
-    fn excused(state: &State) -> bool {
-        !state.own.manifest_always_kept || state.own.archive_lost
-    }
-
-    fn state_hash(state: &State) -> u64 {
-        let known = state.history.known.iter();
-        known.fold(0, |hash, (id, known)| aidb::base::hash::hash64(&known.stamp.step.to_le_bytes(), hash ^ id))
-    }
-}
 
 /// Changes the manifest while no process runs, as an administrator might.
 fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {

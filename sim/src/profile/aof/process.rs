@@ -1,14 +1,15 @@
 //! One incarnation of the process: opens the log, has its recovery judged, serves the clients, and ends cleanly or not.
 
+use super::case::{End, Follower, Workload};
 use super::client::Client;
 use super::reader::{self, Reading};
 use super::record::Stamp;
-use super::remains;
-use super::shared::{Shared, latest, retained};
-use crate::check::aof_history::Stop;
+use super::shared::{Own, Shared, State, latest, retained};
+use super::{Subject, remains};
+use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
-use crate::profile::shared::{ATTEMPTS, lasting};
-use crate::{SimEnv, Violation};
+use crate::profile::shared::{self as common, ATTEMPTS, lasting};
+use crate::{Harness, SimArchive, SimEnv, Violation};
 use aidb::ErrorKind;
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::{Env, EnvJoin};
@@ -26,57 +27,103 @@ pub(super) fn config(shared: &Shared) -> AofConfig {
     shared.plan().workload.options.config(opening)
 }
 
-/// Opens the log, serves the clients, and closes or drops the log; returns whether the process is done.
-pub(super) fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-    let Some(aof) = open(env, shared) else { return true };
-    if !establish(env, shared, &aof) {
-        leave(shared, &aof, false);
-        return true;
-    }
-    let followers: Vec<_> = (0..shared.plan().workload.followers.len())
-        .map(|number| {
-            let (env, aof, shared) = (env.clone(), aof.clone(), shared.clone());
-            let follow = move |env: SimEnv| {
-                let follower = shared.plan().workload.followers[number];
-                let who = format!("follower {number}");
-                let (written, pause_us) = (follower.written, follower.pause_us);
-                Reading { env: &env, aof: &aof, shared: &shared, who, written, pause_us }.follow(follower.from);
-            };
-            env.clone().spawn_local(format!("follower {number}"), move || follow(env))
-        })
-        .collect();
-    let client = || Client { env: env.clone(), aof: aof.clone(), shared: shared.clone() };
-    shared.run_clients(env, client, |client, id, op| client.step(id, op));
-    if shared.failed() {
-        leave(shared, &aof, true);
-        return true;
-    }
-    shared.end_opening(|close| {
-        // A follower ends only when the log is closed.
-        leave(shared, &aof, close || !followers.is_empty());
-        for follower in followers {
-            follower.join();
-        }
-        drop(aof);
-    })
-}
+impl common::Subject for Subject {
+    type Workload = Workload;
+    type History = History;
+    type Fixed = ();
+    type Own = Own;
 
-/// Runs the last incarnation without faults: every record is read and verified, and one more is appended.
-pub(super) fn finish(env: &SimEnv, shared: &Shared) {
-    let Some(aof) = open(env, shared) else { return };
-    if !establish(env, shared, &aof) {
-        leave(shared, &aof, true);
-        return;
+    const NAME: &'static str = "log";
+    const OPENINGS_MAX: u32 = 3;
+
+    fn begin(workload: &Workload) -> ((), History, Own) {
+        ((), History::new(), Own::new(&workload.options))
     }
-    append_once_more(shared, &aof);
-    shared.verify(&aof, "of the last opening");
-    // Allow time for the background thread.
-    let due = remains::due(env, shared, &aof);
-    env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
-    remains::is_gone(env, shared, &aof, due);
-    shared.with(|state| state.finished = true);
-    if leave(shared, &aof, true) {
-        remains::are_accounted_for(env, shared);
+
+    fn tick(history: &mut History) -> Time {
+        history.tick()
+    }
+
+    /// Opens the log, serves the clients, and closes or drops the log; returns whether the process is done.
+    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
+        let Some(aof) = open(env, shared) else { return true };
+        if !establish(env, shared, &aof) {
+            leave(shared, &aof, false);
+            return true;
+        }
+        let spawn = |(number, &Follower { from, written, pause_us }): (usize, &Follower)| {
+            let (mine, aof, shared, who) = (env.clone(), aof.clone(), shared.clone(), format!("follower {number}"));
+            env.spawn_local(who.clone(), move || {
+                Reading { env: &mine, aof: &aof, shared: &shared, who, written, pause_us }.follow(from);
+            })
+        };
+        let followers: Vec<_> = shared.plan().workload.followers.iter().enumerate().map(spawn).collect();
+        let client = || Client { env: env.clone(), aof: aof.clone(), shared: shared.clone() };
+        shared.run_clients(env, client, |client, id, op| client.step(id, op));
+        if shared.failed() {
+            leave(shared, &aof, true);
+            return true;
+        }
+        shared.end_opening(|close| {
+            // A follower ends only when the log is closed.
+            leave(shared, &aof, close || !followers.is_empty());
+            for follower in followers {
+                follower.join();
+            }
+            drop(aof);
+        })
+    }
+
+    fn same_process(state: &State) -> bool {
+        state.own.openings.is_multiple_of(2)
+    }
+
+    /// Runs the last incarnation without faults: every record is read and verified, and one more is appended.
+    fn finish(env: &SimEnv, shared: &Shared) {
+        let Some(aof) = open(env, shared) else { return };
+        if !establish(env, shared, &aof) {
+            leave(shared, &aof, true);
+            return;
+        }
+        append_once_more(shared, &aof);
+        shared.verify(&aof, "of the last opening");
+        // Allow time for the background thread.
+        let due = remains::due(env, shared, &aof);
+        env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
+        remains::is_gone(env, shared, &aof, due);
+        shared.with(|state| state.finished = true);
+        if leave(shared, &aof, true) {
+            remains::are_accounted_for(env, shared);
+        }
+    }
+
+    fn between(harness: &mut Harness, shared: &Shared, end: End) {
+        super::tamper(harness, shared, end.manifest);
+    }
+
+    fn before_last() {
+        SimArchive.land_all();
+    }
+
+    fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
+        let damaged = !harness.damage().is_empty();
+        // Damage may look like the torn end of the manifest, which then has its earlier content.
+        state.own.manifest_kept &= !damaged;
+        state.own.archive_lost = harness.fired().iter().any(super::loses_objects);
+        state.own.unless_damaged.take().filter(|_| !damaged)
+    }
+
+    fn tampered(state: &State) -> bool {
+        !state.own.manifest_always_kept
+    }
+
+    fn excused(state: &State) -> bool {
+        !state.own.manifest_always_kept || state.own.archive_lost
+    }
+
+    fn state_hash(state: &State) -> u64 {
+        let known = state.history.known.iter();
+        known.fold(0, |hash, (id, known)| aidb::base::hash::hash64(&known.stamp.step.to_le_bytes(), hash ^ id))
     }
 }
 

@@ -64,17 +64,13 @@ impl Reading<'_> {
             Ok(cursor) => cursor.visibility(self.visibility()),
             Err(error) => return self.refused(&error),
         };
-        let mut end_id = None;
-        match until {
-            Bound::None => {}
-            Bound::Count(count) => cursor = cursor.until(Until::Count(count)),
-            Bound::Bytes(bytes) => cursor = cursor.until(Until::Bytes(bytes)),
-            Bound::Back(back) => {
-                let id = self.shared.with(|state| state.history.next_known().saturating_sub(back).max(1));
-                end_id = Some(id);
-                cursor = cursor.until(Until::Id(id));
-            }
-        }
+        let end = if let Bound::Back(back) = until { self.shared.id_back(back) } else { u64::MAX };
+        cursor = match until {
+            Bound::None => cursor,
+            Bound::Count(count) => cursor.until(Until::Count(count)),
+            Bound::Bytes(bytes) => cursor.until(Until::Bytes(bytes)),
+            Bound::Back(_) => cursor.until(Until::Id(end)),
+        };
         for (round, position) in [Some(from), seek].into_iter().flatten().enumerate() {
             if round > 0 {
                 cursor.seek(super::client::position(self.shared, position).0);
@@ -93,7 +89,6 @@ impl Reading<'_> {
                     true
                 }
                 Bound::Back(_) => {
-                    let end = end_id.unwrap_or(u64::MAX);
                     self.check(next.is_none_or(|next| next <= end), || format!("went on to {next:?}, past {end}"));
                     next.is_none_or(|next| next >= end)
                 }

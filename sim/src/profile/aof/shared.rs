@@ -38,6 +38,7 @@ pub(super) type State = shared::State<Subject>;
 pub(super) type Limits = (Option<u64>, Option<u64>);
 
 /// The mutable state of the log's runs only.
+#[derive(Default)]
 pub(super) struct Own {
     /// A violation, unless data at rest was damaged since the last opening.
     pub(super) unless_damaged: Option<Violation>,
@@ -55,14 +56,8 @@ pub(super) struct Own {
 
 impl Own {
     pub(super) fn new(options: &AofOptions) -> Own {
-        Own {
-            unless_damaged: None,
-            limits: vec![(options.retention_age_us, options.retention_bytes)],
-            openings: 0,
-            manifest_kept: true,
-            manifest_always_kept: true,
-            archive_lost: false,
-        }
+        let limits = vec![(options.retention_age_us, options.retention_bytes)];
+        Own { limits, manifest_kept: true, manifest_always_kept: true, ..Own::default() }
     }
 }
 
@@ -154,6 +149,11 @@ impl Shared {
             }
             Err(error) => self.complain(|| format!("verify {who}"), &error),
         }
+    }
+
+    /// Returns the id that is `back` before the next known one.
+    pub(super) fn id_back(&self, back: u64) -> u64 {
+        self.with(|state| state.history.next_known().saturating_sub(back).max(1))
     }
 
     /// Returns the oldest id that must still exist.

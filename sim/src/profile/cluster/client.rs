@@ -9,6 +9,7 @@ use crate::check::redis::reply::Reply;
 use crate::net::SimNet;
 use crate::profile::steps::StepId;
 use aidb::env::Env;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// How long a client searches for the leader before it skips a step.
@@ -18,15 +19,15 @@ const PAUSE: Duration = Duration::from_millis(40);
 
 pub(super) struct Client {
     env: SimEnv,
-    shared: Shared,
+    shared: Rc<Shared>,
     net: SimNet,
     /// The node that it tries next.
     node: u8,
 }
 
 impl Client {
-    pub(super) fn new(env: &SimEnv, shared: &Shared, address: u8) -> Client {
-        let nodes = shared.workload().nodes;
+    pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, address: u8) -> Client {
+        let nodes = shared.workload.nodes;
         let (net, node) = (SimNet::new(address, nodes), 1 + address % nodes);
         Client { env: env.clone(), shared: shared.clone(), net, node }
     }
@@ -34,7 +35,7 @@ impl Client {
     /// Runs a step.
     pub(super) fn step(&mut self, id: StepId, op: &Op) {
         self.env.sleep(Duration::from_millis(op.pause_ms.into()));
-        let patience = Duration::from_millis(self.shared.workload().patience_ms.into());
+        let patience = Duration::from_millis(self.shared.workload.patience_ms.into());
         self.ask(id, op.key, &op.calls, SEARCH, patience);
     }
 

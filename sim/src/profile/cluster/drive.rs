@@ -15,6 +15,7 @@ use aidb::cluster::Node;
 use aidb::env::{Env, EnvJoin};
 use std::any::Any;
 use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,10 +45,8 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
             match linear::verdict(history) {
                 Ok(is_judged) => state.counts.unjudged += if is_judged { 0 } else { history.len() as u64 },
                 Err(why) => {
-                    _ = outcome.violation.get_or_insert(Violation {
-                        kind: "not-linearizable".into(),
-                        message: format!("key {key}: {why}"),
-                    })
+                    let message = format!("key {key}: {why}");
+                    outcome.violation.get_or_insert(Violation { kind: "not-linearizable".into(), message });
                 }
             }
         }
@@ -56,9 +55,9 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
 }
 
 /// Runs outside the nodes, from the first start to the last end.
-fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
-    let nodes = 1..=shared.workload().nodes;
-    let net = SimNet::new(OUTSIDE, shared.workload().nodes);
+fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
+    let nodes = 1..=shared.workload.nodes;
+    let net = SimNet::new(OUTSIDE, shared.workload.nodes);
     if roll(seed, "copies", 0).is_multiple_of(3) {
         interrupt_copies(shared.clone(), seed);
     }
@@ -67,7 +66,7 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
         env.spawn_local(format!("keeper of node {node}"), move || keep_up(&mine, &shared, node))
     };
     let supervisors: Vec<SimJoin> = nodes.map(supervisor).collect();
-    for (index, segment) in shared.segments().iter().enumerate() {
+    for (index, segment) in shared.segments.iter().enumerate() {
         let client = |(address, steps): (u8, &Vec<(StepId, Op)>)| {
             let (mut client, steps) = (Client::new(env, shared, address), steps.clone());
             let work = move || steps.iter().for_each(|(id, op)| client.step(*id, op));
@@ -75,7 +74,7 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
         };
         let clients: Vec<SimJoin> = (OUTSIDE + 1..).zip(&segment.clients).map(client).collect();
         clients.into_iter().for_each(|client| _ = client.join());
-        if index + 1 == shared.segments().len() {
+        if index + 1 == shared.segments.len() {
             break;
         }
         if segment.end.close {
@@ -92,8 +91,8 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
 }
 
 /// Cuts snapshots into small parts, and at times kills a node between two of them.
-fn interrupt_copies(shared: Shared, seed: u64) {
-    let (nodes, parts, kills) = (shared.workload().nodes, Cell::new(0), Cell::new(0));
+fn interrupt_copies(shared: Rc<Shared>, seed: u64) {
+    let (nodes, parts, kills) = (shared.workload.nodes, Cell::new(0), Cell::new(0));
     for node in 1..=nodes {
         world()
             .machines
@@ -114,7 +113,7 @@ fn interrupt_copies(shared: Shared, seed: u64) {
 }
 
 /// Starts a node, and restarts it whenever it ends, until the run is over.
-fn keep_up(env: &SimEnv, shared: &Shared, node: u8) {
+fn keep_up(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
     for starts in 0.. {
         while shared.with(|state| state.dead.contains(&node)) {
             env.sleep(LOOK);
@@ -129,13 +128,13 @@ fn keep_up(env: &SimEnv, shared: &Shared, node: u8) {
 }
 
 /// Sends all nodes the request to close their data and end.
-fn close(net: &SimNet, shared: &Shared) {
-    (1..=shared.workload().nodes).for_each(|node| net.post(node, encode(&Asked::Close)));
+fn close(net: &SimNet, shared: &Rc<Shared>) {
+    (1..=shared.workload.nodes).for_each(|node| net.post(node, encode(&Asked::Close)));
 }
 
 /// Ends the faults for a majority, which must work without the others, and then for all nodes.
-fn heal(env: &SimEnv, shared: &Shared) {
-    let nodes = shared.workload().nodes;
+fn heal(env: &SimEnv, shared: &Rc<Shared>) {
+    let nodes = shared.workload.nodes;
     let mut dead = env.end_faults(nodes);
     shared.with(|state| state.is_healing = true);
     if shared.with(|state| state.sound.len()) < nodes.into() {
@@ -152,7 +151,7 @@ fn heal(env: &SimEnv, shared: &Shared) {
 }
 
 /// Checks that every key can soon be read and written.
-fn insist_on_keys(env: &SimEnv, shared: &Shared) {
+fn insist_on_keys(env: &SimEnv, shared: &Rc<Shared>) {
     let until = env.now().after(HEALED);
     let left = || until.since(env.now());
     let keys: Vec<u8> = shared.with(|state| state.histories.keys().copied().collect());
@@ -172,18 +171,18 @@ fn insist_on_keys(env: &SimEnv, shared: &Shared) {
 }
 
 /// Checks that all members of each group soon have the same content.
-fn insist_on_same(env: &SimEnv, shared: &Shared) {
+fn insist_on_same(env: &SimEnv, shared: &Rc<Shared>) {
     let until = env.now().after(HEALED);
     // For each member: its last applied index, and the end of its log.
     let progress = |group| -> Vec<Option<(u64, u64)>> {
         let running = running(shared);
         let of = |member| running.iter().find(|(number, _)| *number == member).map(|(_, node)| node.progress(group));
-        (1..=shared.workload().nodes).map(of).collect()
+        (1..=shared.workload.nodes).map(of).collect()
     };
     let is_same = |all: &Vec<Option<(u64, u64)>>| {
         all.iter().all(|at| *at == all[0] && at.is_some_and(|(applied, last)| applied == last))
     };
-    let all = || (0..shared.workload().groups.into()).map(progress).collect::<Vec<_>>();
+    let all = || (0..shared.workload.groups.into()).map(progress).collect::<Vec<_>>();
     while !all().iter().all(is_same) {
         if until.since(env.now()).is_zero() {
             let what = format!("{HEALED:?} after the last fault the groups stand at {:?} of their logs", all());
@@ -194,17 +193,17 @@ fn insist_on_same(env: &SimEnv, shared: &Shared) {
 }
 
 /// Lists the nodes that run. Call it only once the faults have ended: the last owner of a crashed node waits for ever.
-fn running(shared: &Shared) -> Vec<(u8, Arc<Node<SimEnv>>)> {
+fn running(shared: &Rc<Shared>) -> Vec<(u8, Arc<Node<SimEnv>>)> {
     shared.with(|state| state.running.iter().filter_map(|(number, node)| Some((*number, node.upgrade()?))).collect())
 }
 
 /// Describes the replicas of all running nodes, each on a line of its own.
-fn described(shared: &Shared) -> String {
+fn described(shared: &Rc<Shared>) -> String {
     let line = |group: usize, node: &Node<SimEnv>| {
         let (replica, term, (applied, last)) = (node.replica(group), node.term(group), node.progress(group));
         let leader = node.leader(group).map(|leader| leader.0);
         format!("\n  group {}, replica {replica}: term {term}, leader {leader:?}, entry {applied} of {last}", group + 1)
     };
-    let (running, groups) = (running(shared), 0..usize::from(shared.workload().groups));
+    let (running, groups) = (running(shared), 0..usize::from(shared.workload.groups));
     groups.flat_map(|group| running.iter().map(move |(_, node)| line(group, node))).collect()
 }

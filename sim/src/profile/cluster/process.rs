@@ -2,6 +2,7 @@
 //!
 //! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client request.
 
+use super::case::Workload;
 use super::shared::{Shared, disk};
 use crate::SimEnv;
 use crate::check::confirmed::{Acknowledged, LastWrite};
@@ -22,6 +23,7 @@ use aidb::{Entry, Error, Result};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Weak};
 
 /// Every command by name.
@@ -58,7 +60,7 @@ pub(super) fn encode(what: &impl Serialize) -> Bytes {
 #[derive(Clone)]
 struct Opened {
     env: SimEnv,
-    shared: Shared,
+    shared: Rc<Shared>,
     net: SimNet,
     number: u8,
     node: Arc<Node<SimEnv>>,
@@ -67,7 +69,7 @@ struct Opened {
 }
 
 /// Runs node `number` with its data in `dir`, until it is closed or cannot continue.
-pub(super) fn run(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) {
+pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) {
     let opened = match open(env, shared, number, dir) {
         Ok(opened) => opened,
         Err(error) => return shared.complain(format!("opening node {number}"), &error),
@@ -95,22 +97,13 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) {
 /// The number of threads that process rounds.
 const WORKERS: usize = 2;
 
-fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened> {
-    let (nodes, groups) = (shared.workload().nodes, usize::from(shared.workload().groups));
+fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<Opened> {
+    let Workload { nodes, groups, memtable_bytes, log_bytes, .. } = shared.workload;
+    let groups = usize::from(groups);
     let net = SimNet::new(number, nodes);
-    let options = Options {
-        memtable_bytes: shared.workload().memtable_bytes,
-        block_cache_bytes: 64 << 10,
-        background_threads: 1,
-        ..Options::default()
-    };
-    let member = NodeConfig {
-        number: NodeId(number.into()),
-        nodes: nodes.into(),
-        lanes: WORKERS,
-        log_bytes: shared.workload().log_bytes,
-    };
-    let (promises, acknowledged) = (shared.promises(), shared.acknowledged());
+    let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
+    let member = NodeConfig { number: NodeId(number.into()), nodes: nodes.into(), lanes: WORKERS, log_bytes };
+    let (promises, acknowledged) = (shared.promises.clone(), shared.acknowledged.clone());
     let watched = Watched { env: env.clone(), promises, acknowledged, net, log: dir.join("raft") };
     let node = Arc::new(Node::open(env.clone(), dir, options, groups, member, Arc::new(watched))?);
     let open = |group| Databases::open(node.store(group).clone(), 1).map(Arc::new);
@@ -125,7 +118,7 @@ impl Opened {
             if !self.node.is_new() {
                 self.shared.with(|state| state.sound.insert(self.number));
             }
-            if frame.from != self.number && frame.from <= self.shared.workload().nodes {
+            if frame.from != self.number && frame.from <= self.shared.workload.nodes {
                 if !self.node.receive(&frame.bytes) {
                     self.env.violation("strange-frame", format!("node {} does not understand a frame", self.number));
                 }
@@ -218,7 +211,7 @@ impl Opened {
     /// Returns the replies. The caller must confirm them with the node before it sends them. `None` if there was no effect.
     fn execute(&self, group: usize, key: &str, calls: &[Call]) -> Option<String> {
         let mut words: Vec<Vec<String>> = calls.iter().map(|call| call.words(key)).collect();
-        let ballast = self.shared.workload().ballast_bytes as usize;
+        let ballast = self.shared.workload.ballast_bytes as usize;
         if ballast > 0 && calls.iter().any(|call| !matches!(call, Call::Get)) {
             // Each expiry time replaces a key of the index, so a copy that keeps deleted keys differs.
             words.push(vec!["setex".into(), format!("{key}ballast"), "900000".into(), "x".repeat(ballast)]);
@@ -259,7 +252,7 @@ struct Reply {
 
 impl Reply {
     fn to(opened: &Opened, group: usize) -> Reply {
-        let acknowledged = opened.shared.acknowledged();
+        let acknowledged = opened.shared.acknowledged.clone();
         Reply {
             env: opened.env.clone(),
             number: NodeId(opened.number.into()),
@@ -270,7 +263,7 @@ impl Reply {
             arrived: acknowledged.tick(),
             last: opened.node.progress(group).1,
             disks_lost: acknowledged.disks_lost(),
-            voters: (1..=opened.shared.workload().nodes).collect(),
+            voters: (1..=opened.shared.workload.nodes).collect(),
             acknowledged,
         }
     }
@@ -312,7 +305,8 @@ struct Watched {
 
 impl Net for Watched {
     fn send(&self, to: NodeId, message: Bytes) {
-        let durable = self.env.durable_log(&self.log, |files| Durable::read(files.iter().copied()));
+        let node = self.env.process().node;
+        let durable = self.env.durable_log_of(node, &self.log, |files| Durable::read(files.iter().copied()));
         if let Err(what) = durable.is_sound() {
             self.env.violation("broken-promise", what);
         }

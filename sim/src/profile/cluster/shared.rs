@@ -30,15 +30,14 @@ pub(super) fn disk(lost: u64) -> PathBuf {
 }
 
 /// The plan and the state of a run.
-#[derive(Clone)]
-pub(super) struct Shared(Rc<Inner>);
-
-struct Inner {
-    workload: Workload,
-    segments: Vec<Segment<Op, End>>,
+pub(super) struct Shared {
+    pub(super) workload: Workload,
+    pub(super) segments: Vec<Segment<Op, End>>,
     seed: u64,
-    promises: Arc<Lost>,
-    acknowledged: Arc<Acknowledged>,
+    /// The promises of the nodes, which outlive their disks.
+    pub(super) promises: Arc<Lost>,
+    /// When the nodes have acknowledged their leaders.
+    pub(super) acknowledged: Arc<Acknowledged>,
     state: RefCell<State>,
 }
 
@@ -65,39 +64,21 @@ pub(super) struct State {
 }
 
 impl Shared {
-    pub(super) fn new(workload: &Workload, seed: u64) -> Shared {
+    pub(super) fn new(workload: &Workload, seed: u64) -> Rc<Shared> {
         let (workload, segments) = (workload.clone(), segments(workload));
         let promises = Arc::new(Lost::new(workload.nodes.into(), workload.groups.into()));
         let acknowledged = Arc::new(Acknowledged::new(workload.nodes.into(), workload.groups.into()));
-        Shared(Rc::new(Inner { workload, segments, seed, promises, acknowledged, state: RefCell::default() }))
-    }
-
-    /// Returns when the nodes have acknowledged their leaders.
-    pub(super) fn acknowledged(&self) -> Arc<Acknowledged> {
-        self.0.acknowledged.clone()
-    }
-
-    /// Returns the promises of the nodes, which outlive their disks.
-    pub(super) fn promises(&self) -> Arc<Lost> {
-        self.0.promises.clone()
-    }
-
-    pub(super) fn workload(&self) -> &Workload {
-        &self.0.workload
-    }
-
-    pub(super) fn segments(&self) -> &[Segment<Op, End>] {
-        &self.0.segments
+        Rc::new(Shared { workload, segments, seed, promises, acknowledged, state: RefCell::default() })
     }
 
     /// Runs `body` on the state.
     pub(super) fn with<R>(&self, body: impl FnOnce(&mut State) -> R) -> R {
-        body(&mut self.0.state.borrow_mut())
+        body(&mut self.state.borrow_mut())
     }
 
     /// Returns the node that a client asks after `node`.
     pub(super) fn next_node(&self, node: u8) -> u8 {
-        node % self.0.workload.nodes + 1
+        node % self.workload.nodes + 1
     }
 
     /// Returns the next moment.
@@ -112,23 +93,23 @@ impl Shared {
     ///
     /// A new disk requires that all others have theirs. Otherwise no node could tell which data was lost.
     pub(super) fn dir(&self, node: u8, starts: u64) -> PathBuf {
-        let is_drawn = roll(self.0.seed, "new disk", starts) % 100 < u64::from(self.0.workload.new_disk_percent);
+        let is_drawn = roll(self.seed, "new disk", starts) % 100 < u64::from(self.workload.new_disk_percent);
         self.with(|state| {
-            let are_others_sound = (1..=self.0.workload.nodes).all(|of| of == node || state.sound.contains(&of));
+            let are_others_sound = (1..=self.workload.nodes).all(|of| of == node || state.sound.contains(&of));
             let is_lost = is_drawn && are_others_sound && !state.is_healing;
             if is_lost {
                 state.sound.remove(&node);
-                self.0.acknowledged.lose_disk(node);
-                self.0.promises.lose(NodeId(node.into()));
+                self.acknowledged.lose_disk(node);
+                self.promises.lose(NodeId(node.into()));
             }
         });
-        disk(self.0.acknowledged.disks_lost()[usize::from(node) - 1])
+        disk(self.acknowledged.disks_lost()[usize::from(node) - 1])
     }
 
     /// Returns how long a node stays down after it has ended: a pure function of the number of starts.
     pub(super) fn away(&self, starts: u64) -> Duration {
-        let max = u64::from(self.0.workload.away_ms_max).max(1);
-        Duration::from_millis(roll(self.0.seed, "away", starts) % max)
+        let max = u64::from(self.workload.away_ms_max).max(1);
+        Duration::from_millis(roll(self.seed, "away", starts) % max)
     }
 
     /// Records an error of a node. Whether a fault explains it is judged when the run is over.

@@ -4,9 +4,9 @@ use super::value::{Filter, KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
 use crate::check::history::Promise;
 use crate::chooser::Salted;
 use crate::profile::steps::{self, Ending, Work};
-use aidb::KeyRing;
 use aidb::lsm::merge::Append;
 use aidb::lsm::{ColdStorage, CompactionFilter, CompactionStyle, Compression, Durability, MemtableKind, Options};
+use aidb::{KeyRing, KeyspaceOptions};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
@@ -351,6 +351,12 @@ impl EngineOptions {
             encryption: self.keys(incarnation),
             listener: None,
         }
+    }
+
+    /// Returns the options of the second keyspace, if there is one.
+    pub(in crate::profile) fn twin(&self) -> Option<KeyspaceOptions> {
+        let options = KeyspaceOptions { memtable_bytes: Some(self.twin_memtable_bytes), ..KeyspaceOptions::default() };
+        (self.twin_memtable_bytes > 0).then_some(options)
     }
 
     /// Returns variants of these options, each with one option closer to its plain value.

@@ -4,10 +4,9 @@
 //! error. The checkers judge the rest.
 
 use super::case::{Level, Op, Scan, Write};
-use super::shared::Shared;
 use super::twin::{Change, Opened};
 use super::value::{KeyId, Stamp, StepId, encode};
-use super::{copies, look};
+use super::{Shared, copies, look};
 use crate::SimEnv;
 use crate::check::history::{Promise, Sight};
 use crate::profile::walk::{Walker, bounds};

@@ -8,11 +8,10 @@
 //! **Tripped by** `checkpoint_without_log`, `checkpoint_current_first`, `checkpoint_copy_not_synced`, `backup_manifest_first`,
 //! `backup_table_not_synced`.
 
-use super::mend;
 use super::process::read_keyspaces;
-use super::shared::Shared;
 use super::twin::Opened;
 use super::value::StepId;
+use super::{Shared, mend};
 use crate::SimEnv;
 use crate::check::durability::Content;
 use crate::check::history::{Sight, Time, View};
@@ -112,11 +111,8 @@ pub(super) fn judge(env: &SimEnv, shared: &Shared) {
     while let Some(copy) = shared.with(|state| state.own.copies.last().cloned()) {
         match copy.kind {
             Kind::Checkpoint => judge_checkpoint(env, shared, &copy),
-            Kind::Backup(number) => {
-                if copy.made.is_some() && is_kept(env, shared, number) {
-                    judge_backup(env, shared, &copy, number);
-                }
-            }
+            Kind::Backup(number) if copy.made.is_none() || !is_kept(env, shared, number) => {}
+            Kind::Backup(number) => judge_backup(env, shared, &copy, number),
         }
         // Remove it from the list only here, because a crash may interrupt the removal of its files.
         shared.with(|state| state.own.copies.pop());

@@ -8,7 +8,7 @@
 //!
 //! **Tripped by** `read_only_looks_once`, `read_only_without_log`, `read_only_removes_orphans`.
 
-use super::shared::Shared;
+use super::Shared;
 use super::value::StepId;
 use crate::SimEnv;
 use crate::check::durability::Content;

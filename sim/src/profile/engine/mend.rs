@@ -9,8 +9,8 @@
 //! **Tripped by** `repair_counts_unfinished_manifest`, `repair_trusts_damaged_manifest`, `salvage_forgets_moved_tables`,
 //! `salvage_takes_named_tables_only`.
 
+use super::Shared;
 use super::case::Op;
-use super::shared::Shared;
 use super::value::StepId;
 use crate::check::durability::Content;
 use crate::profile::shared::ATTEMPTS;
@@ -197,10 +197,7 @@ fn read(
     let content = shared.read_once(engine.iter(), false)?;
     let report = engine.validate_integrity()?;
     engine.close()?;
-    match report.problems.into_iter().next() {
-        Some(problem) => Err(problem),
-        None => Ok(content),
-    }
+    report.problems.into_iter().next().map_or(Ok(content), Err)
 }
 
 /// Returns one of the files in `dir`, chosen by the number of the step.

@@ -16,9 +16,8 @@
 //! Source: Chen, Cheung, Yiu: Metamorphic Testing (1998); Pebble's `metamorphic` package (options, operation logs).
 
 use super::case::{EngineOptions, Op, Step, Workload};
-use super::generate;
-use super::shared::{Shared, State};
 use super::value::VALUE_BYTES_MIN;
+use super::{Shared, State, generate};
 use crate::check::history::Ending;
 use crate::chooser::Salted;
 use crate::profile::drive;
@@ -175,10 +174,8 @@ impl Difference {
         loop {
             let before = reducer.best.clone();
             parts(before.log.steps.len(), |range| reducer.change(|of| drop(of.log.steps.drain(range))));
-            let mut at = 0;
-            while at < reducer.best.log.steps.len() {
+            for at in 0..reducer.best.log.steps.len() {
                 reducer.each(|of| of.smaller(at));
-                at += 1;
             }
             reducer.each(|of| vec![of.with(|of| of.key_shape = super::value::KeyShape::Short)]);
             reducer.options();

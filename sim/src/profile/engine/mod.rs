@@ -13,7 +13,6 @@
 //! | `copies.rs`, `look.rs` | checkpoints and backups; reading beside the writer |
 //! | `mend.rs` | repairs of damaged checkpoints |
 //! | `meta.rs` | one log under many options |
-//! | `shared.rs` | state that survives an incarnation, beside that of all profiles |
 
 pub mod case;
 mod client;
@@ -23,19 +22,37 @@ mod look;
 mod mend;
 pub mod meta;
 mod process;
-mod shared;
 mod twin;
 pub mod value;
 
-use super::database::{DIR, Database, Kept, state_hash};
+use super::database::Kept;
 use super::focus::{focus, one_of, world};
 use super::{Run, Workload, drive, shared as common};
 use crate::case::Case;
-use crate::check::history::{History, Time};
-use crate::check::secrets;
-use crate::{Harness, Rate, SimEnv, Violation, roll};
-use shared::{Own, Shared, State};
+use crate::{Rate, roll};
 use std::collections::BTreeSet;
+
+/// The plan and the state of a run.
+type Shared = common::Shared<Subject>;
+/// The mutable state of a run.
+type State = common::State<Subject>;
+
+/// The mutable state of the engine's runs only.
+#[derive(Default)]
+struct Own {
+    /// The state that every database has.
+    kept: Kept,
+    /// Checkpoints and backups that were not judged yet.
+    copies: Vec<copies::Copy>,
+    /// The repair that is being judged.
+    trial: Option<mend::Trial>,
+    /// Whether a backup was ever begun.
+    backups: bool,
+    /// Whether backups before the newest may have been removed.
+    purged: bool,
+    /// The clients' answers, if they are compared with another run.
+    answers: Option<Vec<String>>,
+}
 
 /// Builds the case of `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
@@ -68,61 +85,3 @@ pub fn run(case: &Case) -> Run {
 
 /// The database.
 enum Subject {}
-
-impl common::Subject for Subject {
-    type Workload = case::Workload;
-    type History = History;
-    type Fixed = value::Keys;
-    type Own = Own;
-
-    const NAME: &'static str = "database";
-    const OPENINGS_MAX: u32 = 4;
-
-    fn begin(workload: &case::Workload) -> (value::Keys, History, Own) {
-        let mut history = History::default();
-        history.fading.filtered = workload.options.filter;
-        (workload.keys(), history, Own::default())
-    }
-
-    fn tick(history: &mut History) -> Time {
-        history.tick()
-    }
-
-    fn complained(state: &mut State, error: &aidb::Error) {
-        state.own.kept.complained(&mut state.history, error);
-    }
-
-    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-        process::serve_once(env, shared)
-    }
-
-    fn same_process(state: &State) -> bool {
-        state.history.commits.len().is_multiple_of(2)
-    }
-
-    fn finish(env: &SimEnv, shared: &Shared) {
-        process::finish(env, shared);
-    }
-
-    fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
-        state.own.kept.survived(harness)
-    }
-
-    fn look_at_files(harness: &mut Harness, shared: &Shared) {
-        shared.scrub(harness);
-        let options = &shared.plan().workload.options;
-        if let Err(message) = secrets::check(&harness.files(), DIR, matches!(options.encryption, 1 | 2)) {
-            harness.violation("secrets", message);
-        }
-    }
-
-    fn state_hash(state: &State) -> u64 {
-        state_hash(&state.history)
-    }
-}
-
-impl Database for Subject {
-    fn kept(own: &mut Own) -> &mut Kept {
-        &mut own.kept
-    }
-}

@@ -1,46 +1,99 @@
 //! The process under test: opens the database, has its recovery judged, serves its clients, and closes.
 //!
-//! [`serve_once`] is one opening by a process, [`finish`] is the last one, without faults. Both run in fibers.
+//! `serve_once` is one opening by a process, `finish` is the last one, without faults. Both run in fibers.
 
+use super::case::Workload;
 use super::client::Client;
-use super::copies;
-use super::meta;
-use super::shared::Shared;
 use super::twin::{Change, Opened};
-use crate::SimEnv;
+use super::value::Keys;
+use super::{Own, Shared, State, Subject, common, copies, meta};
 use crate::check::durability::Content;
+use crate::check::history::{History, Time};
+use crate::check::secrets;
+use crate::profile::database::{DIR, Database, Kept, state_hash};
+use crate::{Harness, SimEnv, Violation};
 use aidb::env::Env;
 use std::time::Duration;
 
 /// Longest wait for a listener, in milliseconds.
 const LOOKS_MAX: u32 = 10_000;
 
-/// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
-pub(super) fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-    let Some(opened) = open(env, shared) else { return true };
-    if !establish(env, shared, &opened) {
-        leave(env, shared, opened, false);
-        return true;
+impl common::Subject for Subject {
+    type Workload = Workload;
+    type History = History;
+    type Fixed = Keys;
+    type Own = Own;
+
+    const NAME: &'static str = "database";
+    const OPENINGS_MAX: u32 = 4;
+
+    fn begin(workload: &Workload) -> (Keys, History, Own) {
+        let mut history = History::default();
+        history.fading.filtered = workload.options.filter;
+        (workload.keys(), history, Own::default())
     }
-    let client = || Client::new(env.clone(), opened.clone(), shared.clone());
-    shared.run_clients(env, client, Client::step);
-    if shared.failed() {
-        return true;
+
+    fn tick(history: &mut History) -> Time {
+        history.tick()
     }
-    shared.end_opening(|close| leave(env, shared, opened, close))
+
+    fn complained(state: &mut State, error: &aidb::Error) {
+        state.own.kept.complained(&mut state.history, error);
+    }
+
+    /// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
+    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
+        let Some(opened) = open(env, shared) else { return true };
+        if !establish(env, shared, &opened) {
+            leave(env, shared, opened, false);
+            return true;
+        }
+        let client = || Client::new(env.clone(), opened.clone(), shared.clone());
+        shared.run_clients(env, client, Client::step);
+        if shared.failed() {
+            return true;
+        }
+        shared.end_opening(|close| leave(env, shared, opened, close))
+    }
+
+    fn same_process(state: &State) -> bool {
+        state.history.commits.len().is_multiple_of(2)
+    }
+
+    /// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
+    fn finish(env: &SimEnv, shared: &Shared) {
+        let Some(opened) = open(env, shared) else { return };
+        if !establish(env, shared, &opened) {
+            return leave(env, shared, opened, true);
+        }
+        let engine = opened.engine.clone();
+        shared.finish(&engine, opened.batch([Change::Delete(shared.keys().bytes(0))]));
+        shared.with(|state| meta::note(state, || "the end".into()));
+        drop(engine);
+        leave(env, shared, opened, true);
+    }
+
+    fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
+        state.own.kept.survived(harness)
+    }
+
+    fn look_at_files(harness: &mut Harness, shared: &Shared) {
+        shared.scrub(harness);
+        let options = &shared.plan().workload.options;
+        if let Err(message) = secrets::check(&harness.files(), DIR, matches!(options.encryption, 1 | 2)) {
+            harness.violation("secrets", message);
+        }
+    }
+
+    fn state_hash(state: &State) -> u64 {
+        state_hash(&state.history)
+    }
 }
 
-/// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
-pub(super) fn finish(env: &SimEnv, shared: &Shared) {
-    let Some(opened) = open(env, shared) else { return };
-    if !establish(env, shared, &opened) {
-        return leave(env, shared, opened, true);
+impl Database for Subject {
+    fn kept(own: &mut Own) -> &mut Kept {
+        &mut own.kept
     }
-    let engine = opened.engine.clone();
-    shared.finish(&engine, opened.batch([Change::Delete(shared.keys().bytes(0))]));
-    shared.with(|state| meta::note(state, || "the end".into()));
-    drop(engine);
-    leave(env, shared, opened, true);
 }
 
 /// Closes or drops the database. After a close it waits until the listener has the last event, and checks all events.

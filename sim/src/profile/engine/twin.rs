@@ -8,7 +8,7 @@ use super::value::StepId;
 use crate::SimEnv;
 use crate::check::events::Told;
 use crate::profile::database::DIR;
-use aidb::lsm::{DbIterator, Engine, Keyspace, KeyspaceOptions, Options, Snapshot, Value, WriteBatch};
+use aidb::lsm::{DbIterator, Engine, Keyspace, Options, Snapshot, Value, WriteBatch};
 use std::ops::Bound;
 use std::path::Path;
 use std::time::Duration;
@@ -53,13 +53,7 @@ impl Opened {
 
     fn open_with(env: &SimEnv, options: &EngineOptions, dir: &Path, own: Options) -> aidb::Result<Opened> {
         let engine = Engine::open_in(env.clone(), dir, own)?;
-        let twin = match options.twin_memtable_bytes {
-            0 => None,
-            bytes => {
-                let own = KeyspaceOptions { memtable_bytes: Some(bytes), ..KeyspaceOptions::default() };
-                Some(engine.keyspace("twin", own)?)
-            }
-        };
+        let twin = options.twin().map(|own| engine.keyspace("twin", own)).transpose()?;
         Ok(Opened { engine, twin, told: None })
     }
 

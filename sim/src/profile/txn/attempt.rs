@@ -46,6 +46,22 @@ struct LockedRead {
     sight: Sight,
 }
 
+/// The reads and writes of an attempt so far.
+#[derive(Default)]
+struct Accesses {
+    /// Its writes, in order.
+    own: Vec<(KeyId, Option<Stamp>)>,
+    /// For each range delete, its part of these writes.
+    ranges: Vec<Range<usize>>,
+    savepoints: Vec<Mark>,
+    reads: Vec<Sight>,
+    locked: Vec<LockedRead>,
+    /// Every range that it read without a lock.
+    asked: Vec<(KeyId, KeyId)>,
+    /// The results of its reads of all keys, if only the commit shows whether they are consistent.
+    whole: Vec<Vec<(KeyId, Stamp)>>,
+}
+
 /// A running transaction.
 pub(super) struct Attempt<'a> {
     env: &'a SimEnv,
@@ -59,17 +75,7 @@ pub(super) struct Attempt<'a> {
     begun: Time,
     /// The view of its snapshot.
     view: usize,
-    /// Its writes, in order.
-    own: Vec<(KeyId, Option<Stamp>)>,
-    /// For each range delete, its part of these writes.
-    ranges: Vec<Range<usize>>,
-    savepoints: Vec<Mark>,
-    reads: Vec<Sight>,
-    locked: Vec<LockedRead>,
-    /// Every range that it read without a lock.
-    asked: Vec<(KeyId, KeyId)>,
-    /// The results of its reads of all keys, if only the commit shows whether they are consistent.
-    whole: Vec<Vec<(KeyId, Stamp)>>,
+    did: Accesses,
     /// The number of values that the step has written so far, in all attempts.
     written: &'a mut u32,
 }
@@ -93,27 +99,8 @@ impl<'a> Attempt<'a> {
             state.own.begun += 1;
             state.own.begun
         });
-        let (own, ranges, savepoints, reads, asked) = Default::default();
-        let (locked, whole, pessimistic, txn) = (Vec::new(), Vec::new(), options.pessimistic, Some(txn));
-        Attempt {
-            env,
-            opened,
-            shared,
-            id,
-            number,
-            pessimistic,
-            txn,
-            begun,
-            view,
-            own,
-            ranges,
-            savepoints,
-            reads,
-            locked,
-            asked,
-            whole,
-            written,
-        }
+        let (pessimistic, did) = (options.pessimistic, Accesses::default());
+        Attempt { env, opened, shared, id, number, pessimistic, txn: Some(txn), begun, view, did, written }
     }
 
     pub(super) fn act(&mut self, act: &Act) -> Result<(), Over> {
@@ -185,10 +172,7 @@ impl<'a> Attempt<'a> {
         let asks = self.pessimistic && held < Some(mode);
         if asks {
             let now_ns = self.env.now().0;
-            self.shared.with(|state| {
-                let now = state.history.tick();
-                state.own.locks.called(me, key, mode, now, now_ns);
-            });
+            self.shared.with(|state| state.own.locks.called(me, key, mode, state.history.tick(), now_ns));
         }
         let done = call(self.txn.as_mut().expect("it is under way"));
         if asks {
@@ -199,10 +183,7 @@ impl<'a> Attempt<'a> {
                 Err(_) => Answer::Failed,
             };
             let now_ns = self.env.now().0;
-            let judged = self.shared.with(|state| {
-                let now = state.history.tick();
-                state.own.locks.answered(me, answer, now, now_ns)
-            });
+            let judged = self.shared.with(|state| state.own.locks.answered(me, answer, state.history.tick(), now_ns));
             if let Err(fault) = judged {
                 let (kind, message) = match fault {
                     Fault::TwoHolders(message) => ("two-holders", message),
@@ -219,8 +200,8 @@ impl<'a> Attempt<'a> {
         let (shared, of) = (self.shared, self.opened.of(key).cloned());
         let bytes = shared.keys().bytes(key);
         let lock = if self.pessimistic { lock } else { Lock::None };
-        let is_own = self.own.iter().any(|(own, _)| *own == key);
-        let was_locked = self.locked.iter().any(|read| read.sight.start == key);
+        let is_own = self.did.own.iter().any(|(own, _)| *own == key);
+        let was_locked = self.did.locked.iter().any(|read| read.sight.start == key);
         let newest = !is_own && (lock != Lock::None || was_locked);
         let called = shared.tick();
         let value = match (lock, &of) {
@@ -241,9 +222,9 @@ impl<'a> Attempt<'a> {
         if newest {
             let view = shared.view(self.id, called, None);
             shared.saw(view, [sight.clone()]);
-            self.locked.push(LockedRead { called, sight });
+            self.did.locked.push(LockedRead { called, sight });
         } else {
-            self.asked.push((key, key + 1));
+            self.did.asked.push((key, key + 1));
             self.saw(sight);
         }
         Ok(stamp)
@@ -255,7 +236,7 @@ impl<'a> Attempt<'a> {
 
     /// Iterates over a range in one keyspace; returns the entries it saw.
     fn walk(&mut self, scan: &Scan, part: (KeyId, KeyId)) -> Vec<Sight> {
-        self.asked.push(part);
+        self.did.asked.push(part);
         let iterator = self.opened.seen_by(self.shared, self.under_way(), part);
         let sights = Walker { env: self.env, shared: self.shared, id: self.id, scan, range: part }.walk(iterator);
         for sight in &sights {
@@ -275,7 +256,7 @@ impl<'a> Attempt<'a> {
         if range == (0, self.shared.keys().count()) {
             // Reads under locks may be newer than the snapshot, until the commit confirms that they are equal.
             match self.pessimistic {
-                true => self.whole.push(all.clone()),
+                true => self.did.whole.push(all.clone()),
                 false => self.shared.balanced(|| format!("the transaction of step {}", self.id), all.iter().copied()),
             }
         }
@@ -284,7 +265,7 @@ impl<'a> Attempt<'a> {
 
     /// Records a read: reads of own writes are judged, the rest is stored.
     fn saw(&mut self, sight: Sight) {
-        let own: BTreeMap<KeyId, Option<Stamp>> = self.own.iter().copied().collect();
+        let own: BTreeMap<KeyId, Option<Stamp>> = self.did.own.iter().copied().collect();
         let mut start = sight.start;
         let mut others = Vec::new();
         for (key, written) in own.range(sight.start..sight.end.max(sight.start)) {
@@ -301,7 +282,7 @@ impl<'a> Attempt<'a> {
         for (start, end) in others.into_iter().filter(|(start, end)| start < end) {
             let found = sight.found.iter().filter(|(key, _)| (start..end).contains(key)).copied().collect();
             let sight = Sight { start, end, found };
-            self.reads.push(sight.clone());
+            self.did.reads.push(sight.clone());
             self.shared.saw(self.view, [sight]);
         }
     }
@@ -321,7 +302,7 @@ impl<'a> Attempt<'a> {
             return self.write(key, None);
         }
         self.write(key, Some(VALUE_BYTES_MIN))?;
-        if let Some((key, Some(stamp))) = self.own.last().copied() {
+        if let Some((key, Some(stamp))) = self.did.own.last().copied() {
             self.shared.with(|state| _ = state.own.amounts.insert((key, stamp), amount));
         }
         Ok(())
@@ -340,7 +321,7 @@ impl<'a> Attempt<'a> {
             (Some(of), None) => txn.delete_in(&of, name),
         });
         done.map_err(|error| self.failed("write", &error))?;
-        self.own.push((key, stamp));
+        self.did.own.push((key, stamp));
         Ok(())
     }
 
@@ -354,48 +335,45 @@ impl<'a> Attempt<'a> {
                 Some(of) => txn.delete_range_in::<&[u8]>(of, bounds),
             };
             done.map_err(|error| self.failed("delete_range", &error))?;
-            let first = self.own.len();
-            self.own.extend((part.0..part.1).map(|key| (key, None)));
-            self.ranges.push(first..self.own.len());
+            let first = self.did.own.len();
+            self.did.own.extend((part.0..part.1).map(|key| (key, None)));
+            self.did.ranges.push(first..self.did.own.len());
         }
         Ok(())
     }
 
     /// Returns the number of operations of its commit: each range delete, and each key whose last write is no range delete.
     fn operations(&self) -> u64 {
-        let last: BTreeMap<KeyId, usize> = self.own.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
-        let by_range = |at: &usize| self.ranges.iter().any(|range| range.contains(at));
-        (self.ranges.len() + last.values().filter(|at| !by_range(at)).count()) as u64
+        let last: BTreeMap<KeyId, usize> = self.did.own.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
+        let by_range = |at: &usize| self.did.ranges.iter().any(|range| range.contains(at));
+        (self.did.ranges.len() + last.values().filter(|at| !by_range(at)).count()) as u64
     }
 
     fn set_savepoint(&mut self) {
         let savepoint = self.txn.as_mut().expect("it is under way").savepoint();
         let held = self.shared.with(|state| state.own.locks.held(self.number));
-        let (own, locked) = (self.own.len(), self.locked.len());
-        self.savepoints.push(Mark { savepoint, own, locked, held });
+        let (own, locked) = (self.did.own.len(), self.did.locked.len());
+        self.did.savepoints.push(Mark { savepoint, own, locked, held });
     }
 
     fn roll_back(&mut self, to: u8) -> Result<(), Over> {
-        let Some(at) = self.savepoints.len().checked_sub(1 + usize::from(to)) else { return Ok(()) };
-        self.savepoints.truncate(at + 1);
-        let mark = &self.savepoints[at];
+        let Some(at) = self.did.savepoints.len().checked_sub(1 + usize::from(to)) else { return Ok(()) };
+        self.did.savepoints.truncate(at + 1);
+        let mark = &self.did.savepoints[at];
         let (savepoint, own, locked) = (mark.savepoint, mark.own, mark.locked);
         self.shared.with(|state| state.own.locks.letting_go(self.number, &mark.held));
         let done = self.txn.as_mut().expect("it is under way").rollback_to(savepoint);
         self.release();
         done.map_err(|error| self.failed("rollback_to", &error))?;
-        self.own.truncate(own);
-        self.ranges.retain(|range| range.end <= own);
-        self.locked.truncate(locked);
-        self.whole.clear();
+        self.did.own.truncate(own);
+        self.did.ranges.retain(|range| range.end <= own);
+        self.did.locked.truncate(locked);
+        self.did.whole.clear();
         Ok(())
     }
 
     fn release(&self) {
-        self.shared.with(|state| {
-            let now = state.history.tick();
-            state.own.locks.release(self.number, now);
-        });
+        self.shared.with(|state| state.own.locks.release(self.number, state.history.tick()));
     }
 
     /// Ends the transaction with `how`.
@@ -414,10 +392,10 @@ impl<'a> Attempt<'a> {
     /// Commits.
     pub(super) fn commit(mut self, level: Level) -> Result<(), Over> {
         let (shared, id, begun) = (self.shared, self.id, self.begun);
-        let (operations, has_ranges) = (self.operations(), !self.ranges.is_empty());
-        let writes: BTreeMap<KeyId, Option<Stamp>> = self.own.drain(..).collect();
-        let mut reads = std::mem::take(&mut self.reads);
-        reads.extend(self.locked.iter().map(|read| read.sight.clone()));
+        let (operations, has_ranges) = (self.operations(), !self.did.ranges.is_empty());
+        let writes: BTreeMap<KeyId, Option<Stamp>> = self.did.own.drain(..).collect();
+        let mut reads = std::mem::take(&mut self.did.reads);
+        reads.extend(self.did.locked.iter().map(|read| read.sight.clone()));
         let index = (!writes.is_empty())
             .then(|| shared.commit_called(id, writes.into_iter().collect(), operations, level.promise()));
         if let Some(index) = index {
@@ -449,7 +427,7 @@ impl<'a> Attempt<'a> {
                 return Err(Over::Failed);
             }
         }
-        for found in self.whole.drain(..) {
+        for found in self.did.whole.drain(..) {
             shared.balanced(|| format!("the transaction of step {id}"), found);
         }
         Ok(())
@@ -458,18 +436,18 @@ impl<'a> Attempt<'a> {
     /// Searches for the cause of a conflict.
     fn explain(&self, error: &aidb::Error) {
         let has_cause = self.shared.with(|state| {
-            let asked = |key: KeyId| self.asked.iter().any(|(start, end)| (*start..*end).contains(&key));
+            let asked = |key: KeyId| self.did.asked.iter().any(|(start, end)| (*start..*end).contains(&key));
             let written = since(state, self.begun).flat_map(|(_, commit)| &commit.writes);
             let by_others = written.map(|(key, _)| *key).any(asked);
             let heedless = |read: &LockedRead| {
                 let unlocked = since(state, read.called).filter(|(at, _)| !state.own.locked.contains(at));
                 unlocked.flat_map(|(_, commit)| &commit.writes).any(|(key, _)| *key == read.sight.start)
             };
-            by_others || self.locked.iter().any(heedless)
+            by_others || self.did.locked.iter().any(heedless)
         });
         if !has_cause {
-            let asked = &self.asked;
-            let locked: Vec<KeyId> = self.locked.iter().map(|read| read.sight.start).collect();
+            let asked = &self.did.asked;
+            let locked: Vec<KeyId> = self.did.locked.iter().map(|read| read.sight.start).collect();
             let message =
                 format!("step {} asked for {asked:?}, locked {locked:?}, and nobody explains: {error}", self.id);
             self.shared.fail("conflict-without-cause", message);

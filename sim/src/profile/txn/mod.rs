@@ -23,16 +23,13 @@ mod generate;
 mod opened;
 mod process;
 
-use super::database::{Database, Kept, state_hash};
-use super::engine::value::Keys;
+use super::database::Kept;
 use super::focus::{focus, world};
 use super::{Run, Workload, drive, shared as common};
 use crate::case::Case;
 use crate::check::bank::Amounts;
-use crate::check::history::{History, Time};
 use crate::check::locks::Locks;
 use crate::check::txn_history::Txn;
-use crate::{Harness, SimEnv, Violation};
 use counter::Counted;
 use std::collections::BTreeSet;
 
@@ -73,55 +70,3 @@ pub fn run(case: &Case) -> Run {
 
 /// The database and its transactions.
 enum Subject {}
-
-impl common::Subject for Subject {
-    type Workload = case::Workload;
-    type History = History;
-    type Fixed = Keys;
-    type Own = Own;
-
-    const NAME: &'static str = "database";
-    const OPENINGS_MAX: u32 = 4;
-
-    fn begin(workload: &case::Workload) -> (Keys, History, Own) {
-        (workload.keys(), History::default(), Own::default())
-    }
-
-    fn tick(history: &mut History) -> Time {
-        history.tick()
-    }
-
-    fn complained(state: &mut State, error: &aidb::Error) {
-        state.own.kept.complained(&mut state.history, error);
-    }
-
-    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-        process::serve_once(env, shared)
-    }
-
-    fn same_process(state: &State) -> bool {
-        state.history.commits.len().is_multiple_of(2)
-    }
-
-    fn finish(env: &SimEnv, shared: &Shared) {
-        process::finish(env, shared);
-    }
-
-    fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
-        state.own.kept.survived(harness)
-    }
-
-    fn look_at_files(harness: &mut Harness, shared: &Shared) {
-        shared.scrub(harness);
-    }
-
-    fn state_hash(state: &State) -> u64 {
-        state_hash(&state.history)
-    }
-}
-
-impl Database for Subject {
-    fn kept(own: &mut Own) -> &mut Kept {
-        &mut own.kept
-    }
-}

@@ -6,7 +6,7 @@ use crate::SimEnv;
 use crate::profile::database::DIR;
 use crate::profile::engine::value::{KeyId, Keys};
 use crate::profile::walk::bounds;
-use aidb::lsm::{DbIterator, Engine, Keyspace, KeyspaceOptions, Snapshot, Transaction, WriteBatch};
+use aidb::lsm::{DbIterator, Engine, Keyspace, Snapshot, Transaction, WriteBatch};
 
 /// The open database of a process.
 #[derive(Clone)]
@@ -21,13 +21,7 @@ pub(super) struct Opened {
 impl Opened {
     pub(super) fn open(env: &SimEnv, workload: &Workload) -> aidb::Result<Opened> {
         let engine = Engine::open_in(env.clone(), DIR, workload.options.opened(0, env.incarnation()))?;
-        let second = match workload.options.twin_memtable_bytes {
-            0 => None,
-            bytes => {
-                let own = KeyspaceOptions { memtable_bytes: Some(bytes), ..KeyspaceOptions::default() };
-                Some(engine.keyspace("second", own)?)
-            }
-        };
+        let second = workload.options.twin().map(|own| engine.keyspace("second", own)).transpose()?;
         Ok(Opened { engine, second, border: workload.border(), counter: None })
     }
 

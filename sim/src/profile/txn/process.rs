@@ -1,45 +1,93 @@
 //! The process under test: opens the database, has its recovery judged, serves its clients, and closes.
 
+use super::case::Workload;
 use super::client::Client;
 use super::opened::Opened;
-use super::{Shared, counter};
+use super::{Own, Shared, State, Subject, common, counter};
 use crate::check::durability::Content;
+use crate::check::history::{History, Time};
 use crate::check::locks::Locks;
 use crate::check::{bank, cycles, serial};
-use crate::{SimEnv, Violation};
+use crate::profile::database::{Database, Kept, state_hash};
+use crate::profile::engine::value::Keys;
+use crate::{Harness, SimEnv, Violation};
 use aidb::lsm::{TransactionOptions, WriteBatch};
 use std::time::Duration;
 
-/// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
-pub(super) fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-    let Some(mut opened) = open(env, shared) else { return true };
-    if !establish(env, shared, &opened) {
-        shared.leave(opened.engine, false);
-        return true;
+impl common::Subject for Subject {
+    type Workload = Workload;
+    type History = History;
+    type Fixed = Keys;
+    type Own = Own;
+
+    const NAME: &'static str = "database";
+    const OPENINGS_MAX: u32 = 4;
+
+    fn begin(workload: &Workload) -> (Keys, History, Own) {
+        (workload.keys(), History::default(), Own::default())
     }
-    opened.counter = counter::open(env, shared);
-    let client = || Client { env: env.clone(), opened: opened.clone(), shared: shared.clone() };
-    shared.run_clients(env, client, |client, id, op| client.step(id, op));
-    if shared.failed() {
-        return true;
+
+    fn tick(history: &mut History) -> Time {
+        history.tick()
     }
-    nothing_is_locked(shared, &opened);
-    shared.end_opening(|close| drop(shared.leave(opened.engine, close)))
+
+    fn complained(state: &mut State, error: &aidb::Error) {
+        state.own.kept.complained(&mut state.history, error);
+    }
+
+    /// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
+    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
+        let Some(mut opened) = open(env, shared) else { return true };
+        if !establish(env, shared, &opened) {
+            shared.leave(opened.engine, false);
+            return true;
+        }
+        opened.counter = counter::open(env, shared);
+        let client = || Client { env: env.clone(), opened: opened.clone(), shared: shared.clone() };
+        shared.run_clients(env, client, |client, id, op| client.step(id, op));
+        if shared.failed() {
+            return true;
+        }
+        nothing_is_locked(shared, &opened);
+        shared.end_opening(|close| drop(shared.leave(opened.engine, close)))
+    }
+
+    fn same_process(state: &State) -> bool {
+        state.history.commits.len().is_multiple_of(2)
+    }
+
+    /// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
+    fn finish(env: &SimEnv, shared: &Shared) {
+        let Some(opened) = open(env, shared) else { return };
+        if !establish(env, shared, &opened) {
+            shared.leave(opened.engine, true);
+            return;
+        }
+        drop(counter::open(env, shared));
+        let engine = opened.engine.clone();
+        let mut batch = WriteBatch::new();
+        opened.push(&mut batch, shared.keys(), 0, None);
+        shared.finish(&engine, batch);
+        shared.leave(engine, true);
+    }
+
+    fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
+        state.own.kept.survived(harness)
+    }
+
+    fn look_at_files(harness: &mut Harness, shared: &Shared) {
+        shared.scrub(harness);
+    }
+
+    fn state_hash(state: &State) -> u64 {
+        state_hash(&state.history)
+    }
 }
 
-/// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
-pub(super) fn finish(env: &SimEnv, shared: &Shared) {
-    let Some(opened) = open(env, shared) else { return };
-    if !establish(env, shared, &opened) {
-        shared.leave(opened.engine, true);
-        return;
+impl Database for Subject {
+    fn kept(own: &mut Own) -> &mut Kept {
+        &mut own.kept
     }
-    drop(counter::open(env, shared));
-    let engine = opened.engine.clone();
-    let mut batch = WriteBatch::new();
-    opened.push(&mut batch, shared.keys(), 0, None);
-    shared.finish(&engine, batch);
-    shared.leave(engine, true);
 }
 
 /// Opens the database. Errors are recorded, and transient ones retried.
