@@ -69,20 +69,20 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
     let mut known = BTreeMap::new();
     let mut answered: BTreeMap<StepId, (u64, u32)> = BTreeMap::new();
     for got in &recovered.records {
-        if got.id < history.first_min {
+        let stamp = if got.id < history.first_min {
             // It was truncated once, and returned with the loss of the manifest. Its stamp is forgotten, but the record itself contains it.
             let none = Stamp { step: StepId::MAX, index: 0, bytes: 0 };
             let stamp = decode(&got.bytes).unwrap_or(none);
             if encode(stamp) != got.bytes {
                 return Err(Fault::Wrong(format!("id {} was truncated and is back as something else", got.id)));
             }
-            known.insert(got.id, Known { stamp, lsn: got.lsn, ts: got.ts, tag: got.tag });
-            continue;
-        }
-        history.judge(got).map_err(Fault::Wrong)?;
-        let stamp = match history.known.get(&got.id) {
-            Some(known) => known.stamp,
-            None => unanswered(history, got, &mut answered).map_err(Fault::Wrong)?,
+            stamp
+        } else {
+            history.judge(got).map_err(Fault::Wrong)?;
+            match history.known.get(&got.id) {
+                Some(known) => known.stamp,
+                None => unanswered(history, got, &mut answered).map_err(Fault::Wrong)?,
+            }
         };
         known.insert(got.id, Known { stamp, lsn: got.lsn, ts: got.ts, tag: got.tag });
     }

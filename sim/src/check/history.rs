@@ -186,7 +186,7 @@ impl Fading {
 
     /// Returns whether a reader between `moments` may find or miss `stamp`, the newest value of `key`.
     pub fn may(&self, key: KeyId, stamp: Stamp, moments: (u64, u64)) -> May {
-        let filtered = self.filtered && is_filtered(stamp);
+        let filtered = self.filtered && filtered_step(stamp.step);
         match self.expiries.get(&(key, stamp.step)).filter(|_| !stamp.is_merged()) {
             None => May { there: true, absent: filtered },
             Some((from, to)) => May { there: *to > moments.0, absent: filtered || *from <= moments.1 },
@@ -207,11 +207,6 @@ impl Fading {
             (None, None) => true,
         }
     }
-}
-
-/// Whether a filter removes a value.
-fn is_filtered(stamp: Stamp) -> bool {
-    filtered_step(stamp.step)
 }
 
 impl History {

@@ -196,10 +196,8 @@ impl<'a> Model<'a> {
 
     /// Checks that the entries of one sight ascend and lie within it.
     fn order(&self, view: &View, sight: &Sight) -> Result<(), Fault> {
-        for pair in sight.found.windows(2) {
-            if pair[0].0 >= pair[1].0 {
-                return Err(self.fault(view, pair[1].0, &format!("the iterator gave it after key {}", pair[0].0)));
-            }
+        if let Some(pair) = sight.found.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+            return Err(self.fault(view, pair[1].0, &format!("the iterator gave it after key {}", pair[0].0)));
         }
         match sight.found.iter().find(|(key, _)| *key < sight.start || *key >= sight.end) {
             Some((key, _)) => Err(self.fault(view, *key, "it lies outside the range asked for")),

@@ -180,7 +180,6 @@ impl Lost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
 
     #[test]
     fn a_node_with_a_new_disk_votes_when_its_log_has_a_later_term() {
@@ -216,35 +215,14 @@ mod tests {
         };
         let durable = Durable([(GroupId(2), kept)].into());
         let says = |kind, to, term, index, refuses| {
-            let (from, to) = (NodeId(1), NodeId(to));
-            let (log_term, commit, commit_term, refusal_hint, snapshot_min) = Default::default();
-            let (context, entries, data) = (Bytes::new(), Vec::new(), Bytes::new());
-            let message = Message {
-                kind,
-                from,
-                to,
-                term,
-                refuses,
-                index,
-                log_term,
-                commit,
-                commit_term,
-                refusal_hint,
-                snapshot_min,
-                context,
-                entries,
-                data,
-            };
+            let message = Message { index, refuses, ..Message::new(kind, NodeId(1), NodeId(to), term) };
             durable.covers(GroupId(2), &message).is_ok()
         };
-        assert!(
-            says(MessageKind::RequestVoteReply, 2, 4, 0, false) && !says(MessageKind::RequestVoteReply, 3, 4, 0, false)
-        );
+        assert!(says(MessageKind::RequestVoteReply, 2, 4, 0, false));
+        assert!(!says(MessageKind::RequestVoteReply, 3, 4, 0, false));
         assert!(says(MessageKind::RequestVoteReply, 3, 4, 0, true) && !says(MessageKind::RequestVote, 3, 5, 0, false));
-        assert!(
-            says(MessageKind::AppendEntriesReply, 2, 4, 9, false)
-                && !says(MessageKind::AppendEntriesReply, 2, 4, 10, false)
-        );
+        assert!(says(MessageKind::AppendEntriesReply, 2, 4, 9, false));
+        assert!(!says(MessageKind::AppendEntriesReply, 2, 4, 10, false));
         assert!(says(MessageKind::AppendEntriesReply, 2, 3, 10, false), "a later leader has replaced it");
         assert!(says(MessageKind::AppendEntriesReply, 2, 4, 10, true) && says(MessageKind::PreVote, 2, 5, 0, false));
     }

@@ -70,8 +70,6 @@ struct Oracle {
     closed: bool,
     /// A violation, unless the disk was damaged at rest; only the body of the run knows.
     unless_damaged: Option<String>,
-    /// The log refused to open because of damage, so there is nothing more to judge.
-    refused: bool,
 }
 
 /// The payload of `number`.
@@ -88,10 +86,8 @@ fn number_of(payload: &[u8]) -> Option<u64> {
 
 /// Judges the frames of a recovery; returns a description of the first violation.
 fn judge(oracle: &Oracle, found: &[(u64, u64, u64)], damaged: bool, closed: bool) -> Option<String> {
-    for pair in found.windows(2) {
-        if pair[0].1 > pair[1].0 {
-            return Some(format!("frames overlap: {pair:?}"));
-        }
+    if let Some(pair) = found.windows(2).find(|pair| pair[0].1 > pair[1].0) {
+        return Some(format!("frames overlap: {pair:?}"));
     }
     for (_, end, number) in found {
         match oracle.issued.get(end) {
@@ -112,10 +108,8 @@ fn judge(oracle: &Oracle, found: &[(u64, u64, u64)], damaged: bool, closed: bool
         (true, false) => 0,
     };
     let mut lost = oracle.issued.range(last + 1..).map(|(end, _)| *end);
-    if let Some(lost) = lost.find(|end| *end > oracle.dropped && *end <= promised) {
-        return Some(format!("the frame that ends at {lost} was acknowledged and is lost; the log ends at {last}"));
-    }
-    None
+    let lost = lost.find(|end| *end > oracle.dropped && *end <= promised)?;
+    Some(format!("the frame that ends at {lost} was acknowledged and is lost; the log ends at {last}"))
 }
 
 /// Replaces the oracle's content by the frames of a recovery.
@@ -143,13 +137,17 @@ fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     if let Some(lsn) = wrong {
         env.violation("value", format!("the payload of the frame at {lsn} is not what was appended"));
     }
-    let log = match opened {
-        Ok((log, report)) => {
-            assert!(report.unknown.is_empty() && report.frames == found.len() as u64);
-            log
+    let (log, report) = match opened {
+        Ok(opened) => opened,
+        // The log refuses to open because of damage, so there is nothing more to judge.
+        Err(error) if matches!(error.kind(), ErrorKind::Corruption { .. }) => {
+            oracle.borrow_mut().unless_damaged = Some(format!("nothing is damaged: {error}"));
+            return;
         }
-        Err(error) => return refused(env, oracle, &error, last),
+        Err(error) if last => env.violation("refused", format!("the disk is well: {error}")),
+        Err(_) => return,
     };
+    assert!(report.unknown.is_empty() && report.frames == found.len() as u64);
     let verdict = |damaged| judge(&oracle.borrow(), &found, damaged, closed);
     if let Some(violation) = verdict(true) {
         env.violation("durability", violation);
@@ -180,36 +178,17 @@ fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     }
 }
 
-fn refused(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, error: &Error, last: bool) {
-    match error.kind() {
-        ErrorKind::Corruption { .. } => {
-            let mut oracle = oracle.borrow_mut();
-            oracle.refused = true;
-            oracle.unless_damaged = Some(format!("nothing is damaged: {error}"));
-        }
-        _ if last => env.violation("refused", format!("the disk is well: {error}")),
-        _ => {}
-    }
-}
-
 fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan: Plan) -> Result<(), Error> {
     for _ in 0..plan.steps {
-        let number = {
-            let mut oracle = oracle.borrow_mut();
-            oracle.next += 1;
-            let number = oracle.next;
-            oracle.in_flight.insert(number);
-            number
-        };
+        oracle.borrow_mut().next += 1;
+        let number = oracle.borrow().next;
+        oracle.borrow_mut().in_flight.insert(number);
         let bytes = payload(number, plan.payload_max);
         let (head, tail) = bytes.split_at(8);
         let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(number), tag: 0, parts: &[head, tail] };
         let end = log.append(&append)?.end;
-        {
-            let mut oracle = oracle.borrow_mut();
-            oracle.in_flight.remove(&number);
-            oracle.issued.insert(end.0, number);
-        }
+        oracle.borrow_mut().in_flight.remove(&number);
+        oracle.borrow_mut().issued.insert(end.0, number);
         match env.below(8) {
             0..=3 => {
                 log.sync_to(end)?;
@@ -257,7 +236,7 @@ fn drive(harness: &mut Harness, plan: Plan) {
             }
             return;
         }
-        if matches!(exit, Exit::Violated) || oracle.borrow().refused {
+        if matches!(exit, Exit::Violated) {
             return;
         }
         // Data of a failed sync may also leave the page cache.

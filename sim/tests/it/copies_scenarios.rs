@@ -7,7 +7,7 @@ use aidb::backup::{list_in, purge_in, restore_in, verify_in};
 use aidb::base::{ErrorKind, Result};
 use aidb::env::{Disk, Env, EnvJoin};
 use aidb::lsm::{Engine, KeyspaceOptions, Options, WriteBatch};
-use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told};
+use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, told};
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimEnv, run};
 use std::cell::RefCell;
@@ -150,9 +150,7 @@ fn a_life_with_backups(harness: &mut Harness) -> Rc<Backups> {
             db.close()?;
         }
         // From here on only the newest backup counts.
-        let newest = backups.0.borrow().last().cloned();
-        backups.0.borrow_mut().clear();
-        backups.0.borrow_mut().extend(newest);
+        backups.0.borrow_mut().drain(..2);
         purge_in(env, BACKUPS, 1)
     })
 }
@@ -212,14 +210,14 @@ fn a_restore_cut_short_anywhere_is_no_database_or_refused_or_whole() {
 #[test]
 fn a_flipped_bit_in_a_backup_is_named() {
     told(Vec::new(), |harness| {
-        let (_, made) = process(harness, |env| {
+        let made = finished(harness, |env| {
             let db = life(env, 0)?;
             db.backup(BACKUPS)?;
             put(&db, "only in the log", "again")?;
             db.backup(BACKUPS)?;
             db.close()
         });
-        assert!(matches!(made, Some(Ok(()))));
+        made.expect("nothing fails");
         let log = files(harness, "/backups/logs", "000001.log").remove(0);
         flip(harness, &log, 40);
         healed(harness, move |env| {

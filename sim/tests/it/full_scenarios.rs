@@ -35,8 +35,8 @@ fn open_log(env: &SimEnv, segment_bytes: u64) -> Result<(Log<SimEnv>, Vec<u8>)> 
     Ok((log, found))
 }
 
-fn record(parts: &[&[u8]], act: impl FnOnce(&Append<'_>)) {
-    act(&Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts });
+fn record<'a>(parts: &'a [&'a [u8]]) -> Append<'a> {
+    Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts }
 }
 
 /// Appends records one by one until the process ends. Refused records must be absent afterwards.
@@ -46,10 +46,10 @@ fn refused_records(config: &WorldConfig) -> Outcome {
             let Ok((log, _)) = open_log(env, 8 << 10) else { return };
             for number in 1..20 {
                 // The record ends with bytes that the file already contains.
-                record(&[&[number; 50], &[0; 30]], |append| match log.append_through(append) {
+                match log.append_through(&record(&[&[number; 50], &[0; 30]])) {
                     Err(error) if *error.kind() == ErrorKind::NoSpace => refused.borrow_mut().push(number),
                     _ => {}
-                });
+                }
             }
         });
         let found = healed(harness, |env| Ok(open_log(env, 8 << 10)?.1));
@@ -91,7 +91,7 @@ fn long_tail(config: &WorldConfig) -> Outcome {
         let synced = noting(harness, |env, synced: &RefCell<Vec<u8>>| {
             let Ok((log, _)) = open_log(env, SEGMENT_BYTES) else { return };
             for number in 1..8 {
-                record(&[&[number; 10_000]], |append| drop(log.append(append)));
+                drop(log.append(&record(&[&[number; 10_000]])));
             }
             if log.sync_to(log.end()).is_ok() {
                 synced.borrow_mut().extend(1..8);
@@ -118,7 +118,7 @@ fn reopened(config: &WorldConfig, opens: u32) -> Outcome {
     run(config, |harness| {
         process(harness, |env| {
             let (log, _) = open_log(env, 8 << 10).expect("the disk is well");
-            (1..4).for_each(|number| record(&[&[number; 1_000]], |append| drop(log.append(append))));
+            (1..4).for_each(|number| drop(log.append(&record(&[&[number; 1_000]]))));
             log.sync_to(log.end()).expect("the disk is well");
         });
         if opens > 0 {

@@ -112,8 +112,6 @@ struct Span {
 /// Writes, damages, repairs under `events`, repairs again without them, and checks the content.
 fn story(case: &'static Case, config: &WorldConfig, span: &mut Span) -> Outcome {
     run(config, |harness| {
-        harness.set_faults(false);
-        harness.set_crashes(false);
         let before = healed(harness, life);
         (case.damage)(harness);
         (span.ios.start, span.ops.start) = (harness.mutating_ios(), harness.disk_ops());

@@ -66,6 +66,18 @@ fn assert_kept(content: &Content, known: &Known) {
     }
 }
 
+/// Puts `value` ten times, closes the database, and flips a bit of its log; returns the damaged file.
+fn damaged_log(harness: &mut Harness, value: &'static [u8], offset: u64) -> PathBuf {
+    process(harness, move |env| {
+        let db = open(env)?;
+        (0..10).try_for_each(|number| db.put(format!("key {number}"), value))?;
+        db.close()
+    });
+    let log = files(harness, "/db/wal", ".log").pop().expect("there is a log");
+    flip(harness, &log, offset);
+    log
+}
+
 /// Creates every kind of file: log records, rolls, flushes, compactions, MANIFEST edits, a second opening.
 fn busy_life(env: &SimEnv, known: &Known) -> Result<()> {
     let db = open(env)?;
@@ -233,13 +245,7 @@ fn garbage_behind_the_last_synced_record_is_not_data() {
 #[test]
 fn a_flipped_byte_in_a_synced_record_is_reported_with_file_and_offset() {
     told(Vec::new(), |harness| {
-        process(harness, |env| {
-            let db = open(env)?;
-            (0..10).try_for_each(|number| db.put(format!("key {number}"), "value"))?;
-            db.close()
-        });
-        let log = files(harness, "/db/wal", ".log").pop().expect("there is a log");
-        flip(harness, &log, 4096 + 60);
+        let log = damaged_log(harness, b"value", 4096 + 60);
         let error = finished(harness, |env| open(env).map(drop)).expect_err("it must not open");
         assert!(error.is_corruption() && error.to_string().contains(&*log.to_string_lossy()), "{error}");
     });
@@ -418,14 +424,9 @@ fn a_snapshot_sees_the_same_forwards_and_backwards_whatever_is_flushed_and_compa
             } else {
                 db.force_compaction()?
             }
-            let mut iterator = snapshot.iter();
-            let mut backwards = Content::new();
-            let mut order = Vec::new();
-            while let Some(entry) = iterator.next_back() {
-                let entry = entry?;
-                order.push(entry.key.clone());
-                backwards.insert(entry.key, entry.value.to_vec());
-            }
+            let (mut iterator, mut order) = (snapshot.iter().rev(), Vec::new());
+            let noted = iterator.by_ref().inspect(|entry| order.extend(entry.iter().map(|entry| entry.key.clone())));
+            let backwards = collected(noted)?;
             assert!(order.is_sorted_by(|a, b| a > b), "round {round}: {order:?}");
             assert_eq!(backwards, before, "backwards in round {round}");
             assert_eq!(collected(snapshot.iter())?, before, "forwards in round {round}");
@@ -461,13 +462,7 @@ fn a_flipped_bit_anywhere_in_a_synced_record_is_reported() {
     // Two frames of 40 bytes and a payload of 48, without unused bytes between them.
     for offset in (4096..4096 + 2 * 88).step_by(3) {
         told(Vec::new(), |harness| {
-            process(harness, |env| {
-                let db = open(env)?;
-                (0..10).try_for_each(|number| db.put(format!("key {number}"), [b'v'; 28]))?;
-                db.close()
-            });
-            let log = files(harness, "/db/wal", ".log").pop().expect("there is a log");
-            flip(harness, &log, offset);
+            damaged_log(harness, &[b'v'; 28], offset);
             let error = finished(harness, |env| open(env).map(drop)).err();
             assert!(error.as_ref().is_some_and(|error| error.is_corruption()), "at {offset}: {error:?}");
         });

@@ -180,17 +180,9 @@ fn range(db: &mut Db, backward: bool, call: Call<'_>) -> Outcome {
     let (start, end) = (bound(&call.args[start], 0)?, bound(&call.args[end], u64::MAX)?);
     let count = option(call, "count")?.unwrap_or(usize::MAX);
     let Some(stream) = db.stream(&call.args[1])? else { return Ok(Reply::Array(Vec::new())) };
-    let mut found: Vec<Reply> = stream
-        .entries
-        .iter()
-        .filter(|(id, _)| (start..=end).contains(id))
-        .map(|(id, fields)| entry(*id, fields))
-        .collect();
-    if backward {
-        found.reverse();
-    }
-    found.truncate(count);
-    Ok(Reply::Array(found))
+    let inside = stream.entries.iter().filter(|(id, _)| (start..=end).contains(id));
+    let found = inside.map(|(id, fields)| entry(*id, fields));
+    Ok(Reply::Array(if backward { found.rev().take(count).collect() } else { found.take(count).collect() }))
 }
 
 /// Returns the keys and ids that follow `STREAMS`.
@@ -312,35 +304,29 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
 }
 
 /// Delivers a pending entry to a claiming consumer, if it has been pending for at least `idle_ms`. Removes it if the stream has deleted it.
-fn take(
-    entries: &BTreeMap<Id, Vec<Vec<u8>>>,
-    group: &mut Group,
-    id: Id,
-    (consumer, idle_ms): (&[u8], u64),
-    call: Call<'_>,
-) -> Option<Reply> {
+fn take(entries: &Entries, group: &mut Group, id: Id, idle_ms: u64, call: Call<'_>) -> Option<Reply> {
     let Some(fields) = entries.get(&id) else {
         group.pending.remove(&id);
         return None;
     };
     let old = group.pending.get_mut(&id).filter(|old| call.now_ms.saturating_sub(old.at_ms) >= idle_ms)?;
-    *old = Pending { consumer: consumer.to_vec(), at_ms: call.now_ms, count: old.count + 1 };
+    *old = Pending { consumer: call.args[3].clone(), at_ms: call.now_ms, count: old.count + 1 };
     Some(entry(id, fields))
 }
 
 /// `XCLAIM key group consumer min-idle-time (id)+`.
 fn claim(db: &mut Db, call: Call<'_>) -> Outcome {
     let (entries, group) = db.group(&call.args[1], &call.args[2])?;
-    let who = (&call.args[3][..], call.number(4)? as u64);
+    let idle_ms = call.number(4)? as u64;
     group.consumers.insert(call.args[3].clone());
     let ids = call.args[5..].iter().filter_map(|one| id(one, 0));
-    Ok(Reply::Array(ids.filter_map(|id| take(entries, group, id, who, call)).collect()))
+    Ok(Reply::Array(ids.filter_map(|id| take(entries, group, id, idle_ms, call)).collect()))
 }
 
 /// `XAUTOCLAIM key group consumer min-idle-time start COUNT count`: returns the next id, the claimed entries, and the deleted ones.
 fn claim_any(db: &mut Db, call: Call<'_>) -> Outcome {
     let (entries, group) = db.group(&call.args[1], &call.args[2])?;
-    let who = (&call.args[3][..], call.number(4)? as u64);
+    let idle_ms = call.number(4)? as u64;
     let (start, count) = (bound(&call.args[5], 0)?, option(call, "count")?.ok_or(ERR)?);
     group.consumers.insert(call.args[3].clone());
     let (mut found, mut gone) = (Vec::new(), Vec::new());
@@ -350,7 +336,7 @@ fn claim_any(db: &mut Db, call: Call<'_>) -> Outcome {
     while found.len() + gone.len() < count && looks > 0 {
         looks -= 1;
         let Some(id) = ids.next() else { break };
-        match take(entries, group, id, who, call) {
+        match take(entries, group, id, idle_ms, call) {
             Some(entry) => found.push(entry),
             None if !group.pending.contains_key(&id) => gone.push(told(id)),
             None => {}
