@@ -313,12 +313,8 @@ impl GroupReader<'_> {
             self.group.head.last = id;
             if !self.asked.no_ack {
                 let old = self.group.pending(ctx, id)?;
-                self.group.hand(
-                    ctx,
-                    id,
-                    old.as_ref(),
-                    &Pending { time: now_ms, count: 1, consumer: self.name.to_vec() },
-                )?;
+                let new = Pending { time: now_ms, count: 1, consumer: self.name.to_vec() };
+                self.group.hand(ctx, id, old.as_ref(), &new)?;
             }
         }
         if (claimed > 0 || !ids.is_empty() && !self.asked.no_ack)
@@ -340,12 +336,8 @@ impl GroupReader<'_> {
         for (delivered_ms, id) in idle {
             let (Some(entry), Some(old)) = (self.stream.get(ctx, id)?, self.group.pending(ctx, id)?) else { continue };
             reply_claimed(out, id, &entry, now_ms.saturating_sub(delivered_ms), old.count)?;
-            self.group.hand(
-                ctx,
-                id,
-                Some(&old),
-                &Pending { time: now_ms, count: old.next_count(), consumer: self.name.to_vec() },
-            )?;
+            let new = Pending { time: now_ms, count: old.next_count(), consumer: self.name.to_vec() };
+            self.group.hand(ctx, id, Some(&old), &new)?;
             claimed += 1;
             if claimed == count {
                 break;
