@@ -54,8 +54,7 @@ pub(crate) struct ArchiveState {
 impl ArchiveState {
     /// Applies every late request that is due at operation `op`; returns how many had an effect.
     fn land(&mut self, op: u64) -> u64 {
-        let (due, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.late).into_iter().partition(|(at, _)| *at <= op);
-        self.late = rest;
+        let due: Vec<_> = self.late.extract_if(.., |(at, _)| *at <= op).collect();
         let count = due.len() as u64;
         for (_, late) in due {
             self.apply(late);
@@ -70,6 +69,17 @@ impl ArchiveState {
                 self.objects.entry(key).or_insert(bytes);
             }
             Late::Delete(key) => drop(self.objects.remove(&key)),
+        }
+    }
+
+    /// Applies the permanent effect of a fault on an object.
+    fn meet(&mut self, key: &str, fault: Option<Fault>) {
+        match fault {
+            Some(Fault::RemoteGone) => drop(self.objects.remove(key)),
+            Some(Fault::RemoteRot { salt }) => {
+                self.objects.get_mut(key).into_iter().for_each(|bytes| damage(bytes, salt));
+            }
+            _ => {}
         }
     }
 
@@ -116,14 +126,8 @@ fn operate<S, T>(
         Caller::Fiber(world, me) => (world, me),
     };
     world.switch_point(me);
-    let crash = if matches!(kind, RemoteOp::Put | RemoteOp::Delete) {
-        let faults = &mut world.core.borrow_mut().faults;
-        let io = faults.ios;
-        faults.ios += 1;
-        faults.crash(io).map(|crash| (io, crash))
-    } else {
-        None
-    };
+    let mutation = matches!(kind, RemoteOp::Put | RemoteOp::Delete).then(|| world.core.borrow_mut().faults.begin_io());
+    let crash = mutation.and_then(|(io, crash)| Some((io, crash?)));
     let sent = prepare()?;
     let (op, delay) = world.core.borrow_mut().faults.begin_remote();
     world.core.borrow_mut().trace_faults();
@@ -147,10 +151,7 @@ fn operate<S, T>(
         Some(Fault::RemoteFail) => Err(failed(kind, key, "service unavailable")),
         _ => effect(&mut world.archive.borrow_mut(), &sent, fault),
     };
-    let result = match fault {
-        Some(Fault::RemoteLost) => Err(failed(kind, key, "connection reset")),
-        _ => result,
-    };
+    let result = if fault == Some(Fault::RemoteLost) { Err(failed(kind, key, "connection reset")) } else { result };
     let outcome = u64::from(result.is_ok());
     let site = mix(hash64(key.as_bytes(), 0), kind as u64);
     world.core.borrow_mut().event_named(Event::Remote, site, outcome, || {
@@ -222,8 +223,7 @@ impl SimArchive {
 
     fn with<T>(self, body: impl FnOnce(&mut ArchiveState) -> T) -> T {
         let world = crate::world::current().expect("the archive is a part of a world");
-        let mut state = world.archive.borrow_mut();
-        body(&mut state)
+        body(&mut world.archive.borrow_mut())
     }
 }
 
@@ -291,19 +291,6 @@ impl ArchiveStorage for SimArchive {
             Ok(())
         };
         operate(RemoteOp::Delete, key, || Ok(()), delete, |()| Some(Late::Delete(key.to_owned())))
-    }
-}
-
-impl ArchiveState {
-    /// Applies the permanent effect of a fault on an object.
-    fn meet(&mut self, key: &str, fault: Option<Fault>) {
-        match fault {
-            Some(Fault::RemoteGone) => drop(self.objects.remove(key)),
-            Some(Fault::RemoteRot { salt }) => {
-                self.objects.get_mut(key).into_iter().for_each(|bytes| damage(bytes, salt));
-            }
-            _ => {}
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 const RACES_ONE_IN: u64 = 4;
 
 /// The switch points that delay a thread, and the delays in nanoseconds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Behind {
     /// The points listed in the fault plan, the next one last.
     listed: Vec<(u64, u64)>,
@@ -62,9 +62,6 @@ impl Behind {
             self.next = point + self.distance(point);
             return Some(roll_at(self.site, 2 * point + 1) % self.ns_max);
         }
-        if self.listed.last().is_some_and(|(at, _)| *at <= point) {
-            return self.listed.pop().map(|(_, ns)| ns);
-        }
-        None
+        self.listed.pop_if(|(at, _)| *at <= point).map(|(_, ns)| ns)
     }
 }

@@ -70,6 +70,13 @@ enum Source {
     Answers(std::vec::IntoIter<u64>),
 }
 
+/// A chooser without a source: every draw is 0.
+impl Default for Chooser {
+    fn default() -> Chooser {
+        Chooser::new(0, &ChooserConfig::Bytes(Vec::new()))
+    }
+}
+
 impl Chooser {
     /// Builds the chooser of a run.
     pub fn new(seed: u64, config: &ChooserConfig) -> Chooser {

@@ -22,6 +22,7 @@ use crate::trace::mix;
 use aidb::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 
 /// A probability in parts per million; 0 switches the fault off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -467,7 +468,7 @@ pub struct FaultConfig {
 }
 
 /// One seed for each kind of fault, so that their rolls are independent.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Sites {
     crash: u64,
     sync_fail: u64,
@@ -491,7 +492,7 @@ struct Sites {
 }
 
 /// The faults of one run: decides them, counts operations, and records the faults that fired.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Faults {
     pub(crate) config: FaultConfig,
     seeded: bool,
@@ -557,21 +558,8 @@ impl Faults {
                 second: site("second"),
                 left: site("left"),
             },
-            ios: 0,
-            ops: 0,
-            restarts: 0,
-            crashes: 0,
-            wall_reads: 0,
-            remote_ops: 0,
-            waits: 0,
-            notifications: 0,
             behind: Behind::new(config, roll(config.seed, "behind", 0), explicit.iter().chain(&config.also)),
-            links: network::Links::default(),
-            pause: None,
-            clocks: Default::default(),
-            no_space_until: 0,
-            no_space_salt: 0,
-            fired: Vec::new(),
+            ..Faults::default()
         }
     }
 
@@ -589,11 +577,7 @@ impl Faults {
     }
 
     fn listed(&self, at: At, wanted: impl Fn(&Fault) -> bool) -> Option<Fault> {
-        if self.listed.is_empty() || !self.faults_on {
-            None
-        } else {
-            self.listed.get(&at)?.iter().copied().find(wanted)
-        }
+        if self.faults_on { self.listed.get(&at)?.iter().copied().find(wanted) } else { None }
     }
 
     fn hits(&self, rate: Rate, site: u64, index: u64) -> bool {
@@ -606,9 +590,17 @@ impl Faults {
         fault
     }
 
-    /// Returns the crash at mutating operation `io`, if any. The caller fires it.
-    pub(crate) fn crash(&self, io: u64) -> Option<Fault> {
-        self.crash_at(At::Io(io), self.sites.crash, io)
+    /// Fires the fault of the kind of `drawn` that is listed at `at`. Without one, it fires `drawn` if the seed `hits`.
+    fn strike(&mut self, at: At, drawn: Fault, hits: bool) -> Option<Fault> {
+        let listed = self.listed(at, |fault| discriminant(fault) == discriminant(&drawn));
+        listed.or(hits.then_some(drawn)).map(|fault| self.fire(at, fault))
+    }
+
+    /// Counts a mutating operation; returns its number, and the crash at it, if any. The caller fires the crash.
+    pub(crate) fn begin_io(&mut self) -> (u64, Option<Fault>) {
+        let io = self.ios;
+        self.ios += 1;
+        (io, self.crash_at(At::Io(io), self.sites.crash, io))
     }
 
     /// Returns the crash at `at`, which is number `index` of the operations that share the rolls of `site`.
@@ -639,24 +631,16 @@ impl Faults {
 
     /// Returns the failure of a sync; `io` is its mutating operation.
     pub(crate) fn sync_fail(&mut self, io: u64) -> Option<Fault> {
-        let at = At::Io(io);
-        let fault = self.listed(at, |fault| matches!(fault, Fault::SyncFail { .. })).or_else(|| {
-            let salt = roll_at(self.sites.sync_fail ^ 1, io);
-            self.hits(self.config.sync_fail, self.sites.sync_fail, io)
-                .then_some(Fault::SyncFail { no_space: salt.is_multiple_of(4), salt })
-        })?;
-        Some(self.fire(at, fault))
+        let salt = roll_at(self.sites.sync_fail ^ 1, io);
+        let hits = self.hits(self.config.sync_fail, self.sites.sync_fail, io);
+        self.strike(At::Io(io), Fault::SyncFail { no_space: salt.is_multiple_of(4), salt }, hits)
     }
 
     /// Returns the salt of the failure of a write; `io` is its mutating operation.
     pub(crate) fn write_fail(&mut self, io: u64) -> Option<u64> {
-        let at = At::Io(io);
-        let fault = self.listed(at, |fault| matches!(fault, Fault::WriteFail { .. })).or_else(|| {
-            self.hits(self.config.write_fail, self.sites.write_fail, io)
-                .then(|| Fault::WriteFail { salt: roll_at(self.sites.write_fail ^ 1, io) })
-        })?;
-        let Fault::WriteFail { salt } = self.fire(at, fault) else { unreachable!("filtered above") };
-        Some(salt)
+        let drawn = Fault::WriteFail { salt: roll_at(self.sites.write_fail ^ 1, io) };
+        let hits = self.hits(self.config.write_fail, self.sites.write_fail, io);
+        if let Fault::WriteFail { salt } = self.strike(At::Io(io), drawn, hits)? { Some(salt) } else { None }
     }
 
     /// Returns the salt of the full-disk episode that contains mutating operation `io`.
@@ -664,13 +648,10 @@ impl Faults {
         if io < self.no_space_until && self.faults_on {
             return Some(self.no_space_salt.wrapping_add(io));
         }
-        let at = At::Io(io);
-        let fault = self.listed(at, |fault| matches!(fault, Fault::NoSpace { .. })).or_else(|| {
-            let salt = roll_at(self.sites.no_space ^ 1, io);
-            let ios = 1 + salt % self.config.no_space_ios_max.max(1);
-            self.hits(self.config.no_space, self.sites.no_space, io).then_some(Fault::NoSpace { ios, salt })
-        })?;
-        let Fault::NoSpace { ios, salt } = self.fire(at, fault) else { unreachable!("filtered above") };
+        let salt = roll_at(self.sites.no_space ^ 1, io);
+        let drawn = Fault::NoSpace { ios: 1 + salt % self.config.no_space_ios_max.max(1), salt };
+        let hits = self.hits(self.config.no_space, self.sites.no_space, io);
+        let Fault::NoSpace { ios, salt } = self.strike(At::Io(io), drawn, hits)? else { return None };
         (self.no_space_until, self.no_space_salt) = (io + ios, salt);
         Some(salt.wrapping_add(io))
     }
@@ -693,16 +674,9 @@ impl Faults {
 
     /// Returns the duration of disk operation `op`.
     pub(crate) fn delay_ns(&mut self, op: u64) -> u64 {
-        let at = At::Op(op);
-        let stall = self.listed(at, |fault| matches!(fault, Fault::Stall { .. })).or_else(|| {
-            let ns = 1 + roll_at(self.sites.stall ^ 1, op) % self.config.stall_ns_max.max(1);
-            self.hits(self.config.stall, self.sites.stall, op).then_some(Fault::Stall { ns })
-        });
-        let latency = match self.config.latency_ns_max {
-            0 => 0,
-            max => roll_at(self.sites.latency, op) % max,
-        };
-        match stall.map(|fault| self.fire(at, fault)) {
+        let ns = 1 + roll_at(self.sites.stall ^ 1, op) % self.config.stall_ns_max.max(1);
+        let latency = roll_at(self.sites.latency, op) % self.config.latency_ns_max.max(1);
+        match self.strike(At::Op(op), Fault::Stall { ns }, self.hits(self.config.stall, self.sites.stall, op)) {
             Some(Fault::Stall { ns }) => latency.saturating_add(ns),
             _ => latency,
         }
@@ -734,33 +708,24 @@ impl Faults {
 
     /// Returns the jump of the wall clock at this reading.
     pub(crate) fn wall_step(&mut self) -> Option<i64> {
-        let at = At::WallRead(self.wall_reads);
         let index = self.wall_reads;
         self.wall_reads += 1;
-        let fault = self.listed(at, |fault| matches!(fault, Fault::WallStep { .. })).or_else(|| {
-            let bits = roll_at(self.sites.wall_step ^ 1, index);
-            let magnitude = 1 + (bits >> 1) % self.config.wall_step_us_max.max(1);
-            let micros = if bits & 1 == 0 { magnitude as i64 } else { -(magnitude as i64) };
-            self.hits(self.config.wall_step, self.sites.wall_step, index).then_some(Fault::WallStep { micros })
-        })?;
-        let Fault::WallStep { micros } = self.fire(at, fault) else { unreachable!("filtered above") };
-        Some(micros)
+        let bits = roll_at(self.sites.wall_step ^ 1, index);
+        let magnitude = 1 + (bits >> 1) % self.config.wall_step_us_max.max(1);
+        let micros = if bits & 1 == 0 { magnitude as i64 } else { -(magnitude as i64) };
+        let hits = self.hits(self.config.wall_step, self.sites.wall_step, index);
+        let fault = self.strike(At::WallRead(index), Fault::WallStep { micros }, hits)?;
+        if let Fault::WallStep { micros } = fault { Some(micros) } else { None }
     }
 
     /// Counts an operation of the archive; returns its number and its duration.
     pub(crate) fn begin_remote(&mut self) -> (u64, u64) {
         let op = self.remote_ops;
         self.remote_ops += 1;
-        let at = At::Remote(op);
-        let stall = self.listed(at, |fault| matches!(fault, Fault::RemoteStall { .. })).or_else(|| {
-            let ns = 1 + roll_at(self.sites.remote[7] ^ 1, op) % self.config.stall_ns_max.max(1);
-            self.hits(self.config.remote_stall, self.sites.remote[7], op).then_some(Fault::RemoteStall { ns })
-        });
-        let latency = match self.config.remote_latency_ns_max {
-            0 => 0,
-            max => roll_at(self.sites.remote_latency, op) % max,
-        };
-        match stall.map(|fault| self.fire(at, fault)) {
+        let ns = 1 + roll_at(self.sites.remote[7] ^ 1, op) % self.config.stall_ns_max.max(1);
+        let hits = self.hits(self.config.remote_stall, self.sites.remote[7], op);
+        let latency = roll_at(self.sites.remote_latency, op) % self.config.remote_latency_ns_max.max(1);
+        match self.strike(At::Remote(op), Fault::RemoteStall { ns }, hits) {
             Some(Fault::RemoteStall { ns }) => (op, latency.saturating_add(ns)),
             _ => (op, latency),
         }

@@ -43,7 +43,7 @@ enum Kind {
 const STORY_MAX: usize = 60;
 
 /// The data for the page's script: a column for each property of the events.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Run<'a> {
     title: &'a str,
     violation: Option<String>,
@@ -67,19 +67,7 @@ struct Run<'a> {
 /// Returns the page of a run whose trace was recorded ([`WorldConfig::record_trace`](crate::WorldConfig::record_trace)).
 pub fn page(title: &str, outcome: &Outcome) -> String {
     let violation = outcome.violation.as_ref().map(ToString::to_string);
-    let mut run = Run {
-        title,
-        violation: violation.clone(),
-        story: story(&outcome.trace),
-        threads: Vec::new(),
-        texts: Vec::new(),
-        after: Vec::new(),
-        who: Vec::new(),
-        kind: Vec::new(),
-        text: Vec::new(),
-        annotations: Vec::new(),
-        lines: Vec::new(),
-    };
+    let mut run = Run { title, violation: violation.clone(), story: story(&outcome.trace), ..Run::default() };
     // A checker that judges the whole run gives its verdict after the last event.
     let verdict = violation.filter(|_| !outcome.trace.iter().any(|event| event.event == Event::Violation));
     let verdict = verdict.map(|note| TraceEvent {
@@ -109,13 +97,12 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
         before = event.ns.max(before);
         run.who.push(event.fiber.map_or(0, |fiber| fiber + 1));
         run.kind.push(kind(event) as u8);
-        let next = known.len();
-        run.text.push(*known.entry(words(event)).or_insert(next));
+        run.text.push(*known.entry(words(event)).or_insert_with_key(|text| {
+            run.texts.push(text.clone());
+            run.texts.len() - 1
+        }));
     }
     run.story.extend(verdict.is_some().then_some(outcome.trace.len()));
-    let mut texts: Vec<(String, usize)> = known.into_iter().collect();
-    texts.sort_by_key(|(_, at)| *at);
-    run.texts = texts.into_iter().map(|(text, _)| text).collect();
     // Within a script the browser interprets only the end of the element, which begins with this character.
     let data = serde_json::to_string(&run).expect("numbers and texts become JSON").replace('<', "\\u003c");
     PAGE.replacen("RUN", &data, 1)

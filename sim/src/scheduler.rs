@@ -58,8 +58,9 @@ impl Reason {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum State {
+    #[default]
     Runnable,
     Running,
     Blocked(Reason),
@@ -75,6 +76,7 @@ pub(crate) struct Process {
 }
 
 /// One simulated thread.
+#[derive(Default)]
 pub(crate) struct Thread {
     pub(crate) name: String,
     pub(crate) node: u8,
@@ -91,11 +93,21 @@ pub(crate) struct Thread {
     priority: u64,
 }
 
+#[derive(Default)]
 enum Policy {
+    #[default]
     Calm,
-    Random { one_in: u64 },
-    Priority { changes: Vec<u64>, lowest: u64 },
-    Explicit { switches: Vec<Switch>, next: usize },
+    Random {
+        one_in: u64,
+    },
+    Priority {
+        changes: Vec<u64>,
+        lowest: u64,
+    },
+    Explicit {
+        switches: Vec<Switch>,
+        next: usize,
+    },
 }
 
 /// Why the world stops running fibers.
@@ -108,6 +120,7 @@ pub(crate) enum Stop {
 /// A timer: its time, a tie-break, the fiber, and the fiber's wait.
 type Timer = Reverse<(u64, u64, u32, u64)>;
 
+#[derive(Default)]
 pub(crate) struct Core {
     seed: u64,
     pub(crate) trace: Trace,
@@ -159,16 +172,15 @@ pub(crate) struct Core {
 impl Core {
     pub(crate) fn new(config: &WorldConfig) -> Core {
         let seed = config.seed;
-        let mut switches: Vec<Switch> = Vec::new();
         let policy = match &config.schedule {
             Schedule::BySeed => policy_by_seed(seed),
             Schedule::Calm => Policy::Calm,
             Schedule::Random { one_in } => Policy::Random { one_in: u64::from((*one_in).max(1)) },
             Schedule::Priority { changes, horizon } => priority_policy(seed, *changes, *horizon),
             Schedule::Explicit(list) => {
-                switches.clone_from(list);
+                let mut switches = list.clone();
                 switches.sort_unstable();
-                Policy::Explicit { switches: std::mem::take(&mut switches), next: 0 }
+                Policy::Explicit { switches, next: 0 }
             }
         };
         Core {
@@ -176,37 +188,13 @@ impl Core {
             trace: Trace::new(config.record_trace),
             chooser: Chooser::new(seed, &config.chooser),
             faults: Faults::new(config),
-            threads: Vec::new(),
-            live: Vec::new(),
-            runnable: Vec::new(),
-            held: Default::default(),
-            current: None,
-            chosen: None,
-            timers: BinaryHeap::new(),
-            timer_count: 0,
-            now_ns: 0,
             tick_ns: [40, 100, 250, 1000, 10_000][roll(seed, "tick", 0) as usize % 5],
-            points: 0,
             steps_max: config.steps_max,
-            stop: None,
             policy,
             record_switches: config.record_switches,
-            switches,
-            names_given: 0,
-            queue_count: 0,
-            waiting_on_locks: 0,
             writers_first: roll(seed, "writers first", 0) & 1 == 0,
             wall_start_us: 1_700_000_000_000_000 + roll(seed, "wall", 0) % 100_000_000_000_000,
-            wall_peak_us: 0,
-            wall_leaps_us: 0,
-            expiry_seen_us: 0,
-            expiry_read: None,
-            marks: BTreeSet::new(),
-            incarnations: 0,
-            started: [0; NODES_MAX + 1],
-            crashed: [None; NODES_MAX + 1],
-            buggify_calls: Map::default(),
-            faults_traced: 0,
+            ..Core::default()
         }
     }
 
@@ -240,18 +228,7 @@ impl Core {
     pub(crate) fn add_thread(&mut self, node: u8, name: String, fiber: Fiber) -> u32 {
         let id = u32::try_from(self.threads.len()).expect("fewer than 2^32 threads");
         let priority = roll(self.seed, "priority", u64::from(id)) | 1 << 63;
-        self.threads.push(Thread {
-            name,
-            node,
-            fiber: Some(fiber),
-            state: State::Runnable,
-            panicked: false,
-            wait: 0,
-            queued: None,
-            timed_out: false,
-            polls_at_ns: None,
-            priority,
-        });
+        self.threads.push(Thread { name, node, fiber: Some(fiber), priority, ..Thread::default() });
         self.live.push(id);
         self.runnable.push(id);
         id
@@ -281,14 +258,11 @@ impl Core {
             return None;
         }
         let calm = if yields { Some(0) } else { None };
-        let position = match self.decide(me, calm) {
-            Some(position) => position,
-            None => {
-                if yields {
-                    self.record(me);
-                }
-                return None;
+        let Some(position) = self.decide(me, calm) else {
+            if yields {
+                self.record(me);
             }
+            return None;
         };
         let to = self.take_runnable(position);
         if Some(position) != calm {
@@ -484,14 +458,8 @@ impl Core {
 
     /// Removes one fiber, or all, from the queue of `condvar`; returns the last one removed.
     pub(crate) fn notify(&mut self, condvar: u32, all: bool) -> Option<u32> {
-        let mut waiting: Vec<(u64, u32)> = Vec::new();
-        for (fiber, thread) in self.live_threads() {
-            if let Some((queue, ticket)) = thread.queued
-                && queue == condvar
-            {
-                waiting.push((ticket, fiber));
-            }
-        }
+        let ticket = |thread: &Thread| thread.queued.filter(|(queue, _)| *queue == condvar).map(|(_, ticket)| ticket);
+        let mut waiting: Vec<_> = self.live_threads().filter_map(|(id, thread)| Some((ticket(thread)?, id))).collect();
         if waiting.is_empty() {
             return None;
         }
@@ -582,10 +550,6 @@ impl Core {
         text.join("; ")
     }
 
-    pub(crate) fn alive(&self) -> usize {
-        self.live.len()
-    }
-
     /// Returns whether a fiber of `node` has not ended.
     pub(crate) fn is_alive(&self, node: u8) -> bool {
         self.live_threads().any(|(_, thread)| thread.node == node)
@@ -622,7 +586,7 @@ impl Core {
             self.held[usize::from(node)] = None;
         }
         (self.current, self.chosen, self.stop) = (None, None, None);
-        if self.runnable.is_empty() && self.alive() == 0 {
+        if self.runnable.is_empty() && self.live.is_empty() {
             self.timers.clear();
         }
     }

@@ -87,7 +87,8 @@ pub struct Test {
     shrink_runs: u64,
 }
 
-type Part<K, E> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), E>>;
+/// A program or its check. Errors are returned as text, because their values may belong to killed fibers.
+type Part<K> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), String>>;
 
 impl Test {
     /// Replaces the faults of [`FaultConfig::survivable`]; `faults` returns those of a seed.
@@ -133,7 +134,8 @@ impl Test {
         K: Default + 'static,
         E: Display + 'static,
     {
-        let (program, check): (Part<K, E>, Part<K, E>) = (Rc::new(program), Rc::new(check));
+        let program: Part<K> = Rc::new(move |env, known| program(env, known).map_err(|error| error.to_string()));
+        let check: Part<K> = Rc::new(move |env, known| check(env, known).map_err(|error| error.to_string()));
         let crashes = self.looks_at_crashes;
         let run =
             |world: &WorldConfig| crate::run(world, |harness| drive(harness, world.seed, &program, &check, crashes));
@@ -187,11 +189,7 @@ const DIFFERS: &str = "  The same seed gives another run each time: the program 
     std HashMap or HashSet; take a BTreeMap, or aidb::base::hash::Map. Clocks and random numbers come from the program's Env.";
 
 /// Drives one run of a program; see [`test`](test()).
-fn drive<K, E>(harness: &mut Harness, seed: u64, program: &Part<K, E>, check: &Part<K, E>, looks_at_crashes: bool)
-where
-    K: Default + 'static,
-    E: Display + 'static,
-{
+fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<K>, check: &Part<K>, each_crash: bool) {
     let (known, mut crashes) = (Rc::new(K::default()), Crashes::default());
     for start in 0.. {
         let is_well = start >= STARTS_MAX;
@@ -209,7 +207,7 @@ where
             (Exit::Finished, Some(Err(error))) => {
                 harness.annotate(|| format!("the program ended with an error: {error}"))
             }
-            (Exit::Crashed { .. }, _) if looks_at_crashes => crashes.keep(harness),
+            (Exit::Crashed { .. }, _) if each_crash => crashes.keep(harness),
             _ => {}
         }
     }
@@ -228,14 +226,10 @@ where
     }
 }
 
-/// Runs one part as a process. Errors are returned as text, because their values may belong to killed fibers.
-fn part<K, E>(harness: &mut Harness, part: &Part<K, E>, known: &Rc<K>) -> (Exit, Option<Result<(), String>>)
-where
-    K: 'static,
-    E: Display + 'static,
-{
+/// Runs one part as a process.
+fn part<K: 'static>(harness: &mut Harness, part: &Part<K>, known: &Rc<K>) -> (Exit, Option<Result<(), String>>) {
     let (part, known) = (Rc::clone(part), Rc::clone(known));
-    process(harness, move |env| part(env, &known).map_err(|error| error.to_string()))
+    process(harness, move |env| part(env, &known))
 }
 
 /// A world and its program.

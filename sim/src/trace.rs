@@ -145,13 +145,10 @@ impl Trace {
         self.hash = mix(mix(self.hash ^ head, a), b);
         self.count += 1;
         if self.recording {
-            let index = self.count - 1;
-            self.events.push(TraceEvent { index, ns, fiber, event, a, b, note: note() });
+            self.events.push(TraceEvent { index: self.count - 1, ns, fiber, event, a, b, note: note() });
         }
     }
-}
 
-impl Trace {
     /// Records an entry that is no event of the run: the run is the same with and without it.
     pub(crate) fn annotate(&mut self, ns: u64, fiber: Option<u32>, event: Event, note: impl FnOnce() -> String) {
         if self.recording {

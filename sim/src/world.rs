@@ -39,6 +39,7 @@ mod current {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct World {
     pub(crate) core: RefCell<Core>,
     /// One for each node; a program on a single node uses the first.
@@ -193,22 +194,10 @@ impl World {
         World {
             core: RefCell::new(Core::new(config)),
             disks: (0..=NODES_MAX).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
-            network: RefCell::default(),
-            machines: RefCell::default(),
-            tcp: RefCell::default(),
-            observer: OnceCell::new(),
-            archive: RefCell::new(ArchiveState::default()),
-            violation: RefCell::new(None),
-            killing: Cell::new(false),
-            panicking: Cell::new(false),
-            catching: RefCell::default(),
-            unwinding: RefCell::default(),
-            running: Cell::new(None),
-            dying_ops: Cell::new(0),
-            crash: Cell::new(None),
             planted: config.planted.iter().cloned().collect(),
             seed: config.seed,
             pulse: Pulse::of_world(config.seed),
+            ..World::default()
         }
     }
 
@@ -309,18 +298,10 @@ impl World {
         self.core.borrow_mut().threads[me as usize].timed_out = timed_out;
     }
 
-    #[cold]
-    fn stop_for_good(&self) {
-        let livelock = self.core.borrow().out_of_steps();
-        if livelock {
+    fn suspend(&self, me: u32, stop: bool) {
+        if stop && self.core.borrow().out_of_steps() {
             let alive = self.core.borrow().describe_alive();
             self.violate(Violation::LIVELOCK, format!("the run does not end; threads: {alive}"));
-        }
-    }
-
-    fn suspend(&self, me: u32, stop: bool) {
-        if stop {
-            self.stop_for_good();
         }
         fiber::suspend(self);
         debug_assert_eq!(self.running.get(), Some(me), "resumed as somebody else");
@@ -423,7 +404,7 @@ impl World {
                 self.resume(next);
                 continue;
             }
-            let alive = core.alive();
+            let alive = core.live.len();
             let text = core.describe_alive();
             let livelock = core.out_of_steps();
             drop(core);
@@ -486,14 +467,10 @@ impl World {
         self.killing.set(true);
         let live = self.core.borrow().live.clone();
         for id in live.into_iter().map(|id| id as usize) {
-            let (fiber, name) = {
-                let mut core = self.core.borrow_mut();
-                let thread = &mut core.threads[id];
-                if !dies(thread.node) {
-                    continue;
-                }
-                (thread.fiber.take(), thread.name.clone())
-            };
+            let mut core = self.core.borrow_mut();
+            let thread = &mut core.threads[id];
+            let (fiber, name) = (thread.fiber.take_if(|_| dies(thread.node)), thread.name.clone());
+            drop(core);
             let Some(mut fiber) = fiber else { continue };
             self.dying_ops.set(0);
             self.running.set(Some(id as u32));

@@ -97,14 +97,8 @@ struct Effort {
 
 impl Effort {
     fn campaign(&self, planted: BTreeSet<String>) -> Campaign {
-        let default = Campaign::default();
-        Campaign {
-            jobs: self.jobs.unwrap_or(default.jobs),
-            time_max: self.time,
-            planted,
-            failures_max: self.failures.max(1),
-            part: None,
-        }
+        let jobs = self.jobs.unwrap_or(Campaign::default().jobs);
+        Campaign { jobs, time_max: self.time, planted, failures_max: self.failures.max(1), part: None }
     }
 }
 

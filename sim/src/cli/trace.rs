@@ -3,7 +3,6 @@
 use super::{Common, case_of};
 use crate::{Event, page};
 use clap::{Args, ValueEnum};
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 /// Print every event of a run
@@ -45,29 +44,17 @@ impl Command {
         let page = if case.profile()?.runs_server() { page::nodes::page } else { page };
         let planted: String = case.world.planted.iter().map(|bug| format!(", planted {bug}")).collect();
         let page = || page(&format!("{} {text}{planted}", case.profile), &outcome);
-        let mut out = String::new();
-        match self.format {
-            _ if self.html.is_some() => {}
-            Format::Text => {
-                for event in &outcome.trace {
-                    let _ = writeln!(out, "{event}");
-                }
-            }
+        let events = outcome.trace.iter();
+        let out: String = match self.format {
+            _ if self.html.is_some() => String::new(),
+            Format::Text => events.map(|event| event.to_string() + "\n").collect(),
             Format::Story => {
-                for event in outcome.trace.iter().filter(|event| matches!(event.event, Event::Told | Event::Fault)) {
-                    let _ = writeln!(out, "{:10.4} {}", event.ns as f64 / 1e9, event.note);
-                }
+                let told = events.filter(|event| matches!(event.event, Event::Told | Event::Fault));
+                told.map(|event| format!("{:10.4} {}\n", event.ns as f64 / 1e9, event.note)).collect()
             }
-            Format::Jsonl => {
-                for event in &outcome.trace {
-                    let line =
-                        serde_json::to_string(event).map_err(|error| format!("cannot encode an event: {error}"))?;
-                    out.push_str(&line);
-                    out.push('\n');
-                }
-            }
-            Format::Html => out = page(),
-        }
+            Format::Jsonl => events.map(|event| serde_json::to_string(event).expect("plain data") + "\n").collect(),
+            Format::Html => page(),
+        };
         if let Some(file) = &self.html {
             write(file, &page())?;
         }

@@ -141,7 +141,7 @@ impl DiskState {
                         apply_partly(&mut file.durable, &pending.change, false, &mut salted);
                     }
                 }
-                self.set_evict(inode, evict);
+                file.evict |= evict;
             }
             // A journal writes changes in order and drops none: the rest waits for the next sync.
             Node::Dir(dir) => {
@@ -215,12 +215,8 @@ impl DiskState {
     }
 
     fn lose_write(&mut self, files: &[(String, u32)], salted: &mut Salted) -> bool {
-        let history = self.history.as_ref();
-        let count = history.map_or(0, std::collections::VecDeque::len) as u64;
-        if count == 0 {
-            return false;
-        }
-        let (inode, offset, old) = history.expect("counted above")[salted.below(count) as usize].clone();
+        let Some(history) = self.history.as_ref().filter(|history| !history.is_empty()) else { return false };
+        let (inode, offset, old) = history[salted.below(history.len() as u64) as usize].clone();
         let Some((path, _)) = files.iter().find(|(_, of)| *of == inode) else { return false };
         let room = self.durable_bytes(inode).saturating_sub(offset).min(old.len() as u64);
         self.overlay((path, inode), offset, &old[..room as usize], "lost write")

@@ -172,12 +172,7 @@ fn mutate_in_two_steps<T, B>(
                 return Err(dead());
             }
             world.switch_point(me);
-            let (io, crash) = {
-                let faults = &mut world.core.borrow_mut().faults;
-                let io = faults.ios;
-                faults.ios += 1;
-                (io, faults.crash(io))
-            };
+            let (io, crash) = world.core.borrow_mut().faults.begin_io();
             let begun = world.done(begin(&world, Some(me)))?;
             world.begin_op(me);
             if let Some(fault) = crash.filter(|fault| !fault.strikes_behind()) {

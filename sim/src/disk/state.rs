@@ -43,7 +43,7 @@ pub(super) struct FileNode {
     /// Unreadable ranges.
     bad: Vec<(u64, u64)>,
     /// The page cache drops pages lost by a failed sync when the process dies.
-    evict: bool,
+    pub(super) evict: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -489,10 +489,6 @@ impl DiskState {
 
     pub(super) fn is_bad(&self, inode: u32, offset: u64, bytes: u64) -> bool {
         self.file(inode).bad.iter().any(|(from, to)| *from < offset + bytes && offset < *to)
-    }
-
-    pub(super) fn set_evict(&mut self, inode: u32, evict: bool) {
-        self.file_mut(inode).evict |= evict;
     }
 
     /// After a power loss only the durable state remains.

@@ -51,15 +51,14 @@ impl Faults {
     /// Changes the clock of a node, if one changes in `second`.
     pub(super) fn begin_clock(&mut self, second: u64, now_ns: u64, nodes: u8) {
         let (at, site) = (At::Second(second), self.sites.second ^ 8);
-        let clock = self.listed(at, |fault| matches!(fault, Fault::Clock { .. })).or_else(|| {
-            let (bits, far) = (roll_at(site ^ 1, second), roll_at(site ^ 2, second));
-            let drift_ppm = ((bits >> 8) % (2 * DRIFT_PPM_MAX + 1)) as i32 - DRIFT_PPM_MAX as i32;
-            let ahead_us = ((far >> 1) % self.config.wall_step_us_max.max(1)) as i64;
-            let ahead_us = if far & 1 == 0 { ahead_us } else { -ahead_us };
-            let node = 1 + bits as u8 % nodes;
-            self.hits(self.config.clock, site, second).then_some(Fault::Clock { node, drift_ppm, ahead_us })
-        });
-        if let Some(Fault::Clock { node, drift_ppm, ahead_us }) = clock.map(|fault| self.fire(at, fault)) {
+        let (bits, far) = (roll_at(site ^ 1, second), roll_at(site ^ 2, second));
+        let drift_ppm = ((bits >> 8) % (2 * DRIFT_PPM_MAX + 1)) as i32 - DRIFT_PPM_MAX as i32;
+        let ahead_us = ((far >> 1) % self.config.wall_step_us_max.max(1)) as i64;
+        let ahead_us = if far & 1 == 0 { ahead_us } else { -ahead_us };
+        let node = 1 + bits as u8 % nodes;
+        let clock =
+            self.strike(at, Fault::Clock { node, drift_ppm, ahead_us }, self.hits(self.config.clock, site, second));
+        if let Some(Fault::Clock { node, drift_ppm, ahead_us }) = clock {
             self.clocks[usize::from(node)].change(now_ns, drift_ppm, ahead_us);
         }
     }

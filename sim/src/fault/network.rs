@@ -143,10 +143,7 @@ impl Faults {
         self.begin_seconds(second, now_ns, nodes);
         let between_nodes = from <= nodes && to <= nodes;
         let site = self.sites.frame ^ (u64::from(from) << 8 | u64::from(to)) << 40;
-        let mut ns = match self.config.frame_latency_ns_max {
-            0 => 0,
-            max => roll_at(site, n) % max,
-        };
+        let mut ns = roll_at(site, n) % self.config.frame_latency_ns_max.max(1);
         if !self.faults_on {
             let is_left = between_nodes && self.links.left & (1 << from | 1 << to) != 0;
             return if is_left { Vec::new() } else { vec![ns] };
@@ -220,19 +217,13 @@ impl Faults {
             self.links.next_second += 1;
             let (at, bits) = (At::Second(index), roll_at(self.sites.second ^ 1, index));
             let seconds = 1 + (bits >> 32) % self.config.cut_seconds_max.max(1);
-            let cut = self.listed(at, |fault| matches!(fault, Fault::Cut { .. })).or_else(|| {
-                self.hits(self.config.cut, self.sites.second, index)
-                    .then(|| Fault::Cut { cut: Cut::drawn(bits, nodes), seconds })
-            });
-            if let Some(Fault::Cut { cut, seconds }) = cut.map(|fault| self.fire(at, fault)) {
+            let (cut, hits) = (Cut::drawn(bits, nodes), self.hits(self.config.cut, self.sites.second, index));
+            if let Some(Fault::Cut { cut, seconds }) = self.strike(at, Fault::Cut { cut, seconds }, hits) {
                 self.links.cut = Some((index + seconds, cut));
             }
-            let slow = self.listed(at, |fault| matches!(fault, Fault::Slow { .. })).or_else(|| {
-                let (node, ns) =
-                    (1 + (bits >> 16) as u8 % nodes, 1 + (bits >> 24) % self.config.frame_late_ns_max.max(1));
-                self.hits(self.config.slow, self.sites.second ^ 2, index).then_some(Fault::Slow { node, ns, seconds })
-            });
-            if let Some(Fault::Slow { node, ns, seconds }) = slow.map(|fault| self.fire(at, fault)) {
+            let (node, ns) = (1 + (bits >> 16) as u8 % nodes, 1 + (bits >> 24) % self.config.frame_late_ns_max.max(1));
+            let hits = self.hits(self.config.slow, self.sites.second ^ 2, index);
+            if let Some(Fault::Slow { node, ns, seconds }) = self.strike(at, Fault::Slow { node, ns, seconds }, hits) {
                 self.links.slow = Some((index + seconds, node, ns));
             }
             self.begin_pause(index, nodes);

@@ -12,7 +12,6 @@
 use super::{Part, part};
 use crate::disk::DiskState;
 use crate::{Exit, Harness};
-use std::fmt::Display;
 use std::rc::Rc;
 
 /// The number of crashes of a run that are judged.
@@ -31,10 +30,9 @@ impl Crashes {
     }
 
     /// Reports a violation if one of them is broken. `known` is the test's state at the end.
-    pub(super) fn judge<K, E>(self, harness: &mut Harness, program: &Part<K, E>, check: &Part<K, E>, known: &Rc<K>)
+    pub(super) fn judge<K>(self, harness: &mut Harness, program: &Part<K>, check: &Part<K>, known: &Rc<K>)
     where
         K: Default + 'static,
-        E: Display + 'static,
     {
         harness.bound_steps();
         let last = harness.copy_disk();

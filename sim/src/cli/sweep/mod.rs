@@ -24,7 +24,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use worker::{Answer, Question, Slot, Worker};
 
@@ -109,7 +109,7 @@ impl Command {
             planted: planted(&self.planted, &known)?,
             shrink: self.shrink,
             plan: Mutex::new(Plan::new(turns, self.shrink)),
-            failure: Mutex::new(None),
+            failure: OnceLock::new(),
         });
         let stopped = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
@@ -133,8 +133,8 @@ impl Command {
                 let _ = child.kill().and_then(|()| child.wait());
             }
         }
-        if let Some(message) = sweep.failure.lock().expect("no thread panics with the lock").take() {
-            return Err(message);
+        if let Some(message) = sweep.failure.get() {
+            return Err(message.clone());
         }
         self.report(&plan, &sweep.planted, start.elapsed());
         let is_clean = plan.findings.is_empty();
@@ -152,7 +152,7 @@ impl Command {
             let mut plan = sweep.plan.lock().expect("no thread panics with the lock");
             let is_late = |more| self.time.is_some_and(|time| start.elapsed() > time + more);
             plan.is_open &= !is_late(Duration::ZERO);
-            let failed = sweep.failure.lock().expect("no thread panics with the lock").is_some();
+            let failed = sweep.failure.get().is_some();
             // Work that was started in time, or a violation that was just found, may still be finished.
             if stopped.load(Ordering::Relaxed) || plan.is_over() || failed || is_late(self.shrink) {
                 return;
@@ -264,7 +264,7 @@ struct Sweep {
     shrink: Duration,
     plan: Mutex<Plan>,
     /// The error that makes a sweep impossible.
-    failure: Mutex<Option<String>>,
+    failure: OnceLock<String>,
 }
 
 impl Sweep {
@@ -278,10 +278,7 @@ impl Sweep {
             };
             let mut asked = match worker.take().map_or_else(|| start(slot), Ok) {
                 Ok(started) => started,
-                Err(message) => {
-                    *self.failure.lock().expect("no thread panics with the lock") = Some(message);
-                    return;
-                }
+                Err(message) => return drop(self.failure.set(message)),
             };
             let begun = Instant::now();
             let answer = match asked.ask(&Question::new(job, &self.planted, self.shrink, PATIENCE)) {

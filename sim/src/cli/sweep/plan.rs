@@ -14,7 +14,7 @@ use std::time::Duration;
 const SEEDS_KEPT: usize = 8;
 
 /// The seeds of one profile.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Share {
     pub(super) profile: Profile,
     /// The seeds that were not assigned yet.
@@ -70,7 +70,7 @@ pub(super) enum Job {
 }
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) shares: Vec<Share>,
     pub(super) findings: Vec<Finding>,
@@ -86,23 +86,8 @@ pub(super) struct Plan {
 impl Plan {
     /// Starts a sweep that spends at most `shrink_max` on each finding.
     pub(super) fn new(turns: impl IntoIterator<Item = (Profile, Range<u64>)>, shrink_max: Duration) -> Plan {
-        let share = |(profile, seeds)| Share {
-            profile,
-            seeds,
-            running: BTreeSet::new(),
-            done: 0,
-            violations: 0,
-            spent: Duration::ZERO,
-        };
-        Plan {
-            shares: turns.into_iter().map(share).collect(),
-            findings: Vec::new(),
-            coverage: BTreeMap::new(),
-            signatures: BTreeMap::new(),
-            shrink_max,
-            shrinking: Duration::ZERO,
-            is_open: true,
-        }
+        let share = |(profile, seeds)| Share { profile, seeds, ..Share::default() };
+        Plan { shares: turns.into_iter().map(share).collect(), shrink_max, is_open: true, ..Plan::default() }
     }
 
     /// Returns the next work; `None` if there is none until another worker finds a violation.
