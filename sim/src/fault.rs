@@ -501,6 +501,8 @@ pub(crate) struct Faults {
     /// False while the body wants a healthy disk.
     pub(crate) faults_on: bool,
     listed: BTreeMap<At, Vec<Fault>>,
+    /// A fault that a workload has ordered for the next operation that can have it.
+    pub(crate) ordered: Option<Fault>,
     sites: Sites,
     pub(crate) ios: u64,
     pub(crate) ops: u64,
@@ -590,10 +592,11 @@ impl Faults {
         fault
     }
 
-    /// Fires the fault of the kind of `drawn` that is listed at `at`. Without one, it fires `drawn` if the seed `hits`.
+    /// Fires the fault of the kind of `drawn` that is listed at `at`, or ordered. Without one, it fires `drawn` if the seed `hits`.
     fn strike(&mut self, at: At, drawn: Fault, hits: bool) -> Option<Fault> {
-        let listed = self.listed(at, |fault| discriminant(fault) == discriminant(&drawn));
-        listed.or(hits.then_some(drawn)).map(|fault| self.fire(at, fault))
+        let is_it = |fault: &Fault| discriminant(fault) == discriminant(&drawn);
+        let ordered = self.ordered.take_if(|fault| self.faults_on && is_it(fault));
+        self.listed(at, is_it).or(ordered).or(hits.then_some(drawn)).map(|fault| self.fire(at, fault))
     }
 
     /// Counts a mutating operation; returns its number, and the crash at it, if any. The caller fires the crash.

@@ -21,7 +21,7 @@ use crate::server::publisher::SERVER;
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_SECOND: u64 = 10;
 /// The most keys that one maintenance step removes. A full step is followed by another one.
-const STEP_KEYS_MAX: usize = 200;
+const STEP_KEYS_MAX: u64 = 200;
 
 /// Runs until the server stops.
 pub(super) async fn run(server: Arc<Server>) {
@@ -119,12 +119,13 @@ fn leaves_disk_to_rewrite(server: &Server) -> bool {
 
 /// Removes expired keys until none is left. Each step locks only its own keys.
 fn expire(server: &Arc<Server>) {
+    let keys_max = server.env.limit("server.expiry_step", STEP_KEYS_MAX) as usize;
     while server.expires_actively.load(Ordering::Relaxed) && !server.pause.holds_data(&server.env) {
         let began = server.env.now();
         let context = Context { now_ms: server.now_ms(), seed: server.env.rand_u64() };
         let maintained = server
             .backend
-            .remove_expired(context, STEP_KEYS_MAX, &|group, plan| server.publisher.announce(group, plan, SERVER));
+            .remove_expired(context, keys_max, &|group, plan| server.publisher.announce(group, plan, SERVER));
         let took = server.env.now().since(began);
         server.stats.expire_nanos.add(took.as_nanos() as u64);
         server.latency.note("expire-cycle", took);

@@ -95,7 +95,7 @@ pub fn checker(kind: &str) -> &'static str {
         "cycle" => "dependency cycles",
         "two-holders" | "refused-lock" | "deadlock-missed" | "lock-left" => "locks",
         "own-write" | "conflict-without-cause" => "transaction's client",
-        "wrong-reply" | "wrong-watch" | "wrong-wait" | "lost-key" | "time-goes-back" | "starved" => {
+        "wrong-reply" | "wrong-scan" | "wrong-watch" | "wrong-wait" | "lost-key" | "time-goes-back" | "starved" => {
             "model of the commands"
         }
         "databases-apart" => "databases' own check",

@@ -77,6 +77,8 @@ pub(crate) struct Saves {
     progress: Mutex<Progress>,
     ended: Condvar<HostEnv>,
     stopping: AtomicBool,
+    /// Held by [`save_last`](Self::save_last), so that a shutdown and a `FLUSHALL`, or two shutdowns, do not interrupt each other.
+    last_save: Mutex<()>,
     /// Whether writes are refused after a failed snapshot.
     stops_writes: AtomicBool,
 
@@ -110,6 +112,7 @@ impl Saves {
             progress: Mutex::new(progress),
             ended: Condvar::<HostEnv>::default(),
             stopping: AtomicBool::new(false),
+            last_save: Mutex::new(()),
             stops_writes: AtomicBool::new(false),
 
             keys: Default::default(),
@@ -142,6 +145,7 @@ impl Saves {
         let env = &HostEnv;
         let written = (|| {
             let (changes, View { snapshots, mut remote }) = view()?;
+            env.reached("server.saving");
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
             self.settings.get().warn_of_plain(path);
@@ -292,9 +296,16 @@ impl Saves {
 
     /// Interrupts a running snapshot, and writes one of the current data.
     pub(crate) fn save_last(&self) -> Result<(), ReplyError> {
-        self.stop();
-        self.stopping.store(false, Ordering::Release);
-        self.save()
+        let _turn = self.last_save.lock();
+        loop {
+            self.stop();
+            self.stopping.store(false, Ordering::Release);
+            match self.save() {
+                // A client or a save point has begun another one meanwhile.
+                Err(error) if error.as_ref() == IN_PROGRESS.as_bytes() => {}
+                saved => return saved,
+            }
+        }
     }
 
     /// Returns true if a snapshot must be written before the replies of a batch. After all data was deleted, the last snapshot still holds

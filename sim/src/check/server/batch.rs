@@ -12,12 +12,12 @@ use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
 use aidb::command::db::{Class, ObservedCommand, ObservedCommit};
-use aidb::command::registry::{EXCLUSIVE, READONLY, WHOLE};
+use aidb::command::registry::{EXCLUSIVE, READONLY, WHOLE, WRITE};
 use aidb::resp::Protocol;
 use std::rc::Rc;
 
 /// Parts of errors that depend on the server's state, and not on the data. Such a command has no effect.
-const REFUSALS: [&str; 11] = [
+const REFUSALS: [&str; 12] = [
     " storage",
     "READONLY",
     "MISCONF",
@@ -29,6 +29,7 @@ const REFUSALS: [&str; 11] = [
     "Script killed",
     "of args",
     "from script",
+    "read-only scripts",
 ];
 
 const QUEUEINGS_MAX: u32 = 8;
@@ -363,6 +364,10 @@ impl ServerModel {
             ensure(is_right, "wrong-reply", || format!("a script has a wrong reply; {reply} to {}", draft.request))?;
             let mut db = *db;
             for (args, reply) in calls.into_iter().zip(reply.elements()) {
+                let writes = spec_of(&args).is_some_and(|called| called.has(WRITE)) && reply.error().is_none();
+                ensure(!writes || spec.name != "eval_ro", "wrong-rights", || {
+                    format!("EVAL_RO writes; {}", show(&args))
+                })?;
                 db = super::selected(&args, reply).unwrap_or(db);
                 let call = RanCommand {
                     db,

@@ -53,6 +53,20 @@ impl KeyValue {
         Rc::new(KeyValue { lasting, expiring, ..value })
     }
 
+    /// Returns the command that scans a collection, and its members.
+    pub(crate) fn scanned(&self) -> Option<(&'static str, BTreeSet<Vec<u8>>)> {
+        match &self.entry.value {
+            Value::Hash(hash) => Some(("HSCAN", hash.keys().cloned().collect())),
+            Value::Set(set) => Some(("SSCAN", set.clone())),
+            Value::Zset(zset) => Some(("ZSCAN", zset.keys().cloned().collect())),
+            _ => None,
+        }
+    }
+
+    pub(super) fn lasts(&self) -> bool {
+        self.entry.expiry.is_none() && self.expiring.is_empty()
+    }
+
     pub(super) fn library(code: &[u8]) -> Rc<KeyValue> {
         KeyValue::new(Entry { value: Value::String(code.to_vec()), expiry: None }, code.to_vec(), Vec::new(), false)
     }

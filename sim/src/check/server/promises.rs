@@ -4,12 +4,13 @@
 //! |---|---|
 //! | its reply, with a log | the end of the process |
 //! | its reply under `appendfsync always`; `WAITAOF`; [`SYNCED_NS`] under `everysec`; `SAVE`; an orderly end | a power loss |
+//! | without a log: twice that time under `save 1 1`; the reply to a later `FLUSHALL` | a power loss |
 //! | in a cluster, any reply that rests on it | every fault |
 //!
 //! A fault excuses only the writes that have not reached their moment. If a log has unsynced bytes when a promise is made, the node
 //! becomes a *suspect*: the profile cuts its power at once, so that its recovery decides.
 
-use super::content::{Content, LIBRARY, differing};
+use super::content::{Content, KeyValue, LIBRARY, differing};
 use super::history::WriteSet;
 use super::session::Execution;
 use super::{Judged, Place, ServerModel, disk, ensure, now_ns, show, spec_of, wall};
@@ -20,6 +21,7 @@ use aidb::command::db::Occasion;
 use aidb::command::registry::{BLOCKING, Spec, WRITE};
 use aidb::command::slot::{part_of, slot};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// The time after which a write is durable under `everysec`, unless the machine stalls.
 pub(crate) const SYNCED_NS: u64 = 2_500_000_000;
@@ -61,7 +63,7 @@ impl DataCopy {
 }
 
 impl ServerModel {
-    fn has_log(&self, node: u8) -> bool {
+    pub(crate) fn has_log(&self, node: u8) -> bool {
         self.setting(node, "engine") != "memory" || self.setting(node, "appendonly") == "yes"
     }
 
@@ -83,8 +85,10 @@ impl ServerModel {
     pub(crate) fn end_node(&mut self, node: u8, is_orderly: bool, is_punctual: bool) {
         let (now_ns, saves) = (now_ns(), self.has_log(node) || !self.setting(node, "save").is_empty());
         let acknowledged = self.acknowledged.get(&0).cloned().unwrap_or_default();
+        // Save points follow the wall clock.
+        let is_timely = is_punctual && (self.has_log(node) || !self.has_clock_stepped);
         for (_, copy) in self.copies.range_mut((node, 0)..(node + 1, 0)) {
-            let synced = copy.ageing.drain(..).filter(|(at_ns, _)| is_punctual && at_ns + SYNCED_NS < now_ns);
+            let synced = copy.ageing.drain(..).filter(|(at_ns, _)| is_timely && at_ns + SYNCED_NS < now_ns);
             synced.for_each(|(_, writes)| copy.durable.add(&writes));
             if is_orderly && is_punctual && saves {
                 copy.durable.add(&acknowledged.within(&copy.has).within(&copy.own));
@@ -118,6 +122,12 @@ impl ServerModel {
                     policy if policy == "no" || is_suspended => {}
                     _ => self.copy(*place).ageing.push((now_ns(), promised.clone())),
                 }
+            } else if self.setting(place.node, "save") == "1 1" {
+                self.copy(*place).ageing.push((now_ns() + SYNCED_NS, promised.clone()));
+                if command.args[0] == b"flushall" && execution.write.is_some() && !self.may_refuse {
+                    self.copy(*place).durable.add(&promised);
+                    self.suspects.push(place.node);
+                }
             }
         } else {
             return Ok(());
@@ -147,7 +157,11 @@ impl ServerModel {
         let (is_new, losses) = (writes.without(&copy.durable).numbers().next().is_some(), copy.disk_losses);
         copy.durable.add(writes);
         let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
-        if is_new && disk(place.node, |disk| disk.losses != losses || disk.has_unsynced(disk_seq, is_log)) {
+        // A failed sync may have dropped the bytes.
+        let is_doubtful = self.may_refuse && disk_seq.is_multiple_of(2);
+        if is_new
+            && (is_doubtful || disk(place.node, |disk| disk.losses != losses || disk.has_unsynced(disk_seq, is_log)))
+        {
             self.suspects.push(place.node);
         }
     }
@@ -178,14 +192,14 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Checks that replicas have all writes of a master that hands over.
+    /// Checks that replicas have all writes of a master that hands over, or that has waited for them before its end.
     pub(crate) fn judge_handover(&self, master: u8) -> Judged {
         let (own, mut copied) = (&self.copies[&(master, 0)], WriteSet::default());
         for (_, copy) in self.copies.iter().filter(|((node, _), _)| *node != master) {
             copied.add(if copy.is_unreadable { &own.has } else { &copy.ever });
         }
         let judged = self.history.require(&copied, &own.own.within(&own.has));
-        judged.map_err(|why| ("lost-write", format!("a master hands over to a replica that lags; {why}")))
+        judged.map_err(|why| ("lost-write", format!("a master leaves while its replicas lag; {why}")))
     }
 
     fn acknowledged_before(&self, moment: Time) -> WriteSet {
@@ -326,6 +340,14 @@ impl ServerModel {
                 .map_err(|why| ("copy-apart", format!("a replica differs from its master; {why}")))?;
         }
         Ok(())
+    }
+
+    /// Returns the keys of a node's first database in which nothing expires.
+    pub(crate) fn lasting_keys(&self, node: u8) -> BTreeMap<Vec<u8>, Rc<KeyValue>> {
+        let all = self.copies.range((node, 0)..(node + 1, 0)).flat_map(|(_, copy)| copy.content.iter().flatten());
+        all.filter(|(key, value)| key.0 == 0 && value.lasts())
+            .map(|(key, value)| (key.1.clone(), value.clone()))
+            .collect()
     }
 
     /// Returns the code of the library in a node's data.

@@ -68,10 +68,10 @@ impl UserRights {
         let is_login = spec.name == "auth";
         let Some(name) = (if is_login { args.get(1).cloned() } else { user.clone().filter(|_| !spec.has(NO_AUTH)) })
         else {
-            return Ok(());
+            return ensure(has_run, "wrong-rights", || format!("the default user is refused; {reply}"));
         };
         let allows = |rules: &[String]| match is_login {
-            true => ["on".to_owned(), format!(">{}", args[2].escape_ascii())].iter().all(|rule| rules.contains(rule)),
+            true => rules.iter().any(|rule| rule == "on") && takes_password(rules, &args[2]),
             false => selectors(rules).any(|selector| permits(&selector, spec, args)),
         };
         let possible = self.since(&name, began);
@@ -85,6 +85,17 @@ impl UserRights {
         let allows = |rules: &[String]| selectors(rules).any(|selector| permits_channel(&selector, name, is_pattern));
         user.is_none_or(|user| self.since(user, since).into_iter().any(allows))
     }
+}
+
+fn takes_password(rules: &[String], password: &[u8]) -> bool {
+    let follow = |(takes_any, has_it), rule: &String| match rule.as_bytes() {
+        b"nopass" => (true, false),
+        b"resetpass" => (false, false),
+        [b'>', own @ ..] => (false, has_it || own == password),
+        [b'<', own @ ..] => (takes_any, has_it && own != password),
+        _ => (takes_any, has_it),
+    };
+    rules.iter().fold((false, false), follow) != (false, false)
 }
 
 /// Splits rules into those of the user itself, and those of each pair of brackets after them.

@@ -66,6 +66,8 @@ pub(super) struct SessionModel {
     /// The databases that a transaction has selected before the storage refused it.
     doubtful_dbs: Vec<usize>,
     queue: Option<Vec<Words>>,
+    /// Whether a request of the open transaction was refused.
+    is_aborted: bool,
     pub(super) user: Option<Vec<u8>>,
     pub(super) logged_in: Time,
     cache: Option<ClientCache>,
@@ -170,7 +172,9 @@ impl ServerModel {
         session.is_in_doubt |=
             reply.error().is_some_and(|text| text.starts_with("MISCONF") || self.may_refuse && args[0] == b"FUNCTION");
         let name = spec_of(&args).map_or("", |spec| spec.name);
-        if matches!(reply, Reply::Simple(text) if text == "QUEUED") {
+        let is_queued = matches!(reply, Reply::Simple(text) if text == "QUEUED");
+        session.judge_queueing(name, is_queued, reply)?;
+        if is_queued {
             session.queue.get_or_insert_default().push(args);
             return Ok(());
         }
@@ -189,7 +193,7 @@ impl ServerModel {
                 self.judge_result(session, sent, args, reply)?;
             }
         }
-        if has_ended || name == "unwatch" && reply.error().is_none() {
+        if has_ended || ["unwatch", "reset"].contains(&name) && reply.error().is_none() {
             self.watches.retain(|watch| watch.place.fiber != session.place.fiber);
         }
         session
@@ -277,6 +281,7 @@ impl ServerModel {
                 let ms: u64 = String::from_utf8_lossy(&args[2]).parse().unwrap_or(0);
                 self.paused_until_ns.insert(session.place.node, session.asked_ns + ms * 500_000);
             }
+            ("reset", ..) => (session.db, session.user, session.cache, session.subscriber) = Default::default(),
             ("auth", ..) => session.logged_in = now,
             ("save", ..) => self.note_saved(session.place, began),
             ("publish" | "spublish", ..) => self.note_published(session.place, &args[2]),
@@ -336,6 +341,26 @@ impl ServerModel {
 }
 
 impl SessionModel {
+    /// Checks that requests are queued exactly between `MULTI` and its end, and that `EXEC` runs all of them or none.
+    fn judge_queueing(&mut self, name: &str, is_queued: bool, reply: &Reply) -> Judged {
+        let is_open = self.queue.is_some();
+        let is_right = match (name, reply.error()) {
+            ("multi", None) => {
+                (self.queue, self.is_aborted) = (Some(Vec::new()), false);
+                !is_open
+            }
+            ("multi" | "watch", Some(text)) => is_open || !text.contains("MULTI"),
+            ("exec", None) => is_open && !self.is_aborted,
+            ("discard", None) => is_open,
+            (_, None) => is_queued == is_open,
+            (_, Some(_)) => {
+                self.is_aborted = true;
+                true
+            }
+        };
+        ensure(is_right, "wrong-reply", || format!("a transaction has a wrong state; {reply} to {name}"))
+    }
+
     /// Drops the first executions, whose results the client has not got.
     fn skip(&mut self, count: usize) -> Judged {
         let write =

@@ -1,9 +1,9 @@
 //! The workload of whole nodes. It is plain data, so all of it can shrink.
 
-use crate::Harm;
 use crate::check::linear::Call;
 use crate::profile::engine::case::End;
 use crate::profile::steps::{self, Work};
+use crate::{Fault, Harm};
 use serde::{Deserialize, Serialize};
 
 /// Where a step names a node, stands for the master, or for a node that led when the operator last looked.
@@ -18,7 +18,7 @@ pub(super) const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler:
 pub enum Topology {
     /// One server.
     Single,
-    /// So many servers. The first one begins as the master of the others.
+    /// So many servers. The first one begins as the master; the others follow it, or form a chain.
     Replicas(u8),
     /// A cluster. More nodes may join.
     Cluster {
@@ -198,7 +198,8 @@ pub struct Talk {
 pub struct Round {
     /// The number of the connection.
     pub connection: u8,
-    /// Blanks separate words. `v*300` stands for about 300 bytes, `PAYLOAD` for a result of `DUMP`, and `LUA key;get a;get b` for a script.
+    /// Blanks separate words. `v*300` stands for about 300 bytes, `PAYLOAD` for a result of `DUMP`, and `LUA key;get a;get b` for a script;
+    /// `LUA_RO` may not write.
     pub requests: Vec<String>,
     /// Whether the next round waits for the replies.
     pub waits: bool,
@@ -232,6 +233,8 @@ pub enum Blow {
     Isolate(u32),
     /// The thread at the mark sleeps for so many milliseconds.
     Delay(u32),
+    /// The next operation of a disk that can have this fault has it.
+    Disk(Fault),
 }
 
 /// A fault of a node's disk.
@@ -299,6 +302,12 @@ pub struct Workload {
     pub strikes: Vec<Strike>,
     /// The steps.
     pub steps: Vec<Step>,
+}
+
+impl Workload {
+    pub(super) fn has_flag(&self, text: &str) -> bool {
+        self.flags.iter().any(|flag| flag.text == text)
+    }
 }
 
 impl Work for Workload {

@@ -8,6 +8,8 @@ use crate::check::linear::Call;
 use crate::check::redis::reply::Reply;
 use crate::check::server::SCRIPT;
 use crate::profile::steps::StepId;
+use std::collections::BTreeSet;
+use std::rc::Rc;
 
 /// The number of counters.
 pub(super) const COUNTERS: u8 = 6;
@@ -61,6 +63,36 @@ impl Client {
         self.patience_ms += wait_ms;
         self.ask(node, &[command(format!("{line} {}", f64::from(wait_ms.max(1)) / 1000.0))]);
         self.patience_ms -= wait_ms;
+    }
+
+    /// Checks that whole scans return each key, and each member of the largest collection, that stays unchanged meanwhile.
+    pub(super) fn check_scans(&mut self, node: u8) {
+        let before = self.shared.with(|state| state.model.lasting_keys(node));
+        let mut missed = self.scan(node, "SCAN", 1 + before.len() / 16, before.keys().cloned().collect());
+        let collections = before.iter().filter_map(|(key, value)| Some((key, value.scanned()?)));
+        if let Some((key, (name, members))) = collections.max_by_key(|(_, (_, members))| members.len()) {
+            let left = self.scan(node, &format!("{name} {}", key.escape_ascii()), 1 + members.len() / 8, members);
+            missed.extend(left.first().map(|_| key.clone()));
+        }
+        let after = self.shared.with(|state| state.model.lasting_keys(node));
+        if let Some(key) = missed.iter().find(|key| after.get(*key).is_some_and(|now| Rc::ptr_eq(now, &before[*key]))) {
+            self.env.violation("wrong-scan", format!("a scan misses a key or its members; {}", key.escape_ascii()));
+        }
+    }
+
+    /// Returns the `expected` names that a scan misses; none if it fails.
+    fn scan(&mut self, node: u8, head: &str, count: usize, mut expected: BTreeSet<Vec<u8>>) -> BTreeSet<Vec<u8>> {
+        let mut cursor = "0".to_owned();
+        while let Some(reply) = self.route(node, &[command(format!("{head} {cursor} COUNT {count}"))]).remove(0).reply()
+        {
+            let [Reply::Bulk(next), page] = reply.elements() else { return expected };
+            page.elements().iter().filter_map(Reply::bytes).for_each(|name| _ = expected.remove(name));
+            cursor = next.escape_ascii().to_string();
+            if cursor == "0" {
+                return expected;
+            }
+        }
+        BTreeSet::new()
     }
 
     /// Listens to keyspace events.

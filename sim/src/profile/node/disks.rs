@@ -91,7 +91,7 @@ impl Client {
     }
 
     /// Returns whether no other fault can explain a delay.
-    pub(super) fn is_calm(&self) -> bool {
+    fn is_calm(&self) -> bool {
         self.shared.workload().strikes.is_empty()
             && !has_fired(|fault| !matches!(fault, Fault::ReadShort { .. } | Fault::Behind { .. }))
     }

@@ -30,12 +30,16 @@ const WORDS: [(&str, &str); 23] = [
 /// Habits repeat a few requests on large collections, until their pages wear and their caches age. `K` is the hash tag, `!` is 0 or 1, `?` a
 /// count, and `#` the number of an element. The words after `|` are repeated [`HABIT_ELEMENTS`] times.
 #[rustfmt::skip]
-const HABITS: [&str; 6] = [
-    "zadd Ksort! | # m#;zadd Ksort! # m#;zpopmin Ksort! ?;zpopmax Ksort! ?;zrem Ksort! m# m# m#;zrank Ksort! m#;zrange Ksort! 0 ?;zcount Ksort! # #",
+const HABITS: [&str; 8] = [
+    "zadd Ksort! | # m#;zadd Ksort! # m#;zpopmin Ksort! ?;zpopmax Ksort! ?;zrem Ksort! m# m# m#;zrank Ksort! m#;zrange Ksort! 0 ?;zcount Ksort! # #;\
+     zremrangebyrank Ksort! ? #",
     "sadd Kset! | m#;spop Kset!;spop Kset!;srandmember Kset!;srem Kset! | m#;sadd Kset! | m#;spop Kset! ?",
     "rpush Klist! | m#;lrange Klist! 0 ?;lrange Klist! -? -1;lpop Klist! ?;lset Klist! ? x;lrem Klist! 1 m#;ltrim Klist! ? 200;linsert Klist! BEFORE m# x",
     "hset Khash! | m# ?;hpexpire Khash! # FIELDS 100 | m#;hlen Khash!;hincrbyfloat Khash! m# 1.5;hpersist Khash! FIELDS 1 m#;hdel Khash! m#",
-    "xgroup create Kstre! g 0 MKSTREAM;xadd Kstre! 9-* f #;xadd Kstre! 9-* f #;xreadgroup GROUP g c! COUNT ? STREAMS Kstre! >;xack Kstre! g | 9-#;xpending Kstre! g - + ?",
+    "xgroup create Kstre! g 0 MKSTREAM;xadd Kstre! 9-* f #;xadd Kstre! 9-* f #;xreadgroup GROUP g c! COUNT ? STREAMS Kstre! >;xack Kstre! g | 9-#;xpending Kstre! g - + ?;\
+     xdel Kstre! 9-? 9-?;xautoclaim Kstre! g c! 0 0",
+    "xgroup create Kstre0 g $ MKSTREAM;xadd Kstre0 9-* f #;xread BLOCK 50 STREAMS Kstre0 $;xreadgroup GROUP g c! BLOCK 50 STREAMS Kstre0 >",
+    "set Kstri! #;set Kstri! v*?000 keepttl;get Kstri!;get Kstri!;append Kstri! #;pexpire Kstri! ?;set Kbig? # PX #;persist Kbig?;del Kbig? Kstri!",
     "rpush Klist! m#;blmove Klist0 Klist1 LEFT RIGHT 0.02;blmove Klist1 Klist2 RIGHT LEFT 0.02;blpop Klist2 Klist! 0.02",
 ];
 const HABIT_ELEMENTS: usize = 100;

@@ -167,12 +167,11 @@ fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
         Action::AwaitHealth => _ = client.await_health(),
         Action::Stop(how, away_ms) => client.stop(node, *how, away_ms.map_or(u64::MAX, ns_after)),
         Action::Cut(others, ms, is_mutual) => client.cut(node, others, *ms, *is_mutual),
-        #[cfg(target_os = "linux")]
         Action::Mute => client.mute(node),
         #[cfg(target_os = "linux")]
         Action::Intrude => client.intrude(node),
         #[cfg(not(target_os = "linux"))]
-        Action::Mute | Action::Intrude => unreachable!("clusters are for Linux"),
+        Action::Intrude => unreachable!("clusters are for Linux"),
         Action::Join(is_met) => client.join(*is_met),
         Action::Forget(target, prefers_down) => client.forget(node, *target, *prefers_down),
         Action::Wipe(with_outage) => client.wipe(node, *with_outage),

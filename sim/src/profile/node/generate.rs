@@ -17,7 +17,7 @@ use crate::check::server::DATABASES;
 use crate::chooser::Salted;
 use crate::profile::Profile;
 use crate::profile::engine::case::End;
-use crate::{FaultConfig, Rate, Schedule, WorldConfig};
+use crate::{Fault, FaultConfig, Rate, Schedule, WorldConfig};
 use std::collections::BTreeSet;
 
 /// A run with more steps counts as a livelock.
@@ -189,6 +189,7 @@ impl Generator {
                 Blow::Isolate(2500),
                 Blow::Delay(3),
                 Blow::Delay(150),
+                self.disk_error(),
             ];
             Strike {
                 mark: self.one_of(&lists[at % 4]).to_owned(),
@@ -204,7 +205,22 @@ impl Generator {
                 Strike { mark: mark.to_owned(), visit: 1 + self.below(visits), node: None, blow: Blow::Isolate(2500) };
             strikes.extend((count > 0 && self.topology.is_cluster()).then_some(strike));
         }
+        // A disk fails while clients write. Faults at a rate mostly meet the start of a server.
+        for mark in ["server.replying", "server.replying", "server.syncing"] {
+            let strike =
+                Strike { mark: mark.to_owned(), visit: 1 + self.below(100), node: None, blow: self.disk_error() };
+            strikes.extend((count == 4 && !self.topology.is_cluster()).then_some(strike));
+        }
         strikes
+    }
+
+    fn disk_error(&mut self) -> Blow {
+        let salt = self.random.bits();
+        Blow::Disk(self.one_of(&[
+            Fault::SyncFail { no_space: false, salt },
+            Fault::WriteFail { salt },
+            Fault::NoSpace { ios: 1, salt },
+        ]))
     }
 
     /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of snapshots.
@@ -301,7 +317,8 @@ impl Generator {
                 .take(self.one_of(&[1, 5]))
                 .collect();
         }
-        if operation == Action::Failover && !self.is_gentle && self.one_in(2) {
+        let hands_over = matches!(operation, Action::Failover | Action::Stop(Stop::Shutdown, _));
+        if hands_over && self.topology.has_replicas() && !self.is_gentle && self.one_in(2) {
             // Replicas lag when it begins.
             return vec![Action::Cut(ALL_NODES.collect(), 500, true), operation];
         }
@@ -418,7 +435,7 @@ impl Generator {
             2 => Action::Join(self.one_in(4)),
             3 => Action::Forget(self.node(), !self.one_in(3)),
             4 => Action::Stop(self.one_of(&[Stop::Kill, Stop::PowerLoss]), away_ms),
-            5 if self.topology.is_cluster() && self.one_in(3) => Action::Mute,
+            5 if self.one_in(3) => Action::Mute,
             5 => {
                 let some = (0..self.one_of(&[1, 2])).map(|_| self.node()).collect();
                 let others = if self.one_in(2) { ALL_NODES.collect() } else { some };
@@ -451,6 +468,7 @@ impl Generator {
         add(None, self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]));
         add(None, if self.focus.is_none() && self.one_in(2) { "" } else { "notify-keyspace-events EA" });
         (0..self.one_of(&[0, 4, 12])).for_each(|_| add(None, &self.draw.setting(false)));
+        add(None, self.one_of(&["", "", "", "tracking-table-max-keys 1"]));
         if let Topology::Cluster { nodes, .. } = self.topology {
             add(None, self.one_of(&["", "cluster-log-bytes 1048576"]));
             add(None, self.one_of(&["", "", "cluster-keyspace-events all"]));
@@ -460,11 +478,14 @@ impl Generator {
         }
         add(None, self.one_of(&["", "", "appendfsync no", "appendfsync always", "appendfsync always"]));
         add(None, self.one_of(&["repl-timeout 5;repl-ping-replica-period 1", "repl-timeout 15"]));
+        if self.topology.has_replicas() {
+            add(None, self.one_of(&["", "", "repl-backlog-ttl 1", "min-replicas-to-write 1;min-replicas-max-lag 1"]));
+        }
         for node in (1..=self.topology.nodes()).map(Some) {
             let storages = [
                 "engine memory;appendonly yes;save ",
                 "engine memory;appendonly yes;save 1 5;aof-use-rdb-preamble no",
-                if self.topology == Topology::Single { "engine memory;save 1 5" } else { "" },
+                "engine memory;save 1 1",
                 "",
                 "",
             ];

@@ -7,7 +7,7 @@ use super::metadata::version_of;
 use super::operator::LOOK;
 use super::shared::{Origin, State, has_disk_failed, has_fired, now_ns, ns_after, world};
 use super::supervisor::PORT;
-use crate::check::server::SYNCED_NS;
+use crate::check::server::{SCRIPT, SYNCED_NS};
 use crate::{Fault, roll};
 use aidb::env::Env;
 use std::io::ErrorKind;
@@ -134,6 +134,11 @@ impl Client {
             // After a failed sync the storage takes writes only when it is opened again.
             self.kill(None, false);
         }
+        if self.shared.topology() == Topology::Single && roll(world().seed(), "rest", 0).is_multiple_of(3) {
+            // No later write prompts the sync or the snapshot that the last ones need.
+            self.env.sleep(Duration::from_nanos(2 * SYNCED_NS) + LOOK);
+            self.kill(None, true);
+        }
         // The upgrade is completed. A newcomer that still waits for a node that has left gets another contact.
         let waiting = self
             .shared
@@ -148,6 +153,7 @@ impl Client {
         self.shared.with(|state| state.is_healed = true);
         self.check_unanswered();
         self.check_data();
+        self.check_scans(self.shared.pick(MASTER));
         self.check_metadata();
         self.check_subscribers(subscribers);
         self.check_backups();
@@ -221,10 +227,11 @@ impl Client {
         }
     }
 
-    /// Kills all servers. Each replica must start at the offset that it had, although its master is still down.
+    /// Kills all servers. Each replica with a log must start at the offset that it had, although its master is still down.
     /// With `power_loss` the master loses power, once `everysec` must have synced.
     fn restart_replicas_first(&mut self, power_loss: bool) {
-        let replicas = self.shared.with(|state| state.nodes_where(|of| of.master.is_some()));
+        let mut replicas = self.shared.with(|state| state.nodes_where(|of| of.master.is_some()));
+        replicas.retain(|node| self.shared.with(|state| state.model.has_log(*node)));
         let master = self.shared.pick(MASTER);
         // A message moves the offset without a write.
         self.ask_node(master, "PUBLISH standing last");
@@ -324,8 +331,7 @@ impl Client {
 
     /// Checks that all nodes are ready, and that a backup succeeds.
     fn check_backups(&mut self) {
-        let [has_target, has_http] =
-            FLAGS.map(|text| self.shared.workload().flags.iter().any(|flag| flag.text == text));
+        let [has_target, has_http] = FLAGS.map(|text| self.shared.workload().has_flag(text));
         if has_http {
             self.persist(|client| {
                 client.shared.with(|state| state.members()).into_iter().try_for_each(|node| client.ask_readiness(node))
@@ -359,7 +365,7 @@ impl Client {
         }
     }
 
-    /// Subscribes at each node of a cluster, for the whole run.
+    /// Subscribes at each node, for the whole run.
     pub(super) fn subscribe_everywhere(&self) -> Vec<(u8, Connection)> {
         let subscribe = |node| {
             let until = deadline(SUBSCRIBE_MS);
@@ -368,16 +374,21 @@ impl Client {
             (connection.read(until).ok()?.elements().len() == 3).then_some((node, connection))
         };
         let (topology, is_hasty) = (self.shared.topology(), self.shared.workload().is_hasty);
-        (1..=topology.nodes()).filter(|_| topology.is_cluster() && !is_hasty).filter_map(subscribe).collect()
+        (1..=topology.nodes()).filter(|_| topology.nodes() > 1 && !is_hasty).filter_map(subscribe).collect()
     }
 
     /// Checks that each subscriber whose connection has outlived the faults gets a new message.
     fn check_subscribers(&mut self, subscribers: Vec<(u8, Connection)>) {
-        let publish = [command("PUBLISH standing last")];
+        let (line, is_cluster) = ("PUBLISH standing last", self.shared.topology().is_cluster());
+        let script = ["EVAL", SCRIPT, "1", "standing", line].map(str::to_owned).to_vec();
+        let publish = [if roll(world().seed(), "publish", 0).is_multiple_of(2) { command(line) } else { script }];
         for (node, mut connection) in subscribers {
             // A link that breaks just now loses its messages.
             let is_missed = |_| {
-                self.insist("a message", |client, node| client.route(node, &publish).remove(0).reply());
+                self.insist("a message", |client, node| {
+                    let node = if is_cluster { node } else { client.shared.pick(MASTER) };
+                    client.route(node, &publish).remove(0).reply()
+                });
                 connection.read(deadline(PATIENCE_MS)).is_err_and(|error| error.kind() == ErrorKind::TimedOut)
             };
             if !(0..PUBLICATIONS).all(is_missed) {

@@ -54,7 +54,9 @@ impl Client {
                 self.route(node, &[["FUNCTION", "LOAD", "REPLACE", &code].map(str::to_owned).to_vec()])
             }
             Metadata::User => {
-                let set = command(format!("ACL SETUSER app on resetpass >password{step} ~* +@all"));
+                let set = command(format!(
+                    "ACL SETUSER app on resetpass >password{step} %R~* resetchannels &news +@all -time"
+                ));
                 let commands: Vec<_> = [set].into_iter().chain((!is_cluster).then(|| command("ACL SAVE"))).collect();
                 self.send((node, PORT), &commands)
             }
@@ -142,6 +144,13 @@ impl Client {
             self.shared.with(|state| state.registers.get(&register)?.values().contains(&value).then_some(()))?;
             self.tell(node, || format!("logs in with the password of step {value}"));
             self.judge(Metadata::User, (node, called), working);
+        }
+        // Its rules have passed through a file, or through the metadata.
+        for line in ["DEL nothing", "PUBLISH other text", "TIME"].into_iter().filter(|_| working.is_some()) {
+            connection.write(&[command(line)], until).ok()?;
+            if connection.read(until).ok()?.error().is_none() {
+                self.env.violation("wrong-rights", format!("a stored user has gained a right; {line}"));
+            }
         }
         // While a change is under way, each attempt may meet the other password.
         if working.is_none() && self.allowed(Metadata::User, node, called).len() == 1 {

@@ -20,7 +20,7 @@
 //! | `operator.rs` | the steps of operators |
 //! | `backups.rs` | backups and health checks |
 //! | `disks.rs` | damaged, slow and hanging disks; nodes that go as soon as the last one is ready |
-//! | `links.rs` | strangers and silent peers at the links of a cluster |
+//! | `strangers.rs` | strangers at the links of a cluster |
 //! | `healing.rs` | the checks after the last fault |
 //! | `drive.rs` | the run |
 //!
@@ -28,11 +28,11 @@
 //! |---|---|---|
 //! | cut of a backup | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
-//! | links | `links.rs` | `stranger-admitted` |
+//! | links | `strangers.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
 //! | members, replicas | `supervisor.rs`, `check/replicas.rs` | `false-refusal`, `copy-dropped`, `empty-voter` |
-//! | clocks, subscribers, liveness | `healing.rs` | `lost-lease`, `lost-message`, `lost-reply`, `databases-apart`, `no-progress` |
+//! | clocks, subscribers, scans, liveness | `healing.rs` | `lost-lease`, `lost-message`, `lost-reply`, `wrong-scan`, `databases-apart`, `no-progress` |
 //!
 //! **Limits:** the worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.
@@ -48,12 +48,12 @@ mod drive;
 mod focus;
 mod generate;
 mod healing;
-#[cfg(target_os = "linux")]
-mod links;
 mod metadata;
 mod observe;
 mod operator;
 mod shared;
+#[cfg(target_os = "linux")]
+mod strangers;
 mod supervisor;
 mod talk;
 

@@ -29,8 +29,16 @@ const READS_MAX: usize = 200;
 /// How seldom a thread hesitates, or a snapshot is taken, in a seed that has them.
 const DRAWN_ONE_IN: u64 = 8;
 /// Parts of the names of marks in copies, rewrites and changes of roles. So many of their first visits meet a burst of writes.
-const BULK_WORK: [&str; 7] =
-    ["server.copy", "cmdlog.", "cmd.log", "data_replaced", "stream_resumed", "failed_over", "raft.snapshot"];
+const BULK_WORK: [&str; 8] = [
+    "server.copy",
+    "server.saving",
+    "cmdlog.",
+    "cmd.log",
+    "data_replaced",
+    "stream_resumed",
+    "failed_over",
+    "raft.snapshot",
+];
 const BURSTS_MAX: u32 = 3;
 
 /// Asks the observer of the world for the state of its run.
@@ -197,7 +205,7 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     let visit = shared.with(|state| {
         match mark {
             "server.queued_for_locks" => report(state.model.judge_queueing(world().running().unwrap_or(0))),
-            "server.failed_over" => report(state.model.judge_handover(node)),
+            "server.failed_over" | "server.replicas_caught_up" => report(state.model.judge_handover(node)),
             _ => {}
         }
         let visit = *state.visits.entry(mark).and_modify(|visits| *visits += 1).or_insert(1);
@@ -219,6 +227,7 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
             Blow::Kill | Blow::PowerLoss => operator.kill(Some(target), *blow == Blow::PowerLoss),
             Blow::Outage => operator.kill(None, true),
             Blow::Isolate(ms) => operator.cut(target, &Vec::from_iter(ALL_NODES), ms, true),
+            Blow::Disk(fault) => world().core.borrow_mut().faults.ordered = Some(fault),
             Blow::Delay(ms) => operator.env.sleep(Duration::from_millis(ms.into())),
         }
     }

@@ -3,10 +3,10 @@
 //! An operator keeps one rule, without which no cluster could keep its data: it destroys a directory only while all copies are complete,
 //! and removes no other node until they are complete again.
 
-use super::case::{Metadata, Stop, Topology};
+use super::case::{ALL_NODES, Metadata, Stop, Topology};
 use super::client::{Client, Outcome, command, field};
 use super::shared::{Origin, has_disk_failed, now_ns, ns_after, world};
-use super::supervisor::{DUMP, PORT, RENEWAL_MS, add_node, host_of};
+use super::supervisor::{DUMP, PORT, RENEWAL_MS, add_node, host_of, is_punctual};
 use crate::disk::DiskState;
 use crate::profile::steps::StepId;
 use crate::scheduler::NODES_MAX;
@@ -21,6 +21,8 @@ const PATIENCE_MS: u32 = 10_000;
 pub(super) const LOOK: Duration = Duration::from_millis(250);
 /// How long the other nodes stay down after a copy was put back.
 const OUTAGE_MS: u32 = 5_000;
+/// The time in which a node notices that its peers are silent.
+const NOTICED_MS: u32 = 3_300;
 /// Words of an error which say that the command may have been carried out.
 const OPEN_OUTCOME: &str = "may ";
 /// The file in which a newcomer records that it has joined.
@@ -87,6 +89,29 @@ impl Client {
             });
             let links = [(node, other)].into_iter().chain(is_mutual.then_some((other, node)));
             world().tcp.borrow_mut().cuts.extend(links.map(|link| (link, ns_after(ms))));
+        }
+    }
+
+    /// Cuts a node off, so that its peers neither read nor send. It must stop counting on them.
+    pub(super) fn mute(&mut self, node: u8) {
+        self.cut(node, &Vec::from_iter(ALL_NODES), NOTICED_MS + 500, true);
+        let cuts = world().tcp.borrow().cuts.clone();
+        self.env.sleep(Duration::from_millis(NOTICED_MS.into()));
+        let counts_on_peers = if self.shared.topology().is_cluster() {
+            let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
+            !["", "0", "1"].contains(&field(&info, "aidb_cluster_nodes_connected"))
+        } else {
+            let writes = self.ask_node(node, "INCR alone").reply().is_some();
+            writes
+                && ["min-replicas-to-write 1", "min-replicas-max-lag 1"]
+                    .iter()
+                    .all(|flag| self.shared.workload().has_flag(flag))
+        };
+        // Another operator may have added a node, or shortened a cut.
+        let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
+        let is_cut_off = world().tcp.borrow().cuts == cuts && (1..=world().machines.borrow().nodes).all(is_cut);
+        if counts_on_peers && is_cut_off && is_punctual() {
+            self.env.violation("no-progress", format!("a node counts on a silent peer; node {node}"));
         }
     }
 

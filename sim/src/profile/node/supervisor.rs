@@ -31,7 +31,8 @@ const RESTART_MS: u32 = 500;
 /// The interval at which nodes renew their starts, in a run that copies a running one.
 pub(super) const RENEWAL_MS: u64 = 500;
 /// With these limits, a hundred elements behave like a large collection.
-const LOW_LIMITS: [(&str, u64); 3] = [("cmd.small_bytes", 1), ("cmd.page_entries", 24), ("cmd.page_worn", 4)];
+const LOW_LIMITS: [(&str, u64); 4] =
+    [("cmd.small_bytes", 1), ("cmd.page_entries", 24), ("cmd.page_worn", 4), ("server.expiry_step", 1)];
 
 /// Prepares the disk that each new node gets. Call it in the body of the run, where disks have no faults.
 pub(super) fn prepare_disk(shared: &Shared) {
@@ -52,9 +53,10 @@ pub(super) fn host_of(shared: &Shared, node: u8) -> String {
 
 /// Adds a node to the run, and starts it.
 pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
-    let master = shared.topology().has_replicas().then_some(1);
+    let is_chain = roll(world().seed(), "chain", 0).is_multiple_of(3);
     let node = shared.with(|state| {
-        let master = master.filter(|_| !state.nodes.is_empty());
+        let last = state.nodes.len() as u8;
+        let master = (shared.topology().has_replicas() && last > 0).then_some(if is_chain { last } else { 1 });
         state.nodes.push(NodeState { origin, master, next_disk: state.blank_disk.clone(), ..NodeState::default() });
         state.nodes.len() as u8
     });

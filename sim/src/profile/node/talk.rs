@@ -101,6 +101,9 @@ impl Talker<'_> {
             Topic::User if self.draw.random.one_in(4) => {
                 vec![format!("auth user{} {}", self.id, self.draw.random.word("one one two"))]
             }
+            Topic::User | Topic::Cache | Topic::Messages if connection > 0 && self.draw.random.one_in(12) => {
+                vec!["reset".to_owned(), "hello 3".to_owned(), self.draw.request(0)]
+            }
             Topic::Flood => (0..30).map(|_| self.draw.request(0)).collect(),
             Topic::Script => vec![self.script()],
             Topic::Block => vec![self.draw.request(BLOCKING)],
@@ -190,7 +193,12 @@ impl Talker<'_> {
                 calls.insert(self.draw.random.below(calls.len() as u64 + 1) as usize, call.to_owned());
             }
         }
-        format!("LUA {};{}", self.draw.key("generic"), calls.join(";"))
+        format!(
+            "{} {};{}",
+            if self.draw.random.one_in(10) { "LUA_RO" } else { "LUA" },
+            self.draw.key("generic"),
+            calls.join(";")
+        )
     }
 
     /// Adds a transaction. Another connection may write, or change the user, before its end.
@@ -250,16 +258,25 @@ impl Talker<'_> {
 
     fn change_user(&mut self) {
         let (is_first, id) = (self.rounds.is_empty(), self.id);
-        let login = if is_first {
-            "on >one"
-        } else {
-            self.draw.random.pick(&["on >one", "on >one >two", "on >two", "off >one"])
-        };
+        let logins = [
+            "on >one",
+            "on nopass >one",
+            "on >two >one <two",
+            "on >two resetpass >one",
+            "on nopass",
+            "on >two",
+            "off >one",
+        ];
+        let login = self.draw.random.pick(&logins[..if is_first { 5 } else { 7 }]);
+        let undone = self.draw.random.pick(&["", "allkeys allchannels allcommands resetkeys resetchannels nocommands"]);
         let further = if self.draw.random.one_in(4) { format!(" ({})", self.selector()) } else { String::new() };
         let request = match !is_first && self.draw.random.one_in(5) {
             true => format!("acl deluser user{id}"),
             false => {
-                format!("acl setuser user{id} reset {login} {} +@transaction +@connection{further}", self.selector())
+                format!(
+                    "acl setuser user{id} reset {login} {undone} {} +@transaction +@connection{further}",
+                    self.selector()
+                )
             }
         };
         self.push(0, vec![request]);
@@ -279,8 +296,8 @@ fn expand(request: &str) -> Command {
         _ => word.to_owned(),
     };
     let words = |line: &str| line.split_ascii_whitespace().map(word).collect::<Vec<_>>();
-    let Some(script) = request.strip_prefix("LUA ") else { return words(request) };
-    ["eval", SCRIPT, "1"]
+    let Some((kind @ ("LUA" | "LUA_RO"), script)) = request.split_once(' ') else { return words(request) };
+    [if kind == "LUA" { "eval" } else { "eval_ro" }, SCRIPT, "1"]
         .map(str::to_owned)
         .into_iter()
         .chain(script.split(';').map(|call| words(call).join(" ")))

@@ -54,6 +54,9 @@ impl Replication {
             let is_drained = self.pause.is_drained(&self.clients);
             let lagging = self.replicas.lagging(databases.stream().written());
             if is_drained && lagging == 0 {
+                if !self.replicas.positions().is_empty() {
+                    self.env.reached("server.replicas_caught_up");
+                }
                 break;
             }
             if self.env.now() >= until {

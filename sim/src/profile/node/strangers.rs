@@ -1,16 +1,11 @@
-//! The links between the nodes of a cluster: a stranger is not listened to, and a silent peer is noticed.
+//! Strangers that pose as nodes of a cluster. A node answers their hello, and nothing else.
 
-use super::case::ALL_NODES;
-use super::client::{Client, Connection, deadline, field};
-use super::shared::{now_ns, world};
+use super::client::{Client, Connection, deadline};
 use super::supervisor::PORT;
 use aidb::cluster::bus::format::{FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, decode_frame_head, frame_head};
-use aidb::env::{Env, NodeId};
-use std::time::Duration;
+use aidb::env::NodeId;
 
 const LINK_PORT: u16 = PORT + 10_000;
-/// The time in which a node notices that a peer is silent.
-const NOTICED_MS: u32 = 3000;
 
 impl Client {
     /// Connects to a node as each kind of stranger.
@@ -58,19 +53,5 @@ impl Client {
             self.env.violation("stranger-admitted", format!("a node talks to a stranger; node {node} to {hello:?}"));
         }
         Hello::decode(rest)
-    }
-
-    /// Cuts a node off, so that its peers neither read nor send. It must give them up.
-    pub(super) fn mute(&mut self, node: u8) {
-        self.cut(node, &Vec::from_iter(ALL_NODES), 2 * NOTICED_MS, true);
-        let before = world().tcp.borrow().cuts.clone();
-        self.env.sleep(Duration::from_millis(NOTICED_MS.into()));
-        let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
-        // Another operator may have added a node, or shortened a cut.
-        let is_cut = |other: u8| other == node || before.get(&(other, node)).is_some_and(|end| *end > now_ns());
-        let is_cut_off = world().tcp.borrow().cuts == before && (1..=world().machines.borrow().nodes).all(is_cut);
-        if is_cut_off && self.is_calm() && !["", "0", "1"].contains(&field(&info, "aidb_cluster_nodes_connected")) {
-            self.env.violation("no-progress", format!("a node counts a silent peer as connected; node {node}"));
-        }
     }
 }
