@@ -659,7 +659,9 @@ impl<'c> Ctx<'c> {
     /// Returns the store key at which one call of a scan for `count` entries has passed enough tombstones; see [`Store::horizon`].
     pub(in crate::command) fn horizon(&self, from: &[u8], to: &[u8], count: i64) -> Result<Option<Vec<u8>>, Failure> {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        Ok(self.store.horizon(from, to, count.saturating_add(1), count.max(10).saturating_mul(TOMBSTONES_EACH))?)
+        let tombstones =
+            self.internal_limit("cmd.scan_tombstones", count.max(10).saturating_mul(TOMBSTONES_EACH) as u64);
+        Ok(self.store.horizon(from, to, count.saturating_add(1), tombstones as usize)?)
     }
 
     /// Takes the companion of collection `id`; `None` if none is cached.

@@ -282,9 +282,7 @@ impl<E: Env> Batch<'_, E> {
         self.stream_position = Some(position);
         self.plan.work.logged.relayed = Some(position);
         self.plan.work.logged.on = self.databases.replication.is_logged.load(Ordering::Relaxed);
-        self.plan.work.refusal = Refusal::None;
-        self.plan.work.collected.bytes_max = 0;
-        self.admit_all();
+        self.admit_logged();
     }
 
     /// Adds changes of the libraries of functions.

@@ -128,7 +128,7 @@ impl Ctx<'_> {
     }
 
     /// Sets the command that is logged for the running one. It must have the same effect on the same data at any time. Several calls log
-    /// several commands, in order.
+    /// several commands, in order. Call it after the key was read or written: that may log its expiry, which has to come first.
     pub fn instead(&mut self, args: &[&[u8]]) {
         self.also(args);
         self.work.logged.replaced = true;
@@ -189,6 +189,13 @@ impl Ctx<'_> {
 }
 
 impl<E: Env> Batch<'_, E> {
+    /// Lets the commands of a log or a master write. They were admitted when they first ran, so no limit of this server applies.
+    pub(in crate::command) fn admit_logged(&mut self) {
+        self.plan.work.refusal = Refusal::None;
+        self.plan.work.collected.bytes_max = 0;
+        self.admit_all();
+    }
+
     /// Makes the commands of this batch one transaction, which replicas show at once.
     pub fn begin_transaction(&mut self) {
         self.plan.work.logged.is_transaction = true;

@@ -116,6 +116,21 @@ fn scripts_come_back_from_the_log() {
     }
 }
 
+#[test]
+fn a_result_outlasts_the_expired_key_that_it_replaces() {
+    for request in
+        ["ZUNIONSTORE to 1 zset AGGREGATE COUNT", "ZINTERSTORE to 1 zset AGGREGATE COUNT", "BITOP ONE to text"]
+    {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut client = logged(&dir, START_MS);
+        ["ZADD zset 1 a", "SET text a", "SET to old PX 1"].into_iter().for_each(|line| _ = client.reply(line));
+        client.context.now_ms += 5;
+        client.reply(request);
+        assert_eq!(client.content().len(), 3, "{request}");
+        assert_reloads(client, &dir);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: scaled(10, 24) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 

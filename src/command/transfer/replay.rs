@@ -110,7 +110,7 @@ impl<E: Env> Replay for Replayer<'_, E> {
         loop {
             self.replies.clear(0);
             let mut batch = self.databases.begin(&mut self.plan, NEVER);
-            batch.admit_all();
+            batch.admit_logged();
             let came = batch.execute(self.db, command.run, command, args, &mut self.replies);
             if self.replies.bytes().starts_with(b"-") {
                 return failed(command.name, self.replies.bytes());

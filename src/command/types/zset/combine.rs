@@ -18,6 +18,7 @@ use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
 use crate::command::types::member_table::Table;
 use crate::command::types::set::SetOperation;
 use crate::command::{Command, Ctx, Failure, Outcome};
+use crate::planted;
 use crate::resp::{Encoder, spell};
 use std::ops::ControlFlow;
 
@@ -266,10 +267,13 @@ fn keep(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], event: &'static st
         parse(ctx, &args[2..], Allowed { weights: how != SetOperation::Difference, scores: false, limit: false })?;
     let found = combine(ctx, how, request)?;
     // Redis 7.4 lacks `COUNT`, also where a later option overrides it.
-    if ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1])) {
+    let logs_result = ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1]));
+    planted!(ctx, "cmd_result_before_expiry" => let logs_result = { log_result(ctx, args[1], &found); false });
+    store(ctx, args[1], &found, event, out)?;
+    if logs_result {
         log_result(ctx, args[1], &found);
     }
-    store(ctx, args[1], &found, event, out)
+    Ok(())
 }
 
 fn is_count(option: &[u8], value: &[u8]) -> bool {
