@@ -142,6 +142,20 @@ fn a_write_is_durable_when_its_reply_leaves() {
 }
 
 #[test]
+fn no_write_commits_after_the_reply_to_a_pause() {
+    finds("server_pause_undrained", "broken-pause", SINGLE, "incr count#,client pause 20 write");
+}
+
+#[test]
+fn a_master_loads_its_log_before_it_has_replicas() {
+    let flags = ["engine memory", "appendonly yes", "min-replicas-to-write 1"];
+    let write = Step::Client { id: 0, client: 0, op: Op { pause_ms: 1500, node: 1, action: Action::Push(1) } };
+    let steps = vec![write, Step::Reopen(Default::default())];
+    let outcome = Profile::Node.run(&case_without_faults(0, Topology::Replicas(2), &flags, steps, &[])).outcome;
+    assert_eq!(outcome.violation, None);
+}
+
+#[test]
 fn a_watch_is_raised_under_the_locks() {
     finds("cmd_watch_after_unlock", "wrong-watch", SINGLE, "watch count|multi,incr count,exec");
 }

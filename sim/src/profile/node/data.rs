@@ -2,12 +2,14 @@
 
 use super::case::Form;
 use super::client::{Client, Command, Connection, command, deadline, encode, transaction};
+use super::operator::LOOK;
 use super::supervisor::PORT;
 use crate::check::cut::Increment;
 use crate::check::linear::Call;
 use crate::check::redis::reply::Reply;
 use crate::check::server::SCRIPT;
 use crate::profile::steps::StepId;
+use aidb::env::Env;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -74,6 +76,8 @@ impl Client {
             let left = self.scan(node, &format!("{name} {}", key.escape_ascii()), 1 + members.len() / 8, members);
             missed.extend(left.first().map(|_| key.clone()));
         }
+        // A node that has just lost a group drops its content a moment later.
+        self.env.sleep(LOOK * u32::from(!missed.is_empty()));
         let after = self.shared.with(|state| state.model.lasting_keys(node));
         if let Some(key) = missed.iter().find(|key| after.get(*key).is_some_and(|now| Rc::ptr_eq(now, &before[*key]))) {
             self.env.violation("wrong-scan", format!("a scan misses a key or its members; {}", key.escape_ascii()));

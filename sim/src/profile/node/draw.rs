@@ -30,7 +30,7 @@ const WORDS: [(&str, &str); 23] = [
 /// Habits repeat a few requests on large collections, until their pages wear and their caches age. `K` is the hash tag, `!` is 0 or 1, `?` a
 /// count, and `#` the number of an element. The words after `|` are repeated [`HABIT_ELEMENTS`] times.
 #[rustfmt::skip]
-const HABITS: [&str; 8] = [
+const HABITS: [&str; 7] = [
     "zadd Ksort! | # m#;zadd Ksort! # m#;zpopmin Ksort! ?;zpopmax Ksort! ?;zrem Ksort! m# m# m#;zrank Ksort! m#;zrange Ksort! 0 ?;zcount Ksort! # #;\
      zremrangebyrank Ksort! ? #",
     "sadd Kset! | m#;spop Kset!;spop Kset!;srandmember Kset!;srem Kset! | m#;sadd Kset! | m#;spop Kset! ?",
@@ -38,7 +38,6 @@ const HABITS: [&str; 8] = [
     "hset Khash! | m# ?;hpexpire Khash! # FIELDS 100 | m#;hlen Khash!;hincrbyfloat Khash! m# 1.5;hpersist Khash! FIELDS 1 m#;hdel Khash! m#",
     "xgroup create Kstre! g 0 MKSTREAM;xadd Kstre! 9-* f #;xadd Kstre! 9-* f #;xreadgroup GROUP g c! COUNT ? STREAMS Kstre! >;xack Kstre! g | 9-#;xpending Kstre! g - + ?;\
      xdel Kstre! 9-? 9-?;xautoclaim Kstre! g c! 0 0",
-    "xgroup create Kstre0 g $ MKSTREAM;xadd Kstre0 9-* f #;xread BLOCK 50 STREAMS Kstre0 $;xreadgroup GROUP g c! BLOCK 50 STREAMS Kstre0 >",
     "set Kstri! #;set Kstri! v*?000 keepttl;get Kstri!;get Kstri!;append Kstri! #;pexpire Kstri! ?;set Kbig? # PX #;persist Kbig?;del Kbig? Kstri!",
     "rpush Klist! m#;blmove Klist0 Klist1 LEFT RIGHT 0.02;blmove Klist1 Klist2 RIGHT LEFT 0.02;blpop Klist2 Klist! 0.02",
 ];
@@ -95,7 +94,7 @@ impl Draw {
             random.pick(&[2, 2, 3, 3, 10, 120, 120, 190]),
             random.pick(&[10, 10, 10, 100, 100, 1500, 9000, 20_000]),
         );
-        let (commands, tag, habit) = (Vec::new(), "", random.one_in(4).then(|| random.pick(&HABITS)));
+        let (commands, tag, habit) = (Vec::new(), "", None);
         let mut draw = Draw {
             random,
             commands,
@@ -148,7 +147,7 @@ impl Draw {
         }
         commands.extend(vec![leading; commands.len() / 4]);
         commands.push(specs()["set"]);
-        self.commands = commands;
+        (self.commands, self.habit) = (commands, random.one_in(4).then(|| random.pick(&HABITS)));
     }
 
     /// Draws a setting with a value. A `live` one suits `CONFIG SET`.
@@ -199,6 +198,13 @@ impl Draw {
         let expiries =
             expiries.into_iter().take(1 + usize::from(key.contains("hash"))).filter(|_| self.random.one_in(2));
         [request].into_iter().chain(expiries).collect()
+    }
+
+    /// Returns one of the keys of a request.
+    pub(super) fn key_in(&mut self, request: &str) -> Option<String> {
+        let (words, mut keys) = (Vec::from_iter(request.split(' ').map(str::as_bytes)), Vec::new());
+        aidb::command::db::find_command(&words)?.1.key_positions(&words, &mut |at| keys.push(words[at]));
+        (!keys.is_empty()).then(|| self.random.pick(&keys).escape_ascii().to_string())
     }
 
     /// Draws a key, which mostly has the type of `group`.

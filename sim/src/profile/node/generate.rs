@@ -98,10 +98,10 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
 
 /// Chooses the topics of a seed's talks. A cluster has more of them, since it has few seeds.
 fn topics(random: &mut Salted, topology: Topology) -> Vec<Topic> {
-    use Topic::{Block, Cache, Flood, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
+    use Topic::{Block, Cache, Expired, Flood, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
     let mut topics = vec![Pipeline; 2];
     topics.extend(vec![Flood; random.pick(&[0, 1, 2])]);
-    for topic in [Transaction, Script, Watch, Block, Wait, Cache, Messages, User, Upkeep] {
+    for topic in [Transaction, Script, Watch, Block, Expired, Wait, Cache, Messages, User, Upkeep] {
         topics.extend(vec![topic; random.pick(if topology.is_cluster() { &[0, 1, 1][..] } else { &[0, 0, 0, 1, 2] })]);
     }
     topics

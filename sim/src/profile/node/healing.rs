@@ -136,6 +136,9 @@ impl Client {
         }
         if self.shared.topology() == Topology::Single && roll(world().seed(), "rest", 0).is_multiple_of(3) {
             // No later write prompts the sync or the snapshot that the last ones need.
+            if let Some(copy) = ["BGSAVE", "BGREWRITEAOF"].get(roll(world().seed(), "rest", 1) as usize % 3) {
+                self.send((1, PORT), &[copy, "INCR last"].map(command));
+            }
             self.env.sleep(Duration::from_nanos(2 * SYNCED_NS) + LOOK);
             self.kill(None, true);
         }

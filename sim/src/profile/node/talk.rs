@@ -23,6 +23,8 @@ pub(super) enum Topic {
     Script,
     Watch,
     Block,
+    /// A request that meets a key which has just expired.
+    Expired,
     Wait,
     Cache,
     Messages,
@@ -32,6 +34,12 @@ pub(super) enum Topic {
 }
 
 const CONNECTIONS: u64 = 4;
+/// For each type: the requests that prepare a key and fill it, then those that block on it. `@` begins its name.
+const CROWDS: [&str; 3] = [
+    "del @l;rpush @l a b;blpop @l 0.05;blmove @l @l LEFT RIGHT 0.05;blmove @l @x LEFT LEFT 0.05;bzpopmin @l 0.05",
+    "del @z;zadd @z 1 a 2 b;bzpopmin @z 0.05;bzmpop 0.05 1 @z MAX COUNT 2;blpop @z 0.05",
+    "xgroup create @x g $ MKSTREAM;xadd @x 9-* f 1;xread BLOCK 50 STREAMS @x $;xreadgroup GROUP g c BLOCK 50 STREAMS @x >",
+];
 const CHANNELS: &str = "news news night day";
 const PATTERNS: &str = "n* n?ws __keyevent*";
 
@@ -106,6 +114,8 @@ impl Talker<'_> {
             }
             Topic::Flood => (0..30).map(|_| self.draw.request(0)).collect(),
             Topic::Script => vec![self.script()],
+            Topic::Expired => return self.meet_expired(connection),
+            Topic::Block if self.draw.random.one_in(3) => return self.crowd(),
             Topic::Block => vec![self.draw.request(BLOCKING)],
             Topic::Wait => {
                 if self.draw.random.one_in(2) {
@@ -162,6 +172,25 @@ impl Talker<'_> {
         self.push(connection, requests);
     }
 
+    fn meet_expired(&mut self, connection: u8) {
+        let requests = vec![self.draw.request(WRITE), self.draw.request(0)];
+        let keys = requests.iter().filter_map(|request| self.draw.key_in(request));
+        let expiries = keys.flat_map(|key| [format!("set {key} 1 NX"), format!("pexpire {key} 1")]).collect();
+        self.push(connection, expiries);
+        self.rounds.push(Round { connection, requests, waits: false, pause_ms: 2 });
+    }
+
+    /// Lets all other connections block on one key, which the first one then fills.
+    fn crowd(&mut self) {
+        let lines = self.draw.random.pick(&CROWDS).replace('@', &format!("{}crowd{}", self.draw.tag, self.id % 3));
+        let lines = Vec::from_iter(lines.split(';'));
+        for (connection, waits, pause_ms) in [(0, true, 0), (1, false, 0), (2, false, 0), (3, false, 0), (0, false, 10)]
+        {
+            let line = if connection > 0 { self.draw.random.pick(&lines[2..]) } else { lines[usize::from(!waits)] };
+            self.rounds.push(Round { connection, requests: vec![line.to_owned()], waits, pause_ms });
+        }
+    }
+
     fn requests(&mut self, may_nest: bool) -> Vec<String> {
         let count = self.draw.random.pick(&[1, 1, 2, 3, 6]);
         let request = |_| {
@@ -213,6 +242,11 @@ impl Talker<'_> {
                 connection,
                 expiry.into_iter().chain([format!("watch {key}")]).chain(other).chain(elsewhere).collect(),
             );
+            // A rival watches the same key, and gives up before it writes.
+            if self.draw.random.one_in(4) {
+                let rival = vec![format!("watch {key}"), "unwatch".to_owned(), format!("pexpire {key} 900000")];
+                self.push((connection + 1) % CONNECTIONS as u8, rival);
+            }
         }
         let mut requests = [vec!["multi".to_owned()], self.requests(true)].concat();
         // A script may make the transaction start again, after it has changed the session.
