@@ -374,7 +374,8 @@ impl<E: Env> GroupDriver<E> {
         let Some(leaving) = &mut self.leaving else { return };
         leaving.ticks += 1;
         let is_over = if leaving.is_told { !self.core.is_transferring() } else { leaving.ticks > HAND_OVER_TICKS };
-        if is_over {
+        // A leader that has stepped down in this round admits no request until `see` has noticed that.
+        if is_over && self.core.lead().map(LeaderTerm) == self.lead {
             self.leaving = None;
             self.group.is_transferring.store(false, Ordering::Release);
             self.group.watch.notify();
