@@ -567,6 +567,13 @@ impl<E: Env> Reader<E> {
         inner.readers.get(&self.number).is_none_or(|reached| *reached < start)
     }
 
+    /// Returns a function that tells whether the stream still has this reader. After that, its offsets mean nothing in the stream.
+    #[doc(hidden)]
+    pub fn probe(&self) -> impl Fn() -> bool + Send + Sync + use<E> {
+        let (stream, number) = (self.stream.clone(), self.number);
+        move || stream.inner.lock().readers.contains_key(&number)
+    }
+
     /// Returns the offset of the last byte that was read.
     pub fn offset(&self) -> u64 {
         self.stream.inner.lock().readers.get(&self.number).copied().unwrap_or(0)

@@ -3,15 +3,15 @@
 //! The session of a replica registers a [`ReplicaLink`] and updates it. `WAIT`, `min-replicas-to-write`, `INFO` and `ROLE` read it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 
 use crate::command::dump::SnapshotParts;
 use crate::env::{Env, Mono};
 use crate::log::LogOptions;
-use crate::replication::{DiskBacklog, ReplicationId};
+use crate::replication::{DiskBacklog, Reader, ReplicationId};
 use crate::server::clients::Client;
 use crate::server::config::output_limits::OutputLimit;
 use crate::server::config::{Config, EngineKind, setting};
@@ -67,7 +67,6 @@ pub(super) enum SyncPhase {
 }
 
 /// One replica.
-#[derive(Debug)]
 pub(super) struct ReplicaLink {
     client: Arc<Client>,
     port: u16,
@@ -83,6 +82,8 @@ pub(super) struct ReplicaLink {
     /// The offset up to which the stream was sent to it.
     pub(super) sent: AtomicU64,
     lag: Mutex<Lag>,
+    /// Tells whether it reads the current stream. Its session may wait in a send long after a load has begun another one.
+    is_current: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 /// How far a replica has fallen behind, for `client-output-buffer-limit`.
@@ -180,6 +181,7 @@ impl Replicas {
             has_acked: AtomicBool::new(false),
             sent: AtomicU64::new(0),
             lag: Mutex::default(),
+            is_current: OnceLock::new(),
             client,
         });
         let mut all = self.all.lock();
@@ -205,8 +207,14 @@ impl Replicas {
         self.all.lock().values().filter(|link| link.phase() == SyncPhase::Online).cloned().collect()
     }
 
+    /// Lists the replicas whose offsets belong to the current stream.
+    fn current(&self) -> impl Iterator<Item = Arc<ReplicaLink>> {
+        self.online().into_iter().filter(|link| link.is_current.get().is_some_and(|is_current| is_current()))
+    }
+
     /// Records that a replica follows the stream. Its acknowledgements count from now on, the earlier ones too.
-    pub(super) fn note_online(&self, link: &ReplicaLink) {
+    pub(super) fn note_online(&self, link: &ReplicaLink, reader: &Reader<HostEnv>) {
+        link.is_current.get_or_init(|| Box::new(reader.probe()));
         link.set_phase(SyncPhase::Online);
         self.acked.notify_waiters();
     }
@@ -235,11 +243,11 @@ impl Replicas {
     /// Counts the replicas that have acknowledged `offset`, or have it on disk if `synced` is set. Offset 0 stands for the data from before
     /// the stream, which a replica has once it has loaded its copy.
     pub(crate) fn count(&self, offset: u64, synced: bool) -> usize {
-        let reached = |link: &&Arc<ReplicaLink>| {
+        let reached = |link: &Arc<ReplicaLink>| {
             let counter = if synced { &link.synced } else { &link.acked };
             counter.load(Ordering::Relaxed) >= offset.max(1)
         };
-        self.online().iter().filter(reached).count()
+        self.current().filter(reached).count()
     }
 
     /// Completes once `wanted` replicas have acknowledged `offset`.
@@ -257,8 +265,8 @@ impl Replicas {
 
     /// Returns address, port and acknowledged offset of each replica that follows the stream.
     pub(crate) fn positions(&self) -> Vec<(String, u16, u64)> {
-        let position = |link: &Arc<ReplicaLink>| (link.address(), link.port, link.acked.load(Ordering::Relaxed));
-        self.online().iter().map(position).collect()
+        let position = |link: Arc<ReplicaLink>| (link.address(), link.port, link.acked.load(Ordering::Relaxed));
+        self.current().map(position).collect()
     }
 
     /// Counts the replicas, copying ones included, that have not acknowledged `offset` yet.

@@ -185,7 +185,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             }
         };
         self.link.sent.store(reader.offset(), Ordering::Relaxed);
-        replicas.note_online(self.link);
+        replicas.note_online(self.link, &reader);
         self.follow(reader).await
     }
 
@@ -213,7 +213,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         self.send_snapshot(request, snapshot, id, position, reader.as_ref()).await?;
         HostEnv.reached("server.copy_sent");
         planted!(HostEnv, "server_wait_counts_loading" => {
-            self.link.set_phase(SyncPhase::Online);
+            reader.iter().for_each(|reader| self.replication.replicas.note_online(self.link, reader));
             self.link.acked.store(position.offset, Ordering::Relaxed);
         });
         if reader.is_some() && self.options.takes_eof {
