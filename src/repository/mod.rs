@@ -105,6 +105,16 @@ impl<E: Env> Repository<E> {
         Ok(Repository { storage, env, location: location.to_owned(), keys })
     }
 
+    /// Makes the listed backups durable. A process may have ended before it had synced the name of the last one.
+    #[doc(hidden)]
+    pub fn sync_manifests(&self) -> Result<()> {
+        if self.is_remote() {
+            return Ok(());
+        }
+        let dir = Path::new(&self.location).join(MANIFESTS);
+        self.env.disk().sync_dir(&dir).map_err(|error| Error::io("sync", &dir, error))
+    }
+
     fn is_remote(&self) -> bool {
         location::is_remote(&self.location)
     }

@@ -284,7 +284,9 @@ impl Backups {
     ) -> Result<(), ServerError> {
         let (config, cluster) = (self.settings.get(), self.cluster.as_ref());
         let Some(last) = LastBackup::read(&config, cluster)? else {
-            return own_newest.map_or(Ok(()), |newest| LastBackup::write(newest, &config, cluster));
+            let Some(newest) = own_newest else { return Ok(()) };
+            repository.sync_manifests()?;
+            return LastBackup::write(newest, &config, cluster);
         };
         let loss = (!last.is_in(repository)?).then(|| self.loss_of(last).about(&self.target));
         let before = std::mem::replace(&mut self.state.lock().loss, loss.clone());
