@@ -90,7 +90,7 @@ impl CommitFailure {
         &self.error
     }
 
-    /// Returns whether the reply that ends at `end` came before the first change. It stays where it is.
+    /// Returns whether the reply that ends at `end` came before the first change or message. It stays where it is.
     #[doc(hidden)]
     pub fn spares(&self, end: usize) -> bool {
         self.replies.first().is_none_or(|(first, _)| end <= *first)
@@ -233,7 +233,8 @@ impl<'d, E: Env> Batch<'d, E> {
                 failure => out.error(failure.text().as_bytes()),
             }
         }
-        if self.plan.work.changed {
+        // A refused batch sends none of its messages either.
+        if self.plan.work.changed || !self.plan.messages().is_empty() {
             self.plan.work.output.replies.push((start, out.len()));
         }
         self.databases.observe(|| Observed::Ran(self.ran(db, args, &out.bytes()[start..], out.protocol)));

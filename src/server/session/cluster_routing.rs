@@ -459,6 +459,9 @@ impl PendingReplies {
         if !lost.is_empty() {
             HostEnv.reached(if is_unknown { "server.write_in_doubt" } else { "server.read_withdrawn" });
         }
+        let is_lost =
+            |waiting: &mut BlockedRequest| waiting.binding.is_some_and(|binding| lost.contains(&binding.group));
+        let stranded = waiting.take_if(is_lost).map(|waiting| (server.backend.leave(&waiting), waiting));
         let ends = cluster.has_one_group();
         if !lost.is_empty() && !is_unknown && !ends {
             // Wait for the new leader, which the replies name.
@@ -470,12 +473,9 @@ impl PendingReplies {
         self.leads.clear();
         self.replies.clear();
         self.slots.clear();
-        let is_lost =
-            |waiting: &mut BlockedRequest| waiting.binding.is_some_and(|binding| lost.contains(&binding.group));
-        if let Some(waiting) = waiting.take_if(is_lost) {
+        if let Some((was_unserved, waiting)) = stranded {
             // If the client was served meanwhile, the element may be lost, so close the connection.
-            goes_on &= server.backend.leave(&waiting);
-            goes_on &= !ends;
+            goes_on &= was_unserved && !ends;
             if let Some(binding) = waiting.binding.filter(|_| goes_on) {
                 state.out.error(cluster.moved(binding.slot, has_tls));
             }
