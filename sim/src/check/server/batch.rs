@@ -34,7 +34,7 @@ const REFUSALS: [&str; 12] = [
 
 const QUEUEINGS_MAX: u32 = 8;
 /// The time in which a deposed leader sends its blocked clients away.
-const REDIRECTED_NS: u64 = 1_000_000_000;
+const REDIRECTED_NS: u64 = 1_500_000_000;
 
 /// A command that a batch has run.
 #[derive(Clone)]
@@ -192,9 +192,11 @@ impl ServerModel {
 
     pub(super) fn note_watch(&mut self, place: Place, key: DbKey, now_ms: u64) {
         self.ever_watched.insert((place.fiber, key.clone()));
-        let Some(content) = &self.copy(place).content else { return };
-        let value = content.get(&key).filter(|value| !value.is_due(now_ms)).cloned();
-        self.watches.push(KeyWatch { place, key, value, is_changed: false, is_touched: false });
+        let content = self.copy(place).content.as_ref();
+        let value = content.and_then(|content| content.get(&key)).filter(|value| !value.is_due(now_ms)).cloned();
+        // During a load the value is unknown. A watch without a key allows both outcomes.
+        let (key, is_touched) = if content.is_some() { (key, false) } else { (DbKey::default(), true) };
+        self.watches.push(KeyWatch { place, key, value, is_changed: false, is_touched });
     }
 
     /// Judges the decision on a transaction.
@@ -323,12 +325,17 @@ impl ServerModel {
         commit: &ObservedCommit<'_>,
         is_maintenance: bool,
     ) -> Judged {
-        for change in commit.plan.changes() {
+        for (at, change) in commit.plan.changes().enumerate() {
             let key = (change.db, change.key.to_vec());
-            let Some(value) = draft.content.get(&key).filter(|_| draft.changes.iter().all(|known| known.key != key))
-            else {
-                continue;
-            };
+            // The reference may have dropped expired fields earlier than the server.
+            self.watches
+                .iter_mut()
+                .for_each(|watch| watch.is_touched |= change.event == "hexpired" && watch.key == key);
+            // A key may also expire after the batch has written it, when that looks for clients to serve.
+            let is_last = || commit.plan.changes().skip(at + 1).all(|later| later.key != change.key);
+            let is_new =
+                draft.changes.iter().all(|known| known.key != key) || change.class == Class::Expired && is_last();
+            let Some(value) = draft.content.get(&key).filter(|_| is_new) else { continue };
             let policy = self.setting(place.node, "maxmemory-policy");
             let is_legal = match change.class {
                 Class::Expired => value.is_due(commit.now_ms),

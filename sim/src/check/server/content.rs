@@ -141,7 +141,10 @@ impl KeyValue {
         });
         read.expect("the payload of DUMP can be read");
         if let Value::String(text) = &value {
-            value = sketch::read(text).map_or(value, Value::Sketch);
+            let sketch = sketch::read(text);
+            // Commands on strings may have damaged a sketch.
+            is_modelled &= sketch.is_some() || !text.starts_with(b"HYLL");
+            value = sketch.map_or(value, Value::Sketch);
         }
         KeyValue::new(Entry { value, expiry }, payload, rest, is_modelled)
     }

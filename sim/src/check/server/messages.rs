@@ -164,7 +164,8 @@ impl ServerModel {
             post.batch.map(|(place, ..)| place.node).or(post.left.keys().next().copied()) == Some(session.place.node)
         };
         // A replica that restarts, or has another master, may pass a message on again.
-        let is_new = |(number, post): &&(usize, &Post)| !subscription.received.contains(number) || !is_here(post);
+        let may_repeat = |post: &Post| !is_here(post) && (!self.is_cluster || post.author.is_none());
+        let is_new = |(number, post): &&(usize, &Post)| !subscription.received.contains(number) || may_repeat(post);
         let possible = || equal.iter().filter(|(_, post)| !post.is_undone && post.reaches(&key)).filter(is_new);
         // Equal events cannot be told apart, so take one that is owed.
         let owed = possible().find(|(_, post)| post.begun > subscription.since && is_here(post));

@@ -135,6 +135,7 @@ impl Generator {
         let lengths_ms = if self.topology.is_cluster() { [50, 500, 2000, 5000] } else { [5, 50, 500, 2000] };
         let (length_ms, clients) = (self.one_of(&lengths_ms), self.one_of(&[2, 3, 4, 6]));
         let (mut ops, operations) = (self.requests(length_ms, clients), self.operations(length_ms, clients));
+        let has_silence = operations.iter().any(|(_, op)| op.action == Action::Mute);
         let (count, parts) = (ops.len(), operations.len() + 1);
         for (at, operation) in operations.into_iter().enumerate().rev() {
             ops.insert(count * (at + 1) / parts, operation);
@@ -148,7 +149,7 @@ impl Generator {
             topology: self.topology,
             has_names: self.one_in(5),
             old_nodes: self.old_nodes(),
-            flags: self.flags(),
+            flags: self.flags(has_silence),
             segment_bytes_max: self.one_in(4).then(|| {
                 if self.topics.contains(&Topic::Ballast) || self.topology.is_cluster() {
                     300
@@ -435,7 +436,7 @@ impl Generator {
             2 => Action::Join(self.one_in(4)),
             3 => Action::Forget(self.node(), !self.one_in(3)),
             4 => Action::Stop(self.one_of(&[Stop::Kill, Stop::PowerLoss]), away_ms),
-            5 if self.one_in(3) => Action::Mute,
+            5 if self.one_in(if self.topology.is_cluster() { 3 } else { 2 }) => Action::Mute,
             5 => {
                 let some = (0..self.one_of(&[1, 2])).map(|_| self.node()).collect();
                 let others = if self.one_in(2) { ALL_NODES.collect() } else { some };
@@ -460,7 +461,7 @@ impl Generator {
         (1..=self.topology.nodes()).filter(|_| is_upgraded && !self.one_in(3)).collect()
     }
 
-    fn flags(&mut self) -> Vec<Flag> {
+    fn flags(&mut self, has_silence: bool) -> Vec<Flag> {
         let mut flags = Vec::new();
         let mut add = |node, text: &str| {
             flags.extend(text.split(';').filter(|text| !text.is_empty()).map(|text| Flag { node, text: text.into() }))
@@ -479,7 +480,9 @@ impl Generator {
         add(None, self.one_of(&["", "", "appendfsync no", "appendfsync always", "appendfsync always"]));
         add(None, self.one_of(&["repl-timeout 5;repl-ping-replica-period 1", "repl-timeout 15"]));
         if self.topology.has_replicas() {
-            add(None, self.one_of(&["", "", "repl-backlog-ttl 1", "min-replicas-to-write 1;min-replicas-max-lag 1"]));
+            let needs_replica = has_silence != self.one_in(6);
+            add(None, if needs_replica { "min-replicas-to-write 1;min-replicas-max-lag 1" } else { "" });
+            add(None, self.one_of(&["", "repl-backlog-ttl 1"]));
         }
         for node in (1..=self.topology.nodes()).map(Some) {
             let storages = [

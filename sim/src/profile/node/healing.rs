@@ -128,6 +128,13 @@ impl Client {
             self.env.sleep(LOOK);
         }
         self.patience_ms = PATIENCE_MS;
+        if self.shared.topology().has_replicas()
+            && self.shared.with(|state| state.nodes.iter().any(|of| !of.is_running))
+        {
+            // The outage outlasts the short timers of the master, which goes on writing.
+            self.env.sleep(Duration::from_secs(3));
+            self.ask_node(self.shared.pick(MASTER), "INCR last");
+        }
         world().tcp.borrow_mut().cuts.clear();
         self.shared.with(|state| state.nodes.iter_mut().for_each(|of| of.down_until_ns = 0));
         if has_disk_failed() && !self.shared.topology().is_cluster() {

@@ -310,7 +310,7 @@ impl Client {
             state.is_rough |= !state.is_well;
             state.is_well = false;
         });
-        self.ask_node(master, "FAILOVER TIMEOUT 2000");
+        self.send((master, PORT), &["INCR last", "FAILOVER TIMEOUT 2000"].map(command));
         let until_ns = ns_after(PATIENCE_MS);
         while let Some(info) = self.ask_node(master, "INFO replication").text().filter(|_| now_ns() < until_ns) {
             if field(&info, "master_failover_state") == "no-failover" {
