@@ -193,6 +193,7 @@ pub const MARKS: &[&str] = &[
     "server.append_only_torn",
     "server.append_only_written",
     "server.backed_up",
+    "server.busy",
     "server.confirming",
     "server.copy_begun",
     "server.copy_outrun",

@@ -379,6 +379,8 @@ impl<'d, E: Env> Batch<'d, E> {
         match written {
             Ok(position) => {
                 self.plan.work.in_place.clear();
+                // A client may have cached a key between a swap and the swap back.
+                self.plan.work.output.exchanged |= !self.exchanged.is_empty();
                 // Elements may change while the record of their key stays the same.
                 stats.changes.fetch_add(collected.changes.max(tally.changed).max(1), Ordering::Relaxed);
                 if tally.expired_fields > 0 {

@@ -10,6 +10,7 @@ use crate::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, 
 use crate::command::slot::slot;
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
+use crate::server::clients::call;
 use crate::server::clients::pubsub::{ChannelKind, Message};
 
 const LISTEN: u32 = PUBSUB | NOSCRIPT | LOADING | STALE;
@@ -200,6 +201,8 @@ fn punsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Fl
 }
 
 fn ssubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    // The slot may have moved since the admission.
+    state.client.call(call::SHARD);
     join(server, state, ChannelKind::Shard, "ssubscribe", &args[1..])
 }
 

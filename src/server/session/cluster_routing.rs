@@ -394,7 +394,8 @@ impl PendingReplies {
         if command.name == "exec" && matches!(entered, Err(RouteError::Reply(_))) {
             transaction::abandon(server, state);
         }
-        let entered = entered?;
+        // A subscription holds at once, so its reply cannot be withdrawn. It ends by a message when its slot moves.
+        let entered = entered?.filter(|_| !command.name.ends_with("subscribe"));
         if let Some((group, slot)) = entered {
             state.group = group;
             self.slots.push(slot);

@@ -60,6 +60,7 @@ impl Turn {
         HostEnv.reached("server.queued_for_locks");
         while timeout(scripts.time_until_busy().clamp(WAIT_MIN, WAIT_MAX), &mut *ticket).await.is_err() {
             if let Some(text) = scripts.busy() {
+                HostEnv.reached("server.busy");
                 *self = Turn::Busy(text);
                 break;
             }
