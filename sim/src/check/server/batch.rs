@@ -32,6 +32,7 @@ const REFUSALS: [&str; 12] = [
     "read-only scripts",
 ];
 
+const HOUR_US: u64 = 3_600_000_000;
 const QUEUEINGS_MAX: u32 = 8;
 /// The time in which a deposed leader sends its blocked clients away.
 const REDIRECTED_NS: u64 = 1_500_000_000;
@@ -136,6 +137,11 @@ impl ServerModel {
         ensure(count <= QUEUEINGS_MAX, "starved", || "a session queues for its locks again and again".to_owned())
     }
 
+    /// Records that a request is refused in the queue, so that the next one counts anew.
+    pub(crate) fn end_queueing(&mut self, fiber: u32) {
+        self.queueings.remove(&fiber);
+    }
+
     pub(super) fn note_command(&mut self, place: Place, ran: ObservedCommand<'_>) -> Judged {
         let ObservedCommand { db, now_us, args, mut reply, protocol, waiter } = ran;
         let (args, reply): (Words, _) =
@@ -158,7 +164,9 @@ impl ServerModel {
                     batch.wall.0
                 )
             };
-            ensure((batch.wall.0..=after_us).contains(&now_us), "time-goes-back", why)?;
+            // An operator may have set the clock, and set it back, while the batch ran.
+            let is_stepped = self.has_clock_stepped && now_us.abs_diff(after_us) > HOUR_US;
+            ensure(is_stepped || (batch.wall.0..=after_us).contains(&now_us), "time-goes-back", why)?;
         }
         crate::host::log(|| {
             format!("runs {} in database {db} at {}: {:.100}", show(&args), now_us / 1000, reply.to_string())

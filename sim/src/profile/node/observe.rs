@@ -205,6 +205,7 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     let visit = shared.with(|state| {
         match mark {
             "server.queued_for_locks" => report(state.model.judge_queueing(world().running().unwrap_or(0))),
+            "server.busy" => state.model.end_queueing(world().running().unwrap_or(0)),
             "server.failed_over" | "server.replicas_caught_up" => report(state.model.judge_handover(node)),
             _ => {}
         }

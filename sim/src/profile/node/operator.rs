@@ -5,12 +5,12 @@
 
 use super::case::{ALL_NODES, Metadata, Stop, Topology};
 use super::client::{Client, Outcome, command, field};
-use super::shared::{Origin, has_disk_failed, now_ns, ns_after, world};
+use super::shared::{Origin, has_disk_failed, has_fired, now_ns, ns_after, world};
 use super::supervisor::{DUMP, PORT, RENEWAL_MS, add_node, host_of, is_punctual};
 use crate::disk::DiskState;
 use crate::profile::steps::StepId;
 use crate::scheduler::NODES_MAX;
-use crate::{Loss, roll};
+use crate::{Fault, Loss, roll};
 use aidb::env::Env;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -94,6 +94,7 @@ impl Client {
 
     /// Cuts a node off, so that its peers neither read nor send. It must stop counting on them.
     pub(super) fn mute(&mut self, node: u8) {
+        let was_cut = world().tcp.borrow().cuts.values().any(|end| *end > now_ns());
         self.cut(node, &Vec::from_iter(ALL_NODES), NOTICED_MS + 500, true);
         let cuts = world().tcp.borrow().cuts.clone();
         self.env.sleep(Duration::from_millis(NOTICED_MS.into()));
@@ -110,7 +111,10 @@ impl Client {
         // Another operator may have added a node, or shortened a cut.
         let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
         let is_cut_off = world().tcp.borrow().cuts == cuts && (1..=world().machines.borrow().nodes).all(is_cut);
-        if counts_on_peers && is_cut_off && is_punctual() {
+        // Bytes that were held up earlier may arrive during the cut.
+        let has_late_bytes = was_cut
+            || has_fired(|fault| matches!(fault, Fault::FrameLate { .. } | Fault::Cut { .. } | Fault::Slow { .. }));
+        if counts_on_peers && is_cut_off && !has_late_bytes && is_punctual() {
             self.env.violation("no-progress", format!("a node counts on a silent peer; node {node}"));
         }
     }
