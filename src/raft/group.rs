@@ -636,7 +636,9 @@ impl<E: Env> GroupDriver<E> {
         let applied = self.core.applied_to();
         planted!(self.group.env, "raft_reply_with_earlier_entry" => let applied = applied + 1);
         planted!(self.group.env, "raft_reply_before_commit" => let applied = u64::MAX);
-        let is_over = |of: &PendingConfirms| of.proof.is_none() && of.entry <= applied;
+        // No entry commits after one of a later term. An idle log may never reach its index again.
+        let is_overtaken = |lead: LeaderTerm| self.lead != Some(lead) && self.core.applied_entry().term > lead.0;
+        let is_over = |of: &PendingConfirms| of.proof.is_none() && (of.entry <= applied || is_overtaken(of.lead));
         let (over, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.asked).into_iter().partition(is_over);
         self.asked = waiting;
         for asked in over {

@@ -624,6 +624,28 @@ fn a_transfer_waits_for_pinned_work() {
 }
 
 #[test]
+fn dropped_entries_are_answered_in_an_idle_group() {
+    let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
+    let (lead, lost) = (cluster.nodes[1].0.lead(group).unwrap(), Arc::new(AtomicUsize::new(0)));
+    cluster.alone = Some(NodeId(2));
+    for number in 1000..1010 {
+        let ((node, numbers), lost) = (&cluster.nodes[1], lost.clone());
+        numbers[1].state.lock().staged.push(number);
+        let count = move |outcome| _ = lost.fetch_add(usize::from(outcome == Confirmation::Lost), Ordering::Relaxed);
+        node.confirm(group, lead, Box::new(count));
+        cluster.run_at_once();
+    }
+    for alone in [Some(NodeId(2)), None] {
+        cluster.alone = alone;
+        for _ in 0..150 {
+            cluster.advance();
+            cluster.run_at_once();
+        }
+    }
+    assert_eq!(lost.load(Ordering::Relaxed), 10);
+}
+
+#[test]
 fn the_end_of_a_leader_starts_an_election_at_once() {
     let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
     cluster.alone = Some(NodeId(2));
