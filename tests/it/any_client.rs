@@ -125,6 +125,8 @@ fn clients_find_the_next_leader_at_the_same_address() {
         });
     }
     let mut blocked = nodes.connect(survivor);
+    // A client that has reached no leader yet would wait at the next one.
+    blocked.ask("PING", "+PONG\r\n");
     blocked.send("BLPOP queue 0\r\n");
     let mut listener = nodes.connect(survivor);
     listener.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
