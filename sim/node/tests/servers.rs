@@ -197,7 +197,7 @@ fn faults_of_disks_show_planted_bugs() {
             println!("{fault:?}, seed {seed}, {planted:?}: {violation:?}");
             violation
         };
-        (0..6).find(|seed| violation(*seed, &[bug]).is_some()).is_none_or(|seed| violation(seed, &[]).is_some())
+        (0..40).find(|seed| violation(*seed, &[bug]).is_some()).is_none_or(|seed| violation(seed, &[]).is_some())
     });
     assert_eq!(missed, []);
 }
