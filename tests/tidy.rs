@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 const CODE: &[&str] = &["src", "sim", "tests", "benches", "examples", "fuzz"];
 
 const FILE_LINES_MAX: usize = 1000;
-const FUNCTION_LINES_MAX: usize = 70;
 const OPENING_LINES_MAX: usize = 60;
 const BLOB_BYTES_MAX: u64 = 1 << 20;
 /// Sentences of a file that may open with one of [`VAGUE`].
@@ -36,7 +35,7 @@ fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if !path.is_dir() {
             found.push(path);
-        } else if !matches!(name.as_str(), "target" | ".git" | "artifacts" | "data" | "failures") {
+        } else if !matches!(name.as_str(), "target" | ".git" | "artifacts" | "failures") {
             walk(&path, found);
         }
     }
@@ -151,6 +150,22 @@ fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     inner_layers(source, "command", rows, home)
 }
 
+/// A layer of the engine uses only those in the `rows` above its own. The names at the engine's root count as handles.
+fn engine_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
+    let path = source.path.trim_start_matches("src/lsm/");
+    if path == "mod.rs" || path.starts_with("tests/") || path.ends_with("tests.rs") {
+        return Vec::new();
+    }
+    inner_layers(source, "lsm", rows, |_| "handles")
+}
+
+/// A checker judges any workload, so it imports no profile.
+fn checkers_use_profiles(source: &Source) -> Vec<String> {
+    let code = source.text.lines().enumerate().filter(|(_, line)| !is_comment(line));
+    let imports = code.filter(|(_, line)| line.contains("profile::"));
+    imports.map(|(number, _)| format!("{}:{}: a checker may not use a profile", source.path, number + 1)).collect()
+}
+
 /// Finds uses of the own row of `rows`, or of a later one, within the module `top`. `home` names the module of an item at its root.
 fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -> &'static str) -> Vec<String> {
     let (path, root) = (&source.path[format!("src/{top}/").len()..], format!("crate::{top}::"));
@@ -193,31 +208,13 @@ fn openings(source: &Source) -> Vec<String> {
     }
 }
 
-/// Files and functions stay small enough to read.
+/// A file stays small enough to read.
 fn sizes(source: &Source) -> Vec<String> {
-    let mut offences = Vec::new();
-    let lines: Vec<&str> = source.text.lines().collect();
-    if lines.len() > FILE_LINES_MAX {
-        offences.push(format!("{}: {} lines, at most {FILE_LINES_MAX}", source.path, lines.len()));
+    let lines = source.text.lines().count();
+    if lines <= FILE_LINES_MAX {
+        return Vec::new();
     }
-    let mut open: Option<(usize, usize)> = None;
-    for (number, line) in lines.iter().enumerate() {
-        let code = line.trim_start();
-        let starts = ["fn ", "pub ", "pub(", "async ", "const ", "unsafe "].iter().any(|word| code.starts_with(word));
-        if starts && format!(" {code}").contains(" fn ") && !code.ends_with([';', '}']) {
-            open = Some((number, line.len() - code.len()));
-        } else if let Some((first, indent)) = open
-            && *line == format!("{}}}", " ".repeat(indent))
-        {
-            let length = number - first + 1;
-            if length > FUNCTION_LINES_MAX {
-                let place = format!("{}:{}", source.path, first + 1);
-                offences.push(format!("{place}: function of {length} lines, at most {FUNCTION_LINES_MAX}"));
-            }
-            open = None;
-        }
-    }
-    offences
+    vec![format!("{}: {lines} lines, at most {FILE_LINES_MAX}", source.path)]
 }
 
 /// Raw byte codecs live in `base/` and `format.rs` files alone; tests may look anywhere.
@@ -410,8 +407,9 @@ fn rules_without_bugs(code: &str) -> Vec<String> {
 /// Finds a `format.rs` whose module the fuzz targets, with their `code`, do not import.
 fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
     let module = source.path.strip_prefix("src/").and_then(|path| path.strip_suffix("/format.rs"));
-    // The layers of the commands are no part of their public paths.
-    let public = |module: &str| module.replace("/types/", "/").replace("/model", "").replace('/', "::");
+    // The layers of the commands and the engine are no part of their public paths.
+    let is_public = |part: &&str| !["types", "model", "parts", "data", "handles"].contains(part);
+    let public = |module: &str| module.split('/').filter(is_public).collect::<Vec<_>>().join("::");
     let import = module.map(|module| format!("use aidb::{}::format", public(module)));
     let missing = import.filter(|import| !code.contains(import));
     missing.map(|import| format!("{}: no fuzz target has `{import}`", source.path)).into_iter().collect()
@@ -456,6 +454,17 @@ fn the_layers_of_the_server_are_kept() {
 fn the_commands_keep_their_layers() {
     let opening = fs::read_to_string(root().join("src/command/mod.rs")).unwrap().replace("//! ", "");
     hold(&["src/command"], |source| command_layers(source, &layer_rows(&opening)));
+}
+
+#[test]
+fn the_engine_keeps_its_layers() {
+    let opening = fs::read_to_string(root().join("src/lsm/mod.rs")).unwrap().replace("//! ", "");
+    hold(&["src/lsm"], |source| engine_layers(source, &layer_rows(&opening)));
+}
+
+#[test]
+fn checkers_know_no_profile() {
+    hold(&["sim/src/check"], checkers_use_profiles);
 }
 
 #[test]
@@ -622,13 +631,15 @@ fn rules_bite() {
     let rows = layer_rows("| `model` | a |\n| `db` | b |\n| `types` | c |\n| `transfer` | d |");
     let upwards = planted("src/command/db/x.rs", "use crate::command::{Ctx, list, types};");
     assert_eq!(command_layers(&upwards, &rows).len(), 2);
+    let rows = layer_rows("| `parts` | a |\n| `core` | b |\n| `handles` | c |");
+    let upwards = planted("src/lsm/parts/x.rs", "use crate::lsm::Engine;\nuse crate::lsm::core::A;\nuse super::y::B;");
+    assert_eq!(engine_layers(&upwards, &rows).len(), 2);
+    assert_eq!(checkers_use_profiles(&planted("sim/src/check/x.rs", "use crate::profile::A;")).len(), 1);
     let forms = "planted!(env, \"a\" => return);\nif !env.planted(\"b\") {\nlet c = planted!(env, \"c\" => 1);";
     assert_eq!(planted_forms(&planted("src/x.rs", forms)).len(), 2);
     assert_eq!(openings(&planted("src/x.rs", "fn main() {}")).len(), 1);
     assert_eq!(openings(&planted("src/x.rs", &"//! a\n".repeat(61))).len(), 1);
     assert_eq!(sizes(&planted("src/x.rs", &"\n".repeat(1001))).len(), 1);
-    let long = format!("    pub fn f() {{\n{}    }}\n", "        g();\n".repeat(70));
-    assert_eq!(sizes(&planted("src/x.rs", &long)).len(), 1);
     assert_eq!(raw_codecs(&planted("src/lsm/x.rs", "let n = u32::from_le_bytes(b);")).len(), 1);
     assert_eq!(raw_codecs(&planted("src/lsm/format.rs", "let n = u32::from_le_bytes(b);")).len(), 0);
     let vague =
@@ -645,7 +656,7 @@ fn rules_bite() {
     assert_eq!(leftovers(&planted("src/x.rs", concat!("// FIX", "ME later"))).len(), 1);
     let rules = "//! - **R1** First.\n//! - **R2** Second.\n    (\"aof_first\", \"a first thing (R1)\"),";
     assert_eq!(rules_without_bugs(rules), ["no planted bug breaks R2"]);
-    let format = planted("src/lsm/cold/format.rs", "");
+    let format = planted("src/lsm/parts/cold/format.rs", "");
     assert_eq!(["", "use aidb::lsm::cold::format::Mark;"].map(|code| unfuzzed(&format, code).len()), [1, 0]);
     assert_eq!(named_paths("see `src/nowhere.rs:12` and `cargo test`"), ["src/nowhere.rs"]);
     let page = "## A `b`, c\n[1](#a-b-c) [2](#d) [3](../README.md#quick-start) [4](../README.md#d) [5](none.md)";

@@ -111,6 +111,7 @@ mod nodes;
 mod page;
 #[cfg(feature = "profiles")]
 pub mod profile;
+mod program;
 mod scheduler;
 #[cfg(feature = "profiles")]
 pub mod shrink;

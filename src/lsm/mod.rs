@@ -1,30 +1,17 @@
 //! Layer 3: the LSM key-value engine, [`Engine`].
 //!
 //! The crate's first page has its main types. This one adds merge operators ([`merge`]), compaction filters, events and details of
-//! statistics. The source has these parts:
+//! statistics.
 //!
-//! | module | content |
+//! The source has five layers, each in a folder. A layer uses only those in the rows above it. `tests/tidy.rs` holds the code to this table.
+//!
+//! | layer | content |
 //! |---|---|
-//! | `db`, `keyspace` | the handles, and most public calls |
-//! | `ends`, `lifetime`, `in_memory` | first and last entry of each view; remaining time of a value; databases in memory |
-//! | `options`, `stats`, `striped`, `timings`, `events`, `integrity`, `snapshot` | options, counters, reports and views |
-//! | `batch`, `commit`, `pipeline` | write batches, and how they become visible and durable |
-//! | `txn` | transactions: their own writes, the keys they read, and the validation of these reads |
-//! | `memtable`, `flush` | entries in memory, and writing them to tables |
-//! | `table`, `cache`, `value` | immutable sorted files, their blocks in memory, values returned by reads |
-//! | `ranges` | range deletes: their tombstones in memory and in tables, and the entries they hide |
-//! | `internal_iterator`, `db_iter`, `skip_ranges` | cursors over internal entries; over visible entries; key ranges without live keys |
-//! | `multi_get` | gets of many keys at once |
-//! | [`merge`] | values computed from operands that were written without reading |
-//! | `version`, `manifest`, `file_names` | the set of tables, in memory and on disk |
-//! | `cold` | tables of the last levels in a second directory |
-//! | `compaction` | choosing and running compactions, and the entries they keep |
-//! | `disk_full`, `reserve` | freeing space on a full device |
-//! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer |
-//! | `crypt` | encryption of all these files |
-//! | `ttl` | values that expire, and their clock |
-//! | `values` | large values in files of their own |
-//! | `tree`, `tree_index`, `swap_cell`, `state`, `background`, `recovery`, `wal_trim` | shared state, the threads, opening, trimming the log |
+//! | `parts` | names, encryption, cache, options, marks of damage |
+//! | `data` | tables, value files, manifest, memtables, batches, ranges, expiry |
+//! | `versions` | the data of a keyspace at one moment, and iterators |
+//! | `core` | shared state, commit, flush, compaction, recovery, scrub |
+//! | `handles` | [`Engine`], keyspaces, snapshots, transactions, operations on the directory |
 //!
 //! **Invariants:** six rules protect the data.
 //!
@@ -35,108 +22,53 @@
 //! 5. The recovered state is a prefix in commit order (`flush`, `recovery`).
 //! 6. A reader never sees half a batch (`commit`, `pipeline`).
 
-mod background;
-#[doc(hidden)]
-pub mod batch;
-#[doc(hidden)]
-pub mod cache;
-#[doc(hidden)]
-pub mod cold;
-mod commit;
-mod compaction;
-#[doc(hidden)]
-pub mod crypt;
-mod damage;
-#[doc(hidden)]
-pub mod db;
-#[doc(hidden)]
-pub mod db_iter;
-mod disk_full;
-mod ends;
-mod events;
-pub(crate) mod file_names;
-mod file_writer;
-mod flush;
-mod handle;
-mod in_memory;
-#[doc(hidden)]
-pub mod integrity;
-#[doc(hidden)]
-pub mod internal_iterator;
-#[doc(hidden)]
-pub mod keyspace;
-mod lifetime;
-#[doc(hidden)]
-pub mod manifest;
-#[doc(hidden)]
-pub mod memtable;
-pub mod merge;
-mod multi_get;
-#[doc(hidden)]
-pub mod ops;
-#[doc(hidden)]
-pub mod options;
-mod pipeline;
-#[doc(hidden)]
-pub mod ranges;
-mod recovery;
-mod reserve;
-mod scrub;
-#[doc(hidden)]
-pub mod set_aside;
-mod skip_ranges;
-#[doc(hidden)]
-pub mod snapshot;
-mod state;
-#[doc(hidden)]
-pub mod stats;
-mod striped;
-mod swap_cell;
-#[doc(hidden)]
-pub mod table;
-mod timings;
-mod tree;
-mod tree_index;
-#[doc(hidden)]
-pub mod ttl;
-#[doc(hidden)]
-pub mod txn;
-#[doc(hidden)]
-pub mod value;
-#[doc(hidden)]
-pub mod values;
-mod version;
-mod wal_trim;
-mod write_throttle;
+mod core;
+mod data;
+mod handles;
+mod parts;
+mod versions;
 
 #[cfg(test)]
 mod tests;
 
-pub use batch::WriteBatch;
-pub use cold::ColdStorage;
-pub use compaction::{CompactionFilter, Verdict};
+pub use self::core::integrity::IntegrityReport;
+pub use self::core::scrub::ScrubStatus;
+pub use self::core::stats::{KeyStatistics, LevelStatistics, Statistics};
+pub use self::data::batch::WriteBatch;
+pub use self::handles::db::{CommitInfo, DB, Engine};
+pub use self::handles::keyspace::Keyspace;
+pub use self::handles::ops::checkpoint::CheckpointReport;
+pub use self::handles::ops::read_only::ReadOnly;
+pub use self::handles::ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
+pub use self::handles::snapshot::Snapshot;
+pub use self::handles::txn::{Savepoint, Transaction, TransactionOptions};
 #[doc(hidden)]
-pub use damage::{DamagedTable, WAY_OUT};
-pub use db::{CommitInfo, DB, Engine};
-pub use db_iter::{Cursor, DbIterator, Entry};
-pub use events::{CompactionReason, Event, Listener};
-pub use integrity::IntegrityReport;
-pub use keyspace::Keyspace;
-pub use memtable::MemtableKind;
-pub use merge::MergeOperator;
-pub use ops::checkpoint::CheckpointReport;
-pub use ops::read_only::ReadOnly;
-pub use ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
-pub use options::{CompactionStyle, Durability, KeyspaceOptions, Options, WriteOptions};
-pub use scrub::ScrubStatus;
-pub use snapshot::Snapshot;
-pub use stats::{KeyStatistics, LevelStatistics, Statistics};
-pub use table::Compression;
-pub use timings::Latencies;
-pub use txn::{Savepoint, Transaction, TransactionOptions};
+pub use self::handles::txn::{TXN_MARKS, TXN_PLANTED_BUGS};
+pub use self::parts::cold::ColdStorage;
+pub use self::parts::compaction_filter::{CompactionFilter, Verdict};
+pub use self::parts::events::{CompactionReason, Event, Listener};
+pub use self::parts::merge::MergeOperator;
+pub use self::parts::options::{
+    CompactionStyle, Compression, Durability, KeyspaceOptions, MemtableKind, Options, WriteOptions,
+};
+pub use self::parts::timings::Latencies;
+pub use self::parts::value::Value;
+pub use self::versions::db_iter::{Cursor, DbIterator, Entry};
 #[doc(hidden)]
-pub use txn::{TXN_MARKS, TXN_PLANTED_BUGS};
-pub use value::Value;
+pub use self::{handles::repair_by_copy::DamagedTable, parts::damage::WAY_OUT};
+
+pub(crate) use self::parts::file_names;
+pub use self::parts::merge;
+
+/// The modules that the server, the simulator and the fuzz targets use. Their layer is no part of their path.
+#[doc(hidden)]
+pub use self::{
+    core::{integrity, stats},
+    data::{batch, internal_iterator, manifest, memtable, ranges, table, ttl, values},
+    handles::{db, keyspace, ops, snapshot, txn},
+    parts::{cache, cold, crypt, options, set_aside, value},
+    versions::db_iter,
+};
 
 /// Names of the first release.
 #[doc(hidden)]

@@ -7,7 +7,7 @@
 //! and found legal, its content is the new base, and is durable.
 
 pub use super::evidence::{Stop, Time};
-use crate::profile::aof::record::{Stamp, StepId, decode, encode};
+use crate::check::aof_record::{Stamp, StepId, decode, encode};
 use std::collections::BTreeMap;
 
 /// The known facts about a record.

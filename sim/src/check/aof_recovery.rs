@@ -12,7 +12,7 @@
 //!
 
 use super::aof_history::{Got, History, Known, Stop};
-use crate::profile::aof::record::{Stamp, StepId, decode, encode};
+use crate::check::aof_record::{Stamp, StepId, decode, encode};
 use std::collections::BTreeMap;
 
 /// The number of bytes before the end that damage in the last MARK may cost, beyond the damaged bytes.

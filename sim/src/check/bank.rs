@@ -7,7 +7,7 @@
 //!
 //! **Tripped by** `txn_validation_skipped`, `txn_range_end_unrecorded`.
 
-use crate::profile::engine::value::{KeyId, Stamp};
+use crate::check::value::{KeyId, Stamp};
 use std::collections::BTreeMap;
 
 /// The amount in each account that a value of this stamp states; keys that are no accounts are absent.

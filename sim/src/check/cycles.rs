@@ -23,7 +23,7 @@
 
 use super::history::{Ending, History, Sight};
 use super::txn_history::{Commits, Node, Txn, TxnEnd};
-use crate::profile::engine::value::{KeyId, Stamp};
+use crate::check::value::{KeyId, Stamp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The node that stands for the initial content.

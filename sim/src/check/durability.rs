@@ -21,7 +21,7 @@
 //! planted bugs of the engine.
 
 use super::history::{Commit, History, Promise, Stop};
-use crate::profile::engine::value::{KeyId, Stamp};
+use crate::check::value::{KeyId, Stamp};
 use std::collections::BTreeMap;
 
 /// The number of newest synced commits that one damaged sector may turn into a torn tail: the smallest records have 80 bytes.

@@ -8,8 +8,8 @@
 //! [`History::base`]. The commits before it answer one question only: whether damage at rest may have cost the newest of them.
 
 pub use super::evidence::{Stop, Time};
+use crate::check::value::{KeyId, Stamp, StepId, filtered_step};
 use crate::env::{Shown, clock_restarts, clock_shown, is_damaged};
-use crate::profile::engine::value::{KeyId, Stamp, StepId, filtered_step};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The durability that a write was promised, in increasing strength.

@@ -15,7 +15,7 @@
 //! `txn_rollback_keeps_lock`.
 
 use super::history::Time;
-use crate::profile::engine::value::KeyId;
+use crate::check::value::KeyId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// If every transaction of a cycle has waited this long at a timeout, the deadlock was missed. In nanoseconds.

@@ -67,6 +67,7 @@ pub mod model;
 #[cfg(target_os = "linux")]
 pub mod promise;
 
+pub mod aof_record;
 pub mod quiescence;
 pub mod redis;
 pub(crate) mod register;
@@ -76,6 +77,18 @@ pub mod secrets;
 pub mod serial;
 pub(crate) mod server;
 pub mod txn_history;
+pub mod value;
+
+/// The counts of a run, for the summary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Operations of clients.
+    pub operations: u64,
+    /// Those of them on which no checker has given a verdict.
+    pub unjudged: u64,
+    /// Recoveries that were checked.
+    pub recoveries: u64,
+}
 
 /// Returns the checker that reports violations of this kind.
 pub fn checker(kind: &str) -> &'static str {

@@ -21,7 +21,7 @@
 //! `compaction_skips_level`, `range_splits_level_0`.
 
 use super::history::{Commit, Ending, History, Sight, Time, View};
-use crate::profile::engine::value::{KeyId, Stamp};
+use crate::check::value::{KeyId, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Sequence numbers, both ends included.

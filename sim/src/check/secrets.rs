@@ -3,7 +3,7 @@
 //! **Invariant.** If every write used a key, no file shows a plain value, whether it belongs to a store, log, copy or backup. No two files
 //! of a database share a salt; the salt and the file's number make the key of each file unique.
 //!
-//! A value can be recognised (`profile/engine/value.rs`): it starts with twelve bytes and a hash of them. Other bytes match by chance with
+//! A value can be recognised (`value.rs`): it starts with twelve bytes and a hash of them. Other bytes match by chance with
 //! a probability of one in 2^64.
 //!
 //! Not checked: values whose first twenty bytes were changed by compression.
@@ -11,7 +11,7 @@
 //! **Tripped by** `encryption_table_plain`, `encryption_salt_reused`.
 
 use crate::FileContent;
-use crate::profile::engine::value::begins_value;
+use crate::check::value::begins_value;
 use aidb::lsm::crypt::KeyHeader;
 use aidb::lsm::manifest::format::key_header;
 use aidb::lsm::table::format::{FOOTER_BYTES, Footer};
@@ -53,7 +53,7 @@ fn header_of(name: &str, bytes: &[u8]) -> Option<KeyHeader> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::profile::engine::value::{Stamp, encode};
+    use crate::check::value::{Stamp, encode};
     use aidb::KeyRing;
     use aidb::env::StdEnv;
     use aidb::lsm::crypt::{FileKey, FileKind};

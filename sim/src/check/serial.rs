@@ -13,7 +13,7 @@
 
 use super::history::{Ending, History, Sight};
 use super::txn_history::{Commits, Node, Txn, TxnEnd};
-use crate::profile::engine::value::{KeyId, Stamp};
+use crate::check::value::{KeyId, Stamp};
 use std::collections::BTreeMap;
 
 /// The number of places of unanswered commits to try. After that the checker gives up and lets the run pass.

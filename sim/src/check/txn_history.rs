@@ -4,7 +4,7 @@
 //! writes.
 
 use super::history::{Commit, Ending, History, Sight, Time};
-use crate::profile::engine::value::{KeyId, Stamp, StepId};
+use crate::check::value::{KeyId, Stamp, StepId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How a transaction ended.

@@ -26,6 +26,8 @@ pub mod steps;
 pub mod txn;
 mod walk;
 
+pub use crate::check::Counts;
+
 use crate::Outcome;
 use crate::case::Case;
 use serde::Serialize;
@@ -295,17 +297,6 @@ impl Workload {
     pub fn subject(&self) -> String {
         with!(self, workload => workload.subject())
     }
-}
-
-/// The counts of a run, for the summary.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Operations of clients.
-    pub operations: u64,
-    /// Those of them on which no checker has given a verdict.
-    pub unjudged: u64,
-    /// Recoveries that were checked.
-    pub recoveries: u64,
 }
 
 /// The result of a case.

@@ -6,13 +6,12 @@
 //! A profile defines its operations and its endings, and implements [`Work`]. The rest is here: counting, removing, splitting into
 //! segments.
 
+pub use crate::check::value::StepId;
+
 use crate::chooser::Salted;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
-
-/// The number of a step, which identifies its writes.
-pub type StepId = u32;
 
 /// One line of a case.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Methods of earlier releases, on top of the present ones. Every command may take long now, so none has to ask for time.
 
-use super::changes::Changes;
+use super::batch::changes::Changes;
 use super::{
     Batch, Change, Commit, CommitFailure, Context, Ctx, Databases, Eviction, KeyLocks, Maintained, Message, Plan,
 };

@@ -29,6 +29,13 @@
 //! | `maxmemory` | `maxmemory` |
 //! | messages | `publisher` of the server |
 //!
+//! | folder | job |
+//! |---|---|
+//! | `locks` | waiting for keys |
+//! | `batch` | running commands, and committing their changes |
+//! | `replication` | logs, streams and snapshots, at both ends |
+//! | `upkeep` | expiry, eviction, counts, caches and checks |
+//!
 //! **In a cluster** each group of slots has its own `Databases` ([`Databases::open_part`]). All of a process share limits, statistics and
 //! scripts in [`Common`]. Keys of other slots are refused. A command that accesses keys it does not name sees only those in the slot of its
 //! named key.
@@ -36,81 +43,47 @@
 //! **Limits:** user keys up to [`USER_KEY_BYTES_MAX`](crate::command::model::format::USER_KEY_BYTES_MAX); one batch writes at most 2 GiB.
 
 mod batch;
-mod blocked;
-mod change_count;
-mod changed_records;
-mod changes;
-mod check;
-mod collected;
-mod collection_cache;
-mod counts;
-mod ctx;
-mod elements;
 pub(super) mod features;
-mod follow;
 pub mod format;
 mod former_names;
-mod functions;
-mod ids;
-mod in_place;
-mod inline_key;
-mod keys;
-mod large_copy;
-mod last_use;
-mod loading;
-mod lock_table;
-mod locking;
-mod logged;
-mod maintain;
-mod maxmemory;
-mod nested;
-mod next_expiry;
-mod observed;
-mod output;
-mod overlay;
-mod planned;
-mod reads;
-mod reopen;
-mod rights;
-mod snapshot;
-mod stream;
+mod locks;
+mod replication;
 mod upkeep;
-mod watchers;
 
+pub use self::replication::follow::{Diverged, FindCommand, Follower};
+pub(in crate::command) use self::replication::functions::{library_name, put_functions};
+pub use self::replication::loading::Loading;
+pub use self::replication::snapshot::{DatabaseSnapshot, VisitKeyOf};
+pub use self::replication::stream::ReplicaCopy;
 pub use super::model::failure::EmptyReply;
 pub(super) use super::model::failure::damaged;
-pub use batch::{Batch, Commit, CommitFailure, Executed};
-pub use blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
-pub use changes::{Called, Change, Class, Message, Notice};
-pub(in crate::command) use collection_cache::Companion;
+pub use batch::changes::{Called, Change, Class, Message, Notice};
+pub use batch::ctx::{Ctx, Object};
+pub use batch::elements::Merged;
+pub use batch::keys::VisitKey;
 #[doc(hidden)]
-pub use counts::stored_sizes;
-pub use ctx::{Ctx, Object};
-pub use elements::Merged;
-pub use follow::{Diverged, FindCommand, Follower};
+pub use batch::observed::{Observed, ObservedCommand, ObservedCommit, Occasion};
+pub use batch::overlay::UndoPoint;
+pub use batch::rights::Rights;
+pub use batch::{Batch, Commit, CommitFailure, Executed};
 #[doc(hidden)]
 pub use former_names::find_command;
-pub(in crate::command) use functions::{library_name, put_functions};
-pub use keys::VisitKey;
-pub use loading::Loading;
-pub use locking::{KeyLocks, Ticket};
-pub use maintain::Maintained;
-pub use maxmemory::{Eviction, bytes_of};
+pub use locks::blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
+pub use locks::locking::{KeyLocks, Ticket};
+pub use locks::watchers::{WatchFlag, WatchedKey};
+pub(in crate::command) use upkeep::collection_cache::Companion;
 #[doc(hidden)]
-pub use observed::{Observed, ObservedCommand, ObservedCommit, Occasion};
-pub use overlay::UndoPoint;
-pub use rights::Rights;
-pub use snapshot::{DatabaseSnapshot, VisitKeyOf};
-pub use stream::ReplicaCopy;
+pub use upkeep::counts::stored_sizes;
+pub use upkeep::maintain::Maintained;
+pub use upkeep::maxmemory::{Eviction, bytes_of};
 pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
-pub use watchers::{WatchFlag, WatchedKey};
 
-use self::changed_records::Delta;
-use self::collection_cache::CollectionCache;
+use self::batch::changed_records::Delta;
+use self::batch::overlay::{BatchOverlay, Refusal};
 use self::format::{LAYOUT_KEY, Layout};
-use self::ids::Ids;
-use self::last_use::LastUses;
-use self::overlay::{BatchOverlay, Refusal};
+use self::upkeep::collection_cache::CollectionCache;
+use self::upkeep::ids::Ids;
+use self::upkeep::last_use::LastUses;
 use crate::base::{ErrorKind, Result};
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
@@ -119,30 +92,30 @@ use crate::command::store::{ElementTrees, Position, Store};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::CommandLog;
-use crate::replication::{self, Stream};
-use counts::{Counts, StoredCounts, read_counts};
-use lock_table::LockTable;
-use locking::{LockSet, Scope};
-use maxmemory::MemoryLimit;
-use next_expiry::NextExpiry;
+use crate::replication::{Stream, position};
+use locks::lock_table::LockTable;
+use locks::locking::{LockSet, Scope};
+use locks::watchers::KeyWatchers;
 use std::any::Any;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use upkeep::UpkeepOf;
-use watchers::KeyWatchers;
+use upkeep::counts::{Counts, StoredCounts, read_counts};
+use upkeep::maxmemory::MemoryLimit;
+use upkeep::next_expiry::NextExpiry;
 
 /// Names of the first release.
 #[doc(hidden)]
 pub use self::{
     EmptyReply as Empty,
     batch::Executed as Came,
-    blocked::{BlockOptions as Terms, BlockedClient as Waiter, ReplyCallback as Deliver},
-    locking::KeyLocks as Held,
-    maxmemory::Eviction as Made,
-    overlay::UndoPoint as Mark,
-    snapshot::DatabaseSnapshot as Moment,
-    watchers::{WatchFlag as Watch, WatchedKey as Watched},
+    batch::overlay::UndoPoint as Mark,
+    locks::blocked::{BlockOptions as Terms, BlockedClient as Waiter, ReplyCallback as Deliver},
+    locks::locking::KeyLocks as Held,
+    locks::watchers::{WatchFlag as Watch, WatchedKey as Watched},
+    replication::snapshot::DatabaseSnapshot as Moment,
+    upkeep::maxmemory::Eviction as Made,
 };
 
 /// The inputs of a command besides the data and its arguments. They are the same wherever the command is applied.
@@ -182,7 +155,7 @@ pub struct Databases<E: Env> {
     slots: Range<u16>,
     replication: ReplicationState<E>,
     leftovers: Leftovers<E>,
-    observer: OnceLock<observed::Observer<E>>,
+    observer: OnceLock<batch::observed::Observer<E>>,
 }
 
 /// The master that the databases follow, and the log and the stream that get their commands.
@@ -634,7 +607,7 @@ fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
         let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
             let epoch = records::epoch_of(key).ok_or_else(|| damaged("unknown store key"))?;
-            let known = epoch == replication::position::EPOCH || layout.epochs.contains(&epoch);
+            let known = epoch == position::EPOCH || layout.epochs.contains(&epoch);
             if !known && !strange.contains(&epoch) {
                 strange.push(epoch);
             }

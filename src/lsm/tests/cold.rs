@@ -1,7 +1,7 @@
 //! Hot and cold storage over the operating system: where tables lie, how directories are paired, and which directories are refused.
 
 use super::{key, tiny, value};
-use crate::lsm::ops::{backup, repair};
+use crate::lsm::handles::ops::{backup, repair};
 use crate::lsm::{ColdStorage, DB, KeyspaceOptions, Options, RepairOptions};
 use crate::{Error, ErrorKind};
 use std::fs;

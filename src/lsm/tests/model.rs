@@ -6,7 +6,7 @@
 use super::{by_hand, key, tiny, value};
 use crate::base::test_scale::scaled;
 use crate::log::test_env::TestEnv;
-use crate::lsm::merge::Append;
+use crate::lsm::parts::merge::Append;
 use crate::lsm::{CompactionFilter, DbIterator, Engine, Entry, Options, Snapshot, Verdict, WriteBatch};
 use proptest::prelude::*;
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use super::{key, tiny, value};
 use crate::ErrorKind;
 use crate::env::StdEnv;
 use crate::log::test_env::TestEnv;
-use crate::lsm::ops::backup;
+use crate::lsm::handles::ops::backup;
 use crate::lsm::{DB, Durability, Engine, KeyspaceOptions, Options, WriteBatch, WriteOptions};
 use std::path::Path;
 use tempfile::TempDir;

@@ -4,7 +4,7 @@ use super::ops::{content, existing, fill, image};
 use super::{key, open, value};
 use crate::base::test_scale::scaled;
 use crate::base::{Error, ErrorKind};
-use crate::lsm::ops::backup::{list, purge, restore, verify};
+use crate::lsm::handles::ops::backup::{list, purge, restore, verify};
 use crate::lsm::{DB, KeyspaceOptions, WriteBatch};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 
 use super::{key, open, tiny, value};
 use crate::base::coding::get_u64;
-use crate::lsm::ops::backup::restore;
+use crate::lsm::handles::ops::backup::restore;
 use crate::lsm::{DB, DbIterator, KeyspaceOptions, Options, TransactionOptions, WriteBatch};
 use crate::{ErrorKind, Result};
 use std::ops::Bound;

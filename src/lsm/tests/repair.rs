@@ -2,8 +2,8 @@
 
 use super::{key, tiny, value};
 use crate::base::test_scale::scaled;
-use crate::lsm::merge::Append;
-use crate::lsm::ops::repair::{RepairOptions, RepairReport, repair};
+use crate::lsm::handles::ops::repair::{RepairOptions, RepairReport, repair};
+use crate::lsm::parts::merge::Append;
 use crate::lsm::{DB, Durability, KeyspaceOptions, Options};
 use crate::{ErrorKind, Result};
 use std::collections::BTreeMap;
@@ -241,7 +241,7 @@ fn whatever_is_damaged_the_report_tells_of_all_that_is_lost() {
             }
             let is_old = versions.iter().any(|(_, old)| *old == found) || found.is_none();
             assert!(is_old, "seed {seed}, {what}: {key:?} has an invented value\n{report}");
-            let inside = |lost: &crate::lsm::ops::repair::Lost| {
+            let inside = |lost: &crate::lsm::handles::ops::repair::Lost| {
                 lost.loses_entries
                     && lost.keys.0.as_ref().is_none_or(|from| from <= key)
                     && lost.keys.1.as_ref().is_none_or(|to| key <= to)

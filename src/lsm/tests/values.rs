@@ -1,7 +1,7 @@
 //! Large values in separate files: reads, rewrites and freed space.
 
 use super::{key, tiny};
-use crate::lsm::merge::Append;
+use crate::lsm::parts::merge::Append;
 use crate::lsm::{CompactionFilter, Compression, DB, Durability, KeyspaceOptions, MergeOperator, Options, Verdict};
 use std::sync::Arc;
 use std::time::Duration;

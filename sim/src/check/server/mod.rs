@@ -28,10 +28,10 @@ pub(crate) use reference::DATABASES;
 
 use super::evidence::Time;
 use super::redis::reply::Reply;
+use crate::check::Counts;
 use crate::disk::DiskState;
 use crate::host::world;
-use crate::profile::Counts;
-use crate::profile::node::specs;
+use crate::program::specs;
 use aidb::command::db::Observed;
 use aidb::command::registry::Spec;
 use history::WriteSet;

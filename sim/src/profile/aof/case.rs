@@ -344,7 +344,7 @@ impl Work for Workload {
 fn simplify(op: &mut Op) {
     match op {
         Op::Append { records, .. } => {
-            records.iter_mut().for_each(|bytes| *bytes = super::record::RECORD_BYTES_MIN);
+            records.iter_mut().for_each(|bytes| *bytes = crate::check::aof_record::RECORD_BYTES_MIN);
         }
         Op::Scan { until, seek, pause_us, .. } => {
             (*until, *seek, *pause_us) = (Bound::None, None, 0);

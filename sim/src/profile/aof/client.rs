@@ -6,9 +6,9 @@
 use super::case::{LogPosition, Op, Wait, retention};
 use super::process::{self, DIR};
 use super::reader::{self, Reading};
-use super::record::{Stamp, StepId, encode};
 use super::shared::{Shared, Went};
 use crate::SimEnv;
+use crate::check::aof_record::{Stamp, StepId, encode};
 use aidb::aof::{Aof, CursorStart};
 use aidb::env::{Condvar, Env, EnvCondvar, Mutex};
 use aidb::log::{LogError, Lsn};

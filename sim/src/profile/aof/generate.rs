@@ -3,7 +3,7 @@
 //! Every seed disables some kinds of operations completely and weighs the others at random.
 
 use super::case::{AofOptions, Bound, End, Follower, LogPosition, ManifestOutcome, Op, Strategy, Wait, Workload};
-use super::record::RECORD_BYTES_MIN;
+use crate::check::aof_record::RECORD_BYTES_MIN;
 use crate::chooser::Salted;
 use crate::profile::steps;
 

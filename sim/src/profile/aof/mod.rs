@@ -9,7 +9,6 @@
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
-//! | `record.rs` | self-describing records |
 //! | `process.rs` | one incarnation |
 //! | `client.rs` | one client |
 //! | `reader.rs` | cursors, followers, read-only openings |
@@ -21,9 +20,12 @@ mod client;
 mod generate;
 mod process;
 mod reader;
-pub mod record;
 mod remains;
 mod shared;
+
+/// The path of earlier releases.
+#[doc(hidden)]
+pub use crate::check::aof_record as record;
 
 use super::focus::{focus, one_of, world};
 use super::{Run, Workload, drive};

@@ -3,10 +3,10 @@
 use super::case::{End, Follower, Workload};
 use super::client::Client;
 use super::reader::{self, Reading};
-use super::record::Stamp;
 use super::shared::{Own, Shared, State, latest, retained};
 use super::{Subject, remains};
 use crate::check::aof_history::{History, Stop, Time};
+use crate::check::aof_record::Stamp;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
 use crate::profile::shared::{self as common, ATTEMPTS, lasting};
 use crate::{Harness, SimArchive, SimEnv, Violation};
@@ -239,7 +239,8 @@ fn read_on(aof: &Aof<SimEnv>, recovered: &mut Recovered, from: CursorStart) -> a
 fn append_once_more(shared: &Shared, aof: &Aof<SimEnv>) {
     let stamp = Stamp { step: OWN_STEP, index: 0, bytes: 40 };
     let id_min = shared.append_called(OWN_STEP, vec![stamp.bytes], 0);
-    let appended = aof.append(&super::record::encode(stamp)).and_then(|ticket| ticket.wait().map(|()| ticket));
+    let appended =
+        aof.append(&crate::check::aof_record::encode(stamp)).and_then(|ticket| ticket.wait().map(|()| ticket));
     match appended {
         Ok(ticket) => shared.append_returned(OWN_STEP, id_min, (&ticket).into()),
         Err(error) => shared.complain(|| "the last append".into(), &error),

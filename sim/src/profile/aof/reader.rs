@@ -8,10 +8,10 @@
 use super::case::{Bound, LogPosition};
 use super::client::position;
 use super::process::{self, DIR};
-use super::record::StepId;
 use super::shared::Shared;
 use crate::SimEnv;
 use crate::check::aof_history::Got;
+use crate::check::aof_record::StepId;
 use aidb::aof::{Aof, Cursor, CursorStart, Record, Until};
 use aidb::env::Env;
 use aidb::log::{LogError, Visibility};

@@ -2,8 +2,8 @@
 
 use super::Subject;
 use super::case::AofOptions;
-use super::record::{Stamp, StepId};
 use crate::check::aof_history::{Got, History, Known, Open};
+use crate::check::aof_record::{Stamp, StepId};
 use crate::env::is_damaged;
 use crate::profile::shared;
 use crate::{Fault, SimEnv, Violation};

@@ -1,7 +1,7 @@
 //! The workload of the process under test: options, keys and a flat list of steps. It is plain data, so all of it can shrink.
 
-use super::value::{Filter, KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
 use crate::check::history::Promise;
+use crate::check::value::{Filter, KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
 use crate::chooser::Salted;
 use crate::profile::steps::{self, Ending, Work};
 use aidb::lsm::merge::Append;

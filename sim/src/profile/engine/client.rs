@@ -5,10 +5,10 @@
 
 use super::case::{Level, Op, Scan, Write};
 use super::twin::{Change, Opened};
-use super::value::{KeyId, Stamp, StepId, encode};
 use super::{Shared, copies, look};
 use crate::SimEnv;
 use crate::check::history::{Promise, Sight};
+use crate::check::value::{KeyId, Stamp, StepId, encode};
 use crate::profile::walk::{Walker, bounds};
 use aidb::env::Env;
 use aidb::lsm::{Snapshot, WriteOptions};

@@ -10,11 +10,11 @@
 
 use super::process::read_keyspaces;
 use super::twin::Opened;
-use super::value::StepId;
 use super::{Shared, mend};
 use crate::SimEnv;
 use crate::check::durability::Content;
 use crate::check::history::{Sight, Time, View};
+use crate::check::value::StepId;
 use crate::env::is_damaged;
 use crate::profile::shared::{ATTEMPTS, lasting};
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};

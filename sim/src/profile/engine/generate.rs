@@ -4,7 +4,7 @@
 //! than an even mix of everything.
 
 use super::case::{End, EngineOptions, Level, Op, Scan, Step, Walk, Workload, Write};
-use super::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
+use crate::check::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
 use crate::chooser::Salted;
 use crate::profile::steps;
 use crate::profile::steps::Work;

@@ -9,10 +9,10 @@
 //! **Tripped by** `read_only_looks_once`, `read_only_without_log`, `read_only_removes_orphans`.
 
 use super::Shared;
-use super::value::StepId;
 use crate::SimEnv;
 use crate::check::durability::Content;
 use crate::check::history::{Promise, Sight, Time, View};
+use crate::check::value::StepId;
 use crate::profile::database::DIR;
 use aidb::lsm::Engine;
 

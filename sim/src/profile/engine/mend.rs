@@ -11,8 +11,8 @@
 
 use super::Shared;
 use super::case::Op;
-use super::value::StepId;
 use crate::check::durability::Content;
+use crate::check::value::StepId;
 use crate::profile::shared::ATTEMPTS;
 use crate::profile::steps::Step;
 use crate::{Fault, SimEnv};

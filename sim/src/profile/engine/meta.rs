@@ -16,9 +16,9 @@
 //! Source: Chen, Cheung, Yiu: Metamorphic Testing (1998); Pebble's `metamorphic` package (options, operation logs).
 
 use super::case::{EngineOptions, Op, Step, Workload};
-use super::value::VALUE_BYTES_MIN;
 use super::{Shared, State, generate};
 use crate::check::history::Ending;
+use crate::check::value::VALUE_BYTES_MIN;
 use crate::chooser::Salted;
 use crate::profile::drive;
 use crate::profile::steps::Work;
@@ -177,7 +177,7 @@ impl Difference {
             for at in 0..reducer.best.log.steps.len() {
                 reducer.each(|of| of.smaller(at));
             }
-            reducer.each(|of| vec![of.with(|of| of.key_shape = super::value::KeyShape::Short)]);
+            reducer.each(|of| vec![of.with(|of| of.key_shape = crate::check::value::KeyShape::Short)]);
             reducer.options();
             if reducer.best == before || reducer.tries == 0 {
                 return reducer.best;

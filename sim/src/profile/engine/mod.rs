@@ -7,7 +7,6 @@
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
-//! | `value.rs` | keys and self-describing values |
 //! | `process.rs` | one incarnation |
 //! | `client.rs` | one client |
 //! | `copies.rs`, `look.rs` | checkpoints and backups; reading beside the writer |
@@ -23,7 +22,10 @@ mod mend;
 pub mod meta;
 mod process;
 mod twin;
-pub mod value;
+
+/// The path of earlier releases.
+#[doc(hidden)]
+pub use crate::check::value;
 
 use super::database::Kept;
 use super::focus::{focus, one_of, world};

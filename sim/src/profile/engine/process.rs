@@ -5,11 +5,11 @@
 use super::case::Workload;
 use super::client::Client;
 use super::twin::{Change, Opened};
-use super::value::Keys;
 use super::{Own, Shared, State, Subject, common, copies, meta};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::secrets;
+use crate::check::value::Keys;
 use crate::profile::database::{DIR, Database, Kept, state_hash};
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::Env;

@@ -4,9 +4,9 @@
 //! them, it restored half a batch. Their memtables differ in size, so they are flushed at different times.
 
 use super::case::EngineOptions;
-use super::value::StepId;
 use crate::SimEnv;
 use crate::check::events::Told;
+use crate::check::value::StepId;
 use crate::profile::database::DIR;
 use aidb::lsm::{DbIterator, Engine, Keyspace, Options, Snapshot, Value, WriteBatch};
 use std::ops::Bound;

@@ -3,9 +3,10 @@
 //! A seed takes a few commands, and few keys and words for them. So its requests meet, and repeat one pattern for long. Half of the
 //! seeds move on to other commands after a few talks.
 
+use super::Program;
 use super::metadata::TUNED;
-use super::{Program, specs};
 use crate::chooser::Salted;
+use crate::program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
 use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, WRITE};
 

@@ -57,40 +57,12 @@ mod strangers;
 mod supervisor;
 mod talk;
 
+#[doc(hidden)]
+pub use crate::program::Program;
+
 use super::{Profile, Run, Workload, cluster};
 use crate::case::Case;
-use aidb::command::registry::Spec;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
-
-/// The server, compiled for the simulator.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct Program {
-    /// Runs it with the arguments of a command line until it ends.
-    pub main: fn(&[String]) -> Result<(), String>,
-    /// Its planted bugs.
-    pub planted_bugs: &'static [(&'static str, &'static str)],
-    /// Its coverage marks.
-    pub marks: &'static [&'static str],
-    /// Lists its commands.
-    pub commands: fn() -> Vec<&'static Spec>,
-    /// Lists its settings, each with some values that blanks separate; if true, only those that `CONFIG SET` takes.
-    pub settings: fn(bool) -> Vec<(&'static str, String)>,
-}
-
-static PROGRAM: OnceLock<Program> = OnceLock::new();
-
-impl Program {
-    /// Makes it the server of all worlds in this process, unless there is one.
-    pub fn install(self) {
-        PROGRAM.get_or_init(|| self);
-    }
-
-    pub(super) fn installed() -> Option<Program> {
-        PROGRAM.get().copied()
-    }
-}
+use std::collections::BTreeSet;
 
 /// Builds the case of `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
@@ -100,13 +72,6 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 pub(super) fn case_of(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> Case {
     let (world, workload) = generate::case(profile, seed, planted);
     Case { profile: profile.name().to_owned(), ..Case::new(world, Workload::Node(workload)) }
-}
-
-/// Returns the commands of the server by name.
-pub(crate) fn specs() -> &'static BTreeMap<&'static str, &'static Spec> {
-    static SPECS: OnceLock<BTreeMap<&str, &Spec>> = OnceLock::new();
-    let program = || Program::installed().expect("this profile runs in the program sim-node");
-    SPECS.get_or_init(|| (program().commands)().into_iter().map(|spec| (spec.name, spec)).collect())
 }
 
 /// Runs a case.

@@ -1,8 +1,8 @@
 //! The workload of the clients: transactions, and some other operations. It is plain data, so all of it can shrink.
 
 use super::counter::Way;
+use crate::check::value::{KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
 use crate::profile::engine::case::{End, EngineOptions, Level, Scan, Walk, Write};
-use crate::profile::engine::value::{KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};
 

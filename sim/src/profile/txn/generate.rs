@@ -2,10 +2,10 @@
 
 use super::case::{Act, Close, Lock, Manner, Op, Step, Workload};
 use super::counter::Way;
+use crate::check::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
 use crate::chooser::Salted;
 use crate::profile::engine::case::{End, Level, Scan, Walk, Write};
 use crate::profile::engine::generate::options;
-use crate::profile::engine::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
 use crate::profile::steps;
 
 /// The kinds of operations of a client, in the order of their weights: transaction, batch, audit, flush, compact, persist, sleep.

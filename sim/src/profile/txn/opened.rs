@@ -3,8 +3,8 @@
 use super::Shared;
 use super::case::Workload;
 use crate::SimEnv;
+use crate::check::value::{KeyId, Keys};
 use crate::profile::database::DIR;
-use crate::profile::engine::value::{KeyId, Keys};
 use crate::profile::walk::bounds;
 use aidb::lsm::{DbIterator, Engine, Keyspace, Snapshot, Transaction, WriteBatch};
 

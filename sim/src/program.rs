@@ -1,0 +1,41 @@
+//! [`Program`]: the server that simulated worlds run. The crate `aidb-sim-node` compiles and installs it.
+
+use aidb::command::registry::Spec;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+/// The server, compiled for the simulator.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Program {
+    /// Runs it with the arguments of a command line until it ends.
+    pub main: fn(&[String]) -> Result<(), String>,
+    /// Its planted bugs.
+    pub planted_bugs: &'static [(&'static str, &'static str)],
+    /// Its coverage marks.
+    pub marks: &'static [&'static str],
+    /// Lists its commands.
+    pub commands: fn() -> Vec<&'static Spec>,
+    /// Lists its settings, each with some values that blanks separate; if true, only those that `CONFIG SET` takes.
+    pub settings: fn(bool) -> Vec<(&'static str, String)>,
+}
+
+static PROGRAM: OnceLock<Program> = OnceLock::new();
+
+impl Program {
+    /// Makes it the server of all worlds in this process, unless there is one.
+    pub fn install(self) {
+        PROGRAM.get_or_init(|| self);
+    }
+
+    pub(crate) fn installed() -> Option<Program> {
+        PROGRAM.get().copied()
+    }
+}
+
+/// Returns the commands of the server by name.
+pub(crate) fn specs() -> &'static BTreeMap<&'static str, &'static Spec> {
+    static SPECS: OnceLock<BTreeMap<&str, &Spec>> = OnceLock::new();
+    let program = || Program::installed().expect("this profile runs in the program sim-node");
+    SPECS.get_or_init(|| (program().commands)().into_iter().map(|spec| (spec.name, spec)).collect())
+}

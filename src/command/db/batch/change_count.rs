@@ -1,0 +1,81 @@
+//! Counts the changes that a command has made, for save points and `INFO`.
+//!
+//! As in Redis, each key and each element that is added, removed or overwritten counts as one change. If the reply does not give the
+//! number, it comes from the request, which may count a few too many.
+
+/// Returns the number of changes of a request for command `name` that has changed something. `reply` is its reply.
+#[inline]
+pub(in crate::command::db) fn changes(name: &str, args: &[&[u8]], reply: &[u8]) -> u64 {
+    // Most commands change one thing, so check that first.
+    if args.len() <= 3
+        && !matches!(reply, [b'*' | b'~' | b'%', ..] | [b':', b'2'..=b'9', ..] | [b':', _, b'0'..=b'9', ..])
+    {
+        return 1;
+    }
+    let words = args.len() as u64;
+    let count = match name {
+        "lpush" | "rpush" | "lpushx" | "rpushx" | "pfadd" => words - 2,
+        "hset" | "hmset" => (words - 2) / 2,
+        "zadd" => (words - 2 - options(&args[2..])) / 2,
+        "geoadd" => (words - 2 - options(&args[2..])) / 3,
+        "mset" | "msetnx" => (words - 1) / 2,
+        "msetex" => (words - 2) / 2,
+        "hsetex" => (words - 4) / 2,
+        "sadd" | "srem" | "spop" | "hdel" | "zrem" | "zremrangebyscore" | "zremrangebyrank" | "zremrangebylex"
+        | "lrem" | "lpop" | "rpop" | "xdel" | "xtrim" | "xack" | "del" | "unlink" | "sort" => number(reply),
+        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => number(reply),
+        "hgetex" | "hgetdel" | "xdelex" | "xackdel" | "xnack" => number(reply),
+        "zpopmin" | "zpopmax" => number(reply).div_ceil(2),
+        _ => 1,
+    };
+    count.max(1)
+}
+
+/// Returns the number of options before the first score.
+fn options(words: &[&[u8]]) -> u64 {
+    let known =
+        |word: &&&[u8]| ["nx", "xx", "gt", "lt", "ch"].iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+    words.iter().take_while(known).count() as u64
+}
+
+/// Returns the number in the first line of a reply: an integer, or the length of an array.
+fn number(reply: &[u8]) -> u64 {
+    let digits = reply.iter().skip(1).take_while(|byte| byte.is_ascii_digit());
+    match reply.first() {
+        Some(b':' | b'*' | b'~') => {
+            digits.fold(0u64, |sum, digit| sum.saturating_mul(10).saturating_add(u64::from(digit - b'0')))
+        }
+        _ => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn elements_count() {
+        for (request, reply, count) in [
+            ("set k v", "+OK", 1),
+            ("incr k", ":57", 1),
+            ("rpush l a", ":57", 1),
+            ("rpush l a b c", ":57", 3),
+            ("sadd s a b c", ":2", 2),
+            ("srem s a", ":1", 1),
+            ("spop s 20", "*12", 12),
+            ("spop s", "$1", 1),
+            ("hset h a 1 b 2", ":0", 2),
+            ("zadd z 1 a 2 b", ":0", 2),
+            ("zadd z xx ch 1 a", ":1", 1),
+            ("zpopmin z 2", "*4", 2),
+            ("mset a 1 b 2", "+OK", 2),
+            ("del a b c", ":3", 3),
+            ("sinterstore d a b", ":9", 1),
+        ] {
+            let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+            assert_eq!(
+                super::changes(request.split(' ').next().unwrap(), &args, format!("{reply}\r\n").as_bytes()),
+                count,
+                "{request}"
+            );
+        }
+    }
+}

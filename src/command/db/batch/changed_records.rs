@@ -1,0 +1,236 @@
+//! [`ChangedRecords`]: the keys that a batch has changed, each with its state in the store and its current state.
+//!
+//! The commit derives the counters and the expiry index from both states, once for each key.
+//!
+//! **Invariant:** `deltas` is the sum of (after - before) over all entries.
+
+use crate::base::hash::Map;
+use crate::command::model::format::{Header, key_hash, position, put_record_key};
+use std::collections::BTreeMap;
+
+/// Up to this many entries, a lookup is a linear search.
+const LINEAR_MAX: usize = 16;
+/// The number of value buffers kept for reuse, and the largest size kept.
+const POOL_MAX: usize = 64;
+const POOL_BYTES_MAX: usize = 4096;
+/// A batch larger than this frees its memory.
+const KEEP_BYTES_MAX: usize = 1 << 20;
+const NONE: u32 = u32::MAX;
+
+/// The state of a key in the batch.
+#[derive(Debug)]
+pub(in crate::command::db) enum KeyState {
+    /// As in the store.
+    Unchanged,
+    /// Removed.
+    Absent,
+    /// Set to `record`, which begins with this header.
+    Present { record: Vec<u8>, header: Header },
+}
+
+impl KeyState {
+    pub(in crate::command::db) fn bytes(&self) -> usize {
+        size_of::<KeyState>() + if let KeyState::Present { record, .. } = self { record.capacity() } else { 0 }
+    }
+}
+
+/// A user key with its hash and position.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::command::db) struct Key<'a> {
+    pub(in crate::command::db) bytes: &'a [u8],
+    pub(in crate::command::db) hash: u64,
+    pub(in crate::command::db) position: u64,
+}
+
+impl Key<'_> {
+    pub(in crate::command::db) fn of(bytes: &[u8]) -> Key<'_> {
+        let hash = key_hash(bytes);
+        Key { bytes, hash, position: position(bytes, hash) }
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::command::db) struct TouchedKey {
+    hash: u64,
+    pub(in crate::command::db) position: u64,
+    pub(in crate::command::db) epoch: u32,
+    /// The next entry with the same hash.
+    next: u32,
+    key_start: usize,
+    key_len: usize,
+    /// The header in the store, if the key exists.
+    pub(in crate::command::db) before: Option<Header>,
+    pub(in crate::command::db) now: KeyState,
+}
+
+impl TouchedKey {
+    pub(in crate::command::db) fn key<'w>(&self, keys: &'w [u8]) -> &'w [u8] {
+        &keys[self.key_start..self.key_start + self.key_len]
+    }
+
+    /// Returns the header that the key has in the batch.
+    pub(in crate::command::db) fn header(&self) -> Option<Header> {
+        match &self.now {
+            KeyState::Unchanged => self.before,
+            KeyState::Absent => None,
+            KeyState::Present { header, .. } => Some(*header),
+        }
+    }
+
+    fn delta(&self) -> (i64, i64) {
+        let counts = |header: Option<Header>| header.map_or((0, 0), |header| (1, i64::from(header.expiry.is_some())));
+        let (before, now) = (counts(self.before), counts(self.header()));
+        (now.0 - before.0, now.1 - before.1)
+    }
+}
+
+/// The change of an epoch's counters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::command::db) struct Delta {
+    pub(in crate::command::db) epoch: u32,
+    pub(in crate::command::db) keys: i64,
+    pub(in crate::command::db) expires: i64,
+}
+
+impl Delta {
+    /// Adds it to the sum of its epoch. Returns that sum.
+    pub(in crate::command::db) fn add_to(self, sums: &mut Vec<Delta>) -> Delta {
+        let Some(sum) = sums.iter_mut().find(|sum| sum.epoch == self.epoch) else {
+            sums.push(self);
+            return self;
+        };
+        (sum.keys, sum.expires) = (sum.keys + self.keys, sum.expires + self.expires);
+        *sum
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct ChangedRecords {
+    pub(in crate::command::db) entries: Vec<TouchedKey>,
+    pub(in crate::command::db) keys: Vec<u8>,
+    index: Map<u64, u32>,
+    /// The numbers of entries by their store keys. Only commands that list keys extend it.
+    ordered: BTreeMap<Vec<u8>, usize>,
+    /// The entries whose keys were removed because they had expired.
+    pub(in crate::command::db) expired: Vec<usize>,
+    pub(in crate::command::db) deltas: Vec<Delta>,
+    /// Store keys of records, with the LRU clock that each gets after the write.
+    pub(in crate::command::db) touches: Vec<(Vec<u8>, u32)>,
+    pool: Vec<Vec<u8>>,
+}
+
+impl ChangedRecords {
+    /// Forgets all changes.
+    pub(in crate::command::db) fn reset(&mut self) {
+        while let Some(entry) = self.entries.pop() {
+            self.recycle(entry.now);
+        }
+        if self.keys.capacity() > KEEP_BYTES_MAX || self.index.capacity() > KEEP_BYTES_MAX / 64 {
+            *self = ChangedRecords::default();
+        }
+        if !self.index.is_empty() {
+            self.index.clear();
+        }
+        if !self.ordered.is_empty() {
+            self.ordered.clear();
+        }
+        self.keys.clear();
+        self.expired.clear();
+        self.deltas.clear();
+        self.touches.clear();
+    }
+
+    /// Lists the changed keys from a store key on, in store order, with their new headers.
+    pub(super) fn listed_from(&mut self, from: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, Option<Header>)> {
+        for (at, entry) in self.entries.iter().enumerate().skip(self.ordered.len()) {
+            let mut raw = Vec::new();
+            put_record_key(&mut raw, entry.epoch, entry.position, entry.key(&self.keys));
+            self.ordered.insert(raw, at);
+        }
+        let entries = self.ordered.range(from..).map(|(raw, at)| (raw, &self.entries[*at]));
+        entries
+            .filter(|(_, entry)| !matches!(entry.now, KeyState::Unchanged))
+            .map(|(raw, entry)| (raw.clone(), entry.header()))
+    }
+
+    /// Finds the entry of a key.
+    #[inline]
+    pub(in crate::command::db) fn find(&self, epoch: u32, key: &Key<'_>) -> Option<usize> {
+        let matches =
+            |entry: &TouchedKey| entry.hash == key.hash && entry.epoch == epoch && entry.key(&self.keys) == key.bytes;
+        if self.entries.len() <= LINEAR_MAX {
+            return self.entries.iter().position(matches);
+        }
+        let mut at = *self.index.get(&key.hash)?;
+        loop {
+            let entry = &self.entries[at as usize];
+            if matches(entry) {
+                return Some(at as usize);
+            }
+            if entry.next == NONE {
+                return None;
+            }
+            at = entry.next;
+        }
+    }
+
+    /// Adds an entry for a key that has none.
+    pub(in crate::command::db) fn insert(&mut self, epoch: u32, key: &Key<'_>, before: Option<Header>) -> usize {
+        debug_assert!(self.find(epoch, key).is_none());
+        let at = self.entries.len();
+        let key_start = self.keys.len();
+        self.keys.extend_from_slice(key.bytes);
+        let entry = TouchedKey {
+            hash: key.hash,
+            position: key.position,
+            epoch,
+            next: NONE,
+            key_start,
+            key_len: key.bytes.len(),
+            before,
+            now: KeyState::Unchanged,
+        };
+        self.entries.push(entry);
+        if at == LINEAR_MAX {
+            (0..=at).for_each(|at| self.index_entry(at));
+        } else if at > LINEAR_MAX {
+            self.index_entry(at);
+        }
+        at
+    }
+
+    fn index_entry(&mut self, at: usize) {
+        let number = u32::try_from(at).expect("a batch touches fewer keys");
+        if let Some(next) = self.index.insert(self.entries[at].hash, number) {
+            self.entries[at].next = next;
+        }
+    }
+
+    pub(in crate::command::db) fn replace(&mut self, at: usize, now: KeyState) -> KeyState {
+        let entry = &mut self.entries[at];
+        let before = entry.delta();
+        let old = std::mem::replace(&mut entry.now, now);
+        let after = entry.delta();
+        if before != after {
+            Delta { epoch: entry.epoch, keys: after.0 - before.0, expires: after.1 - before.1 }
+                .add_to(&mut self.deltas);
+        }
+        old
+    }
+
+    /// Returns an empty buffer for a record.
+    pub(super) fn buffer(&mut self) -> Vec<u8> {
+        self.pool.pop().unwrap_or_default()
+    }
+
+    pub(super) fn recycle(&mut self, now: KeyState) {
+        if let KeyState::Present { mut record, .. } = now
+            && record.capacity() <= POOL_BYTES_MAX
+            && self.pool.len() < POOL_MAX
+        {
+            record.clear();
+            self.pool.push(record);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! [`Collected`]: the limit for the elements that one command holds in memory.
+//!
+//! A collection on disk may be larger than the memory. A command that returns all of it, or builds another one from it, would get the process
+//! killed, and then each replica. Such a command counts the elements that it reads, and fails at the limit. Commands that only pass over
+//! elements count nothing. A replica has no limit: it has to apply what its master has executed.
+
+use crate::base::{Error, Result};
+use crate::command::Failure;
+use crate::command::db::{Ctx, Databases};
+use crate::env::Env;
+use std::cell::Cell;
+use std::sync::atomic::Ordering;
+
+/// The memory of an element besides its bytes.
+const ELEMENT_BYTES: u64 = 16;
+/// A command that writes holds each element several times: as read, as changed, and in the write of the store.
+const COPIES_OF_WRITES: u64 = 4;
+
+/// One call of a scan fills at most this part of the limit, as its reply is copied and its buffers grow by doubling.
+const SCAN_SHARE: u64 = 4;
+
+/// The elements of the running command; see the module.
+#[derive(Clone, Debug, Default)]
+pub(in crate::command) struct Collected {
+    /// The limit in bytes; 0 for none.
+    pub(in crate::command::db) bytes_max: u64,
+    bytes: Cell<u64>,
+    /// How often each element counts.
+    copies: u64,
+    /// Whether its arguments ask for several elements.
+    is_asked: bool,
+}
+
+impl Collected {
+    /// Starts a command.
+    #[inline]
+    pub(in crate::command::db) fn begin(&mut self, writes: bool) {
+        (self.bytes, self.copies, self.is_asked) = (Cell::new(0), if writes { COPIES_OF_WRITES } else { 1 }, false);
+    }
+
+    /// Counts an element.
+    ///
+    /// # Errors
+    /// The limit is exceeded. The command has to pass the error on, and [`explain`](Self::explain) makes it a reply.
+    #[inline]
+    pub(in crate::command) fn add(&self, bytes: usize) -> Result<()> {
+        self.bytes.set(self.bytes.get() + (bytes as u64 + ELEMENT_BYTES) * self.copies);
+        if self.is_exceeded() { Err(Error::invalid_argument("too many elements for the memory")) } else { Ok(()) }
+    }
+
+    fn is_exceeded(&self) -> bool {
+        self.bytes_max != 0 && self.bytes.get() > self.bytes_max
+    }
+
+    /// Returns the size of its reply at which one call of a scan ends, whatever its `COUNT` is.
+    pub(in crate::command) fn scan_bytes_max(&self) -> usize {
+        usize::try_from(self.bytes_max / SCAN_SHARE).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the reply to a command that has failed.
+    #[cold]
+    pub(in crate::command) fn explain(&self, command: &str, failure: Failure) -> Failure {
+        if !self.is_exceeded() || !matches!(failure, Failure::Store(_)) {
+            return failure;
+        }
+        Failure::Message(format!(
+            "OOM '{command}' would hold more than {} bytes in memory: work on parts, by ranges or a scan, or give the \
+             server more memory; see maxmemory",
+            self.bytes_max
+        ))
+    }
+}
+
+impl Ctx<'_> {
+    /// Returns the count of the running command.
+    pub(in crate::command) fn collected(&self) -> &Collected {
+        &self.work.collected
+    }
+
+    /// Announces that the running command pops or draws `count` elements. A single one is never refused.
+    pub(in crate::command) fn will_collect(&mut self, count: u64) {
+        self.work.collected.is_asked = count > 1;
+    }
+
+    /// Returns whether the running command holds all elements that it iterates over.
+    pub(in crate::command::db) fn collects(&self) -> bool {
+        const ALL: [&str; 22] = [
+            "dump",
+            "hgetall",
+            "hkeys",
+            "hvals",
+            "lrange",
+            "smembers",
+            "sort",
+            "sort_ro",
+            "xautoclaim",
+            "xclaim",
+            "xinfo|stream",
+            "xpending",
+            "xrange",
+            "xread",
+            "xreadgroup",
+            "xrevrange",
+            "zdiff",
+            "zdiffstore",
+            "zinter",
+            "zinterstore",
+            "zunion",
+            "zunionstore",
+        ];
+        const FAMILIES: [&str; 5] = ["georadius", "geosearch", "zrange", "zremrange", "zrevrange"];
+        let (collected, command) = (&self.work.collected, self.command);
+        let is_of_family = || FAMILIES.iter().any(|family| command.starts_with(family));
+        collected.bytes_max != 0 && (collected.is_asked || ALL.contains(&command) || is_of_family())
+    }
+}
+
+impl<E: Env> Databases<E> {
+    /// Sets how much memory one command may take for elements, in bytes; 0 for any amount.
+    pub fn set_collected_bytes_max(&self, bytes_max: u64) {
+        self.common.collected_bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+}

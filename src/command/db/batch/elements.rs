@@ -1,0 +1,406 @@
+//! [`Elements`]: changed elements of collections. They are kept in memory until the batch commits. Where elements are changed
+//! [in place](super::in_place), only the deletions of whole collections are here.
+//!
+//! An ordered map from store key to the new bytes, or to a deletion, and a list of deleted ranges. Commands read and iterate through it
+//! ([`Merged`]), so each sees the changes of earlier ones.
+//!
+//! **Invariants:** a deleted range hides only the data in the store. Later writes into the range are in the map, so the commit writes
+//! ranges first, then single keys. Ranges neither overlap nor touch. An undo restores the exact state of its mark.
+
+use super::collected::Collected;
+use super::inline_key::InlineKey;
+use crate::base::Result;
+use crate::command::store::{Store, Walk};
+use crate::lsm::WriteBatch;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::ops::Bound;
+
+/// The new bytes of an element; `None` if it was deleted.
+type New = Option<Vec<u8>>;
+
+#[derive(Debug)]
+enum Undo {
+    /// The previous change of this key, if any.
+    Entry(InlineKey, Option<New>),
+    /// The range that begins here was added.
+    RangeAdded(Vec<u8>),
+    /// This range was removed.
+    RangeRemoved(Vec<u8>, Vec<u8>),
+}
+
+impl Undo {
+    fn value_bytes(&self) -> usize {
+        if let Undo::Entry(_, Some(Some(value))) = self { value.len() } else { 0 }
+    }
+}
+
+/// Changed elements; see the module.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct Elements {
+    entries: BTreeMap<InlineKey, New>,
+    /// Maps the first key of each deleted range to its end.
+    ranges: BTreeMap<Vec<u8>, Vec<u8>>,
+    undo: Vec<Undo>,
+    /// The memory of the values in `undo`.
+    undo_bytes: usize,
+}
+
+/// Returns the bounds of keys from `from` to below `to`. If they are in the wrong order, the range is empty.
+fn between<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
+    (Bound::Included(from), Bound::Excluded(to.max(from)))
+}
+
+impl Elements {
+    pub(in crate::command::db) fn reset(&mut self) {
+        if !self.is_empty() {
+            self.entries.clear();
+            self.ranges.clear();
+        }
+        self.begin_command();
+    }
+
+    pub(in crate::command::db) fn begin_command(&mut self) {
+        self.undo.clear();
+        self.undo_bytes = 0;
+    }
+
+    /// Returns the current position, for [`undo_to`](Self::undo_to).
+    pub(in crate::command::db) fn mark(&self) -> usize {
+        self.undo.len()
+    }
+
+    /// Reverts every change since `mark`.
+    pub(in crate::command::db) fn undo_to(&mut self, mark: usize) {
+        for step in self.undo.drain(mark.min(self.undo.len())..).rev() {
+            match step {
+                Undo::Entry(key, Some(old)) => drop(self.entries.insert(key, old)),
+                Undo::Entry(key, None) => drop(self.entries.remove(&*key)),
+                Undo::RangeAdded(from) => drop(self.ranges.remove(&from)),
+                Undo::RangeRemoved(from, to) => drop(self.ranges.insert(from, to)),
+            }
+        }
+    }
+
+    /// Returns the memory for an undo, or more.
+    pub(super) fn undo_bytes(&self) -> usize {
+        self.undo.len() * size_of::<Undo>() + self.undo_bytes
+    }
+
+    /// Keeps only the state of each element before the running command.
+    pub(in crate::command::db) fn compact(&mut self) {
+        let mut seen = BTreeSet::new();
+        self.undo.retain(|step| !matches!(step, Undo::Entry(key, _) if !seen.insert(key.clone())));
+        self.undo_bytes = self.undo.iter().map(Undo::value_bytes).sum();
+    }
+
+    fn save(&mut self, step: Undo) {
+        self.undo_bytes += step.value_bytes();
+        self.undo.push(step);
+    }
+
+    pub(in crate::command::db) fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.ranges.is_empty()
+    }
+
+    /// Returns the change of a key in the batch; `None` if the caller has to read the store.
+    #[inline]
+    pub(in crate::command::db) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        if self.is_empty() {
+            return None;
+        }
+        match self.entries.get(key) {
+            Some(new) => Some(new.as_deref()),
+            None => self.range_of(key).map(|_| None),
+        }
+    }
+
+    /// Returns the deleted range that covers `key`.
+    fn range_of(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
+        let (from, to) = self.ranges.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+        (key < &to[..]).then_some((&from[..], &to[..]))
+    }
+
+    /// Sets an element, or removes it.
+    pub(in crate::command::db) fn set(&mut self, key: &[u8], new: New) {
+        let key = InlineKey::from(key);
+        let old = self.entries.insert(key.clone(), new);
+        self.save(Undo::Entry(key, old));
+    }
+
+    /// Removes all elements from `from` to below `to`.
+    pub(in crate::command::db) fn delete_range(&mut self, from: &[u8], to: &[u8]) {
+        if from >= to {
+            return;
+        }
+        while let Some((key, _)) = self.entries.range::<[u8], _>(between(from, to)).next() {
+            let key = key.clone();
+            let old = self.entries.remove(&*key);
+            self.save(Undo::Entry(key, old));
+        }
+        let (mut from, mut to) = (from.to_vec(), to.to_vec());
+        // Merge ranges that overlap or touch.
+        while let Some((low, high)) =
+            self.ranges.range::<[u8], _>((Bound::Unbounded, Bound::Included(&to[..]))).next_back()
+            && high[..] >= from[..]
+        {
+            let (low, high) = (low.clone(), high.clone());
+            self.ranges.remove(&low);
+            from = from.min(low.clone());
+            to = to.max(high.clone());
+            self.undo.push(Undo::RangeRemoved(low, high));
+        }
+        self.undo.push(Undo::RangeAdded(from.clone()));
+        self.ranges.insert(from, to);
+    }
+
+    /// Adds every change to a store write.
+    pub(super) fn write_to(&self, writes: &mut WriteBatch) {
+        self.write_ranges_to(writes);
+        // Growing step by step would copy long values several times. The extra eighth is for lengths and records.
+        let bytes: usize = self.entries.iter().map(|(key, new)| key.len() + new.as_ref().map_or(0, Vec::len)).sum();
+        writes.reserve(bytes + bytes / 8);
+        for (key, new) in &self.entries {
+            match new {
+                Some(value) => writes.put(&**key, value),
+                None if self.range_of(key).is_some() => {}
+                None => writes.delete(&**key),
+            }
+        }
+    }
+
+    /// Adds only the deleted ranges.
+    pub(super) fn write_ranges_to(&self, writes: &mut WriteBatch) {
+        for (from, to) in &self.ranges {
+            writes.delete_range(&from[..]..&to[..]);
+        }
+    }
+
+    /// Iterates over the elements from `from` to below `to`, including the changes.
+    pub(in crate::command::db) fn walk<'e>(
+        &'e self,
+        store: &'e dyn Store,
+        from: &[u8],
+        to: &[u8],
+        backward: bool,
+    ) -> Result<Merged<'e>> {
+        let mut changed = Changed { current: None, rest: self.entries.range::<[u8], _>(between(from, to)) };
+        changed.advance(backward);
+        let stored = store.walk(from, to, backward)?;
+        Ok(Merged { elements: self, stored, changed, backward, last: Last::None, collected: None, counts_values: true })
+    }
+}
+
+/// The changes in a range, in the direction of a walk.
+struct Changed<'e> {
+    current: Option<(&'e [u8], Option<&'e [u8]>)>,
+    rest: btree_map::Range<'e, InlineKey, New>,
+}
+
+impl Changed<'_> {
+    fn advance(&mut self, backward: bool) {
+        let entry = if backward { self.rest.next_back() } else { self.rest.next() };
+        self.current = entry.map(|(key, new)| (&key[..], new.as_deref()));
+    }
+}
+
+/// The source of the entry returned last.
+enum Last {
+    None,
+    Stored,
+    Changed,
+}
+
+/// An iterator over a range of elements. It merges the store with the batch.
+pub struct Merged<'e> {
+    elements: &'e Elements,
+    stored: Box<dyn Walk + 'e>,
+    changed: Changed<'e>,
+    backward: bool,
+    last: Last,
+    /// Counts the stored elements that it returns, if the command holds them in memory.
+    collected: Option<&'e Collected>,
+    counts_values: bool,
+}
+
+impl<'e> Merged<'e> {
+    /// Makes it count the elements that it returns, with or without their values.
+    pub(in crate::command::db) fn counted(self, collected: Option<&'e Collected>, counts_values: bool) -> Merged<'e> {
+        Merged { collected, counts_values, ..self }
+    }
+
+    /// Returns the next element: store key and value.
+    ///
+    /// # Errors
+    /// The store fails.
+    #[expect(clippy::should_implement_trait, reason = "it lends the entry, which Iterator cannot")]
+    pub fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        match self.last {
+            Last::None => {}
+            Last::Stored => self.stored.next()?,
+            Last::Changed => self.changed.advance(self.backward),
+        }
+        self.last = Last::None;
+        loop {
+            self.skip_deleted()?;
+            let changed = self.changed.current;
+            let order = match (self.stored.key(), changed) {
+                (None, None) => return Ok(None),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(stored), Some((key, _))) if self.backward => key.cmp(stored),
+                (Some(stored), Some((key, _))) => stored.cmp(key),
+            };
+            if order == Ordering::Less {
+                self.last = Last::Stored;
+                let key = self.stored.key().expect("compared above");
+                let value = self.stored.value()?;
+                if let Some(collected) = self.collected {
+                    collected.add(key.len() + if self.counts_values { value.len() } else { 0 })?;
+                }
+                return Ok(Some((key, value)));
+            }
+            if order == Ordering::Equal {
+                self.stored.next()?;
+            }
+            match changed {
+                Some((key, Some(value))) => {
+                    self.last = Last::Changed;
+                    return Ok(Some((key, value)));
+                }
+                _ => self.changed.advance(self.backward),
+            }
+        }
+    }
+
+    /// Moves forward, so that [`next`](Self::next) returns the element at `key` or the first one after it.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn seek(&mut self, key: &[u8]) -> Result<()> {
+        debug_assert!(!self.backward, "walks seek in ascending order");
+        if self.stored.key().is_some_and(|stored| stored < key) {
+            self.stored.seek(key)?;
+        }
+        while self.changed.current.is_some_and(|(changed, _)| changed < key) {
+            self.changed.advance(self.backward);
+        }
+        self.last = Last::None;
+        Ok(())
+    }
+
+    /// Moves the store's side past ranges that the batch has deleted.
+    fn skip_deleted(&mut self) -> Result<()> {
+        if self.elements.ranges.is_empty() {
+            return Ok(());
+        }
+        while let Some(key) = self.stored.key()
+            && let Some((from, to)) = self.elements.range_of(key)
+        {
+            match self.backward {
+                false => self.stored.seek(to)?,
+                true if key == from => self.stored.next()?,
+                true => self.stored.seek(from)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::store::MemoryStore;
+    use proptest::prelude::*;
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Put(u8, u8),
+        Delete(u8),
+        DeleteRange(u8, u8),
+        Keep,
+        Undo,
+        Mark,
+        UndoToMark,
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        prop_oneof![
+            4 => (0u8..40, any::<u8>()).prop_map(|(key, value)| Step::Put(key, value)),
+            2 => (0u8..40).prop_map(Step::Delete),
+            2 => (0u8..40, 0u8..40).prop_map(|(from, to)| Step::DeleteRange(from, to)),
+            1 => Just(Step::Keep),
+            1 => Just(Step::Undo),
+            1 => Just(Step::Mark),
+            1 => Just(Step::UndoToMark),
+        ]
+    }
+
+    fn collect(elements: &Elements, store: &dyn Store, backward: bool) -> Vec<(u8, u8)> {
+        let mut walk = elements.walk(store, &[5], &[35], backward).expect("memory works");
+        let mut found = Vec::new();
+        while let Some((key, value)) = walk.next().expect("memory works") {
+            found.push((key[0], value[0]));
+        }
+        found
+    }
+
+    proptest! {
+           #[test]
+           fn reads_walks_undo_and_commit_agree_with_a_map(stored in prop::collection::btree_map(0u8..40, any::<u8>(), 0..30), steps in prop::collection::vec(step(), 0..40)) {
+               let store = MemoryStore::<crate::env::StdEnv>::new();
+               let mut writes = WriteBatch::new();
+               stored.iter().for_each(|(key, value)| writes.put([*key], [*value]));
+               store.write(&mut writes).expect("memory works");
+               let (mut elements, mut model) = (Elements::default(), stored);
+               let mut kept = model.clone();
+               let mut marked = (elements.mark(), model.clone());
+               for step in steps {
+                   match step {
+                       Step::Put(key, value) => {
+                           elements.set(&[key], Some(vec![value]));
+                           model.insert(key, value);
+                       }
+                       Step::Delete(key) => {
+                           elements.set(&[key], None);
+                           model.remove(&key);
+                       }
+                       Step::DeleteRange(from, to) => {
+                           elements.delete_range(&[from], &[to]);
+                           model.retain(|key, _| *key < from || *key >= to);
+                       }
+                       Step::Keep => {
+                           elements.begin_command();
+                           kept = model.clone();
+                           marked = (elements.mark(), model.clone());
+                       }
+                       Step::Undo => {
+                           elements.compact();
+    elements.undo_to(0);
+                           model = kept.clone();
+                           marked = (elements.mark(), model.clone());
+                       }
+                       Step::Mark => marked = (elements.mark(), model.clone()),
+                       Step::UndoToMark => {
+                           elements.undo_to(marked.0);
+                           model = marked.1.clone();
+                       }
+                   }
+                   for key in 0..40u8 {
+                       let stored = store.get(&[key]).expect("memory works");
+                       let found = elements.get(&[key]).unwrap_or(stored.as_deref()).map(|value| value[0]);
+                       prop_assert_eq!(found, model.get(&key).copied());
+                   }
+                   let mut expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
+                   prop_assert_eq!(collect(&elements, &store, false), expected.clone());
+                   expected.reverse();
+                   prop_assert_eq!(collect(&elements, &store, true), expected);
+               }
+               elements.write_to(&mut writes);
+               store.write(&mut writes).expect("memory works");
+               let nothing = Elements::default();
+               let expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
+               prop_assert_eq!(collect(&nothing, &store, false), expected);
+           }
+       }
+}

@@ -1,0 +1,174 @@
+//! [`InPlace`]: in the server's memory, commands change elements in the store itself. The store keeps the old values until their batch
+//! has committed.
+//!
+//! A change costs one search of a tree, and reads merge nothing. The trees count their entries, so sorted sets need no fences. Records still
+//! wait for the commit, since scans and eviction read them without key locks. So does the deletion of a whole collection: no command reads
+//! its id again.
+//!
+//! **Why no decoded objects:** each type would need a second form, with its own snapshots and undo. These trees have both, and the types
+//! share their code with the disk. The price is a search of a tree for each element, a fifth to a third of a write.
+//!
+//! **Invariants** ([`Databases::check`](crate::command::db::Databases::check) compares elements with their records)
+//! - Elements are read only under the lock of their key, so no other batch sees a change before its commit.
+//! - A batch that ends without a write reverts its changes before it releases its locks.
+//! - A snapshot of the store lacks the changes of running batches.
+
+use crate::base::limits::BATCH_BYTES_MAX;
+use crate::base::{Error, Result};
+use crate::command::db::Ctx;
+use crate::command::store::{Edit, ElementTrees, LogId, Position, Store, Tree};
+use crate::lsm::{Value, WriteBatch};
+use std::collections::BTreeMap;
+
+/// A longer list frees its memory after its batch.
+const KEPT_STEPS_MAX: usize = 4096;
+/// The approximate memory of a step, here and in its log.
+const STEP_BYTES: usize = 96;
+
+#[derive(Debug)]
+struct Step {
+    log: LogId,
+    /// The bytes that the batch had added before.
+    grown: usize,
+    is_first_of_log: bool,
+}
+
+/// The changes of a batch that are in the store already; see the module.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct InPlace {
+    steps: Vec<Step>,
+    /// The undo logs of the steps.
+    logs: Vec<LogId>,
+    grown: usize,
+    /// The bytes of the entries that the logs keep.
+    kept_bytes: usize,
+}
+
+impl InPlace {
+    /// Returns the number of changes.
+    pub(in crate::command::db) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// Returns the memory for an undo, or more.
+    pub(super) fn undo_bytes(&self) -> usize {
+        self.steps.len() * STEP_BYTES + self.kept_bytes
+    }
+
+    /// Keeps only the state of each element before change number `from`.
+    pub(in crate::command::db) fn compact(&mut self, trees: Option<ElementTrees<'_>>, from: usize) {
+        let (Some(trees), mut counts) = (trees, BTreeMap::<LogId, usize>::new()) else { return };
+        let steps = self.steps.split_off(from);
+        steps.iter().for_each(|step| *counts.entry(step.log).or_default() += 1);
+        for (log, count) in &mut counts {
+            self.kept_bytes -= trees.0.compact(*log, count);
+        }
+        // Logs have no key in common, so only the number of steps in each matters.
+        for step in steps {
+            if let Some(count @ 1..) = counts.get_mut(&step.log) {
+                *count -= 1;
+                self.steps.push(step);
+            }
+        }
+    }
+
+    /// Changes the element at `key`. Returns the replaced value.
+    #[inline]
+    pub(in crate::command::db) fn change(
+        &mut self,
+        trees: ElementTrees<'_>,
+        key: &[u8],
+        edit: Edit<'_>,
+    ) -> Option<Value> {
+        let (log, old) = trees.0.change(&self.logs, key, edit);
+        let replaced = old.as_ref().map_or(0, |old| key.len() + old.len());
+        let is_first_of_log = !self.logs.contains(&log);
+        self.logs.extend(is_first_of_log.then_some(log));
+        self.steps.push(Step { log, grown: self.grown, is_first_of_log });
+        let added = if let Edit::Set(value) = edit { key.len() + value.len() } else { 0 };
+        self.grown = (self.grown + added).saturating_sub(replaced);
+        self.kept_bytes += replaced;
+        old
+    }
+
+    /// Reverts all but the first `len` changes.
+    #[inline]
+    pub(in crate::command::db) fn undo_to(&mut self, trees: Option<ElementTrees<'_>>, len: usize) {
+        while self.steps.len() > len
+            && let Some((step, trees)) = self.steps.pop().zip(trees)
+        {
+            trees.0.revert_last(step.log);
+            self.logs.truncate(self.logs.len() - usize::from(step.is_first_of_log));
+            self.grown = step.grown;
+        }
+    }
+
+    /// Checks that the changes would fit into one write on disk, where a replica may have to repeat them.
+    pub(super) fn check_size(&self) -> Result<()> {
+        if self.grown <= BATCH_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Error::invalid_argument(format_args!("a batch of {} bytes (at most {BATCH_BYTES_MAX})", self.grown)))
+    }
+
+    /// Writes to the store, and makes the changes final with that.
+    #[inline]
+    pub(in crate::command::db) fn commit(&self, store: &dyn Store, writes: &mut WriteBatch) -> Result<Position> {
+        match self.logs.first().and_then(|_| store.in_memory()?.element_trees()) {
+            Some(trees) => trees.0.commit(writes, &self.logs),
+            None => store.write(writes),
+        }
+    }
+
+    /// Forgets the changes, which must be written.
+    #[inline]
+    pub(in crate::command::db) fn clear(&mut self) {
+        if self.steps.capacity() > KEPT_STEPS_MAX {
+            *self = InPlace::default();
+        }
+        self.steps.clear();
+        self.logs.clear();
+        (self.kept_bytes, self.grown) = (0, 0);
+    }
+}
+
+impl Ctx<'_> {
+    /// Counts the elements of one collection from `from` to below `to`; `None` if they are not in memory.
+    pub(in crate::command) fn count_elements(&self, from: &[u8], to: &[u8]) -> Option<u64> {
+        self.read_tree(from, |tree| Some(tree.rank(to).saturating_sub(tree.rank(from)) as u64))
+    }
+
+    /// Returns the key of the element that a [walk](Self::elements) in memory reaches after `skipped` others, if there is one.
+    pub(in crate::command) fn nth_element(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        backward: bool,
+        skipped: u64,
+    ) -> Option<Vec<u8>> {
+        self.read_tree(from, |tree| {
+            if skipped == 0 {
+                return tree
+                    .nearest(if backward { to } else { from }, backward)
+                    .filter(|key| (from..to).contains(&&key[..]));
+            }
+            let (mut ranks, skipped) = (tree.rank(from)..tree.rank(to), usize::try_from(skipped).ok()?);
+            let rank = if backward { ranks.nth_back(skipped) } else { ranks.nth(skipped) };
+            tree.key_at(rank?)
+        })
+    }
+
+    /// Prepares the lookups of a few elements of one collection, if they are in memory.
+    pub(in crate::command) fn warm_elements(&self, keys: &[Vec<u8>]) {
+        if let (Some(trees), [first, _, ..]) = (self.trees, keys) {
+            trees.0.read(first, &mut |tree| tree.warm(keys.iter().map(Vec::as_slice)));
+        }
+    }
+
+    /// Reads a tree, also in a snapshot.
+    fn read_tree<R>(&self, key: &[u8], read: impl Fn(&Tree) -> Option<R>) -> Option<R> {
+        let mut found = None;
+        self.store.in_memory()?.element_trees()?.0.read(key, &mut |tree| found = read(tree));
+        found
+    }
+}

@@ -1,0 +1,108 @@
+//! Runs commands within a command, for scripts.
+//!
+//! Except for its locks, a call is a separate command: it can fail alone, and then its changes are undone. The script either continues, or
+//! fails itself. In that case everything since its [`UndoPoint`] is undone.
+
+use super::changes::{Called, Message};
+use super::ctx::{Ctx, epoch_of};
+use super::overlay::{Lasting, Memo, UndoPoint};
+use crate::command::db::locks::locking::Scope;
+use crate::command::model::slot::SLOTS;
+use crate::command::registry::{DENYOOM, EXCLUSIVE, READONLY, Spec, WHOLE};
+use crate::command::{CommandFn, Failure, Outcome};
+use crate::resp::Encoder;
+use std::any::Any;
+
+impl Ctx<'_> {
+    /// Runs another command in this database and appends its reply. The running command must be allowed to access keys that it does not
+    /// name.
+    ///
+    /// # Errors
+    /// The errors of the command, whose changes are undone. After [`Failure::Unlocked`], the running command must return the same failure.
+    pub fn call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+        if spec.flags & WHOLE != 0 && self.slots != (0..SLOTS) {
+            return Err(Failure::ALL_SLOTS);
+        }
+        if spec.has(EXCLUSIVE) && !self.exclusive {
+            self.work.locks.lacked.raise(Scope::Layout);
+            return Err(Failure::Unlocked);
+        }
+        if spec.has(WHOLE) && self.locks.as_mut().is_some_and(|locks| !locks.reach_all(&mut self.work.locks.lacked)) {
+            return Err(Failure::Unlocked);
+        }
+        // Once a command has changed something, finish it.
+        if self.is_full && spec.has(DENYOOM) && !self.work.changed {
+            return Err(Failure::OUT_OF_MEMORY);
+        }
+        let (start, mark) = (out.len(), self.work.mark());
+        let outer = (self.command, self.reading, self.no_touch);
+        (self.command, self.reading, self.is_called) = (spec.name, spec.has(READONLY), true);
+        // The arguments of another call may have had the same addresses.
+        self.work.memo = Memo::default();
+        self.work.output.changes.begin_call();
+        let result = self.run(run, spec, args, out);
+        self.work.output.reads.note(spec, args);
+        self.work.memo = Memo::default();
+        (self.command, self.reading, self.no_touch) = outer;
+        self.is_called = false;
+        result.or_else(|failure| {
+            out.truncate(start);
+            let block_options = std::mem::take(&mut self.work.output.block_options);
+            if !(block_options.keeps && matches!(failure, Failure::Empty(_))) {
+                self.undo_to(mark);
+            }
+            match failure {
+                Failure::Empty(empty) => {
+                    empty.reply(out);
+                    Ok(())
+                }
+                failure => Err(failure),
+            }
+        })
+    }
+
+    /// Returns the current position within the running command.
+    pub fn mark(&self) -> UndoPoint {
+        self.work.mark()
+    }
+
+    /// Reverts the changes of the running command since `mark`. Expired keys stay removed, since the command may have failed for that.
+    pub fn undo_to(&mut self, mark: UndoPoint) {
+        let (db, Lasting { expired, missed }) = (self.db, self.work.undo_to(self.trees, mark));
+        // An expiry time or a swap of databases may be undone too, so judge each key again.
+        for at in expired {
+            let entry = &self.work.records.entries[at];
+            let home = (0..self.db_count()).find(|db| epoch_of(self.state, self.work, *db) == entry.epoch);
+            if let Some(home) = home.filter(|_| entry.header().is_some_and(|header| header.expired(self.now_ms))) {
+                let key = entry.key(&self.work.records.keys).to_vec();
+                self.select(home);
+                self.remove_expired(at, &key);
+            }
+        }
+        self.work.output.changes.restore(missed);
+        self.select(db);
+    }
+
+    /// Frees memory between two calls. Afterwards the running command can only be undone as a whole.
+    #[doc(hidden)]
+    pub fn compact_undo(&mut self) {
+        self.work.compact_command(self.trees);
+    }
+
+    /// Publishes a message once the batch is in the store.
+    pub fn publish(&mut self, message: Message) {
+        self.work.output.changes.publish(message);
+    }
+
+    /// Records a call by the running command, for monitoring.
+    pub fn note_call(&mut self, called: Called) {
+        self.work.output.called.push(called);
+    }
+}
+
+impl<'c> Ctx<'c> {
+    /// Returns the data that the server has attached for its own commands.
+    pub fn attached<T: Any>(&self) -> Option<&'c T> {
+        self.shared.attached()?.downcast_ref()
+    }
+}

@@ -1,0 +1,176 @@
+//! [`Observed`]: the events of batches and sessions that the simulator's reference model judges.
+//!
+//! Only the simulator sets an observer. A release build of `aikv` has no such event, since it lacks [`Env::HAS_PLANTED_BUGS`].
+#![expect(missing_docs, reason = "each field is the value of that name at the event")]
+
+use super::overlay::Refusal;
+use crate::base::{Error, Result};
+use crate::command::db::format::LAYOUT_KEY;
+use crate::command::db::{Batch, DatabaseSnapshot, Databases, Plan, State};
+use crate::env::Env;
+use crate::resp::Protocol;
+
+/// Gets each event on the thread that causes it.
+pub(in crate::command::db) type Observer<E> = fn(&Databases<E>, Observed<'_>);
+
+/// An event. Those of a batch come under its locks. A `waiter` is a number that no other blocked client has at the same time.
+pub enum Observed<'a> {
+    Began,
+    Ran(ObservedCommand<'a>),
+    /// The client of the last command waits for the `keys` at these positions.
+    Blocked {
+        waiter: usize,
+        args: &'a [Vec<u8>],
+        keys: &'a [usize],
+    },
+    Left {
+        waiter: usize,
+    },
+    Watched {
+        db: usize,
+        key: &'a [u8],
+        now_ms: u64,
+    },
+    /// A transaction does not run, because of a watched key.
+    Aborted {
+        now_ms: u64,
+    },
+    /// A batch goes to the store. `Committed` or `Refused` follows.
+    Committing(ObservedCommit<'a>),
+    Committed {
+        has_written: bool,
+    },
+    Refused,
+    /// A load is about to replace all data. `Shown` follows.
+    Replacing {
+        may_differ: bool,
+    },
+    /// No batch runs, and the function takes a snapshot with the expired keys.
+    Shown(Occasion, &'a dyn Fn() -> Result<DatabaseSnapshot>),
+    /// A session begins on this thread, or sends these bytes next.
+    Connected {
+        peer: &'a str,
+    },
+    Sent(&'a [u8]),
+    /// As [`Env::reached`].
+    Reached(&'static str),
+}
+
+/// A command with its reply.
+pub struct ObservedCommand<'a> {
+    pub db: usize,
+    pub now_us: u64,
+    pub args: &'a [&'a [u8]],
+    pub reply: &'a [u8],
+    pub protocol: Protocol,
+    pub waiter: Option<usize>,
+}
+
+/// A batch whose commands have run.
+pub struct ObservedCommit<'a> {
+    pub plan: &'a Plan,
+    pub now_ms: u64,
+    pub has_changes: bool,
+    pub is_transaction: bool,
+    /// Whether it comes from a master, or else belongs to a replica's own clients or maintenance.
+    pub is_relayed: bool,
+    pub is_at_replica: bool,
+}
+
+/// Why databases show their content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion {
+    Start,
+    /// A load, or a change of the leader.
+    Replacement,
+    Inspection,
+}
+
+impl<'a> ObservedCommand<'a> {
+    /// Describes a command on libraries of functions.
+    pub(in crate::command::db) fn aside(args: &'a [&'a [u8]]) -> Self {
+        ObservedCommand { db: 0, now_us: 0, args, reply: &[], protocol: Protocol::Resp2, waiter: None }
+    }
+}
+
+impl<'a> ObservedCommit<'a> {
+    pub(in crate::command::db) fn of(plan: &'a Plan, now_ms: u64) -> Self {
+        let work = &plan.work;
+        ObservedCommit {
+            plan,
+            now_ms,
+            has_changes: work.changed,
+            is_transaction: work.logged.is_transaction,
+            is_relayed: work.logged.relayed.is_some(),
+            is_at_replica: work.refusal == Refusal::Follows,
+        }
+    }
+}
+
+#[doc(hidden)]
+impl<E: Env> Databases<E> {
+    /// Sets the observer, unless there is one.
+    pub fn set_observer(&self, observer: Observer<E>) {
+        self.observer.get_or_init(|| observer);
+    }
+
+    #[inline(always)]
+    fn observer(&self) -> Option<Observer<E>> {
+        if E::HAS_PLANTED_BUGS { self.observer.get().copied() } else { None }
+    }
+
+    #[inline(always)]
+    pub fn observe<'a>(&self, event: impl FnOnce() -> Observed<'a>) {
+        if let Some(observer) = self.observer() {
+            observer(self, event());
+        }
+    }
+
+    #[inline(always)]
+    pub(in crate::command::db) fn reached(&self, mark: &'static str) {
+        self.observe(|| Observed::Reached(mark));
+    }
+
+    /// Shows the content to the observer, once no batch runs.
+    pub fn show(&self, occasion: Occasion) {
+        if self.observer().is_some() {
+            let (alone, _term) = (self.lock_exclusive(), self.replication.term.lock());
+            self.show_locked(occasion, alone.access.state());
+        }
+    }
+
+    pub(in crate::command::db) fn show_locked(&self, occasion: Occasion, state: &State) {
+        // The store of a group is empty while its node does not lead.
+        let snapshot = || self.store.get(LAYOUT_KEY)?.map_or(Err(Error::not_leader()), |_| self.snapshot_of(state, 0));
+        self.observe(|| Observed::Shown(occasion, &snapshot));
+    }
+
+    /// Shows commands on libraries of functions as a batch, around their `write`.
+    pub(in crate::command::db) fn observe_aside<T>(
+        &self,
+        commands: &[Vec<&[u8]>],
+        write: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let Some(observer) = self.observer() else { return write() };
+        observer(self, Observed::Began);
+        commands.iter().for_each(|args| observer(self, Observed::Ran(ObservedCommand::aside(args))));
+        observer(self, Observed::Committing(ObservedCommit::of(&Plan::new(), 0)));
+        let written = write();
+        observer(self, if written.is_ok() { Observed::Committed { has_written: true } } else { Observed::Refused });
+        written
+    }
+}
+
+impl<E: Env> Batch<'_, E> {
+    /// Describes a command that has just run.
+    pub(in crate::command::db) fn ran<'a>(
+        &self,
+        db: usize,
+        args: &'a [&'a [u8]],
+        reply: &'a [u8],
+        protocol: Protocol,
+    ) -> ObservedCommand<'a> {
+        let now_us = self.context.now_ms * 1000 + u64::from(self.micros);
+        ObservedCommand { db, now_us, args, reply, protocol, waiter: None }
+    }
+}

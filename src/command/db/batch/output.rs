@@ -1,0 +1,47 @@
+//! [`BatchOutput`]: the results of a batch besides its writes, for its client, other clients and the statistics.
+
+use super::changes::{Called, Changes};
+use super::reads::Reads;
+use crate::command::db::locks::blocked::BlockOptions;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct BatchOutput {
+    pub(in crate::command::db) changes: Changes,
+    pub(in crate::command::db) reads: Reads,
+    pub(in crate::command::db) tally: Tally,
+    /// The replies since the first change, as start and end in the reply buffer.
+    pub(in crate::command::db) replies: Vec<(usize, usize)>,
+    /// Commands called by the running one.
+    pub(in crate::command::db) called: Vec<Called>,
+    /// The options for blocking the client of the running command.
+    pub(in crate::command::db) block_options: BlockOptions,
+    /// The milliseconds after which the running command may find data, although no key changes.
+    pub(in crate::command::db) retry_ms: Option<u64>,
+    /// The commit has flushed or swapped a database.
+    pub(in crate::command::db) exchanged: bool,
+}
+
+/// The events of a batch, added to the shared counters at its end.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct Tally {
+    pub(in crate::command::db) expired_fields: u64,
+    pub(super) hits: u64,
+    pub(in crate::command::db) misses: u64,
+    /// Keys and elements changed by commands.
+    pub(in crate::command::db) changed: u64,
+}
+
+impl BatchOutput {
+    pub(in crate::command::db) fn reset(&mut self) {
+        self.changes.clear();
+        self.replies.clear();
+        self.called.clear();
+        (self.tally, self.exchanged) = Default::default();
+    }
+
+    pub(in crate::command::db) fn begin_command(&mut self) {
+        (self.block_options, self.retry_ms) = Default::default();
+        self.changes.begin_call();
+    }
+}

@@ -1,0 +1,250 @@
+//! [`BatchOverlay`]: the changes of a batch, kept in memory until it commits.
+//!
+//! It belongs to a session's `Plan` and is reused by each batch, so a small batch allocates memory only for its new values.
+//!
+//! **Invariant:** an undo costs what was changed, not how often. It passes only the changes since its mark. Whenever the saved states have doubled,
+//! those of repeated changes are dropped.
+//!
+//! **Limits:** in memory, the elements of a deleted range or collection stay until the commit, also if the same batch has written them.
+
+use super::changed_records::{ChangedRecords, KeyState};
+use super::changes::Noted;
+use super::collected::Collected;
+use super::elements::Elements;
+use super::in_place::InPlace;
+use super::output::BatchOutput;
+use crate::base::hash::Set;
+use crate::command::Failure;
+use crate::command::db::format::Layout;
+use crate::command::db::locks::locking::LockSet;
+use crate::command::db::locks::planned::PlannedKeys;
+use crate::command::db::replication::logged::Logged;
+use crate::command::db::upkeep::collection_cache::Taken;
+use crate::command::model::format::Header;
+use crate::command::store::ElementTrees;
+use crate::lsm::WriteBatch;
+
+/// A longer undo log frees its memory after its batch.
+const KEPT_STATES_MAX: usize = 4096;
+/// Less memory for an undo is not worth a compaction. It is small in tests, so that they compact.
+const COMPACTED_BYTES_MIN: usize = if cfg!(test) { 256 } else { 1 << 20 };
+
+/// The key that the running command read last. Many commands then write it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::command::db) struct Memo {
+    pub(super) address: usize,
+    pub(in crate::command::db) len: usize,
+    pub(in crate::command::db) hash: u64,
+    pub(in crate::command::db) position: u64,
+    pub(in crate::command::db) epoch: u32,
+    /// The header in the store, if it was read.
+    pub(in crate::command::db) seen: Option<Option<Header>>,
+}
+
+/// Why commands that write are refused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::command::db) enum Refusal {
+    /// They are not.
+    #[default]
+    None,
+    /// A restart would lose their data.
+    Unsaved,
+    /// The databases follow a master.
+    Follows,
+    /// Too few replicas would get their data.
+    LacksReplicas,
+}
+
+impl Refusal {
+    /// Returns the error of a command that writes.
+    pub(in crate::command::db) fn failure(self) -> Option<Failure> {
+        match self {
+            Refusal::None => None,
+            Refusal::Unsaved => Some(Failure::UNSAVED),
+            Refusal::Follows => Some(Failure::READ_ONLY),
+            Refusal::LacksReplicas => Some(Failure::LACKS_REPLICAS),
+        }
+    }
+}
+
+/// The commands that a batch has run. Maintenance runs none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::command::db) enum CommandsRun {
+    #[default]
+    None,
+    OnlyReads,
+    Write,
+}
+
+/// The keys whose locks a batch asks for.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct LockRequests {
+    pub(in crate::command::db) planned: PlannedKeys,
+    /// The locks that commands needed beyond the plan.
+    pub(in crate::command::db) lacked: LockSet,
+}
+
+/// The changes of one batch, and reusable memory for them.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct BatchOverlay {
+    pub(in crate::command::db) records: ChangedRecords,
+    pub(in crate::command::db) elements: Elements,
+    pub(in crate::command::db) in_place: InPlace,
+    pub(in crate::command::db) companions: Taken,
+    pub(in crate::command::db) layout: Option<Layout>,
+    pub(in crate::command::db) logged: Logged,
+    pub(in crate::command::db) writes: WriteBatch,
+    pub(in crate::command::db) changed: bool,
+    undo: UndoLog,
+
+    pub(in crate::command::db) output: BatchOutput,
+    pub(in crate::command::db) locks: LockRequests,
+
+    pub(in crate::command::db) ran: CommandsRun,
+    pub(in crate::command::db) refusal: Refusal,
+    pub(in crate::command::db) collected: Collected,
+    pub(in crate::command::db) memo: Memo,
+    /// Memory for a store key.
+    pub(in crate::command::db) raw: Vec<u8>,
+}
+
+/// A position within a command, to which it can revert.
+#[derive(Debug, Default)]
+pub struct UndoPoint {
+    undo: usize,
+    expired: usize,
+    elements: usize,
+    pub(in crate::command::db) in_place: usize,
+    changes: usize,
+    companions: usize,
+    logged: usize,
+    messages: usize,
+    layout: Option<Layout>,
+}
+
+/// The earlier states of the entries that the running command has changed.
+#[derive(Debug, Default)]
+struct UndoLog {
+    states: Vec<(u32, KeyState)>,
+    bytes: usize,
+    command_start: UndoPoint,
+    /// The memory for an undo after the last compaction: within the running command, and between commands.
+    compacted_in_command: usize,
+    compacted_in_batch: usize,
+}
+
+/// The part of undone commands that takes effect anyway.
+pub(in crate::command::db) struct Lasting {
+    /// Entries whose keys may have expired.
+    pub(in crate::command::db) expired: Vec<usize>,
+    pub(in crate::command::db) missed: Vec<Noted>,
+}
+
+impl BatchOverlay {
+    /// Prepares for the next batch.
+    pub(in crate::command::db) fn reset(&mut self) {
+        self.begin_command();
+        self.records.reset();
+        self.elements.reset();
+        self.in_place.clear();
+        self.companions.clear();
+        self.logged.clear();
+        self.output.reset();
+        self.locks.lacked.clear();
+        self.locks.planned.rewind();
+        self.undo.states.shrink_to(KEPT_STATES_MAX);
+        (self.layout, self.changed, self.ran, self.undo.compacted_in_batch) = Default::default();
+        if !self.writes.is_empty() {
+            self.writes = WriteBatch::default();
+        }
+    }
+
+    /// Starts a command. No earlier change can be undone alone any more.
+    pub(in crate::command::db) fn begin_command(&mut self) {
+        self.memo = Memo::default();
+        self.elements.begin_command();
+        self.output.begin_command();
+        self.companions.begin_command();
+        self.logged.begin_command();
+        while let Some((_, now)) = self.undo.states.pop() {
+            self.records.recycle(now);
+        }
+        (self.undo.bytes, self.undo.compacted_in_command) = (0, 0);
+        self.undo.command_start = self.mark();
+    }
+
+    /// Takes the position at which the running command began.
+    pub(super) fn take_command_start(&mut self) -> UndoPoint {
+        std::mem::take(&mut self.undo.command_start)
+    }
+
+    /// Drops the saved states of repeated changes, before a command begins.
+    #[inline]
+    pub(super) fn compact_batch(&mut self, trees: Option<ElementTrees<'_>>) {
+        if self.in_place.undo_bytes() > 2 * self.undo.compacted_in_batch + COMPACTED_BYTES_MIN {
+            self.in_place.compact(trees, 0);
+            self.undo.compacted_in_batch = self.in_place.undo_bytes();
+        }
+    }
+
+    /// Drops the saved states of repeated changes by the running command. Only marks at its start stay valid.
+    pub(super) fn compact_command(&mut self, trees: Option<ElementTrees<'_>>) {
+        let bytes = |work: &Self| {
+            work.undo.bytes + work.elements.undo_bytes() + work.in_place.undo_bytes() + work.output.changes.bytes()
+        };
+        if bytes(self) <= 2 * self.undo.compacted_in_command + COMPACTED_BYTES_MIN {
+            return;
+        }
+        let mut seen = Set::default();
+        self.undo.states.retain(|(at, _)| seen.insert(*at));
+        self.undo.bytes = self.undo.states.iter().map(|(_, state)| state.bytes()).sum();
+        self.elements.compact();
+        self.companions.compact();
+        self.in_place.compact(trees, self.undo.command_start.in_place);
+        self.output.changes.compact(self.undo.command_start.changes);
+        self.undo.compacted_in_command = bytes(self);
+    }
+
+    /// Returns the current position within the running command.
+    pub(in crate::command::db) fn mark(&self) -> UndoPoint {
+        UndoPoint {
+            undo: self.undo.states.len(),
+            expired: self.records.expired.len(),
+            elements: self.elements.mark(),
+            in_place: self.in_place.len(),
+            changes: self.output.changes.len(),
+            companions: self.companions.mark(),
+            logged: self.logged.mark(),
+            messages: self.output.changes.messages().len(),
+            layout: self.layout.clone(),
+        }
+    }
+
+    /// Reverts every change since `mark`, a position within the running command.
+    pub(in crate::command::db) fn undo_to(&mut self, trees: Option<ElementTrees<'_>>, mark: UndoPoint) -> Lasting {
+        self.memo = Memo::default();
+        self.elements.undo_to(mark.elements);
+        self.in_place.undo_to(trees, mark.in_place);
+        self.companions.undo_to(mark.companions);
+        self.logged.undo_to(mark.logged);
+        self.layout = mark.layout;
+        while self.undo.states.len() > mark.undo
+            && let Some((at, now)) = self.undo.states.pop()
+        {
+            let undone = self.records.replace(at as usize, now);
+            self.records.recycle(undone);
+        }
+        Lasting {
+            expired: self.records.expired.split_off(mark.expired),
+            missed: self.output.changes.undo_to(mark.changes, mark.messages),
+        }
+    }
+
+    /// Changes a key. The change can be undone.
+    pub(in crate::command::db) fn set(&mut self, at: usize, now: KeyState) {
+        let old = self.records.replace(at, now);
+        self.undo.bytes += old.bytes();
+        self.undo.states.push((at as u32, old));
+        self.changed = true;
+    }
+}

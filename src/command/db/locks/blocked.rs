@@ -1,0 +1,296 @@
+//! Blocks clients until a key has data, for `BLPOP` and similar commands.
+//!
+//! A blocking command runs like any other. If it finds nothing, its client joins the queues of its keys before the locks are released, as a
+//! [`BlockedClient`] with the command. A batch that changes one of the keys runs the commands of its waiters, first come, first served, right
+//! after the command that made the change. The client gets the reply once the batch is in the store. If the store refuses the batch, the
+//! client gets that error.
+//!
+//! A waiter may be in queues under several locks. Its own lock ensures that only one batch serves it. That lock is taken after the key
+//! locks, one at a time, while the command runs.
+//!
+//! **Invariants:** a waiter is served at most once, and never after it has left. A waiter's command may write to further keys. Every batch
+//! that may serve it holds their locks ([`Batch::begin`]).
+
+use crate::command::db::EmptyReply;
+use crate::command::db::batch::Batch;
+use crate::command::db::batch::changes::Class;
+use crate::command::db::batch::observed::{Observed, ObservedCommand};
+use crate::command::db::batch::rights::Rights;
+use crate::command::db::{Ctx, Databases};
+use crate::command::model::format::key_hash;
+use crate::command::registry::{Keys, READONLY, Spec};
+use crate::command::{CommandFn, Failure};
+use crate::env::{Env, Mutex};
+use crate::planted;
+use crate::resp::{Encoder, Protocol};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The options for blocking a client; see [`Ctx::while_waiting`].
+#[derive(Debug, Default)]
+pub struct BlockOptions {
+    /// Arguments that replace its own, by position. For example, `$` becomes an id.
+    pub args: Vec<(usize, Vec<u8>)>,
+    /// Whether an error ends the wait, for example when the group of a consumer is deleted.
+    pub fails: bool,
+    /// Whether to keep the changes of the command, although it found nothing.
+    pub keeps: bool,
+}
+
+impl Ctx<'_> {
+    /// Sets the options for blocking the client. The command must then fail with [`Failure::Empty`](crate::command::Failure).
+    pub fn while_waiting(&mut self, block_options: BlockOptions) {
+        self.work.output.block_options = block_options;
+    }
+
+    /// Asks that a blocked client repeats the running command after `millis`, even if none of its keys changes.
+    pub(in crate::command) fn retry_after(&mut self, millis: u64) {
+        self.work.output.retry_ms = Some(millis);
+    }
+}
+
+/// Receives the reply for a blocked client, or the error.
+pub type ReplyCallback = Box<dyn Fn(Result<Vec<u8>, String>) + Send + Sync>;
+
+/// The request of a blocked client.
+pub struct Request<'a> {
+    /// The number of the database.
+    pub db: usize,
+    /// The command's function.
+    pub run: CommandFn,
+    /// Its specification.
+    pub spec: &'static Spec,
+    /// Its arguments.
+    pub args: &'a [&'a [u8]],
+    /// The protocol of the reply.
+    pub protocol: Protocol,
+    /// Receives the reply or the error. It is called at most once, under locks, and must not block.
+    pub deliver: ReplyCallback,
+}
+
+/// A blocked client; see the module.
+pub struct BlockedClient<E: Env> {
+    db: usize,
+    run: CommandFn,
+    spec: &'static Spec,
+    args: Vec<Vec<u8>>,
+    /// The positions of the keys that it waits for.
+    keys: Vec<usize>,
+    /// The hashes of further keys that it changes.
+    targets: Vec<u64>,
+    protocol: Protocol,
+    /// Whether an error ends the wait.
+    pub(in crate::command::db) fails: bool,
+    retry_ms: Option<u64>,
+    rights: Option<Arc<dyn Rights>>,
+    deliver: ReplyCallback,
+    waits: Mutex<E, bool>,
+    is_outdated: AtomicBool,
+}
+
+impl<E: Env> BlockedClient<E> {
+    /// Returns the time after which the client has to leave and repeat its request, if time alone may give it data.
+    #[doc(hidden)]
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.retry_ms.map(Duration::from_millis)
+    }
+
+    /// Lists the keys of a read that was served, if its batch has changed one of them afterwards.
+    #[doc(hidden)]
+    pub fn outdated_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().filter(|_| self.is_outdated.load(Ordering::Relaxed)).map(|at| &self.args[*at][..])
+    }
+
+    /// Returns the hashes of the further keys that are locked to serve this client.
+    pub(super) fn targets(&self) -> &[u64] {
+        &self.targets
+    }
+
+    /// Returns false if the client has lost the right to its request. The layer above then ends the wait.
+    fn is_permitted(&self) -> bool {
+        let args = || self.args.iter().map(Vec::as_slice).collect::<Vec<_>>();
+        self.rights.as_ref().is_none_or(|rights| rights.permits(self.spec, &args()))
+    }
+
+    /// Returns the request as if `key` were its only key.
+    fn args_for(&self, key: &[u8]) -> Vec<&[u8]> {
+        let all = self.args.iter().map(Vec::as_slice);
+        let (Some(&first), Some(&last)) = (self.keys.first(), self.keys.last()) else { return all.collect() };
+        if first == last {
+            return all.collect();
+        }
+        let mut args: Vec<&[u8]> = all.clone().take(first).collect();
+        if matches!(self.spec.keys, Keys::Found(_)) {
+            // In stream commands, an id for each key follows the keys.
+            let own = || self.keys.iter().filter(|&&at| self.args[at] == key);
+            args.extend(own().map(|&at| &self.args[at][..]));
+            args.extend(own().map(|&at| &self.args[at + self.keys.len()][..]));
+            return args;
+        }
+        if let Some(count) = self.spec.keys.count_at() {
+            args[count] = b"1";
+        }
+        let at = self.keys.iter().position(|&at| self.args[at] == key).unwrap_or_default();
+        args.push(&self.args[self.keys[at]]);
+        args.extend(all.skip(last + 1));
+        args
+    }
+}
+
+impl<E: Env> Databases<E> {
+    /// Returns the number of keys in this process that clients are blocked on, and of those whose removal would end a wait.
+    #[doc(hidden)]
+    pub fn awaited_keys(&self) -> [u64; 2] {
+        self.common.awaited_keys.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
+    /// Removes a waiter from its queues. Returns false if it has been served: its reply has arrived, or will soon.
+    pub fn leave(&self, waiter: &Arc<BlockedClient<E>>) -> bool {
+        let mut waits = waiter.waits.lock();
+        let waited = std::mem::take(&mut *waits);
+        self.observe(|| Observed::Left { waiter: Arc::as_ptr(waiter).addr() });
+        planted!(self, "cmd_leaver_served" => *waits = true);
+        drop(waits);
+        for &at in &waiter.keys {
+            self.change_watchers(waiter.db, &waiter.args[at], &mut |key| {
+                key.waiters.retain(|other| !Arc::ptr_eq(other, waiter));
+            });
+        }
+        waited
+    }
+}
+
+impl<E: Env> Batch<'_, E> {
+    /// Blocks the client of the last request, which failed with `Failure::Empty`.
+    pub fn wait(&mut self, request: Request<'_>, empty: EmptyReply) -> Arc<BlockedClient<E>> {
+        self.wait_with_rights(request, empty, None)
+    }
+
+    /// As [`wait`](Self::wait), for a client whose rights may change meanwhile. They are checked again before it is served.
+    pub fn wait_with_rights(
+        &mut self,
+        request: Request<'_>,
+        empty: EmptyReply,
+        rights: Option<Arc<dyn Rights>>,
+    ) -> Arc<BlockedClient<E>> {
+        let (mut keys, mut targets) = (Vec::new(), Vec::new());
+        request.spec.key_positions(request.args, &mut |at| keys.push(at));
+        if empty.first_key {
+            targets = keys.drain(1..).map(|at| key_hash(request.args[at])).collect();
+        }
+        let block_options = std::mem::take(&mut self.block_options);
+        let mut args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
+        block_options.args.into_iter().for_each(|(at, arg)| args[at] = arg);
+        let waiter = Arc::new(BlockedClient {
+            db: request.db,
+            run: request.run,
+            spec: request.spec,
+            args,
+            keys,
+            targets,
+            protocol: request.protocol,
+            fails: block_options.fails,
+            retry_ms: self.retry_ms.take(),
+            rights,
+            deliver: request.deliver,
+            waits: Mutex::<E, _>::new(true),
+            is_outdated: AtomicBool::new(false),
+        });
+        self.databases.observe(|| Observed::Blocked {
+            waiter: Arc::as_ptr(&waiter).addr(),
+            args: &waiter.args,
+            keys: &waiter.keys,
+        });
+        for (number, &at) in waiter.keys.iter().enumerate() {
+            planted!(self.databases, "cmd_waiter_lost" => if number > 0 { break });
+            let key = &waiter.args[at];
+            if waiter.keys[..number].iter().any(|&earlier| waiter.args[earlier] == *key) {
+                continue;
+            }
+            let databases = self.databases;
+            databases.change_watchers(waiter.db, key, &mut |key| {
+                planted!(databases, "cmd_waiter_jumps_queue" => return key.waiters.push_front(waiter.clone()));
+                key.waiters.push_back(waiter.clone());
+            });
+        }
+        waiter
+    }
+
+    /// Serves the clients blocked on keys that changed from change number `from` on.
+    pub fn serve(&mut self, from: usize) {
+        if self.databases.watchers.is_empty() {
+            return;
+        }
+        let mut at = from;
+        planted!(self.databases, "cmd_served_wake_nobody" => {
+            (from..self.changes()).for_each(|at| _ = self.serve_change(at));
+            at = self.changes();
+        });
+        while self.serve_change(at) {
+            at += 1;
+        }
+        if self.plan.work.layout.is_some() {
+            for db in 0..self.ctx(0).db_count() {
+                self.databases.watchers.awaited(db).iter().for_each(|key| self.serve_key(db, key));
+            }
+        }
+    }
+
+    /// Serves the clients blocked on the key of change number `at`. Returns false if there is no such change.
+    fn serve_change(&mut self, at: usize) -> bool {
+        let Some(change) = self.plan.work.output.changes.get(at) else { return false };
+        if !matches!(change.class, Class::New | Class::Missed) {
+            let (db, key) = (change.db, change.key.to_vec());
+            self.serve_key(db, &key);
+        }
+        true
+    }
+
+    fn serve_key(&mut self, db: usize, key: &[u8]) {
+        for waiter in self.databases.watchers.waiters(self.databases.lock_of(key), db, key) {
+            let mut waits = waiter.waits.lock();
+            if !*waits || !waiter.is_permitted() {
+                continue;
+            }
+            let mut out = Encoder::new(waiter.protocol);
+            self.begin_command();
+            let mut ctx = self.ctx(db);
+            ctx.command = waiter.spec.name;
+            ctx.is_served = true;
+            let args = waiter.args_for(key);
+            // After a failure this client has found nothing, or the key has another type.
+            if let Err(failure) = ctx.run(waiter.run, waiter.spec, &args, &mut out) {
+                self.undo();
+                if !waiter.fails || matches!(failure, Failure::Empty(_)) {
+                    continue;
+                }
+                out.truncate(0);
+                out.error(failure.text().as_bytes());
+            }
+            *waits = false;
+            let id = Some(Arc::as_ptr(&waiter).addr());
+            self.databases.observe(|| {
+                Observed::Ran(ObservedCommand { waiter: id, ..self.ran(db, &args, out.bytes(), out.protocol) })
+            });
+            drop(waits);
+            self.databases.reached("cmd.waiter_served");
+            self.served.push((waiter, out.bytes().to_vec(), self.changes()));
+        }
+    }
+
+    /// Sends the replies of the served clients, or the refusal of the store.
+    pub(in crate::command::db) fn deliver(&mut self, refusal: Option<&str>) {
+        for (waiter, reply, seen) in self.served.drain(..) {
+            let has_read = |key: &[u8]| waiter.keys.iter().any(|at| waiter.args[*at] == key);
+            let mut later = (seen..).map_while(|at| self.plan.work.output.changes.get(at));
+            let is_outdated = waiter.spec.has(READONLY)
+                && (self.plan.exchanged() || later.any(|change| change.modifies && has_read(change.key)));
+            waiter.is_outdated.store(is_outdated, Ordering::Relaxed);
+            (waiter.deliver)(match refusal {
+                None => Ok(reply),
+                Some(text) => Err(text.to_owned()),
+            });
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! [`PlannedKeys`]: the keys of a plan, each hashed once and before the locks are taken.
+//!
+//! Commands mostly use their keys in the order of the plan, and find hash and position here. The batch also loads the records into the
+//! processor's cache ahead of its commands. A lookup among many keys spends most of its time on cache misses, and lookups that begin together
+//! overlap them.
+//!
+//! **Invariant:** the plan has the lock of each of these keys. The list may lack keys, and commands then hash those themselves.
+
+use crate::command::db::batch::changed_records::Key;
+use crate::command::db::{Batch, records};
+use crate::env::Env;
+use std::ops::Range;
+
+/// Warming fewer keys is not worth it, and more would push each other out of the cache.
+const KEYS_MIN: usize = 3;
+const KEYS_MAX: usize = 1024;
+/// The keys whose lookups begin together.
+const TOGETHER: usize = 32;
+/// Copying and comparing a longer key takes as long as hashing it.
+const KEY_BYTES_MAX: usize = 128;
+
+#[derive(Debug)]
+struct Planned {
+    /// The store key of its record, with any epoch.
+    raw: Range<usize>,
+    hash: u64,
+    position: u64,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct PlannedKeys {
+    keys: Vec<Planned>,
+    bytes: Vec<u8>,
+    /// The index of the key that was found last.
+    found: usize,
+}
+
+impl PlannedKeys {
+    pub(in crate::command::db) fn clear(&mut self) {
+        self.keys.clear();
+        self.bytes.clear();
+    }
+
+    /// Starts a batch.
+    pub(in crate::command::db) fn rewind(&mut self) {
+        self.found = 0;
+    }
+
+    #[inline]
+    fn is_at(&self, at: usize, key: &[u8]) -> bool {
+        self.keys.get(at).is_some_and(|planned| self.bytes[planned.raw.clone()][records::RECORD_PREFIX_BYTES..] == *key)
+    }
+
+    /// Adds a key. Returns its hash.
+    #[inline]
+    pub(in crate::command::db) fn add(&mut self, key: &[u8]) -> u64 {
+        if self.is_at(self.keys.len().wrapping_sub(1), key) {
+            return self.keys[self.keys.len() - 1].hash;
+        }
+        let (hash, start) = (records::key_hash(key), self.bytes.len());
+        if self.keys.len() < KEYS_MAX && key.len() <= KEY_BYTES_MAX {
+            let position = records::position(key, hash);
+            records::put_record_key(&mut self.bytes, 0, position, key);
+            self.keys.push(Planned { raw: start..self.bytes.len(), hash, position });
+        }
+        hash
+    }
+
+    /// Finds a key, if it is the one found last or follows closely.
+    #[inline]
+    pub(in crate::command::db) fn find<'k>(&mut self, bytes: &'k [u8]) -> Option<Key<'k>> {
+        self.found = [1, 0, 2].into_iter().map(|step| self.found + step).find(|at| self.is_at(*at, bytes))?;
+        let Planned { hash, position, .. } = self.keys[self.found];
+        Some(Key { bytes, hash, position })
+    }
+}
+
+impl<E: Env> Batch<'_, E> {
+    /// Prepares the lookups of some elements of `key`, if they are in memory. `complete` finishes the store key of each.
+    pub(in crate::command) fn warm_elements<T>(
+        &mut self,
+        db: usize,
+        key: &[u8],
+        elements: impl Iterator<Item = T>,
+        complete: impl Fn(&mut Vec<u8>, T),
+    ) {
+        let (databases, ctx, mut raw) = (self.databases, self.ctx(db), Vec::new());
+        if !ctx.is_in_place() {
+            return;
+        }
+        records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
+        let Some(prefix) = databases.peek_element_prefix(&raw) else { return };
+        let keys = elements.take(TOGETHER).map(|element| {
+            let mut raw = Vec::with_capacity(64);
+            raw.extend_from_slice(&prefix);
+            complete(&mut raw, element);
+            raw
+        });
+        ctx.warm_elements(&keys.collect::<Vec<_>>());
+    }
+
+    /// Prepares the lookups of the planned keys in database `db`. It changes nothing.
+    #[doc(hidden)]
+    pub fn warm(&mut self, db: usize) {
+        if self.plan.work.locks.planned.keys.len() < KEYS_MIN {
+            return;
+        }
+        let epoch = self.ctx(db).epoch;
+        let PlannedKeys { keys, bytes, .. } = &mut self.plan.work.locks.planned;
+        for keys in keys.chunks(TOGETHER) {
+            keys.iter().for_each(|key| records::set_epoch(&mut bytes[key.raw.clone()], epoch));
+            let mut raw: [&[u8]; TOGETHER] = [&[]; TOGETHER];
+            raw.iter_mut().zip(keys).for_each(|(raw, key)| *raw = &bytes[key.raw.clone()]);
+            self.databases.store.warm(&raw[..keys.len()]);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Stores the libraries of functions that a log, a file or a master brings.
+
+use crate::command::db::format::{encode_library, function_key, function_keys};
+use crate::lsm::WriteBatch;
+use crate::persistence::rdb;
+
+/// Adds a change of the libraries of functions. Repeating it has the same effect.
+///
+/// # Errors
+/// The request is malformed, or no library can be read from it.
+pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]]) -> Result<(), String> {
+    let put = |writes: &mut WriteBatch, code: &[u8]| {
+        let name = library_name(code).ok_or("a library of functions without a name")?;
+        writes.put(function_key(name), encode_library(code));
+        Ok::<_, String>(())
+    };
+    let forget = |writes: &mut WriteBatch| {
+        let (low, high) = function_keys();
+        writes.delete_range(low..high);
+    };
+    let subcommand = args.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+    match (subcommand.as_slice(), args.get(2..).unwrap_or_default()) {
+        (b"load", [.., code]) => put(writes, code)?,
+        (b"delete", [name]) => writes.delete(function_key(name)),
+        (b"flush", _) => forget(writes),
+        (b"restore", [payload, policy @ ..]) => {
+            if !rdb::is_whole(payload) {
+                return Err("a damaged payload of functions".to_owned());
+            }
+            if policy.first().is_some_and(|policy| policy.eq_ignore_ascii_case(b"flush")) {
+                forget(writes);
+            }
+            let libraries = rdb::read_libraries(payload).map_err(|error| error.to_string())?;
+            libraries.iter().try_for_each(|code| put(writes, code))?;
+        }
+        (other, _) => return Err(format!("unknown command 'FUNCTION {}'", String::from_utf8_lossy(other))),
+    }
+    Ok(())
+}
+
+/// Returns the name in the first line of a library: `#!lua name=..`.
+pub(in crate::command) fn library_name(code: &[u8]) -> Option<&[u8]> {
+    let line = code.strip_prefix(b"#!")?.split(|&byte| byte == b'\n').next()?;
+    line.split(|&byte| byte == b' ').find_map(|word| word.strip_prefix(b"name=")).filter(|name| !name.is_empty())
+}

@@ -1,0 +1,270 @@
+//! [`Loading`]: loads new databases beside the current ones, and replaces those in one write.
+//!
+//! The new databases have epochs of their own. The store records these epochs as taken before the first key is written. So if a load ends
+//! early, the current databases are unchanged. Data in epochs of no database is then deleted: at once, by maintenance if the store
+//! refuses that, or when the databases are next opened.
+//!
+//! No other thread sees the loaded data, so there are no locks. Each step works as a batch does, except that the last one writes the
+//! counters.
+//!
+//! When a group of a cluster gets another leader, its databases are [reopened](Databases::reopen), and may issue the same epochs again. A
+//! load writes nothing from then on.
+
+use super::stream::put_records;
+use crate::base::{Error, ErrorKind, Result};
+use crate::command::db::batch::changed_records::Delta;
+use crate::command::db::batch::observed::Observed;
+use crate::command::db::batch::overlay::{BatchOverlay, Refusal};
+use crate::command::db::locks::locking::Scope;
+use crate::command::db::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State, batch};
+use crate::command::model::eviction::Uses;
+use crate::env::Env;
+use crate::lsm::WriteBatch;
+use crate::planted;
+use crate::replication::{Annotation, History, ReplicationId, StreamPosition};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Databases that are being loaded; see the module.
+pub struct Loading<'d, E: Env> {
+    databases: &'d Databases<E>,
+    state: State,
+    work: BatchOverlay,
+    /// Libraries of functions by name.
+    libraries: BTreeMap<Vec<u8>, Vec<u8>>,
+    context: Context,
+    /// Makes the touches of keys, if the policy evicts by them.
+    uses: Option<Uses>,
+    counts: Vec<Delta>,
+    /// The earliest expiry time.
+    due: u64,
+    /// The stream that goes on behind the loaded data, if it comes from a master, and the term in which it does.
+    stream: Option<(u64, StreamPosition, History)>,
+    /// The opening of the databases that the load belongs to.
+    opening: u64,
+    /// Whether the loaded data may differ from the current one, although it comes from no master.
+    differs: bool,
+    finished: bool,
+}
+
+impl<E: Env> Databases<E> {
+    /// Starts to load databases, as many as there are.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn begin_loading(&self, context: Context) -> Result<Loading<'_, E>> {
+        self.begin_uses(context.now_ms);
+        let mut alone = self.lock_exclusive();
+        let state = alone.access.state_mut();
+        let count = u32::try_from(state.dbs.len()).expect("databases are far fewer");
+        let first = state.next_epoch;
+        let next_epoch =
+            first.checked_add(count).ok_or_else(|| Error::invalid_argument("the store has had too many databases"))?;
+        let mut writes = WriteBatch::new();
+        writes.put(LAYOUT_KEY, Layout { next_epoch, ..state.layout() }.encode());
+        self.store.write(&mut writes)?;
+        state.next_epoch = next_epoch;
+        let opening = self.openings();
+        drop(alone);
+        let dbs = (first..next_epoch).map(|epoch| Arc::new(Db::new(epoch, (0, 0)))).collect();
+        Ok(Loading {
+            databases: self,
+            state: State { dbs, next_epoch },
+            work: BatchOverlay::default(),
+            libraries: BTreeMap::new(),
+            context,
+            uses: self.saved_uses(context.now_ms),
+            counts: Vec::new(),
+            due: u64::MAX,
+            stream: None,
+            opening,
+            differs: false,
+            finished: false,
+        })
+    }
+}
+
+impl<E: Env> Loading<'_, E> {
+    /// Returns the number of databases.
+    pub fn count(&self) -> usize {
+        self.state.dbs.len()
+    }
+
+    /// Returns the context for one key in database `db`, which must exist.
+    pub fn ctx(&mut self, db: usize) -> Ctx<'_> {
+        self.work.begin_command();
+        self.context = self.context.next();
+        let databases = self.databases;
+        Ctx {
+            trees: databases.element_trees(),
+            uses: self.uses,
+            command: "load",
+            ..Ctx::unlocked(&*databases.store, databases, &self.state, &mut self.work, self.context, db)
+        }
+    }
+
+    /// Adds a library of functions. Returns false if the name is taken.
+    pub fn add_library(&mut self, name: &[u8], text: &[u8]) -> bool {
+        self.libraries.insert(name.to_vec(), text.to_vec()).is_none()
+    }
+
+    /// Sets the position of the loaded data in the stream that the databases follow during `term`. Otherwise the data belongs to no stream.
+    pub fn set_stream(&mut self, term: u64, position: StreamPosition, history: History) {
+        self.stream = Some((term, position, history));
+    }
+
+    /// Declares that the loaded data may differ from the current one. The command log then takes no command until it is rewritten.
+    pub(in crate::command) fn expect_other_data(&mut self) {
+        self.differs = true;
+    }
+
+    /// Returns whether the databases are a group of a running cluster. No others are ever reopened.
+    pub(in crate::command) fn is_replicated(&self) -> bool {
+        self.opening > 0
+    }
+
+    /// Returns whether a planted bug is switched on.
+    pub(in crate::command) fn planted(&self, name: &'static str) -> bool {
+        self.databases.planted(name)
+    }
+
+    /// Keeps keys and fields that have expired, from now on.
+    pub fn keep_expired(&mut self) {
+        self.context.now_ms = 0;
+    }
+
+    /// Writes the data loaded since the last call, which is in memory until then.
+    ///
+    /// # Errors
+    /// The store fails, and the load has failed.
+    pub fn write(&mut self) -> Result<()> {
+        let collected = batch::collect(self.databases, &mut self.work);
+        if self.work.in_place.len() > 0 {
+            self.work.in_place.commit(&*self.databases.store, &mut self.work.writes)?;
+        } else if !self.work.writes.is_empty() {
+            write_in_opening(self.databases, self.opening, &mut self.work.writes)?;
+        }
+        self.due = self.due.min(collected.due);
+        self.work.records.deltas.iter().for_each(|delta| _ = delta.add_to(&mut self.counts));
+        self.databases.apply_touches(&mut self.work);
+        self.databases.companions.give_back(&mut self.work.companions);
+        self.work.reset();
+        Ok(())
+    }
+
+    fn new_stream_id(&self) -> ReplicationId {
+        let mut context = self.context;
+        ReplicationId::random(|| {
+            context = context.next();
+            context.seed
+        })
+    }
+
+    /// Replaces all databases and functions with the loaded ones, if `still` returns true while no other thread can change them, and the term
+    /// of their stream is not over. Returns whether it did.
+    ///
+    /// # Durability
+    /// The databases survive the end of the process, if the store does. Call [`Databases::sync`] for more.
+    ///
+    /// # Errors
+    /// The store fails, and nothing has changed.
+    pub fn finish_if(mut self, still: &dyn Fn() -> bool) -> Result<bool> {
+        self.write()?;
+        let mut plan = Plan::new();
+        plan.locks.raise(Scope::Layout);
+        let mut batch = self.databases.begin(&mut plan, self.context);
+        let changes = self.databases.replication.term.lock();
+        let is_over = self.stream.as_ref().is_some_and(|(term, ..)| *term != self.databases.term_after(*changes));
+        if !still() || is_over || self.opening != self.databases.openings() {
+            self.databases.reached("cmd.load_overtaken");
+            return Ok(false);
+        }
+        batch.plan.work.refusal = Refusal::None;
+        // The loaded file lacks expired keys, and the command log has to lack them too, so log their removal.
+        let is_logged = self.databases.command_log().is_some();
+        planted!(self.databases, "cmdlog_load_unlogged" => let is_logged = false);
+        if is_logged {
+            self.databases.remove_all_due(&mut batch)?;
+        }
+        let epochs = self.state.dbs.iter().map(|db| db.epoch).collect();
+        batch.exchange(epochs, std::mem::take(&mut self.counts), &self.libraries);
+        let suspended = self.databases.suspend_stream();
+        let loaded = self.stream.take().map(|(_, position, history)| (position, history));
+        let leads = !self.databases.follows() && (loaded.is_some() || suspended.was_on());
+        let stream = if leads { Some(self.databases.next_stream(loaded, self.new_stream_id())) } else { loaded };
+        let (position, history) = stream.unzip();
+        put_records(&mut batch.plan.work.writes, history.as_ref(), position);
+        let is_annotated = history.is_some() || self.databases.follows();
+        let outdates_log = self.differs || history.is_some() && self.databases.follows();
+        planted!(self.databases, "repl_log_outlives_copy" => let is_annotated = false);
+        planted!(self.databases, "repl_log_outlives_copy" => let outdates_log = self.differs);
+        self.databases.observe(|| Observed::Replacing { may_differ: self.differs || self.databases.follows() });
+        let committed = batch.commit_and_notify(|_| {
+            self.databases.reached("cmd.data_replaced");
+            if is_annotated {
+                self.databases.log_annotations([Annotation::Replaced]);
+            }
+            self.databases.command_log().filter(|_| outdates_log).inspect(|log| log.outdate());
+            // Clients write as soon as the locks are free, and replicas have to get that.
+            if let Some((position, history)) = position.zip(history).filter(|_| leads) {
+                self.databases.begin_stream(position, history);
+            }
+        });
+        suspended.end(committed.is_ok());
+        drop(changes);
+        committed.map_err(|failure| failure.error().clone())?;
+        self.finished = true;
+        self.databases.due.sooner(self.due);
+        Ok(true)
+    }
+}
+
+/// Writes data of a load, unless the databases were reopened since it began.
+fn write_in_opening<E: Env>(databases: &Databases<E>, opening: u64, writes: &mut WriteBatch) -> Result<()> {
+    let _opening = databases.state.read();
+    if databases.openings() != opening {
+        return Err(Error::not_leader());
+    }
+    databases.store.write(writes).map(drop)
+}
+
+/// Deletes the data of an unfinished load. A later opening has done so already.
+fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl Iterator<Item = u32>) -> Result<()> {
+    let mut writes = WriteBatch::new();
+    epochs.for_each(|epoch| batch::delete_epoch(&mut writes, epoch));
+    match write_in_opening(databases, opening, &mut writes) {
+        Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(()),
+        written => written,
+    }
+}
+
+impl<E: Env> Databases<E> {
+    /// Tries again to delete the data of unfinished loads. A failure was logged when the load ended.
+    pub(in crate::command::db) fn delete_leftovers(&self) {
+        if !self.leftovers.has_epochs.swap(false, Ordering::AcqRel) {
+            return;
+        }
+        let leftovers = self.leftovers.epochs.lock().clone();
+        for leftover @ (opening, epoch) in leftovers {
+            if delete_epochs(self, opening, std::iter::once(epoch)).is_err() {
+                return self.leftovers.has_epochs.store(true, Ordering::Release);
+            }
+            self.leftovers.epochs.lock().retain(|other| *other != leftover);
+        }
+    }
+}
+
+impl<E: Env> Drop for Loading<'_, E> {
+    fn drop(&mut self) {
+        self.work.in_place.undo_to(self.databases.element_trees(), 0);
+        let epochs = || self.state.dbs.iter().map(|db| db.epoch);
+        if !self.finished
+            && let Err(error) = delete_epochs(self.databases, self.opening, epochs())
+        {
+            self.databases.leftovers.epochs.lock().extend(epochs().map(|epoch| (self.opening, epoch)));
+            self.databases.leftovers.has_epochs.store(true, Ordering::Release);
+            tracing::warn!("the data of an unfinished load is deleted later: {error}");
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! [`DatabaseSnapshot`]: a snapshot of all databases, which can be read while others write.
+//!
+//! It holds no lock. Each key gets its own [`Ctx`], so typed handles read it as commands do. Changes, such as the removal of expired
+//! fields, are dropped with the next key.
+
+use super::follow::stream_state;
+use crate::base::Result;
+use crate::command::db::batch::ctx::BatchServices;
+use crate::command::db::batch::overlay::BatchOverlay;
+use crate::command::db::format::{LAYOUT_KEY, Layout, decode_library, function_keys};
+use crate::command::db::upkeep::collection_cache::Companion;
+use crate::command::db::upkeep::last_use::LastUses;
+use crate::command::db::{Context, Ctx, Databases, Db, Plan, State, damaged, read_counts, records};
+use crate::command::model::eviction::Uses;
+use crate::command::model::format::Zone;
+use crate::command::model::limits::Limits;
+use crate::command::store::{EngineSlice, Store};
+use crate::command::{Failure, Outcome};
+use crate::env::Env;
+use crate::replication::{History, StreamPosition};
+use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A snapshot of all databases; see the module.
+pub struct DatabaseSnapshot {
+    store: Arc<dyn Store>,
+    state: State,
+    now_ms: u64,
+    /// Reads the touches of keys, if the policy evicts by them.
+    uses: Option<Uses>,
+}
+
+/// Receives a key, and may read it.
+pub type VisitKeyOf<'v> = dyn FnMut(&mut Ctx<'_>, &[u8]) -> Outcome + 'v;
+
+/// Issues numbers for data that is never written.
+struct Unwritten(AtomicU64, Limits);
+
+impl BatchServices for Unwritten {
+    fn new_number(&self) -> Result<u64> {
+        Ok(self.0.fetch_add(1, Ordering::Relaxed))
+    }
+
+    fn take_companion(&self, _: u64) -> Option<Box<dyn Companion>> {
+        None
+    }
+
+    fn attached(&self) -> Option<&(dyn Any + Send + Sync)> {
+        None
+    }
+
+    fn limits(&self) -> &Limits {
+        &self.1
+    }
+
+    fn last_uses(&self) -> Option<&LastUses> {
+        None
+    }
+}
+
+impl<E: Env> Databases<E> {
+    /// Takes a snapshot, without the keys and fields that have expired at `now_ms`. Data of a replication stream keeps them: master and
+    /// replicas have a key until the stream removes it.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn freeze(&self, now_ms: u64) -> Result<DatabaseSnapshot> {
+        // Under this lock, no database changes its epoch.
+        self.snapshot_of(&self.state.read(), now_ms)
+    }
+
+    /// Shows the current state of one key in database `db`, under its lock. Changes by `visit` are dropped.
+    ///
+    /// # Errors
+    /// The store or `visit` fails.
+    pub fn look(
+        &self,
+        plan: &mut Plan,
+        context: Context,
+        db: usize,
+        key: &[u8],
+        visit: &mut VisitKeyOf<'_>,
+    ) -> Result<()> {
+        plan.clear();
+        plan.add_key(key);
+        let mut batch = self.begin(plan, context);
+        batch.begin_command();
+        visit(&mut batch.ctx(db), key).map_err(Failure::into_error)
+    }
+
+    pub(in crate::command::db) fn snapshot_of(&self, state: &State, now_ms: u64) -> Result<DatabaseSnapshot> {
+        let uses = self.saved_uses(now_ms);
+        let now_ms = if self.stream().is_on() || self.follows() { 0 } else { now_ms };
+        let store = self.store.freeze()?;
+        let dbs = state.dbs.iter().map(|db| Arc::new(Db::new(db.epoch, db.counts()))).collect();
+        Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: state.next_epoch }, now_ms, uses })
+    }
+}
+
+impl DatabaseSnapshot {
+    /// Reads the databases of a store whose features were checked.
+    pub(in crate::command) fn read(store: Arc<dyn Store>, now_ms: u64) -> Result<DatabaseSnapshot> {
+        let layout = match store.get(LAYOUT_KEY)? {
+            Some(bytes) => Layout::decode(&bytes).ok_or_else(|| damaged("unknown layout of databases"))?,
+            None => Layout { next_epoch: 1, epochs: vec![0] },
+        };
+        let db = |epoch: &u32| Ok(Arc::new(Db::new(*epoch, read_counts(&*store, *epoch, &mut Vec::new())?)));
+        let dbs = layout.epochs.iter().map(db).collect::<Result<_>>()?;
+        Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: layout.next_epoch }, now_ms, uses: None })
+    }
+
+    /// Returns the place of the data, if all of it is in an engine.
+    pub(crate) fn slice(&self) -> Option<EngineSlice> {
+        self.store.slice()
+    }
+
+    /// Returns the approximate number of keys, and of keys with an expiry, for each database.
+    pub fn sizes(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.state.dbs.iter().map(|db| db.counts())
+    }
+
+    /// Returns the position of the data in a replication stream, and the history of that stream; `None` if the data belongs to none.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn stream_state(&self) -> Result<Option<(StreamPosition, History)>> {
+        stream_state(&*self.store)
+    }
+
+    /// Returns whether any field of a hash has an expiry.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn expires_fields(&self) -> Result<bool> {
+        for db in &self.state.dbs {
+            let (low, high) = records::epoch_range(Zone::Fields, db.epoch);
+            if self.store.walk(&low, &high, false)?.key().is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the texts of all libraries of functions.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn libraries(&self) -> Result<Vec<Vec<u8>>> {
+        let (low, high) = function_keys();
+        let (mut walk, mut texts) = (self.store.walk(&low, &high, false)?, Vec::new());
+        while walk.key().is_some() {
+            texts.push(decode_library(walk.value()?).ok_or_else(|| damaged("unknown library of functions"))?.to_vec());
+            walk.next()?;
+        }
+        Ok(texts)
+    }
+
+    /// Visits one key of database `db`, which need not exist.
+    #[doc(hidden)]
+    pub fn look(&self, db: usize, key: &[u8], visit: &mut VisitKeyOf<'_>) -> Outcome {
+        self.look_with(&mut BatchOverlay::default(), db, key, visit)
+    }
+
+    fn look_with(&self, work: &mut BatchOverlay, db: usize, key: &[u8], visit: &mut VisitKeyOf<'_>) -> Outcome {
+        work.reset();
+        let shared = Unwritten(AtomicU64::new(1 << 47), Limits::default());
+        let mut ctx =
+            Ctx::unlocked(&*self.store, &shared, &self.state, work, Context { now_ms: self.now_ms, seed: 0 }, db);
+        (ctx.command, ctx.uses) = ("save", self.uses);
+        visit(&mut ctx, key)
+    }
+
+    /// Visits the keys of database `db`.
+    ///
+    /// # Errors
+    /// The store or `visit` fails.
+    pub fn visit(&self, db: usize, visit: &mut VisitKeyOf<'_>) -> Outcome {
+        let epoch = self.state.dbs[db].epoch;
+        let mut work = BatchOverlay::default();
+        let (low, high) = records::epoch_range(Zone::Record, epoch);
+        let mut walk = self.store.walk(&low, &high, false)?;
+        while let Some(raw) = walk.key() {
+            let (_, key) = records::parse_record_key(raw).ok_or_else(|| damaged("unknown store key"))?;
+            self.look_with(&mut work, db, key, visit)?;
+            walk.next()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,196 @@
+//! Keeps the [`Companion`] of each collection in use: state in memory that saves commands reads of the store.
+//!
+//! A batch takes a companion out of the cache under the key's lock. A second reader of the key does without it. The batch changes it along with the
+//! collection, and returns it after a successful commit. A lost companion is rebuilt from the store.
+//!
+//! **Invariants:** a companion in the cache matches the store. Undoing a command drops the companions that it changed. A failed or dropped
+//! batch drops all that it took.
+//!
+//! **Limits:** the cache holds [`BYTES_MAX`]; only the most recently used companion may be larger.
+
+use crate::base::hash::Map;
+use crate::command::store::Store;
+use crate::env::{Env, Mutex};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+/// Small in tests, so that companions get evicted.
+const BYTES_MAX: u64 = if cfg!(test) { 4 << 10 } else { 64 << 20 };
+
+/// The state in memory beside a collection, such as the outermost elements of a list.
+pub(in crate::command) trait Companion: Any + Debug + Send + Sync {
+    /// Returns the approximate memory in bytes.
+    fn bytes(&self) -> usize;
+}
+
+/// The companions of one batch, by the id of the collection.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct Taken {
+    companions: Map<u64, Box<dyn Companion>>,
+    /// The companions changed by the running command.
+    changed: Vec<u64>,
+}
+
+impl Taken {
+    pub(in crate::command::db) fn begin_command(&mut self) {
+        self.changed.clear();
+    }
+
+    /// Lists each changed companion once.
+    pub(in crate::command::db) fn compact(&mut self) {
+        self.changed.sort_unstable();
+        self.changed.dedup();
+    }
+
+    /// Returns the current position, for [`undo_to`](Self::undo_to).
+    pub(in crate::command::db) fn mark(&self) -> usize {
+        self.changed.len()
+    }
+
+    /// Drops the companions changed since `mark`.
+    pub(in crate::command::db) fn undo_to(&mut self, mark: usize) {
+        for id in self.changed.drain(mark..) {
+            self.companions.remove(&id);
+        }
+    }
+
+    pub(in crate::command::db) fn clear(&mut self) {
+        self.changed.clear();
+        if !self.companions.is_empty() {
+            self.companions.clear();
+        }
+    }
+
+    pub(in crate::command::db) fn take(&mut self, id: u64) -> Option<Box<dyn Companion>> {
+        self.companions.remove(&id)
+    }
+
+    pub(in crate::command::db) fn keep(&mut self, id: u64, companion: Box<dyn Companion>, changed: bool) {
+        if changed {
+            self.changed.push(id);
+        }
+        self.companions.insert(id, companion);
+    }
+}
+
+/// The companions that no batch has taken, in the order of their last use.
+#[derive(Default)]
+struct Idle {
+    companions: Map<u64, (u64, Box<dyn Companion>)>,
+    /// Maps the time of the last use to the id.
+    order: BTreeMap<u64, u64>,
+    clock: u64,
+    bytes: usize,
+}
+
+impl Idle {
+    fn take(&mut self, id: u64) -> Option<Box<dyn Companion>> {
+        let (used, companion) = self.companions.remove(&id)?;
+        self.order.remove(&used);
+        self.bytes -= companion.bytes();
+        Some(companion)
+    }
+
+    /// Adds a companion. Returns the evicted ones, which the caller drops outside of the lock.
+    fn put(&mut self, id: u64, companion: Box<dyn Companion>, bytes_max: usize) -> Vec<Box<dyn Companion>> {
+        let mut gone: Vec<_> = self.take(id).into_iter().collect();
+        self.clock += 1;
+        self.bytes += companion.bytes();
+        self.order.insert(self.clock, id);
+        self.companions.insert(id, (self.clock, companion));
+        while self.bytes > bytes_max
+            && self.companions.len() > 1
+            && let Some((_, &oldest)) = self.order.first_key_value()
+        {
+            gone.extend(self.take(oldest));
+        }
+        gone
+    }
+}
+
+/// The cache; see the module.
+pub(in crate::command::db) struct CollectionCache<E: Env> {
+    idle: Mutex<E, Idle>,
+    bytes_max: usize,
+}
+
+impl<E: Env> CollectionCache<E> {
+    /// Creates an empty cache for the collections in `store`.
+    pub(in crate::command::db) fn of(store: &dyn Store) -> CollectionCache<E> {
+        let bytes_max = store.limit("cmd.directories", BYTES_MAX) as usize;
+        CollectionCache { idle: Mutex::<E, _>::new(Idle::default()), bytes_max }
+    }
+
+    /// Takes the companion of a collection. The caller holds the key's lock.
+    pub(in crate::command::db) fn take(&self, id: u64) -> Option<Box<dyn Companion>> {
+        self.idle.lock().take(id)
+    }
+
+    /// Calls `look` with the companion of a collection, if it is cached.
+    pub(in crate::command::db) fn look<R>(&self, id: u64, look: impl FnOnce(Option<&dyn Companion>) -> R) -> R {
+        look(self.idle.lock().companions.get(&id).map(|(_, companion)| &**companion))
+    }
+
+    /// Drops all companions.
+    pub(in crate::command::db) fn forget(&self) {
+        let gone = std::mem::take(&mut *self.idle.lock());
+        drop(gone);
+    }
+
+    /// Returns the companions of a batch. Its changes are in the store, and it still holds its locks.
+    pub(in crate::command::db) fn give_back(&self, taken: &mut Taken) {
+        for (id, companion) in taken.companions.drain() {
+            let gone = self.idle.lock().put(id, companion, self.bytes_max);
+            // Freeing a large companion takes time, so do it outside of the lock.
+            drop(gone);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::store::MemoryStore;
+    use crate::env::StdEnv;
+
+    #[derive(Debug)]
+    struct Pages(usize);
+
+    impl Companion for Pages {
+        fn bytes(&self) -> usize {
+            self.0 * 64
+        }
+    }
+
+    fn of_pages(pages: usize) -> Box<Pages> {
+        Box::new(Pages(pages))
+    }
+
+    #[test]
+    fn an_undo_forgets_what_the_command_has_changed() {
+        let mut taken = Taken::default();
+        taken.keep(1, of_pages(3), true);
+        taken.begin_command();
+        taken.keep(2, of_pages(3), true);
+        taken.keep(3, of_pages(3), false);
+        taken.undo_to(0);
+        assert_eq!([1, 2, 3].map(|id| taken.take(id).is_some()), [true, false, true]);
+    }
+
+    #[test]
+    fn the_cache_keeps_what_was_used_last() {
+        let (cache, mut taken) = (CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new()), Taken::default());
+        let mut put = |id, pages| {
+            taken.keep(id, of_pages(pages), true);
+            cache.give_back(&mut taken);
+        };
+        (1..=3).for_each(|id| put(id, 25));
+        let kept = |ids: [u64; 3]| ids.map(|id| cache.look(id, |companion| companion.is_some()));
+        assert_eq!(kept([1, 2, 3]), [false, true, true]);
+        // A companion larger than the cache evicts all others.
+        put(4, 1000);
+        assert_eq!(kept([2, 3, 4]), [false, false, true]);
+        assert!(cache.take(4).is_some() && cache.take(4).is_none());
+    }
+}

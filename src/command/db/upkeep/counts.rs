@@ -1,0 +1,106 @@
+//! [`Counts`]: the stored numbers of keys. They are divided into stripes, so that batches that create keys do not wait for each other.
+//!
+//! A batch takes any free stripe, adds its changes, and stores the result with its data. The size of a database is the sum of all
+//! stripes. A single one may be negative.
+//!
+//! **Invariant:** a batch holds its stripe during its write, so the store gets the values of a stripe in order.
+
+use crate::base::Result;
+use crate::command::db::batch::changed_records::Delta;
+use crate::command::db::{damaged, format};
+use crate::command::store::{Position, Store};
+use crate::env::{Env, Mutex, MutexGuard};
+use crate::lsm::WriteBatch;
+
+/// The stripes that the format allows. Those beyond the used ones keep their stored values.
+const STRIPES_MAX: u16 = 4096;
+const STRIPES_USED: usize = 256;
+
+/// The stored counts of all epochs, each with its stripe.
+pub(in crate::command::db) type StoredCounts = Vec<(u16, Delta)>;
+
+/// See the module.
+pub(in crate::command::db) struct Counts<E: Env>(Vec<Mutex<E, Vec<Delta>>>);
+
+/// A stripe that a batch has taken.
+pub(in crate::command::db) struct Stripe<'c, E: Env> {
+    pub(in crate::command::db) number: u16,
+    counts: MutexGuard<'c, E, Vec<Delta>>,
+}
+
+fn by_stripe(stored: StoredCounts) -> Vec<Vec<Delta>> {
+    let mut stripes = vec![Vec::new(); STRIPES_USED];
+    for (number, count) in stored.into_iter().filter(|(number, _)| usize::from(*number) < STRIPES_USED) {
+        stripes[usize::from(number)].push(count);
+    }
+    stripes
+}
+
+impl<E: Env> Counts<E> {
+    pub(in crate::command::db) fn new(stored: StoredCounts) -> Counts<E> {
+        Counts(by_stripe(stored).into_iter().map(Mutex::<E, _>::new).collect())
+    }
+
+    /// Replaces all counts. No batch may run.
+    pub(in crate::command::db) fn replace(&self, stored: StoredCounts) {
+        self.0.iter().zip(by_stripe(stored)).for_each(|(stripe, counts)| *stripe.lock() = counts);
+    }
+
+    /// Takes the first free stripe from `hint` on.
+    pub(in crate::command::db) fn take(&self, hint: u32) -> Stripe<'_, E> {
+        let first = hint as usize % STRIPES_USED;
+        let free = (first..STRIPES_USED).chain(0..first).find_map(|number| Some((number, self.0[number].try_lock()?)));
+        let (number, counts) = free.unwrap_or_else(|| (first, self.0[first].lock()));
+        Stripe { number: number as u16, counts }
+    }
+}
+
+impl<E: Env> Stripe<'_, E> {
+    /// Adds the counts after `deltas` to `writes`, and keeps them if `write` succeeds. It forgets the epochs that are not live.
+    pub(in crate::command::db) fn write(
+        mut self,
+        deltas: &[Delta],
+        is_live: impl Fn(u32) -> bool,
+        writes: &mut WriteBatch,
+        write: impl FnOnce(&mut WriteBatch) -> Result<Position>,
+    ) -> Result<Position> {
+        let mut after: Vec<Delta> = self.counts.iter().copied().filter(|count| is_live(count.epoch)).collect();
+        for delta in deltas {
+            let sum = delta.add_to(&mut after);
+            writes.put(format::count_key(delta.epoch, self.number), format::encode_counts((sum.keys, sum.expires)));
+        }
+        write(writes).inspect(|_| *self.counts = after)
+    }
+}
+
+/// Reads the keys of each database in a store that is not open as databases, and those with an expiry.
+pub fn stored_sizes(store: &dyn Store) -> Result<Vec<(u64, u64)>> {
+    let layout = store.get(format::LAYOUT_KEY)?.and_then(|bytes| format::Layout::decode(&bytes)).unwrap_or_default();
+    layout.epochs.iter().map(|epoch| read_counts(store, *epoch, &mut Vec::new())).collect()
+}
+
+/// Appends the stripes of an epoch to `stored`. Returns their sum: the keys, and those with an expiry.
+pub(in crate::command::db) fn read_counts(
+    store: &dyn Store,
+    epoch: u32,
+    stored: &mut StoredCounts,
+) -> Result<(u64, u64)> {
+    let (low, high) = format::count_range(epoch);
+    let mut walk = store.walk(&low, &high, false)?;
+    let mut sum = (0, 0);
+    while let Some(key) = walk.key() {
+        let (keys, expires) = format::decode_counts(walk.value()?).ok_or_else(|| damaged("unknown key counters"))?;
+        if let Some(stripe) = format::stripe_of(key) {
+            if stripe >= STRIPES_MAX {
+                return Err(damaged("unknown key counters"));
+            }
+            stored.push((stripe, Delta { epoch, keys, expires }));
+        }
+        sum = (sum.0 + keys, sum.1 + expires);
+        walk.next()?;
+    }
+    match (u64::try_from(sum.0), u64::try_from(sum.1)) {
+        (Ok(keys), Ok(expires)) if expires <= keys => Ok((keys, expires)),
+        _ => Err(damaged("key counters below zero")),
+    }
+}

@@ -1,0 +1,67 @@
+//! [`LastUses`]: the last use of keys on disk, for `OBJECT IDLETIME`.
+//!
+//! A table of fixed size has one time for all keys with the same last bits of their hashes. So a key may seem used because another one was;
+//! this is rare while there are fewer keys than entries. A restart clears the table. A key not used since then counts as idle since the
+//! restart.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+const SLOTS: usize = 1 << 16;
+
+/// The times, in seconds since 1970; see the module.
+pub(in crate::command::db) struct LastUses {
+    /// The first use of any key.
+    first: AtomicU32,
+    last: Box<[AtomicU32]>,
+    /// Whether the selected policy needs the frequency of uses, which this table does not have.
+    wants_frequency: AtomicBool,
+}
+
+impl Default for LastUses {
+    fn default() -> LastUses {
+        LastUses {
+            first: AtomicU32::new(0),
+            last: (0..SLOTS).map(|_| AtomicU32::new(0)).collect(),
+            wants_frequency: AtomicBool::new(false),
+        }
+    }
+}
+
+impl LastUses {
+    pub(super) fn set_wants_frequency(&self, wants: bool) {
+        self.wants_frequency.store(wants, Ordering::Relaxed);
+    }
+
+    pub(super) fn wants_frequency(&self) -> bool {
+        self.wants_frequency.load(Ordering::Relaxed)
+    }
+
+    /// Records a use.
+    #[inline]
+    pub(in crate::command::db) fn note(&self, hash: u64, now_ms: u64) {
+        let now = (now_ms / 1000) as u32;
+        self.last[hash as usize % SLOTS].store(now, Ordering::Relaxed);
+        if self.first.load(Ordering::Relaxed) == 0 {
+            self.first.store(now, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the seconds since the last use of a key, or at most since the first use of any key.
+    pub(super) fn idle_seconds(&self, hash: u64, now_ms: u64) -> u32 {
+        let last = self.last[hash as usize % SLOTS].load(Ordering::Relaxed).max(self.first.load(Ordering::Relaxed));
+        ((now_ms / 1000) as u32).saturating_sub(last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_idle_since_its_use_or_the_first_one_of_any() {
+        let uses = LastUses::default();
+        uses.note(7, 1_000);
+        uses.note(8, 5_000);
+        assert_eq!([7, 8, 9].map(|hash| uses.idle_seconds(hash, 9_000)), [8, 4, 8]);
+    }
+}

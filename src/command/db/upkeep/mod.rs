@@ -1,0 +1,90 @@
+//! [`Upkeep`]: the work on a value that the databases leave to its type.
+
+pub(super) mod check;
+pub(super) mod collection_cache;
+pub(super) mod counts;
+pub(super) mod ids;
+pub(super) mod last_use;
+pub(super) mod maintain;
+pub(super) mod maxmemory;
+pub(super) mod next_expiry;
+
+use super::features::Feature;
+use super::{Companion, Ctx};
+use crate::base::Result;
+use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Header, Kind, element_range};
+use crate::command::store::Store;
+use crate::command::{Failure, Outcome};
+use std::any::Any;
+
+pub(super) type UpkeepOf = fn(Kind) -> &'static Upkeep;
+
+/// Receives the description of an error.
+pub(in crate::command) type Report<'r> = dyn FnMut(String) + 'r;
+
+type Put = fn(&mut Ctx<'_>, key: &[u8], Header, payload: &[&[u8]]) -> Outcome;
+
+/// The functions of one type.
+pub(in crate::command) struct Upkeep {
+    /// Names a type that the first releases lack.
+    pub(in crate::command) feature: Option<Feature>,
+    /// Writes a record, whose payload may be too long to stay in it.
+    pub(in crate::command) put: Put,
+    /// Deletes the elements of a value that is removed or replaced.
+    pub(in crate::command) delete_elements: fn(&mut Ctx<'_>, id: u64, size: u64) -> Outcome,
+    /// Removes up to `limit` expired fields. Returns their number.
+    pub(in crate::command) remove_due_fields: fn(&mut Ctx<'_>, key: &[u8], limit: usize) -> Result<usize, Failure>,
+    /// Reports the broken invariants of a value.
+    pub(in crate::command) check: fn(&StoredValue<'_>, &mut Report<'_>) -> Result<()>,
+}
+
+impl Upkeep {
+    /// Leaves payloads in their records, and deletes elements as one range.
+    pub(in crate::command) const PLAIN: Upkeep = Upkeep {
+        feature: None,
+        put: |ctx, key, header, payload| ctx.put_record(key, header, payload),
+        delete_elements: |ctx, id, _| {
+            ctx.delete_collection(id);
+            Ok(())
+        },
+        remove_due_fields: |_, _, _| Ok(0),
+        check: |_, _| Ok(()),
+    };
+}
+
+/// A committed value that is being checked.
+pub(in crate::command) struct StoredValue<'v> {
+    pub(in crate::command) store: &'v dyn Store,
+    pub(in crate::command) epoch: u32,
+    pub(in crate::command) header: &'v Header,
+    pub(in crate::command) payload: &'v [u8],
+    pub(in crate::command) companion: Option<&'v dyn Companion>,
+}
+
+impl StoredValue<'_> {
+    /// Returns the companion, if one is cached.
+    pub(in crate::command) fn companion<C: Companion>(&self) -> Option<&C> {
+        (self.companion? as &dyn Any).downcast_ref()
+    }
+
+    /// Visits the store key and the value of each element.
+    pub(in crate::command) fn visit_elements(&self, mut visit: impl FnMut(&[u8], &[u8])) -> Result<()> {
+        let Some((low, high)) = self.header.split.map(|(id, _)| element_range(self.epoch, id)) else { return Ok(()) };
+        let mut walk = self.store.walk(&low, &high, false)?;
+        while let Some(raw) = walk.key() {
+            visit(raw, walk.value()?);
+            walk.next()?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the record counts the elements of part 1.
+    pub(in crate::command) fn check_count(&self, report: &mut Report<'_>) -> Result<()> {
+        let mut count = 0;
+        self.visit_elements(|raw, _| count += u64::from(raw.get(ELEMENT_PREFIX_BYTES) == Some(&1)))?;
+        if self.header.split.is_some_and(|(_, size)| size != count) {
+            report(format!("{count} elements of {:?}", self.header));
+        }
+        Ok(())
+    }
+}

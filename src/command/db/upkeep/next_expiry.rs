@@ -1,0 +1,39 @@
+//! [`NextExpiry`]: the earliest time at which maintenance has to search for expired keys. Until then it rests.
+//!
+//! **Invariant:** no key or field in the store expires before this time, except for those that a running search will find. A writer lowers
+//! the time after its write. A search raises it first, and afterwards lowers it to the earliest time that it has left.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A lower bound of all expiry times in the store, in milliseconds since 1970. It starts at 0, so the first search begins at once.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct NextExpiry(AtomicU64);
+
+impl NextExpiry {
+    /// Records that written data expires at `time`.
+    #[inline]
+    pub(in crate::command::db) fn sooner(&self, time: u64) {
+        if time < self.0.load(Ordering::Acquire) {
+            self.0.fetch_min(time, Ordering::AcqRel);
+        }
+    }
+
+    /// Returns the bound. Only running searches may still find data that expires earlier.
+    pub(in crate::command::db) fn bound(&self) -> u64 {
+        self.0.load(Ordering::Acquire)
+    }
+
+    /// Returns whether something may have expired at `now_ms`.
+    pub(super) fn has_come(&self, now_ms: u64) -> bool {
+        self.0.load(Ordering::Acquire) <= now_ms
+    }
+
+    /// Starts a search if something may have expired at `now_ms`. The caller reports the earliest time that it leaves with
+    /// [`sooner`](Self::sooner).
+    pub(super) fn begin_look(&self, now_ms: u64) -> Option<u64> {
+        if !self.has_come(now_ms) {
+            return None;
+        }
+        Some(self.0.swap(u64::MAX, Ordering::AcqRel))
+    }
+}

@@ -1,0 +1,72 @@
+//! [`Below`]: when the value below a run of merge operands expires, according to the tables of a version.
+//!
+//! A rewrite joins operands that expire together. It usually does not read the value that they are merged onto, so it asks here. Without an
+//! exact answer a counter would keep every operand until a compaction reaches its value.
+
+use crate::base::Result;
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::Env;
+use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::data::table::Table;
+use crate::lsm::data::ttl::{Expiry, Operand, format};
+use crate::lsm::versions::version::Version;
+use std::sync::Arc;
+
+/// Shorter runs cost less to keep than a read of their value.
+const RUN_MIN: usize = 8;
+
+/// The values of a version.
+pub(in crate::lsm) struct Below<'a, E: Env> {
+    version: &'a Version<E>,
+    /// The latest expiry time in any table.
+    last: u64,
+}
+
+impl<'a, E: Env> Below<'a, E> {
+    pub(in crate::lsm) fn new(version: &'a Version<E>) -> Below<'a, E> {
+        let last = version.tables().map(|(_, table)| table.last_expiry()).max().unwrap_or(0);
+        Below { version, last }
+    }
+
+    /// Returns when the value of `key` below `run` may expire. `run` begins with the newest operand.
+    pub(in crate::lsm) fn expiry(&self, key: &[u8], run: &[Operand]) -> Expiry {
+        match run {
+            [.., oldest] if run.len() >= RUN_MIN && oldest.goes_with(self.last) => {
+                // After an error the operands stay apart, which is always right.
+                self.find(key, oldest.seq).unwrap_or(Expiry::until(self.last))
+            }
+            _ => Expiry::until(self.last),
+        }
+    }
+
+    /// Reads the newest value or tombstone of `key` older than `seq`.
+    fn find(&self, key: &[u8], seq: SeqNum) -> Result<Expiry> {
+        let mut newest = (SeqNum(0), Expiry::NEVER);
+        for (_, table) in self.version.tables() {
+            if table.info().reaches(key) && table.may_contain(key) {
+                let found = base_in(table, key, seq)?;
+                newest = found.filter(|(seq, _)| *seq >= newest.0).unwrap_or(newest);
+            }
+        }
+        Ok(newest.1)
+    }
+}
+
+/// Returns the newest entry of `key` in `table` that is older than `seq` and no operand: its sequence number and expiry time.
+fn base_in<E: Env>(table: &Arc<Table<E>>, key: &[u8], seq: SeqNum) -> Result<Option<(SeqNum, Expiry)>> {
+    let mut iter = table.iter(true);
+    iter.seek(key, Tag::seek(SeqNum(seq.0.saturating_sub(1))))?;
+    while iter.valid() && iter.key() == key && iter.tag().kind().is_merge() {
+        iter.next()?;
+    }
+    if !iter.valid() || iter.key() != key {
+        return Ok(None);
+    }
+    let expiry = match iter.tag().kind() {
+        ValueKind::PutTtl | ValueKind::PutTtlRef | ValueKind::Expired => {
+            format::decode(iter.value()).map_or(Expiry::until(u64::MAX), |(expiry, _)| Expiry::at(expiry))
+        }
+        _ => Expiry::NEVER,
+    };
+    Ok(Some((iter.tag().seq(), expiry)))
+}

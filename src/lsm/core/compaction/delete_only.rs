@@ -1,0 +1,167 @@
+//! Finds tables that can be dropped unread, because no reader sees any of their entries.
+//!
+//! - *Expired:* every entry is a tombstone that all readers see, or a value that has expired for all of them. No older version of a key
+//!   lies below, so the table hides nothing either.
+//! - *Covered:* range tombstones above, which all readers see, cover all keys of the table and are newer than all its entries. They also
+//!   cover everything that the table's own tombstones hide. The range tombstones stay until nothing lies below them. They must be in tables
+//!   themselves: a range tombstone that is only in the log may be lost with it, and the deleted data must then still exist.
+//!
+//! Sources: RocksDB `DeleteFilesInRange` and FIFO with a time to live; Pebble "delete-only compactions".
+
+use super::RunningCompactions;
+use super::picker::{PickerInput, in_place};
+use super::plan::{Compaction, Work};
+use crate::env::Env;
+use crate::lsm::data::memtable::AnyMemtable;
+use crate::lsm::data::ranges::format::Fragment;
+use crate::lsm::data::ranges::{Edge, Fragments};
+use crate::lsm::data::table::Table;
+use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::versions::version::{Version, overlapping};
+use crate::planted;
+use std::sync::Arc;
+
+/// Maximal number of key ranges under range tombstones that are checked for a table or memtable. With more of them, each is small.
+const STRETCHES_MAX: usize = 64;
+/// A table is rewritten once this much of it is covered.
+const MOSTLY_PERCENT: u64 = 50;
+/// Such tables go first: on a full disk they make room for the others.
+const NEARLY_ALL_PERCENT: u64 = 95;
+
+/// Picks tables of one level to drop. `oldest` is the read point that every reader has reached.
+pub(super) fn pick<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+) -> Option<Compaction<E>> {
+    let free = |table: &Arc<Table<E>>| !busy.has(table.info().file_no);
+    let spent = |level: &usize| {
+        let tables = of.version.levels()[*level].iter();
+        let spent = tables.filter(|table| free(table) && is_expired(of, *level, table, oldest));
+        spent.cloned().collect::<Vec<_>>()
+    };
+    let expired = || (0..of.version.levels().len()).map(|level| (level, spent(&level)));
+    let covered = || covered(of, busy, oldest);
+    let (level, tables) = expired().find(|(_, tables)| !tables.is_empty()).or_else(covered)?;
+    let (tree, version) = (Arc::clone(of.tree), Arc::clone(of.version));
+    let (inputs, reason) = (vec![(level, tables)], CompactionReason::Spent);
+    Some(Compaction { tree, inputs, output_level: level, version, work: Work::Drop, reason })
+}
+
+fn is_expired<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Arc<Table<E>>, oldest: ReadPoint) -> bool {
+    let Some(expiries) = table.expiries() else { return false };
+    let info = table.info();
+    let mut below = level + 1..of.version.levels().len();
+    let is_older = |other: &Arc<Table<E>>| other.info().seq_max < info.seq_max && other.info().meets(info);
+    // Operands in other tables need the expiry time of their base, so keep the table if there are merges.
+    let has_expired = of.tree.merged_by().is_none()
+        && expiries.last <= oldest.time
+        && info.seq_max <= oldest.seq
+        && expiries.count + info.tombstones == info.entries;
+    planted!(of.env, "expired_table_hides_nothing" => return has_expired);
+    has_expired
+        && below.all(|level| of.version.overlapping(level, info.low(), info.high()).is_empty())
+        && (level > 0 || !of.version.levels()[0].iter().any(is_older))
+}
+
+/// Returns the tables by age, newest first: each run of level 0, then each lower level.
+pub(super) fn by_age<E: Env>(version: &Version<E>) -> Vec<(usize, &[Arc<Table<E>>])> {
+    let runs = version.runs().iter().map(|run| (0, &run[..]));
+    let below = version.levels().iter().enumerate().skip(1);
+    runs.chain(below.map(|(level, tables)| (level, &tables[..]))).filter(|(_, tables)| !tables.is_empty()).collect()
+}
+
+/// Returns tables of one level that are covered by range tombstones of a newer run or level.
+fn covered<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+) -> Option<(usize, Vec<Arc<Table<E>>>)> {
+    under_ranges(of, busy, |above, under| is_covered(above, under, busy, oldest))
+}
+
+/// Picks a table that is mostly covered by range tombstones of a newer run or level. It is rewritten in its level, without the covered
+/// entries.
+pub(super) fn pick_mostly<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+) -> Option<Compaction<E>> {
+    let covered = |percent| under_ranges(of, busy, |above, under| covered_percent(above, under, oldest) >= percent);
+    let mostly = covered(MOSTLY_PERCENT)?;
+    let (level, tables) = covered(NEARLY_ALL_PERCENT).unwrap_or(mostly);
+    Some(in_place(of, level, tables.get(..1)?, busy)?.because(CompactionReason::Dirty))
+}
+
+/// Returns the `wanted` tables of one run or level that lie under range tombstones of a newer one.
+fn under_ranges<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    wanted: impl Fn(&[Arc<Table<E>>], &Arc<Table<E>>) -> bool,
+) -> Option<(usize, Vec<Arc<Table<E>>>)> {
+    if !of.version.has_ranges() {
+        return None;
+    }
+    let free = |table: &&Arc<Table<E>>| !busy.has(table.info().file_no);
+    let by_age = by_age(of.version);
+    by_age.iter().enumerate().find_map(|(at, (_, above))| {
+        by_age[at + 1..].iter().find_map(|(level, below)| {
+            let mut tables: Vec<Arc<Table<E>>> = Vec::new();
+            for ranges in above.iter().filter(free).filter_map(|table| table.info().ranges.as_ref()) {
+                let under = overlapping(below, &ranges.begin, Edge::of_end(&ranges.end)).iter();
+                let new = under.filter(free).filter(|under| wanted(above, under));
+                let last = tables.last().cloned();
+                tables.extend(new.filter(|under| last.as_ref().is_none_or(|last| !Arc::ptr_eq(last, under))).cloned());
+            }
+            (!tables.is_empty()).then_some((*level, tables))
+        })
+    })
+}
+
+/// Returns how much of `table` the range tombstones of `above` cover, in blocks without other keys.
+fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldest: ReadPoint) -> u64 {
+    let info = table.info();
+    let sets = overlapping(above, info.low(), info.high()).iter().filter_map(|over| over.ranges());
+    let covered: u64 = sets
+        .flat_map(|set| set.covered_between(info.low(), info.high(), info.seq_max, oldest.seq).take(STRETCHES_MAX))
+        .map(|(begin, end)| table.bytes_between(begin, end))
+        .sum();
+    covered * 100 / info.file_bytes
+}
+
+/// Returns the approximate number of bytes in tables that can go once the range tombstones of the newer `memtable` are in a table.
+pub(in crate::lsm) fn hidden_bytes<E: Env>(version: &Version<E>, memtable: &AnyMemtable) -> u64 {
+    let sets = memtable.ranges();
+    let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None);
+    let by_age = by_age(version);
+    let under = |range: &Fragment| {
+        let tables = by_age.iter().flat_map(|(_, tables)| overlapping(tables, &range.begin, Edge::of_end(&range.end)));
+        tables.map(|table| table.bytes_between(&range.begin, &range.end)).sum::<u64>()
+    };
+    ranges.iter().take(STRETCHES_MAX).map(under).sum()
+}
+
+/// Returns true if range tombstones of `above` cover all of `table`. The tables of `above` are ascending and disjoint.
+fn is_covered<E: Env>(
+    above: &[Arc<Table<E>>],
+    table: &Arc<Table<E>>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+) -> bool {
+    let info = table.info();
+    let mut from = info.low();
+    for over in overlapping(above, info.low(), info.high()) {
+        if busy.has(over.info().file_no) {
+            return false;
+        }
+        let Some(end) = over.ranges().and_then(|set| set.covered_until(from, info.seq_max, oldest.seq)) else {
+            continue;
+        };
+        if Edge::of_end(end).compare(info.high()).is_ge() {
+            return true;
+        }
+        from = end;
+    }
+    false
+}

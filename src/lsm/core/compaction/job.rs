@@ -1,0 +1,414 @@
+//! Runs a compaction: merges the inputs, writes the entries that [`Rewrite`] produces, and replaces the inputs with the outputs. Some
+//! inputs are only moved or dropped.
+//!
+//! Runs on a background thread, or on the caller's thread for a manual compaction. It holds a lock only to install the outputs.
+//!
+//! - An output ends when it is large enough. From half of that size on it also ends where a table of the next level ends.
+//! - Versions of one user key never span two output tables. A range tombstone that spans two is cut.
+//! - Large values go to separate files. Values that are already there stay, unless their file is mostly garbage.
+//! - Outputs and their directory entries are durable before the MANIFEST names them. The output level determines the directory.
+//! - A compaction that fails or is interrupted removes its outputs and changes nothing.
+
+use super::picker::table_options;
+use super::plan::{Compaction, Work};
+use super::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer};
+use crate::base::key::SeqNum;
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env, Mono, is_out_of_files};
+use crate::lsm::core::separate::Separator;
+use crate::lsm::core::state::{Change, Core};
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::ranges::{Edge, Fragments, RangeTombstones};
+use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
+use crate::lsm::parts::compaction_filter::Filtering;
+use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::events::Event;
+use crate::lsm::parts::file_names::table_path;
+use crate::lsm::parts::options::{CompactionStyle, Options};
+use crate::lsm::parts::timings::Timed;
+use crate::lsm::versions::version::LevelIterator;
+use crate::planted;
+use std::sync::Arc;
+
+/// Entries between two checks whether the engine is closing.
+const ENTRIES_BETWEEN_CHECKS: u64 = 256;
+
+/// Bytes of tables that a compaction read and wrote.
+#[derive(Clone, Copy, Debug, Default)]
+struct Compacted {
+    bytes_read: u64,
+    bytes_written: u64,
+}
+
+impl<E: Env> Core<E> {
+    /// Runs `compaction`. The caller has reserved its inputs.
+    pub(in crate::lsm) fn compact(&self, compaction: &Compaction<E>) -> Result<()> {
+        let (begun, job) = (self.env.now(), self.events.next_job());
+        self.events.tell(|| Event::CompactionBegun {
+            job,
+            keyspace: compaction.tree.name.clone(),
+            reason: compaction.reason,
+            levels: compaction.inputs.iter().map(|(level, _)| *level).collect(),
+            output_level: compaction.output_level,
+            tables: compaction.inputs().count(),
+            bytes: compaction.inputs().map(|(_, table)| table.info().file_bytes).sum(),
+        });
+        let compacted = self.run_compaction(compaction, begun);
+        planted!(self.env, "event_end_forgotten" => if compaction.work != Work::Rewrite {
+            return compacted.map(|_| ());
+        });
+        self.events.tell(|| {
+            let Compacted { bytes_read, bytes_written } = compacted.as_ref().copied().unwrap_or_default();
+            let (duration, error) = (self.env.now().since(begun), compacted.as_ref().err().cloned());
+            Event::CompactionEnded { job, bytes_read, bytes_written, duration, error }
+        });
+        compacted.map(|_| ())
+    }
+
+    fn run_compaction(&self, compaction: &Compaction<E>, begun: Mono) -> Result<Compacted> {
+        let Compaction { tree, output_level, work, .. } = compaction;
+        let (from, tables) = (compaction.inputs().next().map(|(level, _)| level), compaction.inputs().count());
+        let span = tracing::debug_span!("compaction", keyspace = tree.name, from, to = output_level, tables, ?work);
+        let _entered = span.entered();
+        match work {
+            Work::Rewrite => self.rewrite(compaction, begun),
+            Work::Move => {
+                let moved =
+                    compaction.inputs().map(|(_, table)| (compaction.output_level, Arc::clone(table))).collect();
+                if self.install(self.change(compaction, moved), |_| {})? {
+                    self.env.reached("lsm.compaction_move");
+                    self.counters.compaction_moves.add(1);
+                }
+                Ok(Compacted::default())
+            }
+            Work::Drop => {
+                let dropped: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
+                if self.install(self.change(compaction, Vec::new()), |state| state.obsolete.extend(dropped))? {
+                    self.env.reached("lsm.compaction_drop");
+                    self.counters.compaction_drops.add(tables as u64);
+                }
+                Ok(Compacted::default())
+            }
+        }
+    }
+
+    /// Returns the change that replaces the inputs with `added`.
+    fn change(&self, compaction: &Compaction<E>, added: Vec<(usize, Arc<Table<E>>)>) -> Change<E> {
+        let removed = compaction.inputs().map(|(level, table)| (level, table.info().file_no)).collect();
+        let (tree, values) = (Arc::clone(&compaction.tree), Vec::new());
+        Change { tree, removed, added, values, flushed: Vec::new(), filtered_after: None, ingested: None }
+    }
+
+    fn rewrite(&self, compaction: &Compaction<E>, begun: Mono) -> Result<Compacted> {
+        let mut outputs = Outputs::new(self, compaction);
+        let written = outputs.write().and_then(|filtered_after| {
+            self.sync_dir(outputs.is_cold)?;
+            // Files of values lie in the engine's directory even if the tables are cold.
+            if outputs.is_cold && !outputs.values.numbers().is_empty() {
+                self.sync_dir(false)?;
+            }
+            Ok(filtered_after)
+        });
+        let Outputs { done, numbers, is_cold, values, .. } = outputs;
+        let filtered_after = match written {
+            Ok(filtered_after) => filtered_after,
+            Err(error) => {
+                drop(done);
+                if let Some(first) = numbers.first().filter(|_| !is_cold && self.space.is_full()) {
+                    self.space.reserve.take_back(&table_path(&self.dir, *first));
+                }
+                self.remove_unused_files(&[values.abandon(), numbers].concat());
+                return Err(error);
+            }
+        };
+        let values = values.into_files();
+        let bytes: u64 = done.iter().map(|table| table.info().file_bytes).sum::<u64>()
+            + values.iter().map(|file| file.info().file_bytes).sum::<u64>();
+        let read: u64 = compaction.inputs().map(|(_, table)| table.info().file_bytes).sum();
+        let added = done.into_iter().map(|table| (compaction.output_level, table)).collect();
+        let obsolete: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
+        // If the installation fails, the MANIFEST may still name the outputs. Keep both outputs and inputs then.
+        planted!(self.env, "cold_tables_removed_early" => {
+            let cold = obsolete.iter().filter(|table| table.info().is_cold);
+            cold.for_each(|table| drop(self.env.disk().remove(table.path())));
+        });
+        let change = Change { values, filtered_after, ..self.change(compaction, added) };
+        if !self.install(change, |state| state.obsolete.extend(obsolete))? {
+            return Ok(Compacted::default());
+        }
+        self.counters.compactions.add(1);
+        self.counters.compaction_bytes_read.add(read);
+        self.counters.compaction_bytes_written.add(bytes);
+        let above = compaction.inputs().filter(|(level, _)| *level != compaction.output_level);
+        let from_above = above.map(|(_, table)| table.info().file_bytes).sum();
+        self.counters.levels[compaction.output_level].rewritten(from_above, read, bytes);
+        self.timings.end(&self.env, Timed::Compaction, Some(begun));
+        self.env.reached("lsm.compaction");
+        if is_cold {
+            self.env.reached("lsm.cold_written");
+        } else if compaction.inputs().any(|(_, table)| table.info().is_cold) {
+            self.env.reached("lsm.cold_left");
+        }
+        Ok(Compacted { bytes_read: read, bytes_written: bytes })
+    }
+}
+
+/// The output tables of a compaction.
+struct Outputs<'a, E: Env> {
+    core: &'a Core<E>,
+    compaction: &'a Compaction<E>,
+    options: Arc<Options>,
+    /// True if the tables go to the cold directory.
+    is_cold: bool,
+    builder: Option<TableBuilder<E>>,
+    /// The first key of the current table.
+    first_key: Vec<u8>,
+    /// The last key written.
+    last_key: Vec<u8>,
+    /// Range tombstones that are in no output table yet.
+    fragments: Fragments,
+    /// Writes large values to separate files.
+    values: Separator<'a, E>,
+    done: Vec<Arc<Table<E>>>,
+    numbers: Vec<u64>,
+    pace: LimitedWrites,
+    /// Number of tables in the next level that end before the last key.
+    behind: usize,
+    /// Bytes in older tables that the current table hides.
+    hidden: Hidden<'a, E>,
+}
+
+impl<'a, E: Env> Outputs<'a, E> {
+    fn new(core: &'a Core<E>, compaction: &'a Compaction<E>) -> Outputs<'a, E> {
+        let (first_key, last_key, done, numbers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let options = compaction.tree.options();
+        let fragments = Fragments::default();
+        let is_cold = options.is_cold(compaction.output_level, compaction.version.levels().len());
+        let values = Separator::new(core, Arc::clone(&options), Arc::clone(compaction.version.values()));
+        Outputs {
+            core,
+            compaction,
+            options,
+            is_cold,
+            builder: None,
+            first_key,
+            last_key,
+            fragments,
+            values,
+            done,
+            numbers,
+            pace: LimitedWrites::new(Writer::Compaction),
+            behind: 0,
+            hidden: Hidden::under(&compaction.version, compaction.output_level + 1),
+        }
+    }
+
+    fn merged(&self) -> MergingIterator {
+        let mut children: Vec<Box<dyn InternalIterator>> = Vec::new();
+        for (level, tables) in &self.compaction.inputs {
+            match level {
+                0 => {
+                    children.extend(tables.iter().map(|table| Box::new(table.iter(false)) as Box<dyn InternalIterator>))
+                }
+                _ => children.push(Box::new(LevelIterator::new(tables.clone(), false))),
+            }
+        }
+        MergingIterator::new(children)
+    }
+
+    /// Writes all outputs. If the filter removed or changed an entry, returns the sequence number after which it filters.
+    fn write(&mut self) -> Result<Option<SeqNum>> {
+        let written = self.write_all().and_then(|filtered_after| self.values.finish().map(|()| filtered_after));
+        // Close the file of an unfinished table, which is removed by its number.
+        self.builder = None;
+        written
+    }
+
+    fn write_all(&mut self) -> Result<Option<SeqNum>> {
+        let (core, compaction) = (self.core, self.compaction);
+        let readers = core.readers();
+        planted!(core.env, "compaction_ignores_snapshots" => let readers = readers[readers.len() - 1..].to_vec());
+        let ranges = self.ranges(&readers.iter().map(|at| at.seq).collect::<Vec<_>>());
+        planted!(core.env, "range_delete_ignores_snapshots" => let readers = match ranges {
+            Some(_) => readers[readers.len() - 1..].to_vec(),
+            None => readers,
+        });
+        let filter = self.options.compaction_filter.clone();
+        let after = core.snapshots.newest();
+        let filtering = filter.map(|filter| Filtering { filter, level: compaction.output_level, after });
+        // Without merges there is no need to keep the memtables alive.
+        let current = compaction.tree.merged_by().map(|_| compaction.tree.current());
+        let (merger, values) = (compaction.tree.merger(), Arc::clone(compaction.version.values()));
+        let below = Below::new(&compaction.version);
+        let mut rewrite = Rewrite::new(&core.env, readers, ranges, merger, filtering, values).between(
+            |key, run| below.expiry(key, run),
+            |key| current.as_ref().is_some_and(|current| compaction.has_newer(current, key)),
+        );
+        let mut iter = self.merged();
+        let (mut seen, mut written) = (0u64, 0u64);
+        iter.seek_to_first()?;
+        while iter.valid() {
+            seen += 1;
+            if seen.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
+                core.check_running()?;
+                core.env.yield_point();
+            }
+            let key = iter.key();
+            let bottom = || {
+                planted!(core.env, "compaction_drops_tombstone_early" => return true);
+                compaction.is_bottom_for(key)
+            };
+            rewrite.add((key, iter.tag(), iter.value()), bottom, |entry| {
+                written += 1;
+                self.add(entry)
+            })?;
+            iter.next()?;
+        }
+        let has_filtered = rewrite.finish(|entry| {
+            written += 1;
+            self.add(entry)
+        })?;
+        if self.builder.is_none() && !self.fragments.is_empty() {
+            self.builder(&[])?;
+        }
+        self.finish_table(None)?;
+        core.counters.compaction_entries_dropped.add(seen - written);
+        Ok(has_filtered.then_some(after))
+    }
+
+    /// Writes an entry. Starts a new table if the key is new and the current table is large enough.
+    fn add(&mut self, (key, tag, value): Read<'_>) -> Result<()> {
+        let is_new_key = key != self.last_key.as_slice();
+        planted!(self.core.env, "compaction_splits_user_key" => let is_new_key = true);
+        if is_new_key {
+            self.cut_before(key)?;
+            self.last_key.clear();
+            self.last_key.extend_from_slice(key);
+        }
+        self.builder(key)?;
+        let Outputs { core, done, builder, values, pace, hidden, .. } = self;
+        let builder = builder.as_mut().expect("made above");
+        hidden.note(key);
+        let before = values.bytes();
+        let (key, tag, stored) = values.place((key, tag, value))?;
+        let bytes = key.len() + stored.len();
+        builder.add(key, tag, stored)?;
+        let apart = values.bytes() - before;
+        pace.keep(core, bytes + apart as usize, || {
+            let done: u64 = done.iter().map(|table| table.info().file_bytes).sum();
+            done + builder.estimated_bytes() + values.bytes()
+        });
+        Ok(())
+    }
+
+    /// Joins the range tombstones over the inputs, and selects those of the inputs that must be written again.
+    fn ranges(&mut self, readers: &[SeqNum]) -> Option<RangeTombstones> {
+        let compaction = self.compaction;
+        let sets = compaction.inputs().filter_map(|(_, table)| table.ranges());
+        let own = RangeTombstones::joined(sets.map(|set| &**set));
+        let others = compaction.ranges_beside();
+        let Some(set) = own else { return RangeTombstones::joined(others.map(|set| &**set)) };
+        let is_bottom = |low: &[u8], end: &[u8]| {
+            planted!(self.core.env, "range_tombstone_dropped_early" => return true);
+            compaction.is_bottom_between(low, Edge::of_end(end))
+        };
+        self.fragments = Fragments::kept(&set, readers, is_bottom);
+        if self.fragments.is_empty() {
+            self.core.env.reached("lsm.range_tombstone_gone");
+        }
+        RangeTombstones::joined(others.map(|set| &**set).chain([&set]))
+    }
+
+    fn builder(&mut self, key: &[u8]) -> Result<&mut TableBuilder<E>> {
+        if self.builder.is_none() {
+            let core = self.core;
+            let number = core.new_file_number();
+            self.numbers.push(number);
+            let options = table_options(&self.options, self.compaction.output_level);
+            let path = table_path(core.table_dir(self.is_cold), number);
+            let frees_space = self.done.is_empty() && !self.is_cold && self.compaction.version.has_ranges();
+            let mut builder = core.create_table(&path, number, options, frees_space)?;
+            builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
+            builder.warm(&core.cache);
+            self.builder = Some(builder);
+            self.first_key.clear();
+            self.first_key.extend_from_slice(key);
+        }
+        Ok(self.builder.as_mut().expect("created above"))
+    }
+
+    /// Ends the current table before a new `key` if it is large enough, or if it would overlap too much of the next level. From half of the
+    /// size on, it also ends where a table of the next level ends. Its later compaction then involves less of that level.
+    fn cut_before(&mut self, key: &[u8]) -> Result<()> {
+        if self.compaction.reason == CompactionReason::Small {
+            // Its picker has bounded the output. Parts of it might be small again, and be merged without end.
+            return Ok(());
+        }
+        let passes_end = self.passes_end(key);
+        let Some(builder) = &self.builder else { return Ok(()) };
+        let bytes_max = if passes_end { self.options.table_bytes / 2 } else { self.options.table_bytes };
+        if builder.estimated_bytes() >= bytes_max || self.overlaps_too_much(builder, key) {
+            self.finish_table(Some(key))?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if a table of the next level ends between the last key and `key`.
+    fn passes_end(&mut self, key: &[u8]) -> bool {
+        let tables =
+            self.compaction.version.levels().get(self.compaction.output_level + 1).map_or(&[][..], Vec::as_slice);
+        let before = self.behind;
+        self.behind += tables[before..].iter().take_while(|table| !table.info().reaches(key)).count();
+        self.behind > before
+    }
+
+    fn overlaps_too_much(&self, builder: &TableBuilder<E>, key: &[u8]) -> bool {
+        if self.options.compaction_style == CompactionStyle::Tiered {
+            return false;
+        }
+        // Check only every 64 entries: a search of the next level for each entry would cost more than it saves.
+        if !builder.entries().is_multiple_of(64) {
+            return false;
+        }
+        let max = Compaction::<E>::grandparent_bytes_max(&self.options);
+        self.compaction.grandparent_bytes(&self.first_key, Edge::Through(key)) > max
+    }
+
+    /// Finishes the current table, with the range tombstones before `next`, the first key of the following table.
+    fn finish_table(&mut self, next: Option<&[u8]>) -> Result<()> {
+        let Some(mut builder) = self.builder.take() else { return Ok(()) };
+        let core = self.core;
+        let (before, is_cut) = self.fragments.take_before(next);
+        planted!(core.env, "range_tombstone_cut_short" => if is_cut { self.fragments.lose_first() });
+        builder.add_ranges(before);
+        builder.set_hidden_bytes(self.hidden.take());
+        if is_cut {
+            core.env.reached("lsm.range_tombstone_cut");
+        }
+        let written = TableInfo { is_cold: self.is_cold, ..builder.finish()? };
+        let table = core.open_table(&written)?;
+        assert_eq!(*table.info(), written, "a table reads as it was written");
+        self.done.push(Arc::new(table));
+        Ok(())
+    }
+}
+
+impl<E: Env> Core<E> {
+    /// Syncs the engine's directory, or the cold one.
+    ///
+    /// A failure poisons the engine: the lost names may belong to tables that another thread is about to install.
+    pub(in crate::lsm) fn sync_dir(&self, is_cold: bool) -> Result<()> {
+        planted!(self.env, "table_dir_not_synced" => return Ok(()));
+        planted!(self.env, "cold_dir_not_synced" => if is_cold { return Ok(()) });
+        let dir = self.table_dir(is_cold);
+        self.env.disk().sync_dir(dir).map_err(|error| {
+            // If no file descriptor was available, no sync was attempted, so nothing is lost.
+            let is_passing = is_out_of_files(&error);
+            let error = Error::io("sync directory", dir, error);
+            if !is_passing {
+                self.poison(&error);
+            }
+            error
+        })
+    }
+}

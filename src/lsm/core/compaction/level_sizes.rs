@@ -1,0 +1,140 @@
+//! [`LevelSizes`]: the target sizes of a tree's levels, and the output level of each.
+//!
+//! It is computed from the version and the options for each pick of a compaction and each check of the compaction debt.
+//!
+//! The sizes follow from the data, from the bottom up. The last level holds almost all of it. Each level above has the size of the one
+//! below divided by [`level_size_multiplier`](Options::level_size_multiplier), up to the *base* level, the first with at most
+//! [`level_bytes_base`](Options::level_bytes_base). Level 0 is compacted into the base level, and the levels between them are empty. With
+//! the default multiplier, the duplicate data is therefore about a tenth plus level 0, however large the tree is.
+//!
+//! **Invariant:** all levels between a level and its output level are empty. If the base level moves down because data was deleted, or if
+//! tables written with other options lie above it, these tables are compacted first.
+//!
+//! Source: RocksDB `level_compaction_dynamic_level_bytes`.
+
+use crate::env::Env;
+use crate::lsm::data::table::Table;
+use crate::lsm::parts::options::Options;
+use crate::lsm::versions::version::Version;
+use std::sync::Arc;
+
+/// Score of a non-empty level above the base level. It is more urgent than a level that is just full.
+const DRAIN_SCORE: f64 = 1.5;
+
+/// Returns the total length of `tables`.
+pub(super) fn bytes<E: Env>(tables: &[Arc<Table<E>>]) -> u64 {
+    tables.iter().map(|table| table.info().file_bytes).sum()
+}
+
+/// The current and target sizes of the levels.
+pub(in crate::lsm) struct LevelSizes {
+    /// The score of level 0.
+    top_score: f64,
+    /// Current bytes of each level.
+    held: Vec<u64>,
+    /// Target bytes of each level. The last level is unlimited.
+    sizes: Vec<u64>,
+    base: usize,
+}
+
+impl LevelSizes {
+    pub(super) fn of<E: Env>(version: &Version<E>, options: &Options) -> LevelSizes {
+        let held = version.levels().iter().map(|level| bytes(level)).collect();
+        LevelSizes::new(version.levels()[0].len(), held, options)
+    }
+
+    fn new(files: usize, held: Vec<u64>, options: &Options) -> LevelSizes {
+        let last = held.len() - 1;
+        // In a tree written with other options, the largest level will become the last one.
+        let largest = held[1..].iter().copied().max().expect("there are two levels at least");
+        let (mut base, mut size) = (last, largest);
+        while base > 1 && size > options.level_bytes_base {
+            base -= 1;
+            size /= options.level_size_multiplier;
+        }
+        // Keep a minimal size, or each compaction of level 0 would overfill the level many times.
+        let smallest = options.level_bytes_base / options.level_size_multiplier;
+        let part = |above: u32| largest / options.level_size_multiplier.saturating_pow(above);
+        let size = |level| if level == last { u64::MAX } else { part((last - level) as u32).max(smallest) };
+        let sizes = (0..held.len()).map(size).collect();
+        LevelSizes { top_score: files as f64 / options.l0_compaction_files as f64, held, sizes, base }
+    }
+
+    /// Returns the score of `level`; 1.0 or more triggers a compaction.
+    pub(super) fn score(&self, level: usize) -> f64 {
+        let held = self.held[level];
+        match level {
+            0 => self.top_score,
+            last if last + 1 == self.held.len() => 0.0,
+            _ if level >= self.base => held as f64 / self.sizes[level].max(1) as f64,
+            _ if held > 0 => DRAIN_SCORE,
+            _ => 0.0,
+        }
+    }
+
+    /// Returns the level that `level` is compacted into.
+    pub(super) fn output_of(&self, level: usize) -> usize {
+        let first = level + 1;
+        (first..self.held.len()).find(|below| *below >= self.base || self.held[*below] > 0).unwrap_or(first)
+    }
+
+    /// Returns the output level according to target sizes alone, for a planted bug.
+    pub(super) fn size_output_of(&self, level: usize) -> usize {
+        (level + 1).max(self.base)
+    }
+
+    /// Returns how many bytes exceed the sizes of their levels and await compaction.
+    pub(super) fn debt_bytes(&self) -> u64 {
+        let over = |level: usize| match level < self.base {
+            true => self.held[level],
+            false => self.held[level].saturating_sub(self.sizes[level]),
+        };
+        (1..self.held.len() - 1).map(over).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn options() -> Options {
+        Options {
+            l0_compaction_files: 4,
+            level_bytes_base: 100 * MIB,
+            level_size_multiplier: 10,
+            levels_max: 5,
+            ..Options::default()
+        }
+    }
+
+    #[test]
+    fn little_data_lies_in_the_last_level() {
+        let options = options();
+        for held in [[0, 0, 0, 0, 0], [300 * MIB, 0, 0, 0, 100 * MIB]] {
+            let shape = LevelSizes::new(4, held.to_vec(), &options);
+            assert_eq!((shape.base, shape.output_of(0), shape.score(0)), (4, 4, 1.0));
+            assert_eq!(shape.debt_bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn levels_grow_upwards_from_the_last() {
+        let options = options();
+        let shape = LevelSizes::new(0, vec![0, 0, 0, 90 * MIB, 2_000 * MIB], &options);
+        assert_eq!((shape.base, shape.output_of(0), shape.output_of(2), shape.output_of(3)), (2, 2, 3, 4));
+        assert_eq!((shape.sizes[2], shape.sizes[3]), (20 * MIB, 200 * MIB));
+        assert_eq!((shape.score(3), shape.score(4), shape.debt_bytes()), (0.45, 0.0, 0));
+        let shape = LevelSizes::new(0, vec![0, 0, 50 * MIB, 300 * MIB, 2_000 * MIB], &options);
+        assert_eq!((shape.score(2), shape.score(3), shape.debt_bytes()), (2.5, 1.5, 130 * MIB));
+    }
+
+    #[test]
+    fn what_lies_above_the_base_level_goes_down_first() {
+        let options = options();
+        let shape = LevelSizes::new(9, vec![9, 5 * MIB, 0, 0, 80 * MIB], &options);
+        assert_eq!((shape.base, shape.output_of(0), shape.output_of(1)), (4, 1, 4));
+        assert_eq!((shape.score(1), shape.score(2), shape.debt_bytes()), (DRAIN_SCORE, 0.0, 5 * MIB));
+    }
+}

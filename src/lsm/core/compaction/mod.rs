@@ -1,0 +1,140 @@
+//! Compaction: reduces the number of tables that a read must search, and removes entries that no reader can see.
+//!
+//! [`picker`] decides what to compact, as a pure function under the state lock. `level_sizes` gives it target sizes, and `delete_only`
+//! the tables to drop unread. `tiered` replaces it if the user chose that style. `job` runs the compaction (I/O, on a background thread or
+//! on the caller's thread for a manual one), at the rate that `rate_limiter` allows. [`Retention`] decides which entries survive, and [`Rewrite`]
+//! what is written for them. Flushes use both too.
+
+mod below;
+mod delete_only;
+mod hidden;
+mod job;
+mod level_sizes;
+mod manual;
+pub(in crate::lsm) mod picker;
+pub(super) mod plan;
+mod rate_limiter;
+mod rewrite;
+mod running;
+mod small_tables;
+mod tiered;
+
+pub(in crate::lsm) use below::Below;
+pub(in crate::lsm) use delete_only::hidden_bytes;
+pub(in crate::lsm) use hidden::{Hidden, hidden_by};
+pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};
+pub(in crate::lsm) use rewrite::{Read, Rewrite};
+pub(in crate::lsm) use running::RunningCompactions;
+
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::lsm::data::ranges::{Cover, RangeTombstones};
+use std::sync::Arc;
+
+/// Decides which entries a flush or compaction keeps, one by one in internal key order.
+///
+/// The sequence numbers of readers divide the history into stripes. Within a stripe only the newest version of a key is visible, along with
+/// the versions that it is merged onto. Versions covered by a range tombstone of the stripe are not visible. A tombstone can go once every
+/// reader sees it and nothing older lies below it.
+pub(in crate::lsm) struct Retention {
+    /// Ascending. The last one is the sequence number for all future readers.
+    readers: Vec<SeqNum>,
+    key: Vec<u8>,
+    /// The stripe of the last version of `key`; `None` before the first entry.
+    stripe: Option<usize>,
+    /// True if the last version of `key` is a merge operand. The next version in its stripe is then still needed.
+    open: bool,
+    /// The range tombstones over the entries, for each reader; empty if there are none.
+    covers: Vec<Cover>,
+}
+
+/// The decision about an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetainDecision {
+    /// Some current or future reader sees the entry.
+    Kept,
+    /// No reader sees the entry.
+    Hidden,
+    /// The entry is a tombstone that every reader sees, and nothing lies below it.
+    Done,
+}
+
+impl Retention {
+    /// Keeps the entries that `readers` see. `ranges` are the range tombstones over the entries.
+    pub(in crate::lsm) fn new(readers: Vec<SeqNum>, ranges: Option<RangeTombstones>) -> Retention {
+        assert!(!readers.is_empty() && readers.is_sorted(), "readers {readers:?}");
+        let ranges = ranges.map(Arc::new);
+        let covers = ranges.iter().flat_map(|ranges| readers.iter().map(|reader| Cover::of(ranges, *reader))).collect();
+        Retention { readers, key: Vec::new(), stripe: None, open: false, covers }
+    }
+
+    /// Decides about the next entry. `bottom` returns true if lower levels hold no older versions of its key.
+    pub(super) fn judge(&mut self, key: &[u8], tag: Tag, bottom: impl FnOnce() -> bool) -> RetainDecision {
+        let stripe = self.stripe_of(tag);
+        let is_new = self.stripe.is_none() || key != self.key;
+        if !is_new && self.stripe == Some(stripe) && !self.open {
+            return RetainDecision::Hidden;
+        }
+        if is_new {
+            self.key.clear();
+            self.key.extend_from_slice(key);
+        }
+        self.stripe = Some(stripe);
+        if self.covers.get_mut(stripe).is_some_and(|cover| cover.over(key) >= tag.seq()) {
+            self.open = false;
+            return RetainDecision::Hidden;
+        }
+        self.open = tag.kind().is_merge();
+        if tag.kind() == ValueKind::Delete && stripe == 0 && bottom() {
+            RetainDecision::Done
+        } else {
+            RetainDecision::Kept
+        }
+    }
+
+    /// Returns the stripe of an entry, which is the index of the first reader that sees it.
+    pub(super) fn stripe_of(&self, tag: Tag) -> usize {
+        let stripe = self.readers.partition_point(|reader| *reader < tag.seq());
+        assert!(stripe < self.readers.len(), "an entry newer than what is visible was flushed");
+        stripe
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kept(readers: &[u64], entries: &[(&str, u64, ValueKind)], bottom: bool) -> Vec<(String, u64)> {
+        let mut retention = Retention::new(readers.iter().map(|seq| SeqNum(*seq)).collect(), None);
+        let mut kept = Vec::new();
+        for (key, seq, kind) in entries {
+            if retention.judge(key.as_bytes(), Tag::new(SeqNum(*seq), *kind), || bottom) == RetainDecision::Kept {
+                kept.push((key.to_string(), *seq));
+            }
+        }
+        kept
+    }
+
+    use ValueKind::{Delete, Put};
+
+    #[test]
+    fn only_the_newest_version_survives_without_snapshots() {
+        let entries = [("a", 9, Put), ("a", 5, Put), ("b", 3, Put)];
+        assert_eq!(kept(&[10], &entries, false), [("a".into(), 9), ("b".into(), 3)]);
+    }
+
+    #[test]
+    fn each_snapshot_keeps_what_it_sees() {
+        let entries = [("a", 9, Put), ("a", 8, Put), ("a", 5, Put), ("a", 4, Put)];
+        assert_eq!(kept(&[5, 10], &entries, true), [("a".into(), 9), ("a".into(), 5)]);
+        assert_eq!(kept(&[7, 8, 10], &entries, true), [("a".into(), 9), ("a".into(), 8), ("a".into(), 5)]);
+    }
+
+    #[test]
+    fn tombstone_goes_only_at_the_bottom_and_only_when_all_readers_see_it() {
+        let entries = [("a", 9, Delete), ("a", 5, Put)];
+        assert_eq!(kept(&[10], &entries, true), []);
+        assert_eq!(kept(&[10], &entries, false), [("a".into(), 9)]);
+        assert_eq!(kept(&[9, 10], &entries, true), []);
+        assert_eq!(kept(&[8, 10], &entries, true), [("a".into(), 9), ("a".into(), 5)]);
+    }
+}

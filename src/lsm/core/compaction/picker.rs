@@ -1,0 +1,365 @@
+//! Picks the next compaction: a pure function of the version, the options and the tables in running compactions.
+//!
+//! Background threads call it under the state lock. The priorities are:
+//!
+//! 1. Tables that can be dropped unread ([`spent`]).
+//! 2. The level with the highest score, if that is 1 or more. The score of level 0 is its number of tables relative to
+//!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's [`LevelSizes`].
+//! 3. Tables that mostly consist of tombstones or expired values.
+//! 4. Tables that refer to files of values which are mostly garbage.
+//! 5. Many small neighbours ([`small_tables`]).
+//! 6. Level 0, if readers have wasted enough on it ([`read_debt`](crate::lsm::versions::read_debt)).
+//!
+//! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees space without
+//! further writes, and later scans read one run instead of several. A level 0 that frees little waits for a long pause. Otherwise each
+//! burst of updates would rewrite ten times its size.
+//!
+//! - **Invariant:** where two tables share a key, the one that stays in level 0 is newer than the one that leaves it. The tables of level 0
+//!   form *parts* that share no keys. A part is compacted whole, with every overlapping table of the output level. Several parts can
+//!   therefore be compacted at once.
+//! - In lower levels the picker chooses the table that overlaps the fewest bytes of the output level, relative to its own size. The first
+//!   key breaks ties.
+//! - Tombstones count only if all readers see them. Otherwise a tombstone kept by a snapshot would be compacted over and over.
+//! - A compaction includes every table of its output level that overlaps its inputs, and avoids tables and ranges of running compactions
+//!   ([`RunningCompactions`]).
+//! - Tables that overlap nothing are moved instead of rewritten, unless the output level lies in another directory.
+//!
+//! Sources: LevelDB `db/version_set.cc`; RocksDB `kMinOverlappingRatio`; Pebble `l0_sublevels.go`.
+
+use super::RunningCompactions;
+use super::level_sizes::{LevelSizes, bytes};
+use super::plan::{Compaction, Inputs, Work};
+use super::{delete_only, small_tables, tiered};
+use crate::env::Env;
+use crate::lsm::data::table::{Table, TableOptions};
+use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::data::values::Urgency;
+use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::options::{CompactionStyle, Options};
+use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::version::Version;
+use crate::planted;
+use std::sync::Arc;
+
+/// Percentage of tombstones in a table that triggers a compaction: in general, and in an idle engine.
+const DENSE_PERCENT: u64 = 50;
+const IDLE_PERCENT: u64 = 10;
+/// An idle engine compacts level 0 if this rewrites at most this many times its bytes below it.
+const IDLE_COST_MAX: u64 = 10;
+
+/// Returns how many bytes of `version` exceed the sizes of their levels and await compaction.
+pub(in crate::lsm) fn debt_bytes<E: Env>(version: &Version<E>, options: &Options) -> u64 {
+    match options.compaction_style {
+        CompactionStyle::Leveled => LevelSizes::of(version, options).debt_bytes(),
+        CompactionStyle::Tiered => 0,
+    }
+}
+
+/// Returns true if [`pick`] finds no compaction in `version`, for any readers and at any time.
+pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options) -> bool {
+    let shape = LevelSizes::of(version, options);
+    let stays = |(level, table): (usize, &Arc<Table<E>>)| {
+        let info = table.info();
+        let hides = info.tombstones > 0 || table.hidden_bytes() > 0;
+        (level == 0 || !hides) && info.ranges.is_none() && table.expiries().is_none()
+    };
+    options.compaction_style == CompactionStyle::Leveled
+        && (0..version.levels().len() - 1).all(|level| shape.score(level) < 1.0)
+        && version.tables().all(stays)
+        && version.values().wanted(Urgency::Due).is_empty()
+        && small_tables::find(version, options, |_, _| Some(())).is_none()
+}
+
+/// Picks the most urgent compaction of any tree whose inputs are all free. `oldest` is the read point that every reader has reached.
+pub(in crate::lsm) fn pick<E: Env>(
+    trees: &[PickerInput<'_, E>],
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+) -> Option<Compaction<E>> {
+    let spent = trees.iter().find_map(|of| delete_only::pick(of, busy, oldest));
+    if let Some(spent) = spent.or_else(|| trees.iter().find_map(|of| delete_only::pick_mostly(of, busy, oldest))) {
+        return Some(spent);
+    }
+    let is_tiered = |of: &&PickerInput<'_, E>| of.options.compaction_style == CompactionStyle::Tiered;
+    if let Some(merging) = trees.iter().filter(is_tiered).find_map(|of| tiered::pick(of, busy)) {
+        return Some(merging);
+    }
+    let mut levels: Vec<(f64, usize, &PickerInput<'_, E>)> = Vec::new();
+    for of in trees.iter().filter(|of| !is_tiered(of)) {
+        levels.extend((0..of.version.levels().len() - 1).map(|level| (of.shape.score(level), level, of)));
+    }
+    levels.retain(|(score, ..)| *score >= 1.0);
+    // The sort is stable: among equals the upper level and the older keyspace win.
+    levels.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+    let full = levels.into_iter().find_map(|(_, level, of)| match level {
+        0 => part_of_top(of, busy, |_| true),
+        _ => one_table(of, level, busy),
+    });
+    full.or_else(|| trees.iter().find_map(|of| with_tombstones(of, busy, oldest, DENSE_PERCENT)))
+        .or_else(|| trees.iter().find_map(|of| with_garbage(of, busy, Urgency::Due)))
+        .or_else(|| trees.iter().find_map(|of| small_tables::pick(of, busy)))
+}
+
+/// Picks an optional compaction, for an engine that has been idle for a while. Unless that `is_long`, it must free space.
+pub(in crate::lsm) fn pick_idle<E: Env>(
+    trees: &[PickerInput<'_, E>],
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+    is_long: bool,
+) -> Option<Compaction<E>> {
+    let cheap = |compaction: &Compaction<E>| {
+        let of = |level| compaction.inputs().filter(move |(of, _)| *of == level).map(|(_, table)| table);
+        let below: u64 = of(compaction.output_level).map(|table| table.info().file_bytes).sum();
+        let gain: u64 = of(0).map(|table| table.info().file_bytes + table.hidden_bytes()).sum();
+        below <= gain.saturating_mul(IDLE_COST_MAX) && (is_long || of(0).any(|table| frees_space(table)))
+    };
+    let top = |of| Some(part_of_top(of, busy, cheap)?.because(CompactionReason::Idle));
+    let below = |of| with_tombstones(of, busy, oldest, IDLE_PERCENT).or_else(|| with_garbage(of, busy, Urgency::Spare));
+    trees.iter().find_map(|of| top(of).or_else(|| below(of)))
+}
+
+/// Picks the part of level 0 with the most tables, for a tree whose read debt is due.
+pub(in crate::lsm) fn pick_for_readers<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+) -> Option<Compaction<E>> {
+    Some(part_of_top(of, busy, |_| true)?.because(CompactionReason::Reads))
+}
+
+/// Returns whether a table does more than add values, or replace them by others of about their size.
+fn frees_space<E: Env>(table: &Table<E>) -> bool {
+    let info = table.info();
+    let deletes = info.tombstones > 0 || info.ranges.is_some();
+    deletes || !info.values.is_empty() || table.hidden_bytes() > 2 * info.file_bytes
+}
+
+/// Picks a table that refers to a file of values with much garbage, to move its live values to a new file.
+///
+/// Level 0 is skipped, because its tables are compacted soon anyway, and only together with tables that share their keys.
+pub(in crate::lsm) fn with_garbage<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    urgency: Urgency,
+) -> Option<Compaction<E>> {
+    let wanted = of.version.values().wanted(urgency);
+    if wanted.is_empty() {
+        return None;
+    }
+    let refers = |table: &Arc<Table<E>>| table.info().values.iter().any(|used| wanted.contains(&used.file_no));
+    let mut tables = of.version.tables().filter(|(level, table)| *level > 0 && refers(table));
+    tables.find_map(|(level, table)| {
+        Some(in_place(of, level, std::slice::from_ref(table), busy)?.because(CompactionReason::Dirty))
+    })
+}
+
+/// Returns the next time after `now` at which more values of a table have expired.
+pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64) -> Option<u64> {
+    let tables = trees.iter().flat_map(|of| of.version.tables());
+    tables.filter_map(|(_, table)| table.expiries()?.next(now)).min()
+}
+
+/// Picks a table if at least `percent` of its entries are tombstones that every reader sees, or values that have expired for every reader.
+/// Also picks a table whose entries hide more bytes than its compaction writes, and in an idle engine a table with range tombstones.
+fn with_tombstones<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+    percent: u64,
+) -> Option<Compaction<E>> {
+    let levels = of.version.levels().iter().enumerate().skip(1);
+    levels.flat_map(|(level, tables)| tables.iter().map(move |table| (level, table))).find_map(|(level, table)| {
+        let info = table.info();
+        let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.time));
+        let gone = info.tombstones + expired;
+        let many = gone > 0 && gone * 100 >= info.entries * percent;
+        let has_ranges = percent == IDLE_PERCENT && info.ranges.is_some();
+        if !(many || has_ranges || hides_much(of, level, table, percent)) || info.seq_max > oldest.seq {
+            return None;
+        }
+        let last = level + 1 == of.version.levels().len();
+        let picked = if last {
+            in_place(of, level, std::slice::from_ref(table), busy)?
+        } else {
+            build(of, level, vec![table.clone()], busy)?
+        };
+        Some(picked.rewriting().because(CompactionReason::Dirty))
+    })
+}
+
+/// Returns true if `table` hides as many bytes as its compaction into the next level writes, or a fifth of that for [`IDLE_PERCENT`].
+fn hides_much<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
+    let (hidden, info) = (table.hidden_bytes(), table.info());
+    if hidden == 0 || level + 1 == of.version.levels().len() {
+        return false;
+    }
+    let below = bytes(of.version.overlapping(of.output_of(level), info.low(), info.high()));
+    hidden.saturating_mul(50) >= (info.file_bytes + below).saturating_mul(percent)
+}
+
+/// Rewrites neighbouring tables within their level.
+pub(in crate::lsm) fn in_place<E: Env>(
+    of: &PickerInput<'_, E>,
+    level: usize,
+    tables: &[Arc<Table<E>>],
+    busy: &RunningCompactions<E>,
+) -> Option<Compaction<E>> {
+    if tables.iter().any(|table| busy.has(table.info().file_no)) || busy.writes(of.tree.id, level, tables.iter()) {
+        return None;
+    }
+    let (tree, version) = (Arc::clone(of.tree), Arc::clone(of.version));
+    let inputs = vec![(level, tables.to_vec())];
+    Some(Compaction { tree, inputs, output_level: level, version, work: Work::Rewrite, reason: CompactionReason::Full })
+}
+
+/// The state of a tree for the picker.
+pub(in crate::lsm) struct PickerInput<'a, E: Env> {
+    pub(super) env: &'a E,
+    pub(super) tree: &'a Arc<Tree<E>>,
+    pub(in crate::lsm) version: &'a Arc<Version<E>>,
+    pub(super) options: Arc<Options>,
+    shape: LevelSizes,
+}
+
+impl<'a, E: Env> PickerInput<'a, E> {
+    pub(in crate::lsm) fn new(env: &'a E, tree: &'a Arc<Tree<E>>, version: &'a Arc<Version<E>>) -> PickerInput<'a, E> {
+        let options = tree.options();
+        PickerInput { env, tree, version, shape: LevelSizes::of(version, &options), options }
+    }
+
+    /// Returns the level that `level` is compacted into.
+    fn output_of(&self, level: usize) -> usize {
+        planted!(self.env, "compaction_skips_level" => return self.shape.size_output_of(level));
+        self.shape.output_of(level)
+    }
+}
+
+/// Picks all tables of `level` and those that they overlap in the output level.
+pub(in crate::lsm) fn whole_level<E: Env>(
+    of: &PickerInput<'_, E>,
+    level: usize,
+    busy: &RunningCompactions<E>,
+) -> Option<Compaction<E>> {
+    build(of, level, of.version.levels()[level].clone(), busy)
+}
+
+/// Picks a free part of level 0 that `fits`, preferring the one with the most tables.
+fn part_of_top<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    fits: impl Fn(&Compaction<E>) -> bool,
+) -> Option<Compaction<E>> {
+    let mut parts = parts(&of.version.levels()[0]);
+    // The sort is stable: among equals the first key wins.
+    parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
+    parts.into_iter().find_map(|part| build(of, 0, part, busy).filter(&fits))
+}
+
+/// Returns the parts of level 0 that contain one of `tables`, and all parts between them.
+pub(in crate::lsm) fn parts_with<E: Env>(of: &PickerInput<'_, E>, tables: &[Arc<Table<E>>]) -> Vec<Arc<Table<E>>> {
+    let parts = parts(&of.version.levels()[0]);
+    let meant = |part: &Vec<Arc<Table<E>>>| part.iter().any(|of| tables.iter().any(|table| Arc::ptr_eq(of, table)));
+    let first = parts.iter().position(&meant).unwrap_or(0);
+    let last = parts.iter().rposition(&meant).map_or(0, |last| last + 1);
+    parts[first..last].concat()
+}
+
+/// Splits tables into parts that share no keys, in ascending order.
+fn parts<E: Env>(tables: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
+    let mut ascending: Vec<_> = tables.to_vec();
+    ascending.sort_by(|a, b| a.info().low().cmp(b.info().low()));
+    let mut parts: Vec<Vec<Arc<Table<E>>>> = Vec::new();
+    for table in ascending {
+        match parts.last_mut().filter(|part| part.iter().any(|before| before.info().reaches(table.info().low()))) {
+            Some(part) => part.push(table),
+            None => parts.push(vec![table]),
+        }
+    }
+    parts
+}
+
+fn one_table<E: Env>(of: &PickerInput<'_, E>, level: usize, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
+    let version = of.version;
+    let output_level = of.output_of(level);
+    let ratio = |table: &Arc<Table<E>>| {
+        let info = table.info();
+        let dragged = bytes(version.overlapping(output_level, info.low(), info.high()));
+        dragged as f64 / info.file_bytes.max(1) as f64
+    };
+    let mut candidates: Vec<(f64, &Arc<Table<E>>)> =
+        version.levels()[level].iter().map(|table| (ratio(table), table)).collect();
+    // The sort is stable: among equals the first key wins.
+    candidates.sort_by(|a, b| a.0.total_cmp(&b.0));
+    candidates.into_iter().find_map(|(_, table)| build(of, level, vec![Arc::clone(table)], busy))
+}
+
+/// Picks the tables `upper` of `level` and those that they overlap in the output level. Returns `None` if there are none, or if one is
+/// busy.
+pub(in crate::lsm) fn build<E: Env>(
+    of: &PickerInput<'_, E>,
+    level: usize,
+    upper: Vec<Arc<Table<E>>>,
+    busy: &RunningCompactions<E>,
+) -> Option<Compaction<E>> {
+    let (version, options) = (of.version, &*of.options);
+    let low = upper.iter().map(|table| table.info().low()).min()?;
+    let high = upper.iter().map(|table| table.info().high()).max_by(|a, b| a.compare(*b))?;
+    let output_level = of.output_of(level);
+    let lower = version.overlapping(output_level, low, high).to_vec();
+    let inputs = || upper.iter().chain(&lower);
+    if inputs().any(|table| busy.has(table.info().file_no)) || busy.writes(of.tree.id, output_level, inputs()) {
+        return None;
+    }
+    let is_top = level == 0;
+    planted!(of.env, "range_splits_level_0" => let is_top = false);
+    if is_top {
+        check_newer_stays(version, &upper);
+    }
+    let upper = (level, upper);
+    let movable = lower.is_empty() && may_move(of, std::slice::from_ref(&upper), output_level);
+    let inputs = [upper, (output_level, lower)].into_iter().filter(|(_, tables)| !tables.is_empty()).collect();
+    let (tree, version) = (Arc::clone(of.tree), Arc::clone(version));
+    let (work, reason) = (Work::Rewrite, CompactionReason::Full);
+    let compaction = Compaction { tree, inputs, output_level, version, work, reason };
+    let overlap = |table: &Arc<Table<E>>| compaction.grandparent_bytes(table.info().low(), table.info().high());
+    let max = Compaction::<E>::grandparent_bytes_max(options);
+    let movable = movable && compaction.inputs().all(|(_, table)| overlap(table) <= max);
+    Some(Compaction { work: if movable { Work::Move } else { Work::Rewrite }, ..compaction })
+}
+
+/// Asserts that the tables which stay in level 0 are newer than `taken` wherever they share a key.
+pub(super) fn check_newer_stays<E: Env>(version: &Version<E>, taken: &[Arc<Table<E>>]) {
+    let stays = |table: &&Arc<Table<E>>| !taken.iter().any(|taken| Arc::ptr_eq(taken, table));
+    for table in version.levels()[0].iter().filter(stays) {
+        let older =
+            taken.iter().find(|taken| taken.info().meets(table.info()) && taken.info().seq_max > table.info().seq_max);
+        let (file_no, older) = (table.info().file_no, older.map(|older| older.info().file_no));
+        assert!(older.is_none(), "table {older:?} leaves level 0 before {file_no}, which is older");
+    }
+}
+
+/// Returns true if the tables of `inputs` can form one level unchanged. They must share no keys, and already have the directory and
+/// compression of `output_level`.
+pub(super) fn may_move<E: Env>(of: &PickerInput<'_, E>, inputs: &[Inputs<E>], output_level: usize) -> bool {
+    let is_cold = of.options.is_cold(output_level, of.version.levels().len());
+    let compression = of.options.compression_of(output_level);
+    let tables = || inputs.iter().flat_map(|(_, tables)| tables);
+    inputs.iter().all(|(level, _)| of.options.compression_of(*level) == compression)
+        && tables().all(|table| table.info().is_cold == is_cold)
+        && are_disjoint(tables())
+}
+
+fn are_disjoint<'t, E: Env>(tables: impl Iterator<Item = &'t Arc<Table<E>>>) -> bool {
+    let mut ascending: Vec<_> = tables.map(|table| table.info()).collect();
+    ascending.sort_by_key(|info| info.low());
+    ascending.windows(2).all(|pair| !pair[0].reaches(pair[1].low()))
+}
+
+/// Returns the options for writing tables of `level`.
+pub(in crate::lsm) fn table_options(options: &Options, level: usize) -> TableOptions {
+    TableOptions {
+        block_bytes: options.block_bytes,
+        compression: options.compression_of(level),
+        filter_bits_per_key: options.filter_bits_per_key,
+        encryption: options.encryption.clone(),
+    }
+}

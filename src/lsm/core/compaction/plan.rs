@@ -1,0 +1,112 @@
+//! [`Compaction`]: one picked unit of work.
+//!
+//! The picker creates it under the state lock, and it runs without the lock. Its inputs are marked busy meanwhile, so that each is in one
+//! compaction at a time.
+
+use super::level_sizes::bytes;
+use crate::env::Env;
+use crate::lsm::data::ranges::{Edge, RangeTombstones};
+use crate::lsm::data::table::{Table, TableInfo};
+use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::options::Options;
+use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::version::{SuperVersion, Version};
+use std::sync::Arc;
+
+/// An output table may overlap this many times the target table size in the next level.
+const GRANDPARENT_OVERLAP_MAX: u64 = 10;
+
+/// The treatment of the inputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::lsm) enum Work {
+    /// Merge the inputs and write new tables.
+    Rewrite,
+    /// Move the inputs to the output level unchanged.
+    Move,
+    /// Drop the inputs: no reader sees any of their entries, and no entry that they hide would reappear.
+    Drop,
+}
+
+/// Tables of one level.
+pub(in crate::lsm) type Inputs<E> = (usize, Vec<Arc<Table<E>>>);
+
+/// One unit of work.
+pub(in crate::lsm) struct Compaction<E: Env> {
+    pub(in crate::lsm) tree: Arc<Tree<E>>,
+    /// Upper levels first. Tables ascend by key, except in level 0.
+    pub(in crate::lsm) inputs: Vec<Inputs<E>>,
+    pub(in crate::lsm) output_level: usize,
+    /// The version from which the compaction was picked.
+    pub(in crate::lsm) version: Arc<Version<E>>,
+    pub(in crate::lsm) work: Work,
+    pub(in crate::lsm) reason: CompactionReason,
+}
+
+impl<E: Env> Compaction<E> {
+    /// Returns the inputs, each with its level.
+    pub(in crate::lsm) fn inputs(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
+        self.inputs.iter().flat_map(|(level, tables)| tables.iter().map(|table| (*level, table)))
+    }
+
+    /// Returns the range tombstones of other tables that may cover some of the inputs.
+    pub(in crate::lsm) fn ranges_beside(&self) -> impl Iterator<Item = &Arc<RangeTombstones>> {
+        let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
+        let meets = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| input.info().meets(table.info()));
+        let tables = self.version.tables().filter(|_| self.version.has_ranges()).map(|(_, table)| table);
+        tables
+            .filter(move |table| table.ranges().is_some() && !is_input(table) && meets(table))
+            .filter_map(|table| table.ranges())
+    }
+
+    /// Turns the compaction into one that rewrites its inputs, which removes hidden entries.
+    pub(in crate::lsm) fn rewriting(self) -> Compaction<E> {
+        Compaction { work: Work::Rewrite, ..self }
+    }
+
+    /// Sets the reason for the compaction.
+    pub(in crate::lsm) fn because(self, reason: CompactionReason) -> Compaction<E> {
+        Compaction { reason, ..self }
+    }
+
+    /// Returns true if no data older than the inputs can hold `key`.
+    pub(in crate::lsm) fn is_bottom_for(&self, key: &[u8]) -> bool {
+        self.is_bottom_between(key, Edge::Through(key))
+    }
+
+    /// Returns true if no data older than the inputs can hold a key from `low` to `edge`.
+    pub(in crate::lsm) fn is_bottom_between(&self, low: &[u8], edge: Edge<'_>) -> bool {
+        let mut below = self.output_level + 1..self.version.levels().len();
+        below.all(|level| self.version.overlapping(level, low, edge).is_empty())
+            && (self.output_level > 0 || !self.has_older_beside(low, edge))
+    }
+
+    /// Returns true if newer data than the inputs may hold `key`: the memtables of `current`, or tables in upper levels.
+    pub(in crate::lsm) fn has_newer(&self, current: &SuperVersion<E>, key: &[u8]) -> bool {
+        let first = self.inputs.first().map_or(0, |(level, _)| *level);
+        let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
+        let mut above = current.version.tables().filter(|(level, _)| *level < first.max(1));
+        current.is_in_memory(key, &[])
+            || above.any(|(_, table)| table.info().reaches(key) && table.may_contain(key) && !is_input(table))
+    }
+
+    /// Returns true if level 0 holds older tables in this key range besides the inputs. All inputs must be in level 0.
+    fn has_older_beside(&self, low: &[u8], edge: Edge<'_>) -> bool {
+        let newest = self.inputs().map(|(_, table)| table.info().seq_max).max().unwrap_or_default();
+        let is_older = |info: &TableInfo| info.seq_max < newest && edge.holds(info.low()) && info.reaches(low);
+        let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
+        self.version.levels()[0].iter().any(|table| is_older(table.info()) && !is_input(table))
+    }
+
+    /// Returns how many bytes between two keys the level below the output level holds.
+    pub(in crate::lsm) fn grandparent_bytes(&self, low: &[u8], edge: Edge<'_>) -> u64 {
+        match self.output_level + 1 {
+            behind if behind < self.version.levels().len() => bytes(self.version.overlapping(behind, low, edge)),
+            _ => 0,
+        }
+    }
+
+    /// Returns the maximal bytes in the level below the output level that one output table may overlap.
+    pub(in crate::lsm) fn grandparent_bytes_max(options: &Options) -> u64 {
+        options.table_bytes.saturating_mul(GRANDPARENT_OVERLAP_MAX)
+    }
+}

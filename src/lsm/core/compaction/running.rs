@@ -1,0 +1,74 @@
+//! [`RunningCompactions`]: the inputs and output ranges of running compactions. Changed under the state lock.
+//!
+//! - **Invariant:** a table is in one compaction at a time.
+//! - **Invariant:** no two compactions write overlapping key ranges to one level. Disjoint inputs do not ensure this: an output may span a
+//!   gap between the inputs, and another compaction may move a table into that gap.
+
+use super::plan::{Compaction, Work};
+use crate::env::Env;
+use crate::lsm::data::ranges::Edge;
+use crate::lsm::data::table::Table;
+use std::sync::Arc;
+
+/// The running compactions.
+pub(in crate::lsm) struct RunningCompactions<E: Env>(Vec<Running<E>>);
+
+struct Running<E: Env> {
+    keyspace: u32,
+    /// The level of its outputs; `None` if it has none, or if they go to level 0, whose tables may overlap.
+    output_level: Option<usize>,
+    inputs: Vec<Arc<Table<E>>>,
+}
+
+impl<E: Env> Default for RunningCompactions<E> {
+    fn default() -> RunningCompactions<E> {
+        RunningCompactions(Vec::new())
+    }
+}
+
+impl<E: Env> RunningCompactions<E> {
+    /// Returns true if a running compaction has table `file_no` as input.
+    pub(in crate::lsm) fn has(&self, file_no: u64) -> bool {
+        self.0.iter().flat_map(|running| &running.inputs).any(|table| table.info().file_no == file_no)
+    }
+
+    /// Returns true if a running compaction may write tables to `level` that overlap the output of `inputs`.
+    pub(in crate::lsm) fn writes<'t>(
+        &self,
+        keyspace: u32,
+        level: usize,
+        inputs: impl Iterator<Item = &'t Arc<Table<E>>> + Clone,
+    ) -> bool
+    where
+        E: 't,
+    {
+        let Some((low, high)) = span(inputs) else { return false };
+        let there = self.0.iter().filter(|running| running.keyspace == keyspace && running.output_level == Some(level));
+        there.filter_map(|running| span(running.inputs.iter())).any(|(from, to)| high.holds(from) && to.holds(low))
+    }
+
+    /// Registers `compaction` as running.
+    pub(in crate::lsm) fn take(&mut self, compaction: &Compaction<E>) {
+        let (keyspace, level) = (compaction.tree.id, compaction.output_level);
+        let inputs: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
+        assert!(!inputs.iter().any(|table| self.has(table.info().file_no)), "two compactions share an input");
+        let output_level = (compaction.work != Work::Drop && level > 0).then_some(level);
+        let is_written = output_level.is_some_and(|level| self.writes(keyspace, level, inputs.iter()));
+        assert!(!is_written, "two compactions write the same keys to level {level}");
+        self.0.push(Running { keyspace, output_level, inputs });
+    }
+
+    /// Removes `compaction`, which has ended.
+    pub(in crate::lsm) fn free(&mut self, compaction: &Compaction<E>) {
+        let (_, first) = compaction.inputs().next().expect("a compaction has inputs");
+        let at = self.0.iter().position(|running| running.inputs.iter().any(|table| Arc::ptr_eq(table, first)));
+        self.0.swap_remove(at.expect("a compaction ends once"));
+    }
+}
+
+/// Returns the key range of `tables`, gaps included.
+fn span<'t, E: Env>(tables: impl Iterator<Item = &'t Arc<Table<E>>> + Clone) -> Option<(&'t [u8], Edge<'t>)> {
+    let low = tables.clone().map(|table| table.info().low()).min()?;
+    let high = tables.map(|table| table.info().high()).max_by(|a, b| a.compare(*b))?;
+    Some((low, high))
+}

@@ -1,0 +1,61 @@
+//! Merges small tables that are neighbours in a level, so that the number of files follows the data and not the number of flushes.
+//!
+//! Tables that overlap nothing move down unchanged. With ascending keys and frequent flushes, no other compaction would ever join them.
+//!
+//! **Invariant:** no input has more than half of the bytes of a merge. So the table of a byte at least doubles with each rewrite, until it
+//! is no longer small. A merge writes one table, so merges end.
+
+use super::RunningCompactions;
+use super::level_sizes::bytes;
+use super::picker::{PickerInput, in_place};
+use super::plan::Compaction;
+use crate::env::Env;
+use crate::lsm::data::table::Table;
+use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::options::Options;
+use crate::lsm::versions::version::Version;
+use std::sync::Arc;
+
+/// A table is small below this length, and below a quarter of [`Options::table_bytes`].
+const SMALL_BYTES: u64 = 1 << 20;
+
+/// Picks small neighbours that no other compaction has.
+pub(super) fn pick<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
+    let picked = find(of.version, &of.options, |level, tables| in_place(of, level, tables, busy))?;
+    Some(picked.because(CompactionReason::Small))
+}
+
+/// Calls `take` with the level and the tables of each worthwhile merge, until it returns a result.
+pub(super) fn find<E: Env, T>(
+    version: &Version<E>,
+    options: &Options,
+    take: impl Fn(usize, &[Arc<Table<E>>]) -> Option<T>,
+) -> Option<T> {
+    let small_bytes = SMALL_BYTES.min(options.table_bytes / 4);
+    let count_min = 2 * options.l0_compaction_files.max(2);
+    let (levels, bytes_of) = (version.levels(), |table: &Arc<Table<E>>| table.info().file_bytes);
+    (1..levels.len()).find_map(|level| {
+        let is_long = |tables: &&[Arc<Table<E>>]| tables.len() >= count_min;
+        let mut left: Vec<_> = levels[level].split(|table| bytes_of(table) >= small_bytes).filter(is_long).collect();
+        while let Some(tables) = left.pop() {
+            let (low, high) = (tables[0].info().low(), tables[tables.len() - 1].info().high());
+            let below = levels.get(level + 1).map_or(0, |_| bytes(version.overlapping(level + 1, low, high)));
+            let total = bytes(tables);
+            let parts = match tables.iter().position(|table| 2 * bytes_of(table) > total) {
+                Some(largest) => [&tables[..largest], &tables[largest + 1..]],
+                // The output is one table, which must not be too large, or overlap too much.
+                None if total > options.table_bytes.saturating_mul(2)
+                    || below > Compaction::<E>::grandparent_bytes_max(options) =>
+                {
+                    tables.split_at(tables.len() / 2).into()
+                }
+                None => match take(level, tables) {
+                    None => continue,
+                    taken => return taken,
+                },
+            };
+            left.extend(parts.into_iter().filter(is_long));
+        }
+        None
+    })
+}

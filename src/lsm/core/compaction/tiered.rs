@@ -1,0 +1,194 @@
+//! Tiered compaction: merges sorted runs of about the same size into one. Data is rewritten a few times in total, instead of a few times in
+//! each level. In return, reads search more runs, and merging all runs temporarily doubles the space.
+//!
+//! A run is the result of one flush or of one compaction within level 0, or a whole lower level. Runs are ordered by age, and only
+//! neighbours are merged. The picker tries in this order:
+//!
+//! 1. Merge everything if the newer runs hold [`AMPLIFICATION_PERCENT`] of the oldest run's size, because they may hide as much.
+//! 2. Merge [`l0_compaction_files`](crate::Options::l0_compaction_files) or more neighbours of about the same size.
+//! 3. Merge the newest runs, so that there are at most half of [`l0_stall_files`](crate::Options::l0_stall_files) runs.
+//!
+//! - **Invariant:** the output lies directly above the next older run: in the lowest free level there, or in level 0 if none is free. A
+//!   directory written with one style can therefore be opened with the other.
+//! - Runs that share no keys become one without being rewritten.
+//!
+//! With the defaults, 1,000 flushes of one size are written 4.7 times in total, and 10,000 of them 6.2 times.
+//!
+//! Source: RocksDB universal compaction (`compaction_picker_universal.cc`).
+
+use super::RunningCompactions;
+use super::level_sizes::bytes;
+use super::picker::{PickerInput, check_newer_stays, may_move};
+use super::plan::{Compaction, Inputs, Work};
+use crate::base::key::SeqNum;
+use crate::env::Env;
+use crate::lsm::data::table::Table;
+use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::options::Options;
+use crate::lsm::versions::version::Version;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Size of the newer runs, in percent of the oldest, that triggers a full merge.
+const AMPLIFICATION_PERCENT: u64 = 200;
+/// A run counts as similar if it is at most this many times larger than the newer ones.
+const ALIKE: u64 = 2;
+
+/// A sorted run.
+struct SortedRun<E: Env> {
+    level: usize,
+    tables: Vec<Arc<Table<E>>>,
+    bytes: u64,
+    is_busy: bool,
+}
+
+/// Returns the runs of `version`, newest first.
+fn runs<E: Env>(version: &Version<E>, busy: &RunningCompactions<E>) -> Vec<SortedRun<E>> {
+    let mut runs: Vec<Inputs<E>> = Vec::new();
+    let mut oldest = SeqNum::MAX;
+    for table in &version.levels()[0] {
+        // Tables written by one compaction overlap in their sequence numbers.
+        match runs.last_mut().filter(|_| table.info().seq_max >= oldest) {
+            Some((_, run)) => run.push(Arc::clone(table)),
+            None => runs.push((0, vec![Arc::clone(table)])),
+        }
+        oldest = oldest.min(table.info().seq_min);
+    }
+    let levels = version.levels().iter().enumerate().skip(1).filter(|(_, tables)| !tables.is_empty());
+    runs.extend(levels.map(|(level, tables)| (level, tables.clone())));
+    let run = |(level, tables): Inputs<E>| {
+        let is_busy = tables.iter().any(|table| busy.has(table.info().file_no));
+        SortedRun { level, bytes: bytes(&tables), is_busy, tables }
+    };
+    runs.into_iter().map(run).collect()
+}
+
+/// Returns the maximal number of runs. It is below the number that stalls writes, so that stalled writers can resume.
+fn runs_max(options: &Options) -> usize {
+    (options.l0_stall_files / 2).max(options.l0_compaction_files).clamp(1, options.l0_stall_files - 1)
+}
+
+/// Picks neighbouring runs to be merged.
+pub(super) fn pick<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
+    let runs = runs(of.version, busy);
+    let alike_min = of.options.l0_compaction_files.max(2);
+    let runs_max = runs_max(&of.options);
+    if runs.len() < alike_min {
+        return None;
+    }
+    let sizes: Vec<u64> = runs.iter().map(|run| run.bytes).collect();
+    let free = |picked: &Range<usize>| !runs[picked.clone()].iter().any(|run| run.is_busy);
+    let mut picked = choices(&sizes, alike_min, runs_max).find(free)?;
+    loop {
+        let next = runs.get(picked.end).map(|run| run.level);
+        let output_level = next.map_or(of.version.levels().len() - 1, |next| next.saturating_sub(1));
+        let tables = runs[picked.clone()].iter().flat_map(|run| &run.tables);
+        if output_level > 0 && busy.writes(of.tree.id, output_level, tables) {
+            return None;
+        }
+        let compaction = merging(of, &runs[picked.clone()], output_level);
+        // Runs within level 0 cannot move: they already form one run with the next one, or wait for it.
+        if compaction.work == Work::Rewrite || output_level > 0 {
+            return Some(compaction);
+        }
+        picked.end += 1;
+        if !free(&picked) {
+            return None;
+        }
+    }
+}
+
+/// Returns the ranges of neighbouring runs that may be merged, the best first. `sizes` begins with the newest run.
+fn choices(sizes: &[u64], alike_min: usize, runs_max: usize) -> impl Iterator<Item = Range<usize>> {
+    let (oldest, newer) = sizes.split_last().expect("there are runs");
+    let is_amplified = newer.iter().sum::<u64>() * 100 >= oldest * AMPLIFICATION_PERCENT;
+    let alike = (0..sizes.len()).filter_map(move |from| {
+        let mut largest = sizes[from];
+        let is_alike = |size: &&u64| {
+            let is_alike = **size <= largest * ALIKE;
+            largest = largest.max(**size);
+            is_alike
+        };
+        let count = 1 + sizes[from + 1..].iter().take_while(is_alike).count();
+        (count >= alike_min).then_some(from..from + count)
+    });
+    let too_many = (sizes.len() > runs_max).then(|| 0..sizes.len() - runs_max + 1);
+    is_amplified.then_some(0..sizes.len()).into_iter().chain(alike).chain(too_many)
+}
+
+fn merging<E: Env>(of: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level: usize) -> Compaction<E> {
+    let mut inputs: Vec<Inputs<E>> = Vec::new();
+    for run in runs {
+        match inputs.last_mut().filter(|(level, _)| *level == run.level) {
+            Some((_, tables)) => tables.extend(run.tables.iter().cloned()),
+            None => inputs.push((run.level, run.tables.clone())),
+        }
+    }
+    if let Some((0, top)) = inputs.first().filter(|_| output_level > 0) {
+        check_newer_stays(of.version, top);
+    }
+    let work = if may_move(of, &inputs, output_level) { Work::Move } else { Work::Rewrite };
+    let (tree, version) = (Arc::clone(of.tree), Arc::clone(of.version));
+    Compaction { tree, inputs, output_level, version, work, reason: CompactionReason::Runs }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn best(sizes: &[u64], runs_max: usize) -> Option<Range<usize>> {
+        choices(sizes, 4, runs_max).next()
+    }
+
+    #[test]
+    fn as_many_runs_as_stop_writes_are_too_many() {
+        for l0_stall_files in 2..12 {
+            for l0_compaction_files in 1..l0_stall_files {
+                let options = Options { l0_compaction_files, l0_stall_files, ..Options::default() };
+                options.validate().unwrap();
+                let (alike_min, runs_max) = (l0_compaction_files.max(2), runs_max(&options));
+                let sizes: Vec<u64> = (0..l0_stall_files as u32).map(|age| 3u64.pow(age)).collect();
+                assert!(
+                    choices(&sizes, alike_min, runs_max).next().is_some(),
+                    "{l0_compaction_files}, {l0_stall_files}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn runs_of_one_size_are_merged_and_larger_ones_stay() {
+        assert_eq!(best(&[10, 10, 10, 10, 1000], 12), Some(0..4));
+        assert_eq!(best(&[10, 40, 41, 39, 40, 1000], 12), Some(1..5));
+        assert_eq!(best(&[10, 10, 15, 31, 1000], 12), None);
+    }
+
+    #[test]
+    fn everything_is_merged_when_much_may_be_hidden() {
+        assert_eq!(best(&[10, 150, 40, 100], 12), Some(0..4));
+        assert_eq!(best(&[10, 150, 39, 100], 12), None);
+    }
+
+    #[test]
+    fn the_newest_are_merged_when_there_are_too_many() {
+        assert_eq!((best(&[1, 10, 100, 1000], 4), best(&[1, 10, 100, 1000], 3)), (None, Some(0..2)));
+    }
+
+    #[test]
+    fn each_byte_is_written_a_few_times() {
+        // Simulate the picker for data without overwritten keys.
+        for (flushes, most) in [(1_000, 5), (10_000, 7)] {
+            let (mut runs, mut written): (Vec<u64>, u64) = (Vec::new(), 0);
+            for _ in 0..flushes {
+                runs.insert(0, 1);
+                while let Some(picked) = Some(&runs).filter(|runs| runs.len() >= 4).and_then(|runs| best(runs, 12)) {
+                    let merged: u64 = runs.drain(picked.clone()).sum();
+                    written += merged;
+                    runs.insert(picked.start, merged);
+                }
+                assert!(runs.len() <= 12);
+            }
+            assert!(written < flushes * most, "{written} of {flushes}");
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Flush: a full memtable becomes a table of level 0.
+//!
+//! One thread flushes, oldest memtable first. So the tables always hold a prefix in commit order.
+//!
+//! 1. The log is synced up to the memtable's end, because the MANIFEST must not refer to a position after the durable log.
+//! 2. The table is written and synced, with a value file if there are large values; then their directory entries are synced.
+//! 3. One edit of the MANIFEST adds both files, the sequence number and the log position. Then readers switch to the new table.
+//! 4. The log before that position is truncated.
+//!
+//! On a full device several memtables of a keyspace are flushed to one table, see `space`.
+//!
+//! A failure up to step 2 changes nothing, and the flush is repeated: at once on request, otherwise with growing pauses.
+
+use super::compaction::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer, picker::table_options};
+use super::state::{Change, Core, State};
+use crate::base::Result;
+use crate::env::EnvCondvar;
+use crate::env::{Env, Mono};
+use crate::lsm::core::separate::Separator;
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::ranges::{Fragments, RangeTombstones};
+use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
+use crate::lsm::parts::events::Event;
+use crate::lsm::parts::file_names::table_path;
+use crate::lsm::parts::timings::Timed;
+use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
+use crate::planted;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Entries between two checks whether the engine is closing.
+const ENTRIES_BETWEEN_CHECKS: u64 = 256;
+
+impl<E: Env> Core<E> {
+    /// Switches the memtable of `keyspace`, or of each one, and waits until they are tables.
+    #[inline(never)]
+    pub(in crate::lsm) fn flush_and_wait(&self, keyspace: Option<u32>) -> Result<()> {
+        self.check_caller()?;
+        self.check_running()?;
+        self.run_as_leader(|leader| {
+            let filled =
+                leader.trees.range(meant(keyspace)).filter(|(_, writing)| !writing.memtable.entries.is_empty());
+            let filled: Vec<u32> = filled.map(|(of, _)| *of).collect();
+            filled.into_iter().try_for_each(|of| self.switch_memtable(leader, of))
+        })?;
+        self.chunks.release();
+        self.wait_for_flushes(keyspace)
+    }
+
+    /// Waits until every current full memtable, of `keyspace` or of all keyspaces, is a table.
+    pub(in crate::lsm) fn wait_for_flushes(&self, keyspace: Option<u32>) -> Result<()> {
+        let mut state = self.state.lock();
+        let newest = state.trees.range(meant(keyspace)).filter_map(|(_, of)| of.immutables.back());
+        let Some(target) = newest.map(|full| full.end).max() else { return Ok(()) };
+        let oldest = |state: &State<E>| match keyspace {
+            Some(keyspace) => Some(state.trees.get(&keyspace)?.immutables.front()?.end),
+            None => state.index.next_flush().map(|(end, _)| end),
+        };
+        // The cause of an earlier failure may be gone, so clear it and try again.
+        state.flush_error = None;
+        self.work.notify_all();
+        while oldest(&state).is_some_and(|end| end <= target) {
+            if let Some(error) = state.poisoned.as_ref().or(state.flush_error.as_ref()) {
+                return Err(error.clone());
+            }
+            self.check_open()?;
+            self.progress.wait(&mut state);
+        }
+        Ok(())
+    }
+
+    /// Flushes `full`, the oldest full memtables of `tree`, to one table.
+    pub(super) fn flush_memtables(&self, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>]) -> Result<()> {
+        assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
+        let (begun, job, entries) = (self.env.now(), self.events.next_job(), count_entries(full));
+        self.events.tell(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
+        let flushed = self.flush_to_table(tree, full, begun);
+        self.events.tell(|| {
+            let (bytes_written, duration) = (flushed.as_ref().copied().unwrap_or(0), self.env.now().since(begun));
+            Event::FlushEnded { job, bytes_written, duration, error: flushed.as_ref().err().cloned() }
+        });
+        flushed.map(|_| ())
+    }
+
+    /// Returns the length of the table, or 0 if the keyspace was dropped meanwhile.
+    fn flush_to_table(&self, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>], begun: Mono) -> Result<u64> {
+        let (entries, end) = (count_entries(full), full.last().expect("a flush is of something").end);
+        let _span =
+            tracing::debug_span!("flush", keyspace = tree.name, entries, table = tracing::field::Empty).entered();
+        planted!(self.env, "wal_deleted_before_flush_installed" => {
+            self.check_log_result(self.log.sync_to(end.lsn))?;
+            self.check_log_result(self.log.truncate_before(end.lsn))?;
+        });
+        self.check_log_result(self.log.sync_to(end.lsn))?;
+        if full.len() > 1 {
+            self.env.reached("lsm.flush_together");
+        }
+        planted!(self.env, "immutable_dropped_before_install" => {
+            let mut state = self.state.lock();
+            if let Some(changed) = state.trees.get_mut(&tree.id) {
+                changed.immutables.retain(|queued| !full.iter().any(|full| Arc::ptr_eq(queued, full)));
+            }
+            self.publish(&mut state, tree.id);
+        });
+        let number = self.new_file_number();
+        tracing::Span::current().record("table", number);
+        let mut values = Separator::new(self, tree.options(), Arc::default());
+        let written = self.write_table(tree, full, number, &mut values);
+        let written = written.and_then(|table| values.finish().and_then(|()| self.sync_dir(false)).map(|()| table));
+        let table = match written {
+            Ok(table) => table,
+            Err(error) => {
+                if !self.options.wal && self.space.is_full() {
+                    // The table may have got the reserve. The caller's own log would take that space as soon as it is free.
+                    self.space.reserve.take_back(&table_path(&self.dir, number));
+                }
+                self.remove_unused_files(&[values.abandon(), vec![number]].concat());
+                return Err(error);
+            }
+        };
+        let values = values.into_files();
+        let bytes = table.info().file_bytes + values.iter().map(|file| file.info().file_bytes).sum::<u64>();
+        let change = Change {
+            tree: Arc::clone(tree),
+            removed: Vec::new(),
+            added: vec![(0, Arc::new(table))],
+            values,
+            flushed: full.to_vec(),
+            filtered_after: None,
+            ingested: None,
+        };
+        let installed = self.install(change, |_| {
+            // Count the flush before its waiters continue, because they may read the counters.
+            self.counters.flushes.add(1);
+            self.counters.flush_bytes.add(bytes);
+            self.counters.levels[0].rewritten(bytes, bytes, bytes);
+            self.timings.end(&self.env, Timed::Flush, Some(begun));
+        })?;
+        if !installed {
+            return Ok(0);
+        }
+        self.env.reached("lsm.flush");
+        self.truncate_log()?;
+        self.space.flushed(&self.log);
+        Ok(bytes)
+    }
+
+    fn write_table(
+        &self,
+        tree: &Tree<E>,
+        full: &[Arc<ImmutableMemtable>],
+        number: u64,
+        values: &mut Separator<'_, E>,
+    ) -> Result<Table<E>> {
+        let path = table_path(&self.dir, number);
+        let written = self.fill_table(tree, full, &path, number, values)?;
+        let table = self.open_table(&written)?;
+        assert_eq!(*table.info(), written, "a table reads as it was written");
+        assert!(full.iter().any(|full| written.seq_max <= full.end.seq), "a memtable holds entries past its end");
+        Ok(table)
+    }
+
+    fn fill_table(
+        &self,
+        tree: &Tree<E>,
+        full: &[Arc<ImmutableMemtable>],
+        path: &Path,
+        number: u64,
+        values: &mut Separator<'_, E>,
+    ) -> Result<TableInfo> {
+        let options = table_options(&tree.options(), 0);
+        let readers = self.readers();
+        let seqs: Vec<_> = readers.iter().map(|at| at.seq).collect();
+        let sets: Vec<_> = full.iter().flat_map(|full| full.memtable.ranges()).collect();
+        let ranges = RangeTombstones::joined(sets.iter().map(|set| &**set));
+        let mut kept = ranges.as_ref().map_or_else(Fragments::default, |set| Fragments::kept(set, &seqs, |_, _| false));
+        let current = tree.current();
+        let below = Below::new(&current.version);
+        let mut rewrite = Rewrite::new(&self.env, readers, ranges, tree.merger(), None, Arc::default())
+            .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
+        let mut hidden = Hidden::under(&current.version, 0);
+        // A few entries may hold back all of the caller's own log.
+        let is_short = || self.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
+        let frees_space = !sets.is_empty() || !self.options.wal && self.space.is_full() && is_short();
+        let mut builder = self.create_table(path, number, options, frees_space)?;
+        builder.set_keyspace(tree.id, &tree.name);
+        builder.warm(&self.cache);
+        let mut iter = match full {
+            [one] => one.memtable.iter(),
+            // Newest first.
+            _ => Box::new(MergingIterator::new(full.iter().rev().map(|full| full.memtable.iter()).collect())),
+        };
+        let mut seen = 0u64;
+        let mut pace = LimitedWrites::new(Writer::Flush);
+        iter.seek_to_first()?;
+        while iter.valid() {
+            seen += 1;
+            if seen.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
+                self.check_running()?;
+                self.env.yield_point();
+            }
+            let entry = (iter.key(), iter.tag(), iter.value());
+            rewrite.add(entry, || false, |entry| add(&mut builder, values, &mut hidden, entry))?;
+            pace.keep(self, iter.key().len() + iter.value().len(), || builder.estimated_bytes() + values.bytes());
+            iter.next()?;
+        }
+        rewrite.finish(|entry| add(&mut builder, values, &mut hidden, entry))?;
+        builder.set_hidden_bytes(hidden.take());
+        assert_eq!(seen, count_entries(full), "the flush saw every entry");
+        builder.add_ranges(kept.take_before(None).0);
+        if builder.entries() == 0 {
+            self.env.reached("lsm.range_tombstone_alone");
+        }
+        builder.finish()
+    }
+}
+
+fn count_entries(full: &[Arc<ImmutableMemtable>]) -> u64 {
+    full.iter().map(|full| full.memtable.len() as u64).sum()
+}
+
+/// Writes an entry to a table, with its value in the value file if it is large, and records what the entry hides.
+fn add<E: Env>(
+    builder: &mut TableBuilder<E>,
+    values: &mut Separator<'_, E>,
+    hidden: &mut Hidden<'_, E>,
+    entry: Read<'_>,
+) -> Result<()> {
+    hidden.note(entry.0);
+    let (key, tag, value) = values.place(entry)?;
+    builder.add(key, tag, value)
+}
+
+/// Returns the number of `keyspace` as a range, or all numbers.
+fn meant(keyspace: Option<u32>) -> RangeInclusive<u32> {
+    keyspace.map_or(0..=u32::MAX, |keyspace| keyspace..=keyspace)
+}

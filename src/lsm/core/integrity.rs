@@ -1,0 +1,168 @@
+//! [`IntegrityReport`]: the result of a full check of an engine's files.
+//!
+//! Runs on the caller's thread. Flushes and compactions wait while the directory is compared. Tables are read without a lock, bypassing the
+//! cache.
+
+use super::state::Core;
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env};
+use crate::lsm::data::manifest::read_current;
+use crate::lsm::data::table::TableInfo;
+use crate::lsm::parts::file_names::{CURRENT, FileType, manifest_name};
+use crate::lsm::versions::version::Version;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+/// The outcome of [`Engine::validate_integrity`](crate::lsm::Engine::validate_integrity).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct IntegrityReport {
+    /// Tables that were read completely.
+    pub tables: u64,
+    /// Entries in these tables.
+    pub entries: u64,
+    /// Bytes of these tables.
+    pub bytes: u64,
+    /// Values read from value files.
+    pub values: u64,
+    /// All problems found; empty if the engine is sound.
+    pub problems: Vec<Error>,
+}
+
+impl IntegrityReport {
+    /// Returns true if no problem was found.
+    pub fn is_sound(&self) -> bool {
+        self.problems.is_empty()
+    }
+
+    /// Adds the result of checking one table.
+    pub(in crate::lsm) fn add(&mut self, verified: Result<TableInfo>) {
+        match verified {
+            Ok(info) => {
+                self.tables += 1;
+                self.entries += info.entries;
+                self.bytes += info.file_bytes;
+            }
+            Err(error) => self.problems.push(error),
+        }
+    }
+}
+
+impl fmt::Display for IntegrityReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} tables, {} entries, {} bytes", self.tables, self.entries, self.bytes)?;
+        if self.values > 0 {
+            write!(f, ", {} values in files of their own", self.values)?;
+        }
+        f.write_str(": ")?;
+        match self.problems.len() {
+            0 => write!(f, "sound"),
+            count => write!(f, "{count} problems"),
+        }?;
+        self.problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
+    }
+}
+
+impl<E: Env> Version<E> {
+    /// Reads every table, and every value that it refers to. An error of `go_on` ends the check early.
+    pub(in crate::lsm) fn verify(&self, report: &mut IntegrityReport, go_on: &dyn Fn() -> Result<()>) -> Result<()> {
+        for (_, table) in self.tables() {
+            go_on()?;
+            let verified = table.verify();
+            let is_good = verified.is_ok();
+            report.add(verified);
+            if is_good {
+                match self.values().verify(table) {
+                    Ok(values) => report.values += values,
+                    Err(error) => report.problems.push(error),
+                }
+            }
+        }
+        for file in self.values().files() {
+            go_on()?;
+            report.problems.extend(file.check_ends().err());
+        }
+        report.problems.extend(self.values().recount(self.tables().map(|(_, table)| table.info())).err());
+        Ok(())
+    }
+}
+
+impl<E: Env> Core<E> {
+    /// Checks the directory against the version, the version against its rules, and every block of every table.
+    pub(in crate::lsm) fn check_integrity(&self) -> Result<IntegrityReport> {
+        self.check_open()?;
+        self.purge_obsolete();
+        let mut report = IntegrityReport::default();
+        self.check_directory(&mut report)?;
+        for version in self.versions() {
+            self.check_version(&version, &mut report)?;
+        }
+        Ok(report)
+    }
+
+    fn check_version(&self, version: &Version<E>, report: &mut IntegrityReport) -> Result<()> {
+        if let Some((level, a, b)) = version.overlap(&self.env) {
+            let what = format_args!("it overlaps with table {b} in level {level}");
+            let table = version.tables().find(|(_, table)| table.info().file_no == a);
+            let path = table.map_or(&*self.dir, |(_, table)| table.path());
+            report.problems.push(Error::corruption(path, 0, what));
+        }
+        version.verify(report, &|| self.check_open())
+    }
+
+    /// Returns the tables of every keyspace.
+    pub(in crate::lsm) fn versions(&self) -> Vec<Arc<Version<E>>> {
+        self.state.lock().trees.values().map(|of| Arc::clone(&of.version)).collect()
+    }
+
+    fn check_directory(&self, report: &mut IntegrityReport) -> Result<()> {
+        // The lock of the MANIFEST keeps the version unchanged. Tables that are being written or removed are accounted for before and
+        // after.
+        let manifest = self.manifest.lock();
+        // After a failed switch of CURRENT it is unknown which MANIFEST is in force.
+        self.check_running()?;
+        let mut known = self.known_files();
+        let mut paths = Vec::new();
+        for dir in [&self.dir].into_iter().chain(self.options.cold.as_ref().map(|cold| &cold.dir)) {
+            let entries = self.env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
+            paths.extend(entries.iter().map(|entry| dir.join(&entry.name)));
+        }
+        known.append(&mut self.known_files());
+        paths.retain(|path| !manifest.orphans().unwrap_or_default().contains(path));
+        let mut listed = BTreeSet::new();
+        for path in paths {
+            let problem = match FileType::parse(path.file_name().unwrap_or_default()) {
+                FileType::Table(number) | FileType::Values(number) if known.contains(&number) => {
+                    listed.insert(path);
+                    continue;
+                }
+                FileType::Table(_) => "a table that no manifest names",
+                FileType::Manifest(_) if path != manifest.path() => "a manifest that is not the current one",
+                _ => continue,
+            };
+            report.problems.push(Error::corruption(&path, 0, problem));
+        }
+        for version in self.versions() {
+            let tables = version.tables().map(|(_, table)| table.path());
+            let missing = tables.chain(version.values().files().map(|file| file.path()));
+            let missing = missing.filter(|path| !listed.contains(*path));
+            report.problems.extend(missing.map(|path| Error::corruption(path, 0, "the file is missing")));
+        }
+        match read_current(&self.env, &self.dir) {
+            Ok(number) if self.dir.join(manifest_name(number)) == manifest.path() => {}
+            Ok(_) => report.problems.push(Error::corruption(&self.dir.join(CURRENT), 0, "it names another manifest")),
+            Err(error) => report.problems.push(error),
+        }
+        Ok(())
+    }
+
+    fn known_files(&self) -> BTreeSet<u64> {
+        let state = self.state.lock();
+        let tables = state.trees.values().flat_map(|of| of.version.tables()).map(|(_, table)| table);
+        let tables = tables.chain(&state.obsolete).map(|table| table.info().file_no);
+        let values = state.trees.values().flat_map(|of| of.version.values().files());
+        let values = values.chain(&state.obsolete_values).map(|file| file.info().file_no);
+        tables.chain(values).chain(state.pending.iter().copied()).collect()
+    }
+}

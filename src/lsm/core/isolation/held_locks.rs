@@ -1,0 +1,151 @@
+//! [`HeldLocks`]: the locks of one pessimistic transaction, and its reads under these locks.
+//!
+//! The transaction owns it, and dropping it releases all locks.
+//!
+//! - A read under a lock returns the newest commit. Other pessimistic transactions cannot change the key until the lock is released. Other
+//!   writers can, and the commit of this transaction detects such a change: the sequence number of the first read of each key is kept.
+//! - The log records the previous state for each change of a lock or of its read. Undoing changes from the end restores each earlier state.
+
+use super::locks::{LockKey, LockTable, Mode};
+use crate::base::Result;
+use crate::base::key::SeqNum;
+use crate::env::Env;
+use crate::lsm::versions::tree::Tree;
+use crate::planted;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Approximate memory of a lock besides its key, here and in the table.
+pub(in crate::lsm) const LOCK_BYTES: usize = 320;
+
+/// The lock on one key.
+#[derive(Clone, Copy)]
+struct Held {
+    mode: Mode,
+    /// The sequence number of the first read under the lock.
+    read: Option<SeqNum>,
+}
+
+struct Change {
+    key: Arc<LockKey>,
+    before: Option<Held>,
+}
+
+/// Locks held by a transaction.
+pub(in crate::lsm) struct HeldLocks<E: Env> {
+    table: Arc<LockTable<E>>,
+    number: u64,
+    timeout: Duration,
+    held: BTreeMap<Arc<LockKey>, Held>,
+    trees: BTreeMap<u32, Arc<Tree<E>>>,
+    log: Vec<Change>,
+    has_waited: bool,
+    bytes: usize,
+}
+
+impl<E: Env> HeldLocks<E> {
+    pub(in crate::lsm) fn new(table: &Arc<LockTable<E>>, timeout: Duration) -> HeldLocks<E> {
+        HeldLocks {
+            table: Arc::clone(table),
+            number: table.number(),
+            timeout,
+            held: BTreeMap::new(),
+            trees: BTreeMap::new(),
+            log: Vec::new(),
+            has_waited: false,
+            bytes: 0,
+        }
+    }
+
+    /// Locks `key` of `tree`, unless the transaction already has a sufficient lock.
+    ///
+    /// # Errors
+    /// As [`LockTable::lock`]. The transaction keeps its previous locks.
+    pub(in crate::lsm) fn lock(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<()> {
+        let wanted = LockKey { keyspace: tree.id, key: key.to_vec() };
+        let (key, before) = match self.held.get_key_value(&wanted) {
+            Some((_, held)) if held.mode >= mode => return Ok(()),
+            Some((key, held)) => (Arc::clone(key), Some(*held)),
+            None => (Arc::new(wanted), None),
+        };
+        let locked = self.table.lock(self.number, &key, mode, self.timeout, tree);
+        self.has_waited |= !matches!(locked, Ok(false));
+        locked?;
+        if before.is_none() {
+            self.bytes += key.key.len() + LOCK_BYTES;
+            self.trees.entry(tree.id).or_insert_with(|| Arc::clone(tree));
+        }
+        let read = before.and_then(|held| held.read);
+        self.held.insert(Arc::clone(&key), Held { mode, read });
+        self.log.push(Change { key, before });
+        Ok(())
+    }
+
+    /// Records a read at `seq` of `key`, which is locked.
+    pub(in crate::lsm) fn note_read(&mut self, keyspace: u32, key: &[u8], seq: SeqNum) {
+        let wanted = LockKey { keyspace, key: key.to_vec() };
+        let Some((key, held)) = self.held.get_key_value(&wanted) else { return };
+        if held.read.is_none() {
+            let (key, before) = (Arc::clone(key), *held);
+            self.held.insert(Arc::clone(&key), Held { read: Some(seq), ..before });
+            self.log.push(Change { key, before: Some(before) });
+        }
+    }
+
+    /// Returns true if `key` was read under its lock.
+    pub(in crate::lsm) fn has_read(&self, keyspace: u32, key: &[u8]) -> bool {
+        let wanted = LockKey { keyspace, key: key.to_vec() };
+        self.held.get(&wanted).is_some_and(|held| held.read.is_some())
+    }
+
+    /// Returns the keys that were read under their locks, with keyspace and sequence number.
+    pub(in crate::lsm) fn reads(&self) -> impl Iterator<Item = (&Arc<Tree<E>>, &[u8], SeqNum)> {
+        let read = self.held.iter().filter_map(|(key, held)| held.read.map(|seq| (key, seq)));
+        read.filter_map(|(key, seq)| self.trees.get(&key.keyspace).map(|tree| (tree, key.key.as_slice(), seq)))
+    }
+
+    /// Returns the number of changes so far.
+    pub(in crate::lsm) fn len(&self) -> usize {
+        self.log.len()
+    }
+
+    /// Undoes all but the first `len` changes. Releases locks taken since then, and downgrades locks that were shared before.
+    pub(in crate::lsm) fn truncate(&mut self, len: usize) {
+        while self.log.len() > len {
+            let Some(Change { key, before }) = self.log.pop() else { return };
+            let Some(held) = self.held.get_mut(&key) else { continue };
+            match before {
+                Some(before) => {
+                    let weaker = before.mode < held.mode;
+                    *held = before;
+                    if weaker {
+                        self.table.unlock(self.number, &key, Some(before.mode));
+                    }
+                }
+                None => {
+                    self.held.remove(&key);
+                    self.bytes -= key.key.len() + LOCK_BYTES;
+                    planted!(self.table.env, "txn_rollback_keeps_lock" => continue);
+                    self.table.unlock(self.number, &key, None);
+                }
+            }
+        }
+    }
+
+    /// Returns the approximate memory of the locks.
+    pub(in crate::lsm) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl<E: Env> Drop for HeldLocks<E> {
+    fn drop(&mut self) {
+        for key in self.held.keys() {
+            self.table.unlock(self.number, key, None);
+        }
+        if self.has_waited {
+            self.table.forget(self.number);
+        }
+    }
+}

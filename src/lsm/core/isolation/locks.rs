@@ -1,0 +1,280 @@
+//! [`LockTable`]: the key locks of an engine's pessimistic transactions.
+//!
+//! Transactions call it on their own threads, and wait here. The table identifies transactions by number and keys by name. A key need not
+//! exist to be locked.
+//!
+//! - Any number of transactions hold a lock in shared mode, or one holds it exclusively.
+//! - Waiters queue in order of arrival. Only a holder that upgrades its shared lock goes ahead of transactions without the lock. Otherwise
+//!   each would wait for the other.
+//! - A transaction waits for one lock at a time. It starts and stops waiting under the lock of the waits-for graph, and therefore sees all
+//!   other waiters when it starts. The last transaction of a cycle finds the cycle and fails at once. All others in the cycle are waiting
+//!   meanwhile and cannot release anything, so the cycle is real.
+//! - Lock order: the graph, then a stripe. Taking a free lock needs only its stripe.
+
+use super::shown;
+use crate::base::hash::hash64;
+use crate::base::{Error, Result};
+use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
+use crate::lsm::versions::tree::Tree;
+use crate::planted;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+const STRIPES: u64 = 32;
+
+/// The mode of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::lsm) enum Mode {
+    Shared,
+    Exclusive,
+}
+
+impl Mode {
+    fn goes_with(self, other: Mode) -> bool {
+        self == Mode::Shared && other == Mode::Shared
+    }
+}
+
+/// A key of a keyspace.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::lsm) struct LockKey {
+    pub(in crate::lsm) keyspace: u32,
+    pub(in crate::lsm) key: Vec<u8>,
+}
+
+struct Waiter<E: Env> {
+    transaction: u64,
+    mode: Mode,
+    /// True if the transaction already holds the lock in shared mode.
+    upgrades: bool,
+    wake: Arc<Condvar<E>>,
+}
+
+struct Lock<E: Env> {
+    holders: Vec<(u64, Mode)>,
+    queue: VecDeque<Waiter<E>>,
+}
+
+impl<E: Env> Lock<E> {
+    fn held_by(&self, transaction: u64) -> Option<Mode> {
+        self.holders.iter().find(|(holder, _)| *holder == transaction).map(|(_, mode)| *mode)
+    }
+
+    /// Returns true if no other holder conflicts with `transaction`.
+    fn is_free(&self, transaction: u64, mode: Mode) -> bool {
+        self.holders.iter().all(|(holder, held)| *holder == transaction || held.goes_with(mode))
+    }
+
+    fn give(&mut self, transaction: u64, mode: Mode) {
+        match self.holders.iter_mut().find(|(holder, _)| *holder == transaction) {
+            Some((_, held)) => *held = mode.max(*held),
+            None => self.holders.push((transaction, mode)),
+        }
+    }
+
+    /// Grants the lock to the waiters at the head of the queue, as long as it is free for them.
+    fn give_on(&mut self) {
+        while let Some(first) = self.queue.front()
+            && self.is_free(first.transaction, first.mode)
+        {
+            let Some(first) = self.queue.pop_front() else { return };
+            self.give(first.transaction, first.mode);
+            first.wake.notify_one();
+        }
+    }
+
+    /// Returns the transactions that block `transaction`, which is waiting.
+    fn blockers(&self, transaction: u64) -> Vec<u64> {
+        let Some(at) = self.queue.iter().position(|waiter| waiter.transaction == transaction) else {
+            return Vec::new();
+        };
+        let mode = self.queue[at].mode;
+        let before = self.queue.iter().take(at).map(|waiter| (waiter.transaction, waiter.mode));
+        let all = self.holders.iter().copied().chain(before);
+        all.filter(|(other, held)| *other != transaction && !held.goes_with(mode)).map(|(other, _)| other).collect()
+    }
+}
+
+/// The locks whose keys have the same hash, modulo the number of stripes.
+type Stripe<E> = BTreeMap<Arc<LockKey>, Lock<E>>;
+
+/// The locks of an engine.
+pub(in crate::lsm) struct LockTable<E: Env> {
+    pub(in crate::lsm) env: E,
+    stripes: Vec<Mutex<E, Stripe<E>>>,
+    /// The lock that each transaction waits for, or waited for last.
+    waiting: Mutex<E, BTreeMap<u64, Arc<LockKey>>>,
+    next_transaction: AtomicU64,
+}
+
+impl<E: Env> LockTable<E> {
+    pub(in crate::lsm) fn new(env: &E) -> LockTable<E> {
+        LockTable {
+            env: env.clone(),
+            stripes: (0..STRIPES).map(|_| Mutex::<E, _>::new(BTreeMap::new())).collect(),
+            waiting: Mutex::<E, _>::new(BTreeMap::new()),
+            next_transaction: AtomicU64::new(1),
+        }
+    }
+
+    /// Returns a unique transaction number.
+    pub(in crate::lsm) fn number(&self) -> u64 {
+        self.next_transaction.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn stripe(&self, key: &LockKey) -> MutexGuard<'_, E, Stripe<E>> {
+        let hash = hash64(&key.key, u64::from(key.keyspace));
+        self.stripes[(hash % STRIPES) as usize].lock()
+    }
+
+    /// Locks `key` of `tree` for `me`, which holds it in shared mode or not at all. Returns true if the transaction had to wait.
+    ///
+    /// # Errors
+    /// `Deadlock`, or `TimedOut` if the lock is not free within `timeout`. The locks of `me` are unchanged.
+    pub(in crate::lsm) fn lock(
+        &self,
+        me: u64,
+        key: &Arc<LockKey>,
+        mode: Mode,
+        timeout: Duration,
+        tree: &Tree<E>,
+    ) -> Result<bool> {
+        if self.take_if_free(&mut self.stripe(key), me, key, mode) {
+            return Ok(false);
+        }
+        self.env.reached("txn.wait");
+        let deadline = self.env.now().after(timeout);
+        let mut waiting = self.waiting.lock();
+        let wake = Arc::new(Condvar::<E>::default());
+        {
+            let mut stripe = self.stripe(key);
+            if self.take_if_free(&mut stripe, me, key, mode) {
+                return Ok(true);
+            }
+            enqueue(&mut stripe, key, me, mode, Arc::clone(&wake));
+        }
+        waiting.insert(me, Arc::clone(key));
+        if self.closes_a_circle(&waiting, me) {
+            waiting.remove(&me);
+            if !leave(&mut self.stripe(key), me, key, mode) {
+                return Ok(true);
+            }
+            self.env.reached("txn.deadlock");
+            let shown = shown(&key.key, tree);
+            return Err(Error::deadlock(format_args!(
+                "{shown} is locked by transactions that wait for this one; roll it back and run it again"
+            )));
+        }
+        let mut stripe = self.stripe(key);
+        drop(waiting);
+        while !holds(&stripe, me, key, mode) {
+            let left = deadline.since(self.env.now());
+            if left.is_zero() || wake.wait_for(&mut stripe, left) {
+                drop(stripe);
+                return self.give_up(me, key, mode, timeout, tree);
+            }
+        }
+        Ok(true)
+    }
+
+    #[cold]
+    fn give_up(&self, me: u64, key: &Arc<LockKey>, mode: Mode, timeout: Duration, tree: &Tree<E>) -> Result<bool> {
+        let mut waiting = self.waiting.lock();
+        if !leave(&mut self.stripe(key), me, key, mode) {
+            return Ok(true);
+        }
+        waiting.remove(&me);
+        self.env.reached("txn.lock_timeout");
+        let shown = shown(&key.key, tree);
+        Err(Error::timed_out(format_args!("{shown} was locked by another transaction for {timeout:?}")))
+    }
+
+    fn take_if_free(&self, stripe: &mut Stripe<E>, me: u64, key: &Arc<LockKey>, mode: Mode) -> bool {
+        let lock =
+            stripe.entry(Arc::clone(key)).or_insert_with(|| Lock { holders: Vec::new(), queue: VecDeque::new() });
+        let upgrades = lock.held_by(me).is_some();
+        let free = lock.is_free(me, mode) && (upgrades || lock.queue.is_empty());
+        planted!(self.env, "txn_lock_not_taken" => let free = true);
+        planted!(self.env, "txn_upgrade_ignores_readers" => let free = free || upgrades);
+        if free {
+            if upgrades {
+                self.env.reached("txn.upgrade");
+            }
+            lock.give(me, mode);
+        }
+        free
+    }
+
+    /// Returns true if `me` is part of a cycle of waiting transactions. The graph is locked and contains `me`.
+    fn closes_a_circle(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, me: u64) -> bool {
+        planted!(self.env, "txn_deadlock_unseen" => return false);
+        let (mut seen, mut next) = (BTreeSet::new(), vec![me]);
+        while let Some(transaction) = next.pop() {
+            let Some(key) = waiting.get(&transaction) else { continue };
+            let blockers = self.stripe(key).get(key).map_or_else(Vec::new, |lock| lock.blockers(transaction));
+            for blocker in blockers {
+                if blocker == me {
+                    return true;
+                }
+                if seen.insert(blocker) {
+                    next.push(blocker);
+                }
+            }
+        }
+        false
+    }
+
+    /// Releases the lock on `key`, or downgrades it to `keep`.
+    pub(in crate::lsm) fn unlock(&self, me: u64, key: &LockKey, keep: Option<Mode>) {
+        let mut stripe = self.stripe(key);
+        let Some(lock) = stripe.get_mut(key) else { return };
+        match keep {
+            Some(mode) => lock.holders.iter_mut().filter(|(holder, _)| *holder == me).for_each(|held| held.1 = mode),
+            None => lock.holders.retain(|(holder, _)| *holder != me),
+        }
+        lock.give_on();
+        if lock.holders.is_empty() && lock.queue.is_empty() {
+            stripe.remove(key);
+        }
+    }
+
+    /// Removes a finished transaction that has waited for a lock.
+    pub(in crate::lsm) fn forget(&self, me: u64) {
+        self.waiting.lock().remove(&me);
+    }
+
+    /// Returns the number of locked keys, and of transactions that are known to have waited.
+    #[cfg(test)]
+    pub(in crate::lsm) fn len(&self) -> (usize, usize) {
+        (self.stripes.iter().map(|stripe| stripe.lock().len()).sum(), self.waiting.lock().len())
+    }
+}
+
+fn enqueue<E: Env>(stripe: &mut Stripe<E>, key: &Arc<LockKey>, me: u64, mode: Mode, wake: Arc<Condvar<E>>) {
+    let lock = stripe.get_mut(key).expect("a lock that is not free is there");
+    let upgrades = lock.held_by(me).is_some();
+    let at = match upgrades {
+        true => lock.queue.iter().take_while(|waiter| waiter.upgrades).count(),
+        false => lock.queue.len(),
+    };
+    lock.queue.insert(at, Waiter { transaction: me, mode, upgrades, wake });
+}
+
+fn holds<E: Env>(stripe: &Stripe<E>, me: u64, key: &LockKey, mode: Mode) -> bool {
+    stripe.get(key).and_then(|lock| lock.held_by(me)).is_some_and(|held| held >= mode)
+}
+
+/// Removes `me` from the queue. Returns false if it has got the lock meanwhile.
+fn leave<E: Env>(stripe: &mut Stripe<E>, me: u64, key: &LockKey, mode: Mode) -> bool {
+    if holds(stripe, me, key, mode) {
+        return false;
+    }
+    if let Some(lock) = stripe.get_mut(key) {
+        lock.queue.retain(|waiter| waiter.transaction != me);
+        // The lock may be free for waiters behind this one.
+        lock.give_on();
+    }
+    true
+}

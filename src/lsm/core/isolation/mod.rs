@@ -1,0 +1,38 @@
+//! The state that keeps transactions apart. The commit leader reads it.
+//!
+//! | file | job |
+//! |---|---|
+//! | `read_set` | the keys and ranges that a transaction has read |
+//! | `validation`, `recent_commits` | conflict detection; the newest commits |
+//! | `locks`, `held_locks` | the locks of an engine; those of a transaction |
+
+pub(in crate::lsm) mod held_locks;
+pub(in crate::lsm) mod locks;
+pub(in crate::lsm) mod read_set;
+pub(in crate::lsm) mod recent_commits;
+pub(in crate::lsm) mod validation;
+
+use crate::base::Error;
+use crate::env::Env;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::versions::tree::Tree;
+
+/// Maximal number of bytes of a key in an error message.
+const SHOWN_BYTES_MAX: usize = 40;
+
+/// Formats `key` of `tree` for an error message, and truncates a long key.
+fn shown<E: Env>(key: &[u8], tree: &Tree<E>) -> String {
+    let head = key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii();
+    let more = if key.len() > SHOWN_BYTES_MAX { format!("... ({} bytes)", key.len()) } else { String::new() };
+    match tree.id {
+        DEFAULT_KEYSPACE => format!("key \"{head}\"{more}"),
+        _ => format!("key \"{head}\"{more} of keyspace {:?}", tree.name),
+    }
+}
+
+pub(in crate::lsm) fn too_large(bytes: usize, bytes_max: usize) -> Error {
+    Error::invalid_argument(format_args!(
+        "the transaction would take {bytes} bytes for its writes and what it has read, \
+         TransactionOptions::bytes_max is {bytes_max}"
+    ))
+}

@@ -1,0 +1,365 @@
+//! [`ReadSet`]: the keys that a transaction has read, found or not, as a minimal set of ranges.
+//!
+//! The transaction's point reads fill it. So do its iterators, through [`Recorded`], possibly on other threads. The commit checks it.
+//!
+//! - Ranges of a keyspace do not touch each other: overlapping or adjacent ranges are merged. A range with the same key at both ends is a
+//!   point.
+//! - Nothing is removed from the set. It only grows, up to the transaction's memory limit.
+
+use super::recent_commits::Touched;
+use super::too_large;
+use crate::base::Result;
+use crate::env::{Env, Mutex};
+use crate::lsm::data::ranges::Edge;
+use crate::lsm::versions::db_iter::ReadObserver;
+use crate::lsm::versions::tree::Tree;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Approximate memory of a range besides its keys.
+const RANGE_BYTES: usize = 64;
+
+impl Edge<'_> {
+    /// Returns true if there is no key between this end and a range that begins with `low`.
+    fn touches(self, low: &[u8]) -> bool {
+        match self {
+            Edge::Below(end) => low <= end,
+            Edge::Through(end) => low <= end || low.strip_prefix(end) == Some(b"\0"),
+            Edge::End => true,
+        }
+    }
+}
+
+/// The stored end of a range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Upper {
+    /// The range contains only the key that it begins with.
+    Point,
+    Below(Vec<u8>),
+    Through(Vec<u8>),
+    End,
+}
+
+impl Upper {
+    fn edge<'a>(&'a self, low: &'a [u8]) -> Edge<'a> {
+        match self {
+            Upper::Point => Edge::Through(low),
+            Upper::Below(key) => Edge::Below(key),
+            Upper::Through(key) => Edge::Through(key),
+            Upper::End => Edge::End,
+        }
+    }
+
+    fn new(low: &[u8], edge: Edge<'_>) -> Upper {
+        match edge {
+            Edge::Through(key) if key == low => Upper::Point,
+            Edge::Through(key) => Upper::Through(key.to_vec()),
+            Edge::Below(key) => Upper::Below(key.to_vec()),
+            Edge::End => Upper::End,
+        }
+    }
+
+    /// Sets the end to `edge`, reusing its memory if possible.
+    fn set(&mut self, low: &[u8], edge: Edge<'_>) {
+        match (&mut *self, edge) {
+            (Upper::Through(own), Edge::Through(key)) => {
+                own.clear();
+                own.extend_from_slice(key);
+            }
+            _ => *self = Upper::new(low, edge),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Upper::Point | Upper::End => RANGE_BYTES,
+            Upper::Below(key) | Upper::Through(key) => RANGE_BYTES + key.len(),
+        }
+    }
+}
+
+/// Ranges of one keyspace, by their first key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::lsm) struct Ranges {
+    ranges: BTreeMap<Vec<u8>, Upper>,
+    bytes: usize,
+}
+
+/// The original ranges that were merged into one.
+#[derive(Clone, Debug)]
+pub(in crate::lsm) struct Joined(Vec<(Vec<u8>, Upper)>);
+
+impl Joined {
+    /// Returns the number of ranges.
+    #[cfg(test)]
+    pub(in crate::lsm) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Ranges {
+    fn before(&self, key: &[u8]) -> Option<(&Vec<u8>, &Upper)> {
+        self.ranges.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()
+    }
+
+    /// Adds the range from `low` to `edge`.
+    pub(in crate::lsm) fn cover(&mut self, low: &[u8], edge: Edge<'_>) {
+        if !edge.holds(low) {
+            return;
+        }
+        let before = self.ranges.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(low))).next_back();
+        match before {
+            Some((own, upper)) if upper.edge(own).touches(low) => {
+                if upper.edge(own).compare(edge).is_ge() {
+                    return;
+                }
+                self.bytes -= upper.bytes();
+                upper.set(own, edge);
+                self.bytes += upper.bytes();
+            }
+            _ => {
+                let upper = Upper::new(low, edge);
+                self.bytes += low.len() + upper.bytes();
+                self.ranges.insert(low.to_vec(), upper);
+            }
+        }
+        self.swallow(low, edge);
+    }
+
+    /// Merges the range that holds `low` and ends at `edge` with the following ranges that it touches.
+    fn swallow(&mut self, low: &[u8], edge: Edge<'_>) {
+        loop {
+            let next = self.ranges.range::<[u8], _>((Bound::Excluded(low), Bound::Unbounded)).next();
+            let Some(next) = next.map(|(next, _)| next).filter(|next| edge.touches(next)).cloned() else { return };
+            let Some(upper) = self.ranges.remove(&next) else { return };
+            self.bytes -= next.len() + upper.bytes();
+            if upper.edge(&next).compare(edge).is_gt() {
+                // The next range ends later, so extend this one to its end. No further range touches it.
+                let holder = self.ranges.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(low))).next_back();
+                if let Some((own, holder)) = holder {
+                    self.bytes -= holder.bytes();
+                    holder.set(own, upper.edge(&next));
+                    self.bytes += holder.bytes();
+                }
+                return;
+            }
+        }
+    }
+
+    /// Adds the range from `low` to `edge`, which must not end before it begins. Returns the ranges that were merged with it.
+    pub(in crate::lsm) fn join(&mut self, low: &[u8], edge: Edge<'_>) -> Joined {
+        let before = self.before(low).filter(|(own, upper)| upper.edge(own).touches(low));
+        let behind = self.ranges.range::<[u8], _>((Bound::Excluded(low), Bound::Unbounded));
+        let behind = behind.take_while(|(next, _)| edge.touches(next));
+        let joined = before.into_iter().chain(behind).map(|(own, upper)| (own.clone(), upper.clone())).collect();
+        self.cover(low, edge);
+        Joined(joined)
+    }
+
+    /// Undoes the last [`join`](Self::join), which began at `low` and returned `joined`.
+    pub(in crate::lsm) fn part(&mut self, low: &[u8], joined: Joined) {
+        let own = self.before(low).map(|(own, _)| own.clone()).expect("what was added last is there");
+        if let Some(upper) = self.ranges.remove(&own) {
+            self.bytes -= own.len() + upper.bytes();
+        }
+        for (own, upper) in joined.0 {
+            self.bytes += own.len() + upper.bytes();
+            self.ranges.insert(own, upper);
+        }
+    }
+
+    /// Returns true if one of the ranges contains `key`.
+    pub(in crate::lsm) fn contains(&self, key: &[u8]) -> bool {
+        self.before(key).is_some_and(|(low, upper)| upper.edge(low).holds(key))
+    }
+
+    /// Returns the first key from `low` to `edge` that lies in one of the ranges.
+    fn first_between<'a>(&'a self, low: &'a [u8], edge: Edge<'_>) -> Option<&'a [u8]> {
+        if self.contains(low) {
+            return Some(low);
+        }
+        let next = self.ranges.range::<[u8], _>((Bound::Included(low), Bound::Unbounded)).next();
+        next.map(|(next, _)| next.as_slice()).filter(|next| edge.holds(next))
+    }
+
+    /// As [`iter`](Self::iter), for the ranges that may meet the one from `low` to `edge`.
+    pub(in crate::lsm) fn meeting<'a>(
+        &'a self,
+        low: &'a [u8],
+        edge: Edge<'a>,
+    ) -> impl Iterator<Item = (&'a [u8], Edge<'a>)> {
+        let first = self.before(low).map_or(low, |(first, _)| first);
+        let ranges = self.ranges.range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
+        ranges.take_while(move |(low, _)| edge.holds(low)).map(|(low, upper)| (low.as_slice(), upper.edge(low)))
+    }
+
+    /// Returns each range with its first key and its end, in order.
+    pub(in crate::lsm) fn iter(&self) -> impl Iterator<Item = (&[u8], Edge<'_>)> {
+        self.ranges.iter().map(|(low, upper)| (low.as_slice(), upper.edge(low)))
+    }
+}
+
+/// All reads of a transaction.
+pub(in crate::lsm) struct ReadSet<E: Env> {
+    pub(in crate::lsm) trees: BTreeMap<u32, (Arc<Tree<E>>, Ranges)>,
+    bytes: usize,
+    /// Memory of the transaction's writes and locks.
+    pub(in crate::lsm) beside: usize,
+    /// Memory limit for reads, writes and locks together.
+    bytes_max: usize,
+}
+
+impl<E: Env> ReadSet<E> {
+    pub(in crate::lsm) fn new(bytes_max: usize) -> ReadSet<E> {
+        ReadSet { trees: BTreeMap::new(), bytes: 0, beside: 0, bytes_max }
+    }
+
+    /// Adds the range from `low` to `edge` of `tree`.
+    ///
+    /// # Errors
+    /// The transaction has reached its limit.
+    pub(in crate::lsm) fn cover(&mut self, tree: &Arc<Tree<E>>, low: &[u8], edge: Edge<'_>) -> Result<()> {
+        self.add(tree, low, edge);
+        self.check(0)
+    }
+
+    /// Adds `key` of `tree`, ignoring the memory limit.
+    pub(in crate::lsm) fn note(&mut self, tree: &Arc<Tree<E>>, key: &[u8]) {
+        self.add(tree, key, Edge::Through(key));
+    }
+
+    fn add(&mut self, tree: &Arc<Tree<E>>, low: &[u8], edge: Edge<'_>) {
+        let (_, ranges) = self.trees.entry(tree.id).or_insert_with(|| (Arc::clone(tree), Ranges::default()));
+        self.bytes -= ranges.bytes;
+        ranges.cover(low, edge);
+        self.bytes += ranges.bytes;
+    }
+
+    /// Fails if reads, writes and locks plus `more` bytes exceed the memory limit.
+    pub(in crate::lsm) fn check(&self, more: usize) -> Result<()> {
+        let bytes = self.bytes + self.beside + more;
+        if bytes <= self.bytes_max { Ok(()) } else { Err(too_large(bytes, self.bytes_max)) }
+    }
+
+    /// Returns a key in both the read set and `written`, with its keyspace.
+    pub(in crate::lsm) fn find<'a>(&'a self, written: Touched<'a>) -> Option<(&'a [u8], &'a Tree<E>)> {
+        let (tree, ranges) = self.trees.get(&written.keyspace)?;
+        let edge = written.end.map_or(Edge::Through(written.key), Edge::of_end);
+        ranges.first_between(written.key, edge).map(|key| (key, &**tree))
+    }
+
+    pub(in crate::lsm) fn is_empty(&self) -> bool {
+        self.trees.is_empty()
+    }
+}
+
+/// Records the keys and gaps that an iterator over one keyspace passes.
+pub(in crate::lsm) struct Recorded<E: Env> {
+    pub(in crate::lsm) reads: Arc<Mutex<E, ReadSet<E>>>,
+    pub(in crate::lsm) tree: Arc<Tree<E>>,
+}
+
+impl<E: Env> ReadObserver for Recorded<E> {
+    fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
+        self.reads.lock().cover(&self.tree, low, edge)
+    }
+}
+
+/// Wraps `recorder` so that it misses the gap after the last entry, for a planted bug.
+pub(in crate::lsm) fn without_ends(recorder: Arc<dyn ReadObserver>) -> Arc<dyn ReadObserver> {
+    struct WithoutEnds(Arc<dyn ReadObserver>);
+    impl ReadObserver for WithoutEnds {
+        fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
+            if matches!(edge, Edge::Through(_)) { self.0.passed(low, edge) } else { Ok(()) }
+        }
+    }
+    Arc::new(WithoutEnds(recorder))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    /// Returns every key of up to three letters.
+    fn universe() -> Vec<Vec<u8>> {
+        let mut keys = vec![Vec::new()];
+        for at in 0.. {
+            let Some(key) = keys.get(at).cloned() else { break };
+            if key.len() < 3 {
+                keys.extend((0u8..3).map(|letter| [&key[..], &[letter]].concat()));
+            }
+        }
+        keys
+    }
+
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        prop::collection::vec(0u8..3, 0..4)
+    }
+
+    fn edge(kind: u8, key: &[u8]) -> Edge<'_> {
+        match kind {
+            0 => Edge::Below(key),
+            1 => Edge::Through(key),
+            _ => Edge::End,
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn ranges_hold_what_was_covered_and_do_not_touch(
+            covered in prop::collection::vec((key(), 0u8..12, key()), 0..12),
+        ) {
+            let (mut ranges, mut wanted) = (Ranges::default(), BTreeSet::new());
+            for (low, kind, high) in &covered {
+                // Generate mostly points.
+                let edge = if *kind < 6 { Edge::Through(low) } else { edge(*kind % 3, high) };
+                ranges.cover(low, edge);
+                wanted.extend(universe().into_iter().filter(|key| key >= low && edge.holds(key)));
+            }
+            for key in universe() {
+                prop_assert_eq!(ranges.contains(&key), wanted.contains(&key), "{:?} in {:?}", key, ranges);
+            }
+            let all: Vec<_> = ranges.iter().collect();
+            for pair in all.windows(2) {
+                prop_assert!(!pair[0].1.touches(pair[1].0), "{:?} touch", pair);
+            }
+            let bytes: usize = ranges.ranges.iter().map(|(low, upper)| low.len() + upper.bytes()).sum();
+            prop_assert_eq!(ranges.bytes, bytes);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn parting_gives_back_what_was(covered in prop::collection::vec((key(), 0u8..3, key()), 0..12)) {
+            let (mut ranges, mut before) = (Ranges::default(), Vec::new());
+            for (low, kind, high) in &covered {
+                let edge = edge(*kind, high);
+                if edge.holds(low) {
+                    let was = ranges.clone();
+                    let joined = ranges.join(low, edge);
+                    before.push((was, low, joined));
+                }
+            }
+            for (was, low, joined) in before.into_iter().rev() {
+                ranges.part(low, joined);
+                prop_assert_eq!(&ranges, &was);
+            }
+        }
+    }
+
+    #[test]
+    fn a_walk_is_one_range() {
+        let mut ranges = Ranges::default();
+        for pair in [b"a", b"b", b"c", b"d"].windows(2) {
+            ranges.cover(pair[0], Edge::Through(pair[1]));
+        }
+        assert_eq!(ranges.iter().collect::<Vec<_>>(), [(&b"a"[..], Edge::Through(&b"d"[..]))]);
+        for pair in [b"z", b"y", b"x", b"d"].windows(2) {
+            ranges.cover(pair[1], Edge::Through(pair[0]));
+        }
+        assert_eq!(ranges.iter().collect::<Vec<_>>(), [(&b"a"[..], Edge::Through(&b"z"[..]))]);
+    }
+}

@@ -1,0 +1,238 @@
+//! [`Validation`]: detects writes to the data that a transaction has read.
+//!
+//! The committing thread runs the check first and searches everything that may have changed, however long that takes. The commit leader
+//! runs it again under its lock, before it appends the record, for commits in between. It compares the reads with the newest commits
+//! ([`RecentCommits`]). It searches the data only if these do not go back far enough, so that other writers do not wait for I/O or for a walk
+//! through a memtable.
+//!
+//! **Invariant:** while a snapshot at sequence number `s` is registered, the newest entry of every key written after `s` can be found with
+//! its sequence number, tombstones included. Flushes and compactions keep the newest version between two readers, and drop a tombstone only
+//! if every reader sees it (`Retention`). A key has therefore changed since `s` if and only if its newest entry is newer than `s`, wherever
+//! that entry lies. The transaction's snapshot stays registered until the check has finished.
+//!
+//! - A range tombstone counts as an entry of every key that it covers.
+//! - The closer a version of a key is to the active memtable, the newer it is. The first source that holds the key therefore decides.
+//! - A memtable that was full at `s`, and a table whose newest entry existed at `s`, cannot hold newer data.
+//! - Within a commit group, a transaction's reads are also compared with the writes of the batches before it. A failed transaction is
+//!   removed from the group, and has no effect on the others.
+
+use super::shown;
+use crate::base::key::{SeqNum, Tag};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::lsm::core::isolation::held_locks::HeldLocks;
+use crate::lsm::core::isolation::read_set::ReadSet;
+use crate::lsm::core::isolation::recent_commits::{RecentCommits, Touched};
+use crate::lsm::core::state::Core;
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::memtable::AnyMemtable;
+use crate::lsm::data::ranges::Edge;
+use crate::lsm::data::table::{Table, TableInfo};
+use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::version::{LevelIterator, SuperVersion};
+use crate::planted;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The reads on which a commit depends.
+pub(in crate::lsm) struct Validation<E: Env> {
+    reads: ReadSet<E>,
+    /// The sequence number up to which none of the reads has changed.
+    since: SeqNum,
+}
+
+impl<E: Env> Validation<E> {
+    /// Creates the check of `reads`, taken at `since`, and of the reads under locks. Runs it against all visible commits.
+    ///
+    /// # Errors
+    /// [`Conflict`](crate::ErrorKind::Conflict), or the error of a table that could not be read.
+    pub(in crate::lsm) fn new(
+        core: &Core<E>,
+        reads: ReadSet<E>,
+        since: SeqNum,
+        holdings: Option<&HeldLocks<E>>,
+    ) -> Result<Validation<E>> {
+        let mut check = Validation { reads, since };
+        // Load this before the super-versions, so that they contain all commits up to it.
+        let now = core.visible();
+        check.check_there()?;
+        check.run(core)?;
+        for (tree, key, since) in holdings.into_iter().flat_map(HeldLocks::reads) {
+            planted!(core.env, "txn_validation_skipped" => {
+                check.reads.note(tree, key);
+                continue;
+            });
+            tree.check_there()?;
+            ChangeScan { core, tree, current: tree.current(), since }.check_key(key)?;
+            check.reads.note(tree, key);
+        }
+        check.since = now;
+        Ok(check)
+    }
+
+    /// Returns the sequence number up to which none of the reads has changed.
+    pub(in crate::lsm) fn since(&self) -> SeqNum {
+        self.since
+    }
+
+    /// Fails if a read has changed since the last check. The leader calls this, so the result is final.
+    pub(in crate::lsm) fn run_last(&self, core: &Core<E>, recent: &RecentCommits) -> Result<()> {
+        core.pipeline.drain(&core.env);
+        self.check_there()?;
+        planted!(core.env, "txn_validation_skipped" => return Ok(()));
+        planted!(core.env, "txn_second_check_skipped" => return Ok(()));
+        match recent.since(self.since) {
+            Some(written) => self.compare(core, "txn.conflict_recent", written),
+            None => {
+                planted!(core.env, "txn_recent_cut_unseen" => return Ok(()));
+                self.run(core)
+            }
+        }
+    }
+
+    /// Fails if a keyspace was dropped, because that needs no commit.
+    fn check_there(&self) -> Result<()> {
+        self.reads.trees.values().try_for_each(|(tree, _)| tree.check_there())
+    }
+
+    fn run(&self, core: &Core<E>) -> Result<()> {
+        planted!(core.env, "txn_validation_skipped" => return Ok(()));
+        if core.visible() == self.since {
+            return Ok(());
+        }
+        for (tree, ranges) in self.reads.trees.values() {
+            let look = ChangeScan { core, tree, current: tree.current(), since: self.since };
+            for (low, edge) in ranges.iter() {
+                if edge == Edge::Through(low) {
+                    look.check_key(low)?;
+                } else {
+                    look.check_range(low, edge)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if one of `batches`, which will be committed before, writes to the reads.
+    pub(in crate::lsm) fn against<'a>(
+        &self,
+        core: &Core<E>,
+        batches: impl Iterator<Item = &'a WriteBatch>,
+    ) -> Result<()> {
+        planted!(core.env, "txn_group_unchecked" => return Ok(()));
+        let operations = batches.flat_map(WriteBatch::iter);
+        self.compare(core, "txn.conflict_group", operations.map(|operation| Touched::by(&operation)))
+    }
+
+    fn compare<'a>(
+        &self,
+        core: &Core<E>,
+        mark: &'static str,
+        mut written: impl Iterator<Item = Touched<'a>>,
+    ) -> Result<()> {
+        match written.find_map(|written| self.reads.find(written)) {
+            Some((key, tree)) => {
+                core.env.reached(mark);
+                Err(conflict(key, tree))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Searches one keyspace for writes after `since`.
+struct ChangeScan<'a, E: Env> {
+    core: &'a Core<E>,
+    tree: &'a Tree<E>,
+    current: Arc<SuperVersion<E>>,
+    since: SeqNum,
+}
+
+impl<E: Env> ChangeScan<'_, E> {
+    fn check_key(&self, key: &[u8]) -> Result<()> {
+        if self.newest(key)? > self.since {
+            self.core.env.reached("txn.conflict_key");
+            return Err(conflict(key, self.tree));
+        }
+        Ok(())
+    }
+
+    fn check_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
+        planted!(self.core.env, "txn_ranges_unchecked" => return Ok(()));
+        let in_memory = self.memtables().flat_map(AnyMemtable::ranges);
+        let in_tables = self.tables().filter_map(|(_, table)| table.ranges()).cloned();
+        let is_deleted = in_memory.chain(in_tables).any(|ranges| ranges.newest_between(low, edge) > self.since);
+        planted!(self.core.env, "txn_range_deletes_unchecked" => let is_deleted = false);
+        if is_deleted {
+            self.core.env.reached("txn.conflict_range");
+            return Err(conflict(low, self.tree));
+        }
+        let mut iter = self.newer_entries(low, edge);
+        iter.seek(low, Tag::seek(SeqNum::MAX))?;
+        while iter.valid() && edge.holds(iter.key()) {
+            if iter.tag().seq() > self.since {
+                self.core.env.reached("txn.conflict_range");
+                return Err(conflict(iter.key(), self.tree));
+            }
+            iter.next()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the sequence number of the newest entry of `key`, or of a range tombstone over it. Searches only sources that may hold data
+    /// newer than `since`. Returns 0 if they have neither.
+    fn newest(&self, key: &[u8]) -> Result<SeqNum> {
+        let covered_at = SeqNum::MAX;
+        planted!(self.core.env, "txn_range_deletes_unchecked" => let covered_at = SeqNum(0));
+        for memtable in self.memtables() {
+            let entry = memtable.get(key, SeqNum::MAX).map_or(SeqNum(0), |(tag, _)| tag.seq());
+            let newest = entry.max(memtable.cover(key, covered_at));
+            if newest > SeqNum(0) {
+                return Ok(newest);
+            }
+        }
+        for (_, table) in self.tables().filter(|(_, table)| table.info().covers(key)) {
+            let entry = table.get(key, SeqNum::MAX)?.map_or(SeqNum(0), |(tag, _)| tag.seq());
+            let newest = entry.max(table.cover(key, covered_at));
+            if newest > SeqNum(0) {
+                return Ok(newest);
+            }
+        }
+        Ok(SeqNum(0))
+    }
+
+    /// Returns a cursor from `low` to `edge` over the sources that may hold entries newer than `since`.
+    fn newer_entries(&self, low: &[u8], edge: Edge<'_>) -> MergingIterator {
+        let mut children: Vec<Box<dyn InternalIterator>> = self.memtables().map(AnyMemtable::iter).collect();
+        let mut lower: BTreeMap<usize, Vec<Arc<Table<E>>>> = BTreeMap::new();
+        let overlaps = |info: &TableInfo| edge.holds(info.low()) && info.reaches(low);
+        for (level, table) in self.tables().filter(|(_, table)| overlaps(table.info())) {
+            match level {
+                0 => children.push(Box::new(table.iter(true))),
+                _ => lower.entry(level).or_default().push(Arc::clone(table)),
+            }
+        }
+        for tables in lower.into_values() {
+            children.push(Box::new(LevelIterator::new(tables, true)));
+        }
+        MergingIterator::new(children)
+    }
+
+    /// Returns the memtables that may hold entries newer than `since`, newest first.
+    fn memtables(&self) -> impl Iterator<Item = &AnyMemtable> {
+        let full = self.current.immutables.iter().filter(|full| full.end.seq > self.since);
+        std::iter::once(&self.current.memtable).chain(full.map(|full| &full.memtable))
+    }
+
+    /// Returns the tables that hold entries newer than `since`, with their level. For any one key the newest table comes first.
+    fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
+        let since = self.since;
+        planted!(self.core.env, "txn_tables_unchecked" => let since = SeqNum::MAX);
+        self.current.version.tables().filter(move |(_, table)| table.info().seq_max > since)
+    }
+}
+
+fn conflict<E: Env>(key: &[u8], tree: &Tree<E>) -> Error {
+    Error::conflict(format_args!("{}, which this transaction has read, was written by another since", shown(key, tree)))
+}

@@ -1,0 +1,28 @@
+//! The running engine: its shared state, and the work that changes it.
+//!
+//! | module | content |
+//! |---|---|
+//! | `state`, `tree_index`, `recovery` | the shared state, and how opening finds it |
+//! | `commit`, `pipeline` | how batches become visible and durable |
+//! | `isolation`, `snapshots` | the state of open transactions and snapshots |
+//! | `background`, `flush`, `compaction`, `separate`, `wal_trim` | the threads and their work |
+//! | `disk_full` | freeing space on a full device |
+//! | `scrub`, `integrity` | checks of the files, in the background and on request |
+//! | `stats` | counters and their report |
+
+pub(super) mod background;
+pub(super) mod commit;
+pub(super) mod compaction;
+pub(super) mod disk_full;
+pub(super) mod flush;
+pub mod integrity;
+pub(super) mod isolation;
+pub(super) mod pipeline;
+pub(super) mod recovery;
+pub(super) mod scrub;
+pub(super) mod separate;
+pub(super) mod snapshots;
+pub(super) mod state;
+pub mod stats;
+pub(super) mod tree_index;
+pub(super) mod wal_trim;

@@ -1,0 +1,752 @@
+//! Opening a directory: find the durable data and check that it is complete before anything is changed.
+//!
+//! On the opener's thread, with the directory locked:
+//!
+//! 1. List the directory. If `CURRENT` is missing there must be no table; otherwise the pointer is lost, and nothing is changed.
+//! 2. `CURRENT` names the MANIFEST. Its edits give keyspaces, tables, last sequence number and log position. Each table and value file must
+//!    exist. If the MANIFEST refers to a cold directory, that is locked and listed too.
+//! 3. Replay the log from that position into memtables. Sequence numbers must continue without a gap. Operations that a keyspace's tables
+//!    already hold are skipped, and so are those of dropped keyspaces. The log must reach as far as the tables of each keyspace. It must
+//!    not continue after an ingest that the MANIFEST does not record.
+//! 4. Write a new MANIFEST with the same content, durably, and switch `CURRENT` to it.
+//! 5. Then remove the files that the MANIFEST does not name. After a crash at any point, the old or the new MANIFEST is in force, and both
+//!    agree.
+//!
+//! If the disk lacks space for step 4 even with the reserve, the engine opens under the old MANIFEST and serves reads. The first write does
+//! steps 4 and 5, and is refused while there is no space.
+//!
+//! File numbers continue after the highest one in the MANIFEST and in both directories, so none is reused.
+
+use super::commit::{CommitQueue, Leader, LeaderMemtable};
+use super::compaction::{RateLimiter, RunningCompactions};
+use super::disk_full::SpaceMonitor;
+use super::isolation::locks::LockTable;
+use super::isolation::recent_commits::RECENT_BYTES_MAX;
+use super::isolation::recent_commits::RecentCommits;
+use super::pipeline::Pipeline;
+use super::snapshots::SnapshotRegistry;
+use super::state::{Core, Pressure, State, whole};
+use super::tree_index::TreeIndex;
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Condvar, Disk, Env, Mutex};
+use crate::log::types::JOINED_BYTES;
+use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::batch::format::{NOWHERE, Record};
+use crate::lsm::data::batch::frame::records_of;
+use crate::lsm::data::manifest::format::VersionEdit;
+use crate::lsm::data::manifest::{Manifest, read_current, read_manifest};
+use crate::lsm::data::table::Table;
+use crate::lsm::data::ttl::{Clock, Reading};
+use crate::lsm::data::values::ValueFile;
+use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::cold::Pair;
+use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::events::Events;
+use crate::lsm::parts::file_names::{
+    COLD, COLD_TEMPORARY, FileType, INCOMPLETE, REPAIRING, WAL_DIR, table_path, value_path,
+};
+use crate::lsm::parts::options::Options;
+use crate::lsm::parts::timings::Timings;
+use crate::lsm::parts::write_throttle::WriteThrottle;
+use crate::lsm::versions::tree::{
+    ActiveMemtable, CommitPosition, ImmutableMemtable, RecoveredTree as FoundTree, Tree, TreeState,
+};
+use crate::lsm::versions::version::{Edits, ReplayedTree, TableMap, Version};
+use crate::planted;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// Opens `dir` without starting threads.
+pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<E>> {
+    options.validate()?;
+    let dir = &*env.disk().absolute(dir);
+    let dir_lock = lock(&env, dir, &options)?;
+    let mut found = Found::list(&env, dir)?;
+    let durable = found.read_manifest(&env, &options)?;
+    let pair = Pair::lock(&env, dir, options.cold.as_ref(), durable.cold_tables())?;
+    if let (Some(_), Some(cold)) = (&pair, &options.cold) {
+        found.list_cold(&env, cold.dir.clone())?;
+    }
+    let events = Events::start(&env, options.listener.clone());
+    let events = events.map_err(|error| Error::io("start a thread for", dir, error))?;
+    let cache = BlockCache::new(options.block_cache_bytes as u64);
+    let mut versions = BTreeMap::new();
+    for (keyspace, tree) in &durable.trees {
+        versions.insert(*keyspace, found.open_tree(&env, &options, &cache, tree, &Known::default())?);
+    }
+    let manifest_no = durable.next_file.max(found.next_number());
+    planted!(env, "file_number_reused" => let manifest_no = durable.next_file);
+    let live: BTreeSet<_> = durable.trees.values().flat_map(ReplayedTree::files).collect();
+    let (log, mut replayed) = replay_log(&env, dir, &options, &durable)?;
+    let trees = replayed.join(&env, durable.trees, versions, &options);
+    if !options.wal && trees.len() > 1 {
+        return Err(no_log_for_keyspaces());
+    }
+    trees[&DEFAULT_KEYSPACE].tree.check_operator(options.merge_operator.as_deref())?;
+    let clock = Clock::new(&env, replayed.clock);
+    let (time, wall) = clock.to_record(&env);
+    let edit = VersionEdit {
+        next_file: Some(manifest_no + 1),
+        last_seq: Some(durable.position.seq),
+        wal_lsn: Some(durable.position.lsn),
+        next_keyspace: Some(durable.next_keyspace),
+        clock: time,
+        wall,
+        settled: Some(replayed.last_seq),
+        trees: whole(&trees),
+    };
+    planted!(env, "orphans_deleted_before_manifest_switch" => found.remove_orphans(&env, &live, manifest_no));
+    pair.as_ref().map_or(Ok(()), |pair| pair.settle(&env))?;
+    let space = SpaceMonitor::open(&env, dir);
+    let keys = options.encryption.as_ref();
+    let manifest = match space.with_reserve(|| Manifest::prepare(&env, dir, manifest_no, &edit, keys)) {
+        Err(error) if *error.kind() == ErrorKind::NoSpace => {
+            let (file_no, _) = durable.file.ok_or(error)?;
+            let last = ((durable.position.seq, durable.position.lsn), durable.settled);
+            Manifest::inherit(&env, dir, file_no, last, found.orphans(&live, manifest_no))?
+        }
+        prepared => prepared?.put_in_force().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
+    };
+    space.reserve.cover(manifest.bytes());
+    space.reserve.fill();
+    let last_seq = replayed.last_seq;
+    planted!(env, "seq_reused_after_recovery" => let last_seq = durable.position.seq);
+    let dir_locks = pair.into_iter().map(|pair| pair.lock).chain([dir_lock]).collect();
+    let had_records = replayed.last_seq > durable.position.seq;
+    let log_end = if had_records { log.position().0 } else { durable.position.lsn };
+    let unlogged = (!options.wal).then_some(log_end);
+    let parts = Parts { env, dir, options, dir_locks, cache, trees, clock, log, unlogged, manifest, space, events };
+    Ok(parts.into_core(durable.next_keyspace, last_seq, manifest_no + 1))
+}
+
+pub(in crate::lsm) fn lock<E: Env>(env: &E, dir: &Path, options: &Options) -> Result<<E::Disk as Disk>::DirLock> {
+    let disk = env.disk();
+    if options.create_if_missing {
+        disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
+    }
+    disk.lock_dir(dir).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
+        _ => Error::io("lock", dir, error),
+    })
+}
+
+/// The content of the MANIFEST.
+pub(in crate::lsm) struct ManifestContents {
+    pub(in crate::lsm) trees: BTreeMap<u32, ReplayedTree>,
+    pub(in crate::lsm) next_file: u64,
+    pub(in crate::lsm) next_keyspace: u32,
+    /// The last reading of the clock by which values expire.
+    pub(in crate::lsm) clock: Option<Reading>,
+    /// Ingests up to this commit are resolved; `None` if the MANIFEST has a version that does not record it.
+    pub(in crate::lsm) settled: Option<SeqNum>,
+    pub(in crate::lsm) position: CommitPosition,
+    /// The number of the MANIFEST and the end of its edits, if it was read as the one in force.
+    pub(in crate::lsm) file: Option<(u64, u64)>,
+}
+
+impl ManifestContents {
+    /// Builds it from the edits of MANIFEST `file_no`; `None` if a number is missing.
+    pub(in crate::lsm) fn of(edits: Edits, file_no: u64) -> Option<ManifestContents> {
+        let Edits { scalars, trees } = edits;
+        Some(ManifestContents {
+            next_file: scalars.next_file?.max(file_no + 1),
+            next_keyspace: scalars.next_keyspace.unwrap_or(DEFAULT_KEYSPACE + 1),
+            clock: Reading::of(scalars.clock, scalars.wall),
+            settled: scalars.settled,
+            position: CommitPosition { lsn: scalars.wal_lsn?, seq: scalars.last_seq? },
+            file: None,
+            trees,
+        })
+    }
+
+    /// Returns the number of tables in the cold directory.
+    pub(in crate::lsm) fn cold_tables(&self) -> usize {
+        let tables = self.trees.values().flat_map(|tree| tree.tables.values());
+        tables.filter(|(_, info)| info.is_cold).count()
+    }
+}
+
+/// The files in the directory, and in the cold one.
+pub(in crate::lsm) struct Found<'a> {
+    dir: &'a Path,
+    here: Listed,
+    /// `None` unless there is a cold directory, and it was requested.
+    cold: Option<(PathBuf, Listed)>,
+}
+
+/// The files in one directory.
+struct Listed {
+    kinds: Vec<FileType>,
+    /// The length of each table.
+    bytes: BTreeMap<u64, u64>,
+    /// Lengths of value files.
+    value_bytes: BTreeMap<u64, u64>,
+}
+
+/// Files that are already open.
+pub(in crate::lsm) struct Known<'a, E: Env> {
+    pub(in crate::lsm) table: &'a dyn Fn(u64) -> Option<Arc<Table<E>>>,
+    pub(in crate::lsm) values: &'a dyn Fn(u64) -> Option<Arc<ValueFile<E>>>,
+}
+
+impl<E: Env> Default for Known<'_, E> {
+    fn default() -> Self {
+        Known { table: &|_| None, values: &|_| None }
+    }
+}
+
+impl Listed {
+    fn new<E: Env>(env: &E, dir: &Path) -> Result<Listed> {
+        let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
+        let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).collect();
+        let kinds = files.iter().map(|entry| FileType::parse(&entry.name)).collect();
+        let table_bytes =
+            |entry: &&crate::env::DirEntry| FileType::parse(&entry.name).table().map(|number| (number, entry.bytes));
+        let value_bytes = |entry: &&crate::env::DirEntry| match FileType::parse(&entry.name) {
+            FileType::Values(number) => Some((number, entry.bytes)),
+            _ => None,
+        };
+        let value_bytes = files.iter().filter_map(value_bytes).collect();
+        Ok(Listed { kinds, bytes: files.iter().filter_map(table_bytes).collect(), value_bytes })
+    }
+}
+
+impl<'a> Found<'a> {
+    pub(in crate::lsm) fn list<E: Env>(env: &E, dir: &'a Path) -> Result<Found<'a>> {
+        Ok(Found { dir, here: Listed::new(env, dir)?, cold: None })
+    }
+
+    /// Lists the cold directory too.
+    pub(in crate::lsm) fn list_cold<E: Env>(&mut self, env: &E, dir: PathBuf) -> Result<()> {
+        let listed = Listed::new(env, &dir)?;
+        // Otherwise the new engine would treat these tables as orphans.
+        if let Some(number) = listed.bytes.keys().next().filter(|_| !self.here.kinds.contains(&FileType::Current)) {
+            return Err(self.without_current(&table_path(&dir, *number)));
+        }
+        self.cold = Some((dir, listed));
+        Ok(())
+    }
+
+    /// Returns the number after those of all files.
+    fn next_number(&self) -> u64 {
+        let cold = self.cold.iter().map(|(_, listed)| listed);
+        let kinds = cold.chain([&self.here]).flat_map(|listed| &listed.kinds);
+        kinds.filter_map(|kind| kind.number()).max().map_or(1, |number| number + 1)
+    }
+
+    /// Returns the path of a table, and its length if it exists.
+    fn table(&self, number: u64, is_cold: bool) -> (PathBuf, Option<u64>) {
+        let (dir, listed) = match &self.cold {
+            Some((dir, listed)) if is_cold => (&**dir, listed),
+            _ => (self.dir, &self.here),
+        };
+        (table_path(dir, number), listed.bytes.get(&number).copied())
+    }
+
+    pub(in crate::lsm) fn read_manifest<E: Env>(&self, env: &E, options: &Options) -> Result<ManifestContents> {
+        if self.here.kinds.contains(&FileType::Incomplete) {
+            let dir = self.dir.display();
+            return Err(Error::invalid_argument(format_args!(
+                "{dir} was being filled by a checkpoint or restore that did not finish (it holds {INCOMPLETE}): remove it and \
+                 do that again"
+            )));
+        }
+        if self.here.kinds.contains(&FileType::Repairing) {
+            let dir = self.dir.display();
+            return Err(Error::invalid_argument(format_args!(
+                "a repair of {dir} did not finish (it holds {REPAIRING}): run it again"
+            )));
+        }
+        if !self.here.kinds.contains(&FileType::Current) {
+            return self.create(options);
+        }
+        if options.error_if_exists {
+            let dir = self.dir.display();
+            return Err(Error::invalid_argument(format_args!("{dir} holds an engine and error_if_exists is set")));
+        }
+        let file_no = read_current(env, self.dir)?;
+        let (edits, end) = read_manifest(env, self.dir, file_no, options.encryption.as_ref())?;
+        let path = self.dir.join(crate::lsm::parts::file_names::manifest_name(file_no));
+        let corruption = |what: &str| Error::corruption(&path, 0, what);
+        let missing = || corruption("manifest without file number, sequence number or log position");
+        let contents = ManifestContents::of(Edits::replay(&edits).map_err(corruption)?, file_no).ok_or_else(missing)?;
+        Ok(ManifestContents { file: Some((file_no, end)), ..contents })
+    }
+
+    fn without_current(&self, table: &Path) -> Error {
+        let dir = self.dir.display();
+        let what = format_args!("{dir} has tables but no CURRENT that names their manifest; `aidb repair` makes one");
+        Error::corruption(table, 0, what)
+    }
+
+    fn create(&self, options: &Options) -> Result<ManifestContents> {
+        let dir = self.dir.display();
+        if let Some(number) = self.here.bytes.keys().next() {
+            return Err(self.without_current(&table_path(self.dir, *number)));
+        }
+        if options.cold.is_none() && self.here.kinds.contains(&FileType::Cold) {
+            return Err(Error::invalid_argument(format_args!(
+                "{dir} names a cold directory (in {COLD}) and holds no engine: give that as Options::cold, or begin in an empty directory"
+            )));
+        }
+        if !options.create_if_missing {
+            return Err(Error::invalid_argument(format_args!(
+                "{dir} holds no engine and create_if_missing is not set"
+            )));
+        }
+        let trees = BTreeMap::from([(DEFAULT_KEYSPACE, ReplayedTree::default())]);
+        let (next_keyspace, position) = (DEFAULT_KEYSPACE + 1, CommitPosition::default());
+        Ok(ManifestContents { trees, next_file: 1, next_keyspace, clock: None, settled: None, position, file: None })
+    }
+
+    /// Opens tables and value files of `tree`, except those already open in `known`.
+    pub(in crate::lsm) fn open_tree<E: Env>(
+        &self,
+        env: &E,
+        options: &Options,
+        cache: &BlockCache,
+        tree: &ReplayedTree,
+        known: &Known<'_, E>,
+    ) -> Result<Version<E>> {
+        let version = self.open_tables(env, options, cache, &tree.tables, known.table)?;
+        let mut files = Vec::new();
+        for info in tree.values.values() {
+            let path = value_path(self.dir, info.file_no);
+            let corruption = |what: std::fmt::Arguments<'_>| Err(Error::corruption(&path, 0, what));
+            match self.here.value_bytes.get(&info.file_no) {
+                None => return corruption(format_args!("the manifest names this file of values, and it is missing")),
+                Some(bytes) if *bytes != info.file_bytes => {
+                    return corruption(format_args!("it has {bytes} bytes, its manifest says {}", info.file_bytes));
+                }
+                Some(_) => {}
+            }
+            let file = match (known.values)(info.file_no) {
+                Some(file) => file,
+                None => {
+                    let keys = options.encryption.as_ref();
+                    Arc::new(ValueFile::open(env, &path, info.file_no, keys, cache.clone())?)
+                }
+            };
+            if file.info() != info {
+                return corruption(format_args!(
+                    "it holds {} values, its manifest says {}",
+                    file.info().records,
+                    info.records
+                ));
+            }
+            files.push(file);
+        }
+        let with_values = version.with_values(env, &files);
+        with_values.map_err(|(file_no, what)| Error::corruption(&value_path(self.dir, file_no), 0, what))
+    }
+
+    fn open_tables<E: Env>(
+        &self,
+        env: &E,
+        options: &Options,
+        cache: &BlockCache,
+        tables: &TableMap,
+        known: &dyn Fn(u64) -> Option<Arc<Table<E>>>,
+    ) -> Result<Version<E>> {
+        let deepest = tables.values().map(|(level, _)| *level + 1).max().unwrap_or(0);
+        let mut levels: Vec<Vec<Arc<Table<E>>>> = (0..deepest.max(options.levels_max)).map(|_| Vec::new()).collect();
+        for (number, (level, info)) in tables {
+            let (path, there) = self.table(*number, info.is_cold);
+            match there {
+                None => return Err(Error::corruption(&path, 0, "the manifest names this table, and it is missing")),
+                Some(bytes) if bytes != info.file_bytes => {
+                    let what = format_args!("the table has {bytes} bytes, its manifest says {}", info.file_bytes);
+                    return Err(Error::corruption(&path, bytes.min(info.file_bytes), what));
+                }
+                Some(_) => {}
+            }
+            let table = match known(*number) {
+                Some(table) => table,
+                None => {
+                    let keys = options.encryption.as_ref();
+                    Arc::new(Table::open_named(env, &path, info, keys, cache.clone())?)
+                }
+            };
+            if table.info() != info {
+                return Err(Error::corruption(&path, 0, "the table's properties are not those in its manifest"));
+            }
+            levels[*level].push(table);
+        }
+        let version = Version::sorted(env, levels);
+        match version.overlap(env) {
+            None => Ok(version),
+            Some((level, a, b)) => {
+                let what = format_args!("it overlaps with table {b} in level {level}");
+                Err(Error::corruption(&table_path(self.dir, a), 0, what))
+            }
+        }
+    }
+
+    /// Returns the tables, value files and MANIFESTs that the new MANIFEST does not name.
+    ///
+    /// A power loss may bring back a removed table of one directory after its number was given to a table of the other.
+    fn orphans(&self, live: &BTreeSet<(u64, bool)>, manifest_no: u64) -> Vec<PathBuf> {
+        let cold = self.cold.iter().map(|(dir, listed)| (&**dir, listed, true));
+        let all = cold.chain([(self.dir, &self.here, false)]);
+        let all = all.flat_map(|(dir, listed, is_cold)| listed.kinds.iter().map(move |kind| (dir, *kind, is_cold)));
+        let orphan = |(dir, kind, is_cold): (&Path, FileType, bool)| match kind {
+            FileType::Table(number) if !live.contains(&(number, is_cold)) => Some(table_path(dir, number)),
+            FileType::Values(number) if !live.contains(&(number, is_cold)) => Some(value_path(dir, number)),
+            FileType::Manifest(number) if number != manifest_no => {
+                Some(dir.join(crate::lsm::parts::file_names::manifest_name(number)))
+            }
+            FileType::ColdTemporary => Some(dir.join(COLD_TEMPORARY)),
+            _ => None,
+        };
+        all.filter_map(orphan).collect()
+    }
+
+    /// Removes the [`orphans`](Self::orphans). If a removal fails, the next open repeats it.
+    pub(in crate::lsm) fn remove_orphans<E: Env>(&self, env: &E, live: &BTreeSet<(u64, bool)>, manifest_no: u64) {
+        for path in self.orphans(live, manifest_no) {
+            env.reached("lsm.orphan_removed");
+            if let Err(error) = env.disk().remove(&path) {
+                tracing::warn!(path = %path.display(), %error, "cannot remove an orphan");
+            }
+        }
+    }
+}
+
+/// The data that the log adds to the tables.
+pub(in crate::lsm) struct Replayed {
+    trees: BTreeMap<u32, ReplayedMemtables>,
+    next_keyspace: u32,
+    /// The last reading of the clock by which values expire.
+    pub(in crate::lsm) clock: Option<Reading>,
+    pub(in crate::lsm) last_seq: SeqNum,
+    /// Frames before this position were already applied, or are in tables.
+    from: Lsn,
+    /// The last ingest that the replay has passed, whose tables the MANIFEST names.
+    pub(in crate::lsm) ingested: Option<SeqNum>,
+    /// The commit before it.
+    before_ingest: SeqNum,
+    /// Ingests up to this commit are resolved, if that is known.
+    settled: Option<SeqNum>,
+    /// The log continues after an unresolved ingest.
+    pub(in crate::lsm) lacks_ingest: bool,
+    /// Number of memtables that have become full.
+    pub(in crate::lsm) switches: usize,
+}
+
+/// The data that the log adds to one keyspace.
+#[derive(Default)]
+struct ReplayedMemtables {
+    /// Operations up to this one are in tables.
+    flushed: SeqNum,
+    /// The newest entry in the tables is not after this one; some tables were ingested.
+    newest: SeqNum,
+    /// The MANIFEST names a merge operator.
+    merges: bool,
+    full: VecDeque<Arc<ImmutableMemtable>>,
+    growing: Option<ActiveMemtable>,
+    /// Start of the last record.
+    last_record: Option<CommitPosition>,
+}
+
+/// Maximum number of dropped log segments that are kept for reuse.
+const SPARE_SEGMENTS_MAX: u64 = 16;
+
+fn replay_log<E: Env>(
+    env: &E,
+    dir: &Path,
+    options: &Options,
+    durable: &ManifestContents,
+) -> Result<(Log<E>, Replayed)> {
+    let wal_dir = dir.join(WAL_DIR);
+    let (segment_bytes, keys) = (options.wal_segment_bytes, options.encryption.clone());
+    // A flush drops a memtable's worth of segments at once, and new segments are needed soon.
+    let spare_segments = (options.memtable_bytes as u64 / segment_bytes).clamp(1, SPARE_SEGMENTS_MAX) as usize;
+    let buffer_bytes = env.limit("aof.buffer", LogOptions::default().buffer_bytes as u64) as usize;
+    let log_options = LogOptions {
+        segment_bytes,
+        spare_segments,
+        joined_bytes: JOINED_BYTES,
+        keys,
+        buffer_bytes,
+        ..LogOptions::default()
+    };
+    let mut replayed = Replayed::new(env, durable);
+    let (log, report) =
+        Log::open(env.clone(), &wal_dir, log_options, &mut |frame| replayed.apply(env, frame, options, &wal_dir))?;
+    check_range(&wal_dir, &report, durable.position.lsn)?;
+    replayed.check_complete(&wal_dir, report.end)?;
+    if replayed.last_seq > durable.position.seq {
+        env.reached("lsm.wal_replayed");
+    }
+    Ok((log, replayed))
+}
+
+/// Checks that the log holds all data that the tables lack.
+fn check_range(wal_dir: &Path, report: &RecoveryReport, wal_lsn: Lsn) -> Result<()> {
+    if report.first_lsn > wal_lsn {
+        let what = format_args!("the log begins at {}, the manifest needs it from {wal_lsn}", report.first_lsn);
+        return Err(Error::corruption(wal_dir, wal_lsn.0, what));
+    }
+    if report.end < wal_lsn {
+        let what = format_args!("the log ends at {}, the manifest needs it from {wal_lsn}", report.end);
+        return Err(Error::corruption(wal_dir, report.end.0, what));
+    }
+    Ok(())
+}
+
+impl Replayed {
+    /// Begins after the data in the tables of `durable`.
+    pub(in crate::lsm) fn new<E: Env>(env: &E, durable: &ManifestContents) -> Replayed {
+        let memtables = |tree: &ReplayedTree| {
+            let flushed = tree.flushed;
+            planted!(env, "keyspace_replayed_from_another" => let flushed = durable.trees[&DEFAULT_KEYSPACE].flushed);
+            ReplayedMemtables {
+                flushed,
+                newest: tree.tables.values().map(|(_, info)| info.seq_max).max().unwrap_or_default(),
+                merges: tree.merge_operator.is_some(),
+                ..ReplayedMemtables::default()
+            }
+        };
+        Replayed {
+            trees: durable.trees.iter().map(|(keyspace, tree)| (*keyspace, memtables(tree))).collect(),
+            next_keyspace: durable.next_keyspace,
+            clock: durable.clock,
+            last_seq: durable.position.seq,
+            from: durable.position.lsn,
+            ingested: None,
+            before_ingest: SeqNum(0),
+            settled: durable.settled,
+            lacks_ingest: false,
+            switches: 0,
+        }
+    }
+
+    /// Inserts the operations in a frame of the log that tables do not hold.
+    pub(in crate::lsm) fn apply<E: Env>(
+        &mut self,
+        env: &E,
+        frame: Frame<'_>,
+        options: &Options,
+        wal_dir: &Path,
+    ) -> Result<()> {
+        planted!(env, "wal_shared_frame_skipped" => if frame.lsn < self.from { return Ok(()) });
+        if frame.end <= self.from {
+            return Ok(());
+        }
+        for record in records_of(frame) {
+            let (frame, record) = record.map_err(|what| Error::corruption(wal_dir, frame.lsn.0, what))?;
+            if frame.lsn >= self.from {
+                self.apply_record(env, frame, record, options, wal_dir)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_record<E: Env>(
+        &mut self,
+        env: &E,
+        frame: Frame<'_>,
+        record: Record<'_>,
+        options: &Options,
+        wal_dir: &Path,
+    ) -> Result<()> {
+        let lsn = frame.lsn;
+        let corruption = |what: &str| Error::corruption(wal_dir, lsn.0, what);
+        if record.first.0 != self.last_seq.0 + 1 {
+            let what = format!("log record {} follows sequence number {}", record.first, self.last_seq);
+            return Err(corruption(&what));
+        }
+        // Only the last ingest may be incomplete, because the log continues only after an ingest was resolved.
+        self.lacks_ingest = self.is_unsettled();
+        if self.lacks_ingest {
+            return Err(corruption("the log goes on behind an ingest that the manifest does not know"));
+        }
+        let begin = CommitPosition { lsn, seq: self.last_seq };
+        for operation in record.operations() {
+            let operation = operation.map_err(corruption)?;
+            self.last_seq.0 += 1;
+            let Some(tree) = self.trees.get_mut(&operation.keyspace) else {
+                if operation.keyspace == NOWHERE {
+                    (self.ingested, self.before_ingest) = (Some(self.last_seq), begin.seq);
+                    continue;
+                }
+                if operation.keyspace < self.next_keyspace {
+                    continue;
+                }
+                return Err(corruption("log record of a keyspace that the manifest does not know"));
+            };
+            if operation.kind.is_merge() && !tree.merges {
+                return Err(corruption("log record of a merge, and the manifest names no operator for it"));
+            }
+            if matches!(operation.kind, ValueKind::PutTtl | ValueKind::TimedMerge) {
+                // The MANIFEST of earlier versions may lack the clock. It showed the same as the wall clock then.
+                self.clock.get_or_insert(Reading::begin(frame.ts));
+            }
+            planted!(env, "range_delete_not_replayed" => if operation.kind == ValueKind::RangeDelete { continue });
+            if self.last_seq > tree.flushed {
+                let full = tree.full.len();
+                let memtable = tree.memtable(env, begin, options);
+                memtable.entries.insert(operation.key, Tag::new(self.last_seq, operation.kind), operation.value);
+                self.switches += tree.full.len() - full;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if the log ends with an ingest whose outcome the MANIFEST does not have.
+    pub(in crate::lsm) fn is_unsettled(&self) -> bool {
+        self.settled.is_some() && self.ingested > self.settled
+    }
+
+    /// Returns the newest existing commit. An unresolved ingest at the log's end may still be added.
+    pub(in crate::lsm) fn seen(&self) -> SeqNum {
+        if self.is_unsettled() { self.before_ingest } else { self.last_seq }
+    }
+
+    /// Checks that the log, which ends at `end`, reaches as far as every keyspace's tables, which are written only from durable log
+    /// records. Otherwise a commit over several keyspaces could exist in part, and its sequence numbers would be reused.
+    pub(in crate::lsm) fn check_complete(&self, wal_dir: &Path, end: Lsn) -> Result<()> {
+        let flushed = self.trees.values().map(|tree| tree.flushed.max(tree.newest)).max().unwrap_or_default();
+        if flushed > self.last_seq {
+            let what =
+                format_args!("the log ends with sequence number {}, and tables hold up to {flushed}", self.last_seq);
+            return Err(Error::corruption(wal_dir, end.0, what));
+        }
+        Ok(())
+    }
+
+    /// Combines memtables and tables. Frames that are applied later go to the same memtables, until one of them is full.
+    pub(in crate::lsm) fn join<E: Env>(
+        &mut self,
+        env: &E,
+        durable: BTreeMap<u32, ReplayedTree>,
+        mut versions: BTreeMap<u32, Version<E>>,
+        options: &Options,
+    ) -> BTreeMap<u32, TreeState<E>> {
+        let join = |(keyspace, tree): (u32, ReplayedTree)| {
+            let version = versions.remove(&keyspace).expect("each tree's tables were opened");
+            let memtables = self.trees.get_mut(&keyspace).expect("each tree was replayed");
+            let empty = || ActiveMemtable::new(env, options.memtable, options.memtable_bytes);
+            let memtable = memtables.growing.get_or_insert_with(empty).clone();
+            let ReplayedTree { name, flushed, merge_operator, .. } = tree;
+            let found = FoundTree { version, flushed, merge_operator, memtable, immutables: memtables.full.clone() };
+            (keyspace, Tree::open(keyspace, name, options.clone(), found))
+        };
+        durable.into_iter().map(join).collect()
+    }
+}
+
+impl ReplayedMemtables {
+    /// Returns the memtable for a record that begins at `begin`. A new memtable starts only with a new record.
+    fn memtable<E: Env>(&mut self, env: &E, begin: CommitPosition, options: &Options) -> &ActiveMemtable {
+        let fits = |growing: &ActiveMemtable| {
+            growing.entries.bytes() < options.memtable_bytes || self.last_record == Some(begin)
+        };
+        if let Some(full) = self.growing.take_if(|growing| !fits(growing)) {
+            self.full.push_back(Arc::new(full.into_full(begin)));
+        }
+        self.last_record = Some(begin);
+        let growing =
+            self.growing.get_or_insert_with(|| ActiveMemtable::new(env, options.memtable, options.memtable_bytes));
+        growing.begin_at(begin);
+        growing
+    }
+}
+
+/// The data gathered while opening.
+struct Parts<'a, E: Env> {
+    env: E,
+    dir: &'a Path,
+    options: Options,
+    dir_locks: Vec<<E::Disk as Disk>::DirLock>,
+    cache: BlockCache,
+    trees: BTreeMap<u32, TreeState<E>>,
+    clock: Clock,
+    log: Log<E>,
+    unlogged: Option<Lsn>,
+    manifest: Manifest<E>,
+    space: SpaceMonitor<E>,
+    events: Events<E>,
+}
+
+impl<E: Env> Parts<'_, E> {
+    fn into_core(self, next_keyspace: u32, last_seq: SeqNum, next_file: u64) -> Core<E> {
+        let writing = self.trees.iter().map(|(keyspace, state)| (*keyspace, LeaderMemtable::new(state))).collect();
+        let recent = RecentCommits::new(last_seq, self.env.limit("lsm.recent", RECENT_BYTES_MAX));
+        let told = self.log.end();
+        // The edit that settles ingests replaces an inherited MANIFEST before the log goes on.
+        let (full, pace, is_settled) = (Vec::new(), WriteThrottle::default(), self.manifest.orphans().is_none());
+        let leader = Leader { trees: writing, full, last_seq, recent, pace, told, is_settled, contended_groups: 0 };
+        let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("it is always there").tree);
+        let mut index = TreeIndex::default();
+        self.trees.values().for_each(|of| index.add(of, &self.options));
+        let state = State {
+            trees: self.trees,
+            index,
+            next_keyspace,
+            busy: RunningCompactions::default(),
+            compacting: 0,
+            manual: false,
+            ingesting: false,
+            stopped: 0,
+            pending: BTreeSet::new(),
+            obsolete: Vec::new(),
+            obsolete_values: Vec::new(),
+            flush_error: None,
+            compaction_error: None,
+            poisoned: None,
+            log_grown: false,
+            threads: Vec::new(),
+        };
+        let locks = Arc::new(LockTable::new(&self.env));
+        let limiter = RateLimiter::new(&self.env, self.options.background_bytes_per_second);
+        Core {
+            forks: self.env.forks(),
+            env: self.env,
+            dir: PathBuf::from(self.dir),
+            options: self.options,
+            log: self.log,
+            unlogged: self.unlogged,
+            cache: self.cache,
+            chunks: Arc::default(),
+            counters: Counters::default(),
+            timings: Timings::new(),
+            events: self.events,
+            snapshots: SnapshotRegistry::new(),
+            locks,
+            checking: AtomicU64::new(0),
+            visible: AtomicU64::new(last_seq.0),
+            clock: self.clock,
+            next_file: AtomicU64::new(next_file),
+            space: self.space,
+            pressure: Pressure::default(),
+            scrub: Default::default(),
+            log_underway: Default::default(),
+            limiter,
+            closing: AtomicBool::new(false),
+            halted: AtomicBool::new(false),
+            is_dormant: AtomicBool::new(false),
+            identity: Arc::default(),
+            tree,
+            queue: Mutex::<E, _>::new(CommitQueue::default()),
+            leader: Mutex::<E, _>::new(leader),
+            pipeline: Pipeline::default(),
+            manifest: Mutex::<E, _>::new(self.manifest),
+            state: Mutex::<E, _>::new(state),
+            work: Condvar::<E>::default(),
+            log_work: Condvar::<E>::default(),
+            progress: Condvar::<E>::default(),
+            dir_locks: Mutex::<E, _>::new(self.dir_locks),
+        }
+    }
+}
+
+/// Returns the error for keyspaces without a log, where commits over several keyspaces could be recovered in part.
+pub(in crate::lsm) fn no_log_for_keyspaces() -> Error {
+    Error::invalid_argument("keyspaces beside the default one need the log, and Options::wal is off")
+}

@@ -1,0 +1,165 @@
+//! [`Separator`]: moves large values to files of values on their way to a table. Also moves values out of files with too much garbage.
+//!
+//! The thread that writes tables uses it, for a flush, compaction or ingest. Entries pass through [`Separator::place`] directly before they
+//! are added to the table. Merges, filters and expiry come before, and an unchanged value is not rewritten.
+
+use super::compaction::Read;
+use super::state::Core;
+use crate::base::key::{Tag, ValueKind};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::lsm::data::ttl::format::EXPIRY_BYTES;
+use crate::lsm::data::values::format::Reference;
+use crate::lsm::data::values::{Urgency, ValueFiles, reference_of};
+use crate::lsm::data::values::{ValueFile, ValueFileWriter};
+use crate::lsm::parts::file_names::value_path;
+use crate::lsm::parts::options::Options;
+use crate::planted;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Maximal size of a file of values, as a multiple of the table size. Keys and references are smaller than values, so one table refers to
+/// many values.
+const FILE_TABLES: u64 = 4;
+
+/// Writes the files of values that belong to the new tables.
+pub(in crate::lsm) struct Separator<'a, E: Env> {
+    core: &'a Core<E>,
+    options: Arc<Options>,
+    /// The files to which the entries refer.
+    sources: Arc<ValueFiles<E>>,
+    /// Files whose values must be moved.
+    collected: BTreeSet<u64>,
+    writer: Option<ValueFileWriter<E>>,
+    done: Vec<Arc<ValueFile<E>>>,
+    done_bytes: u64,
+    numbers: Vec<u64>,
+    /// The value to store in the table.
+    stored: Vec<u8>,
+    last: Option<Reference>,
+}
+
+impl<'a, E: Env> Separator<'a, E> {
+    /// Creates a separator for entries whose references lead to `sources`.
+    pub(in crate::lsm) fn new(
+        core: &'a Core<E>,
+        options: Arc<Options>,
+        sources: Arc<ValueFiles<E>>,
+    ) -> Separator<'a, E> {
+        let collected = sources.wanted(Urgency::Asked { key_id: core.key_id() });
+        let (writer, done, numbers, stored, last) = (None, Vec::new(), Vec::new(), Vec::new(), None);
+        Separator { core, options, sources, collected, writer, done, done_bytes: 0, numbers, stored, last }
+    }
+
+    /// Returns the entry in the form that the table stores.
+    ///
+    /// # Errors
+    /// A file of values cannot be written, or one whose values must be moved cannot be read.
+    #[inline]
+    pub(in crate::lsm) fn place<'b>(&'b mut self, entry: Read<'b>) -> Result<Read<'b>> {
+        let (key, tag, value) = entry;
+        let bytes_min = self.options.separated_value_bytes_min.unwrap_or(usize::MAX);
+        match tag.kind() {
+            ValueKind::Put if value.len() >= bytes_min => self.separate(key, tag, &[], value),
+            ValueKind::PutTtl if value.len() - EXPIRY_BYTES >= bytes_min => {
+                let (expiry, value) = value.split_at(EXPIRY_BYTES);
+                self.separate(key, tag, expiry, value)
+            }
+            kind if kind.is_ref() && !self.collected.is_empty() => self.collect(entry),
+            _ => Ok(entry),
+        }
+    }
+
+    /// Moves the value if its file has too much garbage.
+    #[cold]
+    fn collect<'b>(&'b mut self, entry: Read<'b>) -> Result<Read<'b>> {
+        let (key, tag, stored) = entry;
+        let (expiry, reference) = self.sources.split(tag, stored)?;
+        if !self.collected.contains(&reference.file_no) {
+            return Ok(entry);
+        }
+        self.core.env.reached("lsm.value_collected");
+        let value = self.sources.get(key, reference, false)?;
+        let tag = Tag::new(tag.seq(), if expiry.is_empty() { ValueKind::Put } else { ValueKind::PutTtl });
+        if self.options.separated_value_bytes_min.is_some_and(|bytes_min| value.len() >= bytes_min) {
+            return self.separate(key, tag, expiry, &value);
+        }
+        self.stored.clear();
+        self.stored.extend_from_slice(expiry);
+        self.stored.extend_from_slice(&value);
+        Ok((key, tag, &self.stored))
+    }
+
+    #[cold]
+    fn separate<'b>(&'b mut self, key: &'b [u8], tag: Tag, expiry: &[u8], value: &[u8]) -> Result<Read<'b>> {
+        let file_bytes_max = self.options.table_bytes.saturating_mul(FILE_TABLES);
+        if self.writer.as_ref().is_some_and(|writer| writer.bytes() >= file_bytes_max) {
+            self.finish()?;
+        }
+        let reference = self.writer()?.add(key, value)?;
+        planted!(self.core.env, "value_of_another_key" => let reference = {
+            self.last.replace(reference).filter(|last| last.file_no == reference.file_no).unwrap_or(reference)
+        });
+        self.stored.clear();
+        self.stored.extend_from_slice(expiry);
+        reference.encode(&mut self.stored);
+        let kind = if expiry.is_empty() { ValueKind::PutRef } else { ValueKind::PutTtlRef };
+        let tag = Tag::new(tag.seq(), kind);
+        assert_eq!(reference_of(tag, &self.stored), Ok(reference), "a reference reads as it was written");
+        Ok((key, tag, &self.stored))
+    }
+
+    fn writer(&mut self) -> Result<&mut ValueFileWriter<E>> {
+        if self.writer.is_none() {
+            let core = self.core;
+            let number = core.new_file_number();
+            self.numbers.push(number);
+            let path = value_path(&core.dir, number);
+            let (compression, keys) = (self.options.compression, core.options.encryption.as_ref());
+            self.writer = Some(ValueFileWriter::create(&core.env, &path, number, compression, keys)?);
+        }
+        Ok(self.writer.as_mut().expect("created above"))
+    }
+
+    /// Finishes the current file. Its contents are then durable, and its name is durable once the directory is synced.
+    ///
+    /// # Errors
+    /// The file could not be written or synced.
+    pub(in crate::lsm) fn finish(&mut self) -> Result<()> {
+        let Some(writer) = self.writer.take() else { return Ok(()) };
+        let written = writer.finish()?;
+        let core = self.core;
+        let path = value_path(&core.dir, written.file_no);
+        let keys = core.options.encryption.as_ref();
+        let file = ValueFile::open(&core.env, &path, written.file_no, keys, core.cache.clone())?;
+        if *file.info() != written {
+            return Err(Error::corruption(&path, 0, "a file of values does not read as it was written"));
+        }
+        core.env.reached("lsm.value_separated");
+        self.done_bytes += written.file_bytes;
+        self.done.push(Arc::new(file));
+        Ok(())
+    }
+
+    /// Returns the written files, which are all finished.
+    pub(in crate::lsm) fn into_files(self) -> Vec<Arc<ValueFile<E>>> {
+        assert!(self.writer.is_none(), "a file of values was not finished");
+        self.done
+    }
+
+    /// Returns the number of bytes written to files of values so far.
+    #[inline]
+    pub(in crate::lsm) fn bytes(&self) -> u64 {
+        self.done_bytes + self.writer.as_ref().map_or(0, ValueFileWriter::bytes)
+    }
+
+    /// Returns the numbers of all files that were created.
+    pub(in crate::lsm) fn numbers(&self) -> &[u64] {
+        &self.numbers
+    }
+
+    /// Closes all files, and returns the numbers of those to remove.
+    pub(in crate::lsm) fn abandon(self) -> Vec<u64> {
+        self.numbers
+    }
+}

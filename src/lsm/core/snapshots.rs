@@ -1,0 +1,182 @@
+//! [`SnapshotRegistry`]: the sequence numbers at which snapshots read.
+//!
+//! For each sequence number in use, the registry has a counter that its snapshots share. Dropping a snapshot
+//! only decrements the counter, so it never blocks. The next reader of the registry removes unused entries.
+//!
+//! - A registered sequence number was visible at its registration, and the registry is read under the same lock. So entries dropped by a
+//!   compaction are invisible to the snapshots it knew, and to all later ones.
+//! - A snapshot returns the same value for a key for as long as it lives. A compaction filter removes or changes only entries that no
+//!   snapshot saw when the compaction began. A snapshot taken during the compaction keeps the memtables and tables from before.
+
+use crate::base::key::SeqNum;
+use crate::env::{Env, Mutex};
+use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::version::SuperVersion;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// The snapshots of an engine.
+pub(in crate::lsm) struct SnapshotRegistry<E: Env>(Mutex<E, Registered<E>>);
+
+struct Registered<E: Env> {
+    /// By sequence number, and by the number of filtered compactions at the registration.
+    held: BTreeMap<(SeqNum, u64), Arc<Held<E>>>,
+    filtered: u64,
+}
+
+/// The state shared by the snapshots of one sequence number.
+pub(in crate::lsm) struct Held<E: Env> {
+    /// The time that the first of them uses to decide about expiry.
+    time: u64,
+    holders: AtomicU64,
+    /// Super-versions from before a filter removed entries that these snapshots see.
+    kept: Mutex<E, Vec<Kept<E>>>,
+    has_kept: AtomicBool,
+}
+
+/// The number of a keyspace, and its earlier super-version.
+type Kept<E> = (u32, Arc<SuperVersion<E>>);
+
+impl<E: Env> Held<E> {
+    fn new(time: u64) -> Arc<Held<E>> {
+        let (holders, has_kept) = (AtomicU64::new(0), AtomicBool::new(false));
+        Arc::new(Held { time, holders, kept: Mutex::<E, _>::new(Vec::new()), has_kept })
+    }
+
+    /// Counts one more snapshot.
+    pub(in crate::lsm) fn hold(&self) {
+        self.holders.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts one snapshot less.
+    pub(in crate::lsm) fn release(&self) {
+        self.holders.fetch_sub(1, Ordering::Release);
+    }
+
+    fn is_held(&self) -> bool {
+        self.holders.load(Ordering::Acquire) > 0
+    }
+
+    /// Keeps `before` for reads, unless there is an earlier super-version of that keyspace.
+    fn keep(&self, keyspace: u32, before: &Arc<SuperVersion<E>>) {
+        let mut kept = self.kept.lock();
+        if kept.iter().all(|(of, _)| *of != keyspace) {
+            kept.push((keyspace, Arc::clone(before)));
+            self.has_kept.store(true, Ordering::Release);
+        }
+    }
+
+    /// Returns the super-version for reads of `tree`.
+    pub(in crate::lsm) fn current(&self, tree: &Tree<E>) -> Arc<SuperVersion<E>> {
+        // Read the current one first: an earlier one is kept before the new one becomes visible.
+        let current = tree.current();
+        if !self.has_kept.load(Ordering::Acquire) {
+            return current;
+        }
+        let kept = self.kept.lock();
+        kept.iter().find(|(of, _)| *of == tree.id).map_or(current, |(_, before)| Arc::clone(before))
+    }
+}
+
+impl<E: Env> SnapshotRegistry<E> {
+    pub(in crate::lsm) fn new() -> SnapshotRegistry<E> {
+        SnapshotRegistry(Mutex::<E, _>::new(Registered { held: BTreeMap::new(), filtered: 0 }))
+    }
+
+    /// Registers the result of `now` and counts one snapshot of it.
+    pub(in crate::lsm) fn register(&self, now: impl FnOnce() -> ReadPoint) -> (ReadPoint, Arc<Held<E>>) {
+        let mut registered = self.0.lock();
+        let at = now();
+        let key = (at.seq, registered.filtered);
+        let held = registered.held.entry(key).or_insert_with(|| Held::new(at.time));
+        held.hold();
+        (at, Arc::clone(held))
+    }
+
+    /// Returns the sequence numbers in use, oldest first, each with the earliest time that one of its readers uses. The last item is the
+    /// result of `now`, a lower bound for every later reader.
+    pub(in crate::lsm) fn readers(&self, now: impl FnOnce() -> ReadPoint) -> Vec<ReadPoint> {
+        let mut registered = self.0.lock();
+        registered.held.retain(|_, held| held.is_held());
+        let held = registered.held.iter().map(|((seq, _), held)| ReadPoint { seq: *seq, time: held.time });
+        let mut readers: Vec<ReadPoint> = held.collect();
+        // The first entry of a sequence number has the earliest time.
+        readers.dedup_by_key(|at| at.seq);
+        let now = now();
+        if readers.last().is_none_or(|last| last.seq != now.seq) {
+            readers.push(now);
+        }
+        readers
+    }
+
+    /// Returns the point that every current and later reader has reached.
+    pub(in crate::lsm) fn oldest(&self, now: impl FnOnce() -> ReadPoint) -> ReadPoint {
+        let readers = self.readers(now);
+        let time = readers.iter().map(|at| at.time).min().expect("there is a reader to come");
+        ReadPoint { seq: readers[0].seq, time }
+    }
+
+    /// Returns the newest sequence number in use, or 0 if there is none.
+    pub(in crate::lsm) fn newest(&self) -> SeqNum {
+        let registered = self.0.lock();
+        let newest = registered.held.iter().rev().find(|(_, held)| held.is_held());
+        newest.map_or(SeqNum(0), |((seq, _), _)| *seq)
+    }
+
+    /// Runs `publish`, after which readers of `keyspace` see less than in `before`, because a filter removed entries newer than `after`.
+    /// Snapshots that see these entries continue to read `before`. No snapshot can be taken in between. Returns true if there are such
+    /// snapshots.
+    pub(in crate::lsm) fn filtered(
+        &self,
+        after: SeqNum,
+        keyspace: u32,
+        before: &Arc<SuperVersion<E>>,
+        publish: impl FnOnce(),
+    ) -> bool {
+        let mut registered = self.0.lock();
+        registered.filtered += 1;
+        let newer = registered.held.range((SeqNum(after.0 + 1), 0)..).filter(|(_, held)| held.is_held());
+        let mut has_kept = false;
+        for (_, held) in newer {
+            held.keep(keyspace, before);
+            has_kept = true;
+        }
+        publish();
+        has_kept
+    }
+
+    /// Removes entries without snapshots.
+    pub(in crate::lsm) fn forget(&self) {
+        self.0.lock().held.retain(|_, held| held.is_held());
+    }
+
+    /// Returns the number of live snapshots.
+    pub(in crate::lsm) fn len(&self) -> u64 {
+        self.0.lock().held.values().map(|held| held.holders.load(Ordering::Relaxed)).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+
+    #[test]
+    fn readers_are_the_held_numbers_and_the_visible_one() {
+        let registry = SnapshotRegistry::<StdEnv>::new();
+        let at = |seq, time| ReadPoint { seq: SeqNum(seq), time };
+        let (_, five) = registry.register(|| at(5, 50));
+        let (again_at, again) = registry.register(|| at(5, 55));
+        let (_, seven) = registry.register(|| at(7, 70));
+        assert_eq!(again_at, at(5, 55));
+        assert_eq!(registry.readers(|| at(9, 90)), [at(5, 50), at(7, 70), at(9, 90)]);
+        five.holders.fetch_sub(1, Ordering::Release);
+        assert_eq!(registry.readers(|| at(7, 90)), [at(5, 50), at(7, 70)]);
+        again.holders.fetch_sub(1, Ordering::Release);
+        seven.holders.fetch_sub(1, Ordering::Release);
+        assert_eq!(registry.readers(|| at(9, 90)), [at(9, 90)]);
+        assert_eq!(registry.len(), 0);
+    }
+}

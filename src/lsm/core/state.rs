@@ -1,0 +1,651 @@
+//! [`Core`]: the state shared by the handles, the commit leader and the background threads of one engine.
+//!
+//! - Lock order: commit queue, leader, manifest, state, snapshots, super-version. No I/O happens under the state or super-version lock.
+//! - The set of tables changes only through [`Core::install`]: first in the MANIFEST, durably, then in memory.
+//! - Rule 1: a failed write or sync of the log, the MANIFEST or the directory poisons the engine. Reads continue, and all writes are
+//!   refused. If the log or MANIFEST only refuses an operation, for lack of space or of a file descriptor, the engine is not poisoned.
+//! - A table's file is removed once no reader holds a version with it; its number is not reused.
+
+use super::commit::{CommitQueue, Leader};
+use super::compaction::{RateLimiter, RunningCompactions};
+use super::disk_full::SpaceMonitor;
+use super::isolation::locks::LockTable;
+use super::pipeline::Pipeline;
+use super::scrub::Scrub;
+use super::snapshots::SnapshotRegistry;
+use super::tree_index::TreeIndex;
+use crate::base::key::SeqNum;
+use crate::base::{Error, Result, report_panic};
+use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, Underway};
+use crate::log::{Log, Lsn};
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::manifest::Manifest;
+use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
+use crate::lsm::data::memtable::ChunkPool;
+use crate::lsm::data::table::{Table, TableInfo};
+use crate::lsm::data::ttl::{Clock, ReadPoint};
+use crate::lsm::data::values::ValueFile;
+use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::events::{Event, Events};
+use crate::lsm::parts::file_names::{table_path, value_path};
+use crate::lsm::parts::options::Options;
+use crate::lsm::parts::timings::Timings;
+use crate::lsm::versions::tree::{CommitPosition, ImmutableMemtable, Tree, TreeState};
+use crate::planted;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+/// The shared state of one engine.
+pub(in crate::lsm) struct Core<E: Env> {
+    pub(in crate::lsm) env: E,
+    /// Fork count of the process that opened it.
+    pub(in crate::lsm) forks: u64,
+    pub(in crate::lsm) dir: PathBuf,
+    pub(in crate::lsm) options: Options,
+    pub(in crate::lsm) log: Log<E>,
+    /// Without a log: the position after which the log is empty. `None` with a log.
+    pub(super) unlogged: Option<Lsn>,
+    pub(in crate::lsm) cache: BlockCache,
+    pub(in crate::lsm) chunks: Arc<ChunkPool>,
+    pub(in crate::lsm) counters: Counters,
+    pub(in crate::lsm) timings: Timings<E>,
+    pub(in crate::lsm) events: Events<E>,
+    pub(in crate::lsm) snapshots: SnapshotRegistry<E>,
+    pub(in crate::lsm) locks: Arc<LockTable<E>>,
+    /// Number of transactions between the start of their validation and their commit.
+    pub(in crate::lsm) checking: AtomicU64,
+    /// The newest sequence number whose whole group is in the memtable.
+    pub(in crate::lsm) visible: AtomicU64,
+    pub(in crate::lsm) clock: Clock,
+    pub(in crate::lsm) next_file: AtomicU64,
+    pub(in crate::lsm) pressure: Pressure,
+    pub(in crate::lsm) space: SpaceMonitor<E>,
+    pub(in crate::lsm) limiter: RateLimiter<E>,
+    pub(in crate::lsm) scrub: Scrub<E>,
+    /// The present work of the log's thread.
+    pub(in crate::lsm) log_underway: Underway,
+    /// Set first by close.
+    pub(in crate::lsm) closing: AtomicBool,
+    /// Set once `State::poisoned` is.
+    pub(in crate::lsm) halted: AtomicBool,
+    /// The flush thread sleeps, or is about to, until it is [stirred](Self::stir). Changed under the state lock.
+    pub(super) is_dormant: AtomicBool,
+    /// Distinguishes handles of this engine from those of another.
+    pub(in crate::lsm) identity: Arc<()>,
+    /// The default keyspace.
+    pub(in crate::lsm) tree: Arc<Tree<E>>,
+    pub(in crate::lsm) queue: Mutex<E, CommitQueue<E>>,
+    pub(in crate::lsm) leader: Mutex<E, Leader<E>>,
+    pub(in crate::lsm) pipeline: Pipeline<E>,
+    pub(in crate::lsm) manifest: Mutex<E, Manifest<E>>,
+    pub(in crate::lsm) state: Mutex<E, State<E>>,
+    /// There may be work for a thread that flushes or compacts.
+    pub(in crate::lsm) work: Condvar<E>,
+    /// There may be work for the log's thread.
+    pub(super) log_work: Condvar<E>,
+    /// A flush or compaction has ended, successfully or not.
+    pub(in crate::lsm) progress: Condvar<E>,
+    /// The locks of its directories, until it is closed.
+    pub(in crate::lsm) dir_locks: Mutex<E, Vec<<E::Disk as Disk>::DirLock>>,
+}
+
+/// The state protected by the state lock.
+pub(in crate::lsm) struct State<E: Env> {
+    pub(in crate::lsm) trees: BTreeMap<u32, TreeState<E>>,
+    pub(in crate::lsm) index: TreeIndex,
+    /// The next unused keyspace number.
+    pub(in crate::lsm) next_keyspace: u32,
+    /// The inputs and outputs of running compactions.
+    pub(in crate::lsm) busy: RunningCompactions<E>,
+    /// Number of running compactions.
+    pub(in crate::lsm) compacting: usize,
+    /// A forced compaction prevents others.
+    pub(in crate::lsm) manual: bool,
+    /// An ingest prevents compactions, except those that a stopped writer waits for.
+    pub(in crate::lsm) ingesting: bool,
+    /// Number of writers that are stopped.
+    pub(in crate::lsm) stopped: usize,
+    /// Numbers of tables and value files that are not yet in a version, or whose removal failed.
+    pub(in crate::lsm) pending: BTreeSet<u64>,
+    /// Tables that are not in any current version.
+    pub(in crate::lsm) obsolete: Vec<Arc<Table<E>>>,
+    /// Value files that no current version refers to.
+    pub(in crate::lsm) obsolete_values: Vec<Arc<ValueFile<E>>>,
+    /// The error of the last flush, until one succeeds.
+    pub(in crate::lsm) flush_error: Option<Error>,
+    /// The error of the last compaction, until one succeeds.
+    pub(in crate::lsm) compaction_error: Option<Error>,
+    pub(in crate::lsm) poisoned: Option<Error>,
+    /// The log has grown since its thread last checked it.
+    pub(super) log_grown: bool,
+    pub(in crate::lsm) threads: Vec<E::Join>,
+}
+
+/// Values that the commit leader reads, without a lock, to slow down writes.
+#[derive(Debug, Default)]
+pub(in crate::lsm) struct Pressure {
+    /// Rate limit for writes in bytes per second; 0 means no limit.
+    pub(super) bytes_per_second: AtomicU64,
+    /// The active memtable is the last one that is allowed before writes stop.
+    pub(super) last_memtable: AtomicBool,
+    /// Number of writers that are stopped, as in `State::stopped`.
+    pub(in crate::lsm) stopped: AtomicUsize,
+}
+
+/// The error for user code that would wait for the flush or compaction that has called it.
+const WAITS_FOR_ITSELF: &str = "a compaction filter or merge operator, called by a flush or compaction, writes to, flushes, compacts or \
+     closes the same engine, which might wait for that very flush or compaction: hand it to another thread";
+
+/// Fastest and slowest rate limit for writes.
+const SLOW_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
+const SLOW_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// A flush looks at about this many trees on average to find the position from which the log is needed, while others wait.
+const TREES_PER_FLUSH: u64 = 256;
+
+/// Returns the rate limit for writes; `fraction` is 0 where slowing down begins and 1 where writes stop.
+pub(super) fn slow_rate(fraction: f64) -> u64 {
+    if fraction <= 0.0 {
+        return 0;
+    }
+    let left = (1.0 - fraction).clamp(0.0, 1.0);
+    ((SLOW_BYTES_PER_SECOND_MAX as f64 * left * left) as u64).max(SLOW_BYTES_PER_SECOND_MIN)
+}
+
+/// Returns an edit for each tree that creates it from nothing.
+pub(in crate::lsm) fn whole<E: Env>(trees: &BTreeMap<u32, TreeState<E>>) -> Vec<TreeEdit> {
+    let edit = |state: &TreeState<E>| TreeEdit {
+        keyspace: state.tree.id,
+        created: (state.tree.id != DEFAULT_KEYSPACE).then(|| state.tree.name.clone()),
+        flushed: Some(state.flushed),
+        merge_operator: state.tree.merged_by().map(|name| name.to_string()),
+        added: state.version.infos(),
+        values: state.version.values().infos(),
+        ..TreeEdit::default()
+    };
+    trees.values().map(edit).collect()
+}
+
+/// A change of one tree's tables.
+pub(in crate::lsm) struct Change<E: Env> {
+    pub(in crate::lsm) tree: Arc<Tree<E>>,
+    /// Level and file number.
+    pub(in crate::lsm) removed: Vec<(usize, u64)>,
+    pub(in crate::lsm) added: Vec<(usize, Arc<Table<E>>)>,
+    /// New value files; the new tables refer to all of them.
+    pub(in crate::lsm) values: Vec<Arc<ValueFile<E>>>,
+    /// The memtables that one of the new tables contains, oldest first.
+    pub(in crate::lsm) flushed: Vec<Arc<ImmutableMemtable>>,
+    /// A filter removed or changed some entries newer than this.
+    pub(in crate::lsm) filtered_after: Option<SeqNum>,
+    /// The last sequence number of the ingest that added the new tables.
+    pub(in crate::lsm) ingested: Option<SeqNum>,
+}
+
+impl<E: Env> Change<E> {
+    /// Returns the numbers of new files, without tables that were only moved.
+    fn new_numbers(&self) -> Vec<u64> {
+        let moved = |number: &u64| self.removed.iter().any(|(_, removed)| removed == number);
+        let numbers = self.added.iter().map(|(_, table)| table.info().file_no);
+        let values = self.values.iter().map(|file| file.info().file_no);
+        numbers.filter(|number| !moved(number)).chain(values).collect()
+    }
+
+    /// Returns the edit for the MANIFEST.
+    fn edit(&self) -> TreeEdit {
+        TreeEdit {
+            keyspace: self.tree.id,
+            flushed: self.flushed.last().map(|full| full.end.seq),
+            removed: self.removed.clone(),
+            added: self.added.iter().map(|(level, table)| (*level, table.info().clone())).collect(),
+            values: self.values.iter().map(|file| *file.info()).collect(),
+            ..TreeEdit::default()
+        }
+    }
+}
+
+impl<E: Env> Core<E> {
+    /// Returns the newest sequence number that readers see.
+    pub(in crate::lsm) fn visible(&self) -> SeqNum {
+        SeqNum(self.visible.load(Ordering::Acquire))
+    }
+
+    /// Returns the read point of a reader that begins now.
+    pub(in crate::lsm) fn at(&self) -> ReadPoint {
+        let seq = self.visible();
+        ReadPoint { seq, time: self.clock.now(&self.env) }
+    }
+
+    /// Returns the read points of all present and future readers, oldest first, as a flush or compaction has to assume them.
+    pub(in crate::lsm) fn readers(&self) -> Vec<ReadPoint> {
+        let (readers, leap) = (self.snapshots.readers(|| self.at()), self.clock.leap());
+        readers.into_iter().map(|at| ReadPoint { time: at.time.saturating_sub(leap), ..at }).collect()
+    }
+
+    /// Returns the read point that all of these [`readers`](Self::readers) have reached.
+    pub(in crate::lsm) fn oldest_reader(&self) -> ReadPoint {
+        let oldest = self.snapshots.oldest(|| self.at());
+        ReadPoint { time: oldest.time.saturating_sub(self.clock.leap()), ..oldest }
+    }
+
+    /// Fails if this process is a fork of the one that opened the engine, because the engine's threads do not run here.
+    pub(in crate::lsm) fn check_process(&self) -> Result<()> {
+        if self.forks == self.env.forks() {
+            return Ok(());
+        }
+        self.leave_to_parent();
+        Err(Error::forked(&self.dir))
+    }
+
+    /// Called in a forked process. Releases the files that would prevent another open there after the parent has ended. A lock that was
+    /// held at the fork stays locked here.
+    #[cold]
+    pub(in crate::lsm) fn leave_to_parent(&self) {
+        if let Some(mut locks) = self.dir_locks.try_lock() {
+            locks.clear();
+        }
+    }
+
+    /// Fails if the engine was closed, or in a forked process.
+    pub(in crate::lsm) fn check_open(&self) -> Result<()> {
+        self.check_process()?;
+        if self.closing.load(Ordering::Relaxed) { Err(Error::closed()) } else { Ok(()) }
+    }
+
+    /// Fails if writes are refused.
+    pub(in crate::lsm) fn check_running(&self) -> Result<()> {
+        self.check_open()?;
+        if self.halted.load(Ordering::Acquire) {
+            let state = self.state.lock();
+            return Err(state.poisoned.clone().expect("set before the engine was halted"));
+        }
+        Ok(())
+    }
+
+    /// Poisons the engine: every later write fails because of `cause`.
+    pub(super) fn poison(&self, cause: &Error) {
+        let mut state = self.state.lock();
+        if state.poisoned.is_none() {
+            self.env.reached("lsm.poisoned");
+            let error = Error::poisoned(cause);
+            self.events.tell(|| Event::Poisoned { error: error.clone() });
+            state.poisoned = Some(error);
+            self.halted.store(true, Ordering::Release);
+        }
+        self.wake_all();
+    }
+
+    /// Poisons the engine because `who`, a thread that others rely on, has panicked with `message`. Its change may be incomplete.
+    pub(super) fn poison_after_panic(&self, who: &str, message: &str) {
+        self.poison(&Error::panicked(who, message));
+    }
+
+    /// Runs `body`, a flush or compaction that errors call `who`. User code called by it cannot wait for it; see
+    /// [`check_caller`](Self::check_caller).
+    pub(super) fn run_job<T>(&self, who: &str, body: impl FnOnce() -> T) -> T {
+        let before = self.env.mark_thread(self.mark());
+        let died = |panic: &str| {
+            self.env.mark_thread(before);
+            self.poison_after_panic(who, panic);
+        };
+        let done = report_panic(body, died);
+        self.env.mark_thread(before);
+        done
+    }
+
+    /// Fails if the caller is a compaction filter or merge operator on a thread that flushes or compacts. Any write may wait for such work,
+    /// and the thread would wait for itself.
+    #[inline]
+    pub(in crate::lsm) fn check_caller(&self) -> Result<()> {
+        if self.env.thread_mark() == self.mark() { Err(Error::invalid_argument(WAITS_FOR_ITSELF)) } else { Ok(()) }
+    }
+
+    /// Returns the mark of threads that work for this engine.
+    fn mark(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
+    /// Wakes all threads and all their waiters after a final change of state.
+    pub(in crate::lsm) fn wake_all(&self) {
+        self.work.notify_all();
+        self.log_work.notify_all();
+        self.scrub.wake();
+        self.progress.notify_all();
+    }
+
+    /// Returns `result`, which comes from the log. A failure poisons the engine, unless the log itself continues.
+    pub(in crate::lsm) fn check_log_result<T>(&self, result: Result<T>) -> Result<T> {
+        self.space.note(&result);
+        match &result {
+            Err(_) if self.log.poisoned().is_none() => {
+                self.env.reached("lsm.write_refused");
+                result
+            }
+            _ => self.or_poison(result),
+        }
+    }
+
+    /// Returns `result`; a failure poisons the engine.
+    fn or_poison<T>(&self, result: Result<T>) -> Result<T> {
+        result.inspect_err(|error| self.poison(error))
+    }
+
+    /// Publishes the memtables and tables of keyspace `id` to readers, and updates the limits for writers.
+    pub(in crate::lsm) fn publish(&self, state: &mut State<E>, id: u32) {
+        let State { trees, index, .. } = state;
+        if let Some(tree) = trees.get(&id) {
+            tree.publish();
+            index.replaced.insert(id);
+        }
+        index.update(id, trees.get(&id), &self.options);
+        let pressure = if self.cache.damage().awaits_copy() { 0.0 } else { index.pressure() };
+        self.pressure.bytes_per_second.store(slow_rate(pressure), Ordering::Relaxed);
+        self.pressure.last_memtable.store(!index.crowded.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Returns an unused file number, and protects its file from removal as an orphan.
+    pub(in crate::lsm) fn new_file_number(&self) -> u64 {
+        let mut state = self.state.lock();
+        let number = self.next_file.fetch_add(1, Ordering::Relaxed);
+        state.pending.insert(number);
+        number
+    }
+
+    /// Opens the table of `written`, which was just written.
+    pub(in crate::lsm) fn open_table(&self, written: &TableInfo) -> Result<Table<E>> {
+        let path = table_path(self.table_dir(written.is_cold), written.file_no);
+        Table::open_named(&self.env, &path, written, self.options.encryption.as_ref(), self.cache.clone())
+    }
+
+    /// Releases numbers whose files are gone.
+    fn release_numbers(&self, numbers: &[u64]) {
+        let mut state = self.state.lock();
+        numbers.iter().for_each(|number| _ = state.pending.remove(number));
+    }
+
+    /// Removes tables and value files that were never in a version. If a removal fails, the next open repeats it.
+    pub(in crate::lsm) fn remove_unused_files(&self, numbers: &[u64]) {
+        self.remove_files(numbers);
+    }
+
+    /// Removes files and returns the removed ones.
+    fn remove_files(&self, numbers: &[u64]) -> Vec<u64> {
+        let removed: Vec<u64> = numbers.iter().copied().filter(|number| self.remove_file(*number)).collect();
+        self.release_numbers(&removed);
+        removed
+    }
+
+    /// Removes table or value file `number`, from the directory that has it. Returns false if the file may still exist.
+    fn remove_file(&self, number: u64) -> bool {
+        let cold = self.options.cold.as_ref().map(|cold| table_path(&cold.dir, number));
+        let paths = [table_path(&self.dir, number), value_path(&self.dir, number)].into_iter().chain(cold);
+        paths.fold(true, |gone, path| match self.env.disk().remove(&path) {
+            Ok(()) => {
+                self.counters.files_deleted.add(1);
+                gone
+            }
+            Err(error) => gone && error.kind() == io::ErrorKind::NotFound,
+        })
+    }
+
+    /// Returns the directory for cold tables, or for the others.
+    pub(super) fn table_dir(&self, is_cold: bool) -> &Path {
+        let cold = self.options.cold.as_ref().filter(|_| is_cold);
+        assert!(cold.is_some() == is_cold, "a cold table, and no cold directory");
+        cold.map_or(&self.dir, |cold| &cold.dir)
+    }
+
+    /// Makes a change of a tree's tables durable, then visible. `finish` makes further changes of the state at the same time.
+    ///
+    /// Returns false if the keyspace was dropped meanwhile: nothing has changed, and the new tables are removed.
+    ///
+    /// # Errors
+    /// The MANIFEST could not be written. If space was lacking, nothing has changed, and the new tables are removed. Otherwise the engine
+    /// is poisoned, and it is unknown until the next open whether the change applies.
+    pub(in crate::lsm) fn install(&self, change: Change<E>, finish: impl FnOnce(&mut State<E>)) -> Result<bool> {
+        let mut manifest = self.manifest.lock();
+        let new = change.new_numbers();
+        let running = self.check_running();
+        if running.is_err() || change.tree.is_dropped() {
+            // No edit names the new tables, so remove their files.
+            drop(manifest);
+            drop(change);
+            self.remove_unused_files(&new);
+            return running.map(|()| false);
+        }
+        let position = self.log_needed_after(&change, manifest.position());
+        planted!(self.env, "value_file_removed_early" => self.remove_values_early(&change));
+        let (clock, wall) = self.clock.to_record(&self.env);
+        let edit = VersionEdit {
+            next_file: Some(self.next_file.load(Ordering::Relaxed)),
+            last_seq: position.map(|position| position.seq),
+            wal_lsn: position.map(|position| position.lsn),
+            clock,
+            wall,
+            settled: change.ingested,
+            trees: vec![change.edit()],
+            ..VersionEdit::default()
+        };
+        let committed = self.commit_edit(&mut manifest, &edit, |state| {
+            self.show(state, &change, &new);
+            finish(state);
+        });
+        let Err(error) = committed else { return Ok(true) };
+        drop((manifest, change));
+        if !self.halted.load(Ordering::Acquire) {
+            self.remove_unused_files(&new);
+        }
+        Err(error)
+    }
+
+    /// Makes `change`, which is durable, visible to readers and writers. Its new files have the numbers `new`.
+    fn show(&self, state: &mut State<E>, change: &Change<E>, new: &[u64]) {
+        let Change { tree, removed, added, values, flushed, filtered_after, .. } = change;
+        let changed = state.trees.get_mut(&tree.id).expect("dropping takes the manifest lock");
+        let version = Arc::new(changed.version.apply(&self.env, removed, added, values));
+        let before = std::mem::replace(&mut changed.version, version);
+        let unused = before.values().without(changed.version.values());
+        state.obsolete_values.extend(unused.map(Arc::clone));
+        for full in flushed {
+            changed.flushed = full.end.seq;
+            planted!(self.env, "immutable_dropped_before_install" => continue);
+            let flushed = changed.immutables.pop_front().expect("the memtable was queued");
+            assert!(Arc::ptr_eq(&flushed, full), "memtables are flushed in order");
+        }
+        // Do this here, not later: another thread may immediately make such a table obsolete, and its number pending.
+        let numbers = added.iter().map(|(_, table)| table.info().file_no);
+        for number in numbers.chain(values.iter().map(|file| file.info().file_no)) {
+            state.pending.remove(&number);
+        }
+        for (level, table) in added.iter().filter(|(_, table)| new.contains(&table.info().file_no)) {
+            let (number, bytes) = (table.info().file_no, table.info().file_bytes);
+            self.events.tell(|| Event::TableCreated { number, level: *level, bytes });
+        }
+        planted!(self.env, "filter_under_snapshot" => return self.publish(state, tree.id));
+        match filtered_after {
+            Some(after) => {
+                let before = tree.current();
+                if self.snapshots.filtered(*after, tree.id, &before, || self.publish(state, tree.id)) {
+                    self.env.reached("lsm.filter_beside_snapshot");
+                }
+            }
+            None => self.publish(state, tree.id),
+        }
+    }
+
+    /// The planted bug `value_file_removed_early`: removes the files that become unnecessary by a change.
+    #[cold]
+    fn remove_values_early(&self, change: &Change<E>) {
+        let before = change.tree.current();
+        let after = before.version.apply(&self.env, &change.removed, &change.added, &change.values);
+        for file in before.version.values().without(after.values()) {
+            let _ = self.env.disk().remove(file.path());
+        }
+    }
+
+    /// Returns the position from which the log is needed after `change`, or `None` if it does not move. `before` is the current one.
+    fn log_needed_after(&self, change: &Change<E>, before: (SeqNum, Lsn)) -> Option<CommitPosition> {
+        let flushed = change.flushed.last();
+        let needed = flushed.and_then(|full| self.log_needed_without(change.tree.id, full));
+        let Some(unlogged) = self.unlogged else { return needed };
+        let before = CommitPosition { lsn: before.1, seq: before.0 };
+        let needed = needed.unwrap_or(before);
+        if needed.lsn < unlogged {
+            return Some(needed);
+        }
+        // Nothing is logged, so the next open continues after the newest entry in the tables.
+        let newest = flushed.map(|full| full.end.seq).max(change.ingested);
+        Some(CommitPosition { lsn: needed.lsn, seq: before.seq.max(newest.unwrap_or_default()) })
+    }
+
+    /// Returns the position from which the log is needed once `full` and all older memtables of keyspace `id` are in a table. Returns `None`
+    /// if a later flush of a long series will tell.
+    ///
+    /// Commits in progress are after the end of every full memtable.
+    fn log_needed_without(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
+        let state = self.state.lock();
+        let stride = (state.trees.len() as u64).div_ceil(TREES_PER_FLUSH);
+        if state.index.flushes() > 1 && !self.counters.flushes.get().is_multiple_of(stride) {
+            return None;
+        }
+        let begin = |tree: &TreeState<E>| match tree.tree.id == id {
+            true => tree.begin_after(full),
+            false => tree.begin(),
+        };
+        planted!(self.env, "keyspace_log_given_back_early" => return Some(full.end));
+        state.trees.values().filter_map(begin).chain([full.end]).min()
+    }
+
+    /// Appends `edit` to the MANIFEST, durably, and then calls `apply` to change the state accordingly.
+    ///
+    /// # Errors
+    /// As [`install`](Core::install).
+    pub(in crate::lsm) fn commit_edit(
+        &self,
+        manifest: &mut MutexGuard<'_, E, Manifest<E>>,
+        edit: &VersionEdit,
+        apply: impl FnOnce(&mut State<E>),
+    ) -> Result<()> {
+        if let Some(lsn) = edit.wal_lsn {
+            let (durable, before) = (self.log.durable(), manifest.position().1);
+            assert!(lsn <= durable, "the MANIFEST points to {lsn}, the log is durable up to {durable}");
+            assert!(before <= lsn, "the MANIFEST points to {before}, and then back to {lsn}");
+        }
+        self.append_edit(manifest, edit)?;
+        {
+            let mut state = self.state.lock();
+            apply(&mut state);
+            self.work.notify_all();
+            self.progress.notify_all();
+        }
+        // If a new MANIFEST cannot be made for lack of space or descriptors, the old one continues to grow, and the next edit tries again.
+        if manifest.is_too_long(self.options.manifest_bytes_max)
+            && let Err(error) = self.roll_manifest(manifest)
+            && self.halted.load(Ordering::Acquire)
+        {
+            return Err(error);
+        }
+        if self.space.reserve.cover(manifest.bytes()) && !self.space.is_full() {
+            self.space.reserve.fill();
+        }
+        Ok(())
+    }
+
+    /// Drops the log before the position in the MANIFEST, unless that is inherited.
+    pub(super) fn truncate_log(&self) -> Result<()> {
+        let manifest = self.manifest.lock();
+        let needed = manifest.orphans().is_none().then(|| manifest.position().1);
+        drop(manifest);
+        needed.map_or(Ok(()), |needed| self.check_log_result(self.log.truncate_before(needed)))
+    }
+
+    /// Appends `edit`, to a new MANIFEST if the current one is full. If the device is full, uses space from the reserve.
+    fn append_edit(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>, edit: &VersionEdit) -> Result<()> {
+        let mut append = || {
+            if manifest.is_spoilt() {
+                self.roll_manifest(manifest)?;
+            }
+            manifest.append(edit).inspect_err(|error| {
+                if manifest.has_failed() {
+                    self.poison(error)
+                }
+            })
+        };
+        let appended = self.space.with_reserve(|| match append() {
+            // More space does not solve this failure.
+            Err(error) if self.halted.load(Ordering::Acquire) => Ok(Err(error)),
+            appended => appended.map(Ok),
+        });
+        self.space.note(&appended);
+        appended?
+    }
+
+    /// Replaces the MANIFEST by one with only the current state.
+    ///
+    /// # Errors
+    /// Unless the engine is poisoned, the old one stays in force.
+    pub(super) fn roll_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
+        let file_no = self.next_file.fetch_add(1, Ordering::Relaxed);
+        let edit = {
+            let state = self.state.lock();
+            let (last_seq, wal_lsn) = manifest.position();
+            let (clock, wall) = self.clock.to_record(&self.env);
+            VersionEdit {
+                next_file: Some(self.next_file.load(Ordering::Relaxed)),
+                last_seq: Some(last_seq),
+                wal_lsn: Some(wal_lsn),
+                next_keyspace: Some(state.next_keyspace),
+                clock,
+                wall,
+                settled: manifest.settled(),
+                trees: whole(&state.trees),
+            }
+        };
+        let old = [manifest.orphans().unwrap_or_default(), &[manifest.path().to_path_buf()]].concat();
+        let next = Manifest::prepare(&self.env, &self.dir, file_no, &edit, self.options.encryption.as_ref());
+        let next = next.inspect_err(|error| {
+            if !error.is_transient() {
+                self.poison(error)
+            }
+        })?;
+        **manifest = self.or_poison(next.put_in_force())?;
+        self.env.reached("lsm.manifest_roll");
+        // If this fails, the next open removes them.
+        old.iter().for_each(|path| drop(self.env.disk().remove(path)));
+        Ok(())
+    }
+
+    /// Removes obsolete tables and value files without readers.
+    pub(in crate::lsm) fn purge_obsolete(&self) {
+        self.snapshots.forget();
+        let (tables, unused) = {
+            let mut state = self.state.lock();
+            let State { trees, index, .. } = &mut *state;
+            index.replaced.retain(|id| trees.get(id).is_some_and(|of| !of.tree.release_old()));
+            let tables = take_unused(&mut state.obsolete);
+            let values = take_unused(&mut state.obsolete_values);
+            let mut numbers: Vec<u64> = tables.iter().map(|table| table.info().file_no).collect();
+            numbers.extend(values.iter().map(|file| file.info().file_no));
+            state.pending.extend(&numbers);
+            (tables, numbers)
+        };
+        tables.iter().for_each(|table| table.forget_blocks());
+        let tables: BTreeSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
+        let mut removed = self.remove_files(&unused);
+        if !removed.is_empty() {
+            self.space.reserve.fill();
+        }
+        removed.retain(|number| tables.contains(number));
+        removed.into_iter().for_each(|number| self.events.tell(|| Event::TableDeleted { number }));
+    }
+}
+
+/// Takes the items without other owners out of `obsolete`.
+fn take_unused<T>(obsolete: &mut Vec<Arc<T>>) -> Vec<Arc<T>> {
+    let (unused, used) = std::mem::take(obsolete).into_iter().partition(|file| Arc::strong_count(file) == 1);
+    *obsolete = used;
+    unused
+}

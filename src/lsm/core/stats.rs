@@ -1,0 +1,468 @@
+//! [`Statistics`]: the state and the counters of an engine, for the user.
+//!
+//! They are read without stopping any thread, so the fields may belong to slightly different times. Module `text` prints them.
+
+mod text;
+
+pub use crate::lsm::parts::counters::LevelStatistics;
+
+use super::compaction::picker;
+use super::state::Core;
+use crate::base::exposition::{Exposition, MetricKind};
+use crate::base::key::SeqNum;
+use crate::env::Env;
+use crate::log::LogStats;
+use crate::lsm::parts::counters::ratio;
+use crate::lsm::parts::timings::Latencies;
+use crate::lsm::versions::version::SuperVersion;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The files on disk that need one encryption key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyStatistics {
+    /// The key's number, 0 for unencrypted files.
+    pub key: u32,
+    /// Tables of all keyspaces.
+    pub tables: u64,
+    /// Segments of the log.
+    pub log_segments: u64,
+}
+
+impl KeyStatistics {
+    /// Counts files by key. The arguments have the key of each table and of each log segment.
+    pub(in crate::lsm) fn count(
+        tables: impl IntoIterator<Item = u32>,
+        segments: impl IntoIterator<Item = u32>,
+    ) -> Vec<KeyStatistics> {
+        let mut keys: BTreeMap<u32, KeyStatistics> = BTreeMap::new();
+        let mut of = |key, count: fn(&mut KeyStatistics)| {
+            count(keys.entry(key).or_insert(KeyStatistics { key, ..KeyStatistics::default() }));
+        };
+        tables.into_iter().for_each(|key| of(key, |of| of.tables += 1));
+        segments.into_iter().for_each(|key| of(key, |of| of.log_segments += 1));
+        keys.into_values().collect()
+    }
+}
+
+/// The state and counters of an engine. [`Display`](std::fmt::Display) prints them as a table, [`Debug`](std::fmt::Debug) the most
+/// important ones.
+#[derive(Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Statistics {
+    /// Each level, newest first, summed over all keyspaces.
+    pub levels: Vec<LevelStatistics>,
+    /// Tables of all levels.
+    pub sstable_count: u64,
+    /// Bytes of all tables and value files.
+    pub total_size: u64,
+    /// Reads of single keys, the same as [`gets`](Self::gets).
+    pub read_operations: u64,
+    /// The encryption keys in use, by ascending number. Other keys can be removed from the ring, unless backups need them.
+    pub keys: Vec<KeyStatistics>,
+    /// Number of keyspaces without the default one.
+    pub keyspaces: u64,
+    /// The newest sequence number that readers see.
+    pub visible_seq: SeqNum,
+    /// Bytes of the active memtables.
+    pub memtable_bytes: u64,
+    /// Number of full memtables that wait for their flush.
+    pub immutable_memtables: u64,
+    /// Bytes of the full memtables.
+    pub immutable_memtable_bytes: u64,
+    /// Live snapshots.
+    pub snapshots: u64,
+    /// Commit groups; each was one log frame.
+    pub write_groups: u64,
+    /// Batches committed.
+    pub write_batches: u64,
+    /// Puts and deletes committed.
+    pub write_operations: u64,
+    /// Bytes of committed operations.
+    pub write_bytes: u64,
+    /// Writes slowed down because of compaction debt.
+    pub stall_delays: u64,
+    /// Total delay of these writes.
+    pub stall_delay_time: Duration,
+    /// Writes stopped until a flush or compaction ended.
+    pub stall_stops: u64,
+    /// Total wait of these writes.
+    pub stall_stop_time: Duration,
+    /// Memtables flushed.
+    pub flushes: u64,
+    /// Bytes of the tables and value files written by flushes.
+    pub flush_bytes: u64,
+    /// Compactions that rewrote tables.
+    pub compactions: u64,
+    /// Compactions that only moved tables one level down.
+    pub compaction_moves: u64,
+    /// Tables dropped without being read, because range deletes covered all their entries or all had expired.
+    pub compaction_drops: u64,
+    /// Bytes of tables that compactions read.
+    pub compaction_bytes_read: u64,
+    /// Bytes that compactions wrote, to tables and value files.
+    pub compaction_bytes_written: u64,
+    /// Entries that compactions dropped because no reader can see them.
+    pub compaction_entries_dropped: u64,
+    /// Failed flushes and compactions; they are repeated.
+    pub background_errors: u64,
+    /// The last of these failures, until a repetition succeeds.
+    pub background_error: Option<String>,
+    /// Block lookups answered by the cache.
+    pub cache_hits: u64,
+    /// Block lookups that read the table.
+    pub cache_misses: u64,
+    /// Bytes in the cache.
+    pub cache_bytes: u64,
+    /// Reads of data blocks from tables, one or several blocks each, by readers and compactions.
+    pub table_reads: u64,
+    /// Bytes in these reads.
+    pub table_read_bytes: u64,
+    /// Capacity of the cache in bytes.
+    pub cache_capacity_bytes: u64,
+    /// Bytes of the indexes and filters of all tables, which stay in memory.
+    pub pinned_bytes: u64,
+    /// Bytes that wait for a compaction because their level exceeds its size.
+    pub pending_compaction_bytes: u64,
+    /// Gets of single keys.
+    pub gets: u64,
+    /// Table lookups avoided by a filter.
+    pub filter_hits: u64,
+    /// Table lookups that a filter allowed and that found nothing.
+    pub filter_misses: u64,
+    /// Number of value files.
+    pub value_files: u64,
+    /// Bytes in value files that tables refer to.
+    pub value_bytes: u64,
+    /// Bytes in value files that no table refers to.
+    pub value_garbage_bytes: u64,
+    /// Obsolete files deleted.
+    pub files_deleted: u64,
+    /// The write-ahead log.
+    pub wal: LogStats,
+    /// Durations of operations.
+    pub latencies: Latencies,
+}
+
+impl Statistics {
+    /// Computes the fields that are derived from others.
+    pub(in crate::lsm) fn summed(self) -> Statistics {
+        Statistics {
+            sstable_count: self.levels.iter().map(|level| level.files).sum(),
+            total_size: self.table_bytes() + self.value_bytes + self.value_garbage_bytes,
+            read_operations: self.gets,
+            ..self
+        }
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.keys.iter().any(|of| of.key != 0)
+    }
+
+    /// Returns the bytes of all tables.
+    pub fn table_bytes(&self) -> u64 {
+        self.levels.iter().map(|level| level.bytes).sum()
+    }
+
+    /// Returns the bytes of the tables in the [cold directory](crate::ColdStorage).
+    pub fn cold_bytes(&self) -> u64 {
+        self.levels.iter().map(|level| level.cold_bytes).sum()
+    }
+
+    /// Returns the number of bytes written to disk (log, flushes, compactions) for each byte written by the user.
+    pub fn write_amplification(&self) -> f64 {
+        ratio(self.wal.bytes + self.flush_bytes + self.compaction_bytes_written, self.write_bytes)
+    }
+
+    /// Returns the fraction of block lookups that the cache answered, 0 to 1.
+    pub fn cache_hit_rate(&self) -> f64 {
+        ratio(self.cache_hits, self.cache_hits + self.cache_misses)
+    }
+
+    /// Returns the fraction of unsuccessful table lookups that no filter avoided, 0 to 1. With 15 bits a key it is about 0.0007.
+    pub fn filter_false_positive_rate(&self) -> f64 {
+        ratio(self.filter_misses, self.filter_hits + self.filter_misses)
+    }
+
+    /// Returns the bytes of memory used by memtables, cache, indexes and filters.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memtable_bytes + self.immutable_memtable_bytes + self.cache_bytes + self.pinned_bytes
+    }
+
+    /// Returns an upper estimate of space amplification: the bytes of all tables and value files, divided by the bytes of the last level
+    /// and of live separated values.
+    pub fn space_amplification(&self) -> f64 {
+        let last = self.levels.iter().rev().map(|level| level.bytes).find(|bytes| *bytes > 0);
+        let all = self.table_bytes() + self.value_bytes + self.value_garbage_bytes;
+        last.map_or(0.0, |last| all as f64 / (last + self.value_bytes) as f64)
+    }
+
+    /// Returns the number of places that a get may have to search: memtables, level-0 tables, and one table of each level below.
+    pub fn read_amplification(&self) -> u64 {
+        let below = self.levels.iter().skip(1).filter(|level| level.files > 0).count() as u64;
+        1 + self.immutable_memtables + self.levels.first().map_or(0, |level| level.files) + below
+    }
+}
+
+impl Statistics {
+    /// Returns everything as Prometheus text (format 0.0.4); names begin with `aidb_engine_`.
+    pub fn to_prometheus(&self) -> String {
+        let mut text = Exposition::new("aidb_engine");
+        self.show_data(&mut text);
+        self.show_writes(&mut text);
+        self.show_background(&mut text);
+        self.latencies.show(&mut text);
+        text.into_text()
+    }
+
+    fn show_data(&self, text: &mut Exposition) {
+        let mut levels = |name, help, of: fn(&LevelStatistics) -> u64| {
+            text.labelled((MetricKind::Gauge, name, help), "level", self.levels.iter().map(of).enumerate());
+        };
+        levels("level_files", "Tables of a level.", |level| level.files);
+        levels("level_bytes", "Bytes of a level.", |level| level.bytes);
+        levels("level_cold_bytes", "Bytes of a level in the cold directory.", |level| level.cold_bytes);
+        levels("level_entries", "Entries of a level.", |level| level.entries);
+        levels("level_tombstones", "Tombstones of a level.", |level| level.tombstones);
+        levels("level_range_tombstones", "Range tombstones of a level.", |level| level.range_tombstones);
+        let keys = self.keys.iter().map(|of| (of.key, of.tables + of.log_segments));
+        text.labelled(
+            (MetricKind::Gauge, "key_files", "Tables and segments of the log by key, 0 if plain."),
+            "key",
+            keys,
+        );
+        let mut rewrites = |name, help, of: fn(&LevelStatistics) -> u64| {
+            text.labelled((MetricKind::Counter, name, help), "level", self.levels.iter().map(of).enumerate());
+        };
+        rewrites("level_rewrites_total", "Flushes and compactions into a level.", |level| level.rewrites);
+        rewrites("level_in_bytes_total", "Bytes that these brought from above.", |level| level.bytes_in);
+        rewrites("level_read_bytes_total", "Bytes that these read.", |level| level.bytes_read);
+        rewrites("level_written_bytes_total", "Bytes that these wrote.", |level| level.bytes_written);
+        text.gauge("value_files", "Files of values.", self.value_files as f64);
+        text.gauge("value_bytes", "Live bytes in files of values.", self.value_bytes as f64);
+        text.gauge("value_garbage_bytes", "Dead bytes in files of values.", self.value_garbage_bytes as f64);
+        text.gauge("keyspaces", "Keyspaces beside the default one.", self.keyspaces as f64);
+        text.gauge("visible_seq", "Newest sequence number that readers see.", self.visible_seq.0 as f64);
+        text.gauge("memtable_bytes", "Bytes of the memtables being written.", self.memtable_bytes as f64);
+        text.gauge("immutable_memtables", "Memtables that wait for their flush.", self.immutable_memtables as f64);
+        text.gauge("immutable_memtable_bytes", "Bytes of immutable memtables.", self.immutable_memtable_bytes as f64);
+        text.gauge("snapshots", "Live snapshots.", self.snapshots as f64);
+        text.gauge("read_amplification", "Places where a get may have to look.", self.read_amplification() as f64);
+        text.gauge("space_amplification", "Bytes of all tables over the last level's.", self.space_amplification());
+        text.counter("cache_hits_total", "Blocks found in the cache.", self.cache_hits);
+        text.counter("cache_misses_total", "Blocks read from tables.", self.cache_misses);
+        text.gauge("cache_bytes", "Bytes in the cache.", self.cache_bytes as f64);
+        text.gauge("cache_capacity_bytes", "Most bytes in the cache.", self.cache_capacity_bytes as f64);
+        text.gauge("cache_hit_rate", "Part of the block lookups that the cache answers.", self.cache_hit_rate());
+        text.gauge("pinned_bytes", "Bytes of indexes and filters in memory.", self.pinned_bytes as f64);
+        text.gauge("memory_bytes", "Bytes of memtables, cache, indexes and filters.", self.memory_bytes() as f64);
+        text.counter("table_reads_total", "Reads of data blocks from tables.", self.table_reads);
+        text.counter("table_read_bytes_total", "Bytes read from tables.", self.table_read_bytes);
+        text.counter("gets_total", "Gets of single keys.", self.gets);
+        text.gauge(
+            "filter_false_positive_rate",
+            "Part of the lookups of absent keys that filters let through.",
+            self.filter_false_positive_rate(),
+        );
+        text.counter("filter_hits_total", "Table lookups that a filter saved.", self.filter_hits);
+        text.counter("filter_misses_total", "Table lookups that found nothing.", self.filter_misses);
+    }
+
+    fn show_writes(&self, text: &mut Exposition) {
+        text.counter("write_groups_total", "Commit groups.", self.write_groups);
+        text.counter("write_batches_total", "Batches committed.", self.write_batches);
+        text.counter("write_operations_total", "Operations committed.", self.write_operations);
+        text.counter("write_bytes_total", "Bytes of committed operations.", self.write_bytes);
+        text.gauge("write_amplification", "Bytes written to the disk per committed byte.", self.write_amplification());
+        text.counter("stall_delays_total", "Groups slowed down.", self.stall_delays);
+        text.counter("stall_stops_total", "Groups stopped.", self.stall_stops);
+        for (name, help, time) in [
+            ("stall_delay_seconds", "Seconds for which writes were slowed down.", self.stall_delay_time),
+            ("stall_stop_seconds", "Seconds for which writes were stopped.", self.stall_stop_time),
+        ] {
+            let total = format!("{name}_total");
+            text.head(&total, help, "counter");
+            text.series(&total, &[], time.as_secs_f64());
+            // Release 0.1.0 has them as gauges.
+            text.gauge(name, help, time.as_secs_f64());
+        }
+        text.counter("wal_frames_total", "Frames appended to the log.", self.wal.appends);
+        text.counter("wal_bytes_total", "Bytes appended to the log.", self.wal.bytes);
+        text.counter("wal_writes_total", "Writes of the log handed to the operating system.", self.wal.writes);
+        text.counter("wal_syncs_total", "Syncs of the log.", self.wal.syncs);
+    }
+
+    fn show_background(&self, text: &mut Exposition) {
+        let pending = self.pending_compaction_bytes as f64;
+        text.gauge("pending_compaction_bytes", "Bytes that wait to be compacted.", pending);
+        text.counter("flushes_total", "Memtables flushed.", self.flushes);
+        text.counter("flush_bytes_total", "Bytes that flushes wrote.", self.flush_bytes);
+        text.counter("compactions_total", "Compactions that rewrote tables.", self.compactions);
+        text.counter("compaction_moves_total", "Compactions that only moved tables.", self.compaction_moves);
+        text.counter("compaction_drops_total", "Tables removed without being read.", self.compaction_drops);
+        text.counter("compaction_read_bytes_total", "Bytes that compactions read.", self.compaction_bytes_read);
+        text.counter("compaction_written_bytes_total", "Bytes that compactions wrote.", self.compaction_bytes_written);
+        text.counter(
+            "compaction_dropped_entries_total",
+            "Entries that compactions dropped.",
+            self.compaction_entries_dropped,
+        );
+        text.counter("background_errors_total", "Flushes and compactions that failed.", self.background_errors);
+        text.counter("files_deleted_total", "Obsolete files deleted.", self.files_deleted);
+    }
+}
+
+/// Sums the levels of several keyspaces.
+pub(in crate::lsm) fn sum_levels(trees: impl Iterator<Item = Vec<LevelStatistics>>) -> Vec<LevelStatistics> {
+    let mut sums: Vec<LevelStatistics> = Vec::new();
+    for tree in trees {
+        sums.resize(sums.len().max(tree.len()), LevelStatistics::default());
+        for (sum, level) in sums.iter_mut().zip(tree) {
+            sum.files += level.files;
+            sum.bytes += level.bytes;
+            sum.cold_bytes += level.cold_bytes;
+            sum.entries += level.entries;
+            sum.tombstones += level.tombstones;
+            sum.range_tombstones += level.range_tombstones;
+        }
+    }
+    sums
+}
+
+/// Returns the bytes of memory used by the indexes and filters of all tables.
+pub(in crate::lsm) fn pinned_bytes<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> u64 {
+    trees.iter().flat_map(|tree| tree.version.tables()).map(|(_, table)| table.pinned_bytes()).sum()
+}
+
+/// Sums value files, their live bytes and their garbage.
+pub(in crate::lsm) fn sum_values<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> (u64, u64, u64) {
+    let sizes = trees.iter().map(|tree| tree.version.values().sizes());
+    sizes.fold((0, 0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1, sum.2 + of.2))
+}
+
+impl<E: Env> Core<E> {
+    /// Returns the content of each level over all `trees`, and the counters of its rewrites.
+    fn level_statistics(&self, trees: &[Arc<SuperVersion<E>>]) -> Vec<LevelStatistics> {
+        let mut levels = sum_levels(trees.iter().map(|tree| tree.version.level_statistics()));
+        for (level, counters) in levels.iter_mut().zip(&self.counters.levels) {
+            level.rewrites = counters.rewrites.get();
+            level.bytes_in = counters.bytes_in.get();
+            level.bytes_read = counters.bytes_read.get();
+            level.bytes_written = counters.bytes_written.get();
+        }
+        levels
+    }
+
+    /// Reads every counter.
+    pub(in crate::lsm) fn statistics(&self) -> Statistics {
+        let counters = &self.counters;
+        let (trees, pending_compaction_bytes, background_error): (Vec<_>, _, _) = {
+            let state = self.state.lock();
+            let pending = state.trees.values().map(|of| picker::debt_bytes(&of.version, &of.tree.options())).sum();
+            let trees = state.trees.values().map(|of| of.tree.current()).collect();
+            let error = state.poisoned.as_ref().or(state.flush_error.as_ref()).or(state.compaction_error.as_ref());
+            (trees, pending, error.map(ToString::to_string))
+        };
+        let full = || trees.iter().flat_map(|tree| &tree.immutables);
+        let table_keys = trees.iter().flat_map(|tree| tree.version.key_ids());
+        let (value_files, value_bytes, value_garbage_bytes) = sum_values(&trees);
+        Statistics {
+            keys: KeyStatistics::count(table_keys, self.log.segments().iter().map(|segment| segment.key_id)),
+            levels: self.level_statistics(&trees),
+            keyspaces: trees.len() as u64 - 1,
+            visible_seq: self.visible(),
+            memtable_bytes: trees.iter().map(|tree| tree.memtable.bytes() as u64).sum(),
+            immutable_memtables: full().count() as u64,
+            immutable_memtable_bytes: full().map(|full| full.memtable.bytes() as u64).sum(),
+            snapshots: self.snapshots.len(),
+            write_groups: counters.write_groups.get(),
+            write_batches: counters.write_batches.get(),
+            write_operations: counters.write_operations.get(),
+            write_bytes: counters.write_bytes.get(),
+            stall_delays: counters.stall_delays.get(),
+            stall_delay_time: Duration::from_nanos(counters.stall_delay_nanos.get()),
+            stall_stops: counters.stall_stops.get(),
+            stall_stop_time: Duration::from_nanos(counters.stall_stop_nanos.get()),
+            flushes: counters.flushes.get(),
+            flush_bytes: counters.flush_bytes.get(),
+            compactions: counters.compactions.get(),
+            compaction_moves: counters.compaction_moves.get(),
+            compaction_drops: counters.compaction_drops.get(),
+            compaction_bytes_read: counters.compaction_bytes_read.get(),
+            compaction_bytes_written: counters.compaction_bytes_written.get(),
+            compaction_entries_dropped: counters.compaction_entries_dropped.get(),
+            background_errors: counters.background_errors.get(),
+            background_error,
+            cache_hits: self.cache.hits(),
+            cache_misses: self.cache.misses(),
+            cache_bytes: self.cache.bytes(),
+            cache_capacity_bytes: self.cache.capacity_bytes(),
+            pinned_bytes: pinned_bytes(&trees),
+            pending_compaction_bytes,
+            gets: self.timings.gets(),
+            table_reads: self.cache.reads(),
+            table_read_bytes: self.cache.read_bytes(),
+            filter_hits: counters.filter_hits(),
+            filter_misses: counters.filter_misses.get(),
+            value_files,
+            value_bytes,
+            value_garbage_bytes,
+            files_deleted: counters.files_deleted.get(),
+            wal: self.log.stats(),
+            latencies: self.timings.latencies(self.log.flushes().snapshot().flush_nanos),
+            ..Statistics::default()
+        }
+        .summed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::exposition::parsed;
+
+    #[test]
+    fn amplification_of_nothing_is_defined() {
+        let empty = Statistics::default();
+        assert_eq!(
+            (empty.write_amplification(), empty.space_amplification(), empty.read_amplification()),
+            (0.0, 0.0, 1)
+        );
+        assert!(empty.to_string().contains("amplification"));
+    }
+
+    #[test]
+    fn prometheus_text_is_valid_and_says_the_same() {
+        let level = |files| LevelStatistics { files, ..LevelStatistics::default() };
+        let statistics = Statistics { levels: vec![level(2), level(9)], flushes: 5, ..Statistics::default() };
+        let values = parsed(&statistics.to_prometheus());
+        assert_eq!(values["aidb_engine_level_files{level=\"1\"}"], 9.0);
+        assert_eq!((values["aidb_engine_flushes_total"], values["aidb_engine_compactions_total"]), (5.0, 0.0));
+    }
+
+    #[test]
+    fn keys_are_counted_and_shown_once_there_are_some() {
+        let show = |keys| Statistics { keys, ..Statistics::default() };
+        assert!(!show(KeyStatistics::count([0, 0], [0])).to_string().contains("encrypted"));
+        let both = show(KeyStatistics::count([0, 7, 7], [7]));
+        assert_eq!(both.keys[1], KeyStatistics { key: 7, tables: 2, log_segments: 1 });
+        assert!(both.to_string().contains("encrypted with key 7: 2 tables, 1 segments of the log"));
+        assert_eq!(parsed(&both.to_prometheus())["aidb_engine_key_files{key=\"7\"}"], 3.0);
+    }
+
+    #[test]
+    fn amplification_counts_every_place() {
+        let level = |files, bytes| LevelStatistics { files, bytes, ..LevelStatistics::default() };
+        let statistics = Statistics {
+            levels: vec![level(2, 50), level(0, 0), level(3, 100)],
+            immutable_memtables: 1,
+            write_bytes: 100,
+            flush_bytes: 150,
+            ..Statistics::default()
+        };
+        assert_eq!(statistics.read_amplification(), 5);
+        assert_eq!(statistics.space_amplification(), 1.5);
+        assert_eq!(statistics.write_amplification(), 1.5);
+    }
+}

@@ -1,0 +1,88 @@
+//! [`TreeIndex`]: finds the trees that need work, so that a flush or a lookup by name costs the same among any number of keyspaces.
+//!
+//! A part of the engine's state, under its lock. **Invariant:** each change of a tree's memtables or tables is followed by
+//! [`update`](TreeIndex::update) before the lock is released.
+
+use super::compaction::picker;
+use crate::env::Env;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::parts::options::Options;
+use crate::lsm::versions::tree::{CommitPosition, TreeState};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Compaction debt, in sizes of level 1, at which writes are slowed down the most.
+const DEBT_SIZES_MAX: u64 = 64;
+
+/// The numbers of trees, by their needs.
+#[derive(Default)]
+pub(in crate::lsm) struct TreeIndex {
+    /// All but the default one.
+    pub(in crate::lsm) names: BTreeMap<String, u32>,
+    /// Trees with full memtables, by the end of the oldest one; and the same by tree.
+    to_flush: BTreeSet<(CommitPosition, u32)>,
+    ends: BTreeMap<u32, CommitPosition>,
+    /// Trees whose active memtable is the last one that is allowed before writes stop.
+    pub(super) crowded: BTreeSet<u32>,
+    /// Trees that may need a compaction; optional ones for an idle engine do not count.
+    pub(super) to_compact: BTreeSet<u32>,
+    /// Trees whose [read debt](crate::lsm::versions::read_debt) is due, or may be so later without a further read.
+    pub(super) indebted: BTreeSet<u32>,
+    /// Trees that slow writes down, each with its [`pressure`].
+    pressures: BTreeMap<u32, f64>,
+    /// Trees whose readers may still hold replaced super-versions.
+    pub(super) replaced: BTreeSet<u32>,
+}
+
+impl TreeIndex {
+    /// Adds a tree that was opened or created.
+    pub(in crate::lsm) fn add<E: Env>(&mut self, of: &TreeState<E>, options: &Options) {
+        if of.tree.id != DEFAULT_KEYSPACE {
+            self.names.insert(of.tree.name.clone(), of.tree.id);
+        }
+        self.update(of.tree.id, Some(of), options);
+    }
+
+    /// Notes the needs of tree `id`, which is `None` if it was dropped.
+    pub(super) fn update<E: Env>(&mut self, id: u32, tree: Option<&TreeState<E>>, options: &Options) {
+        if let Some(end) = self.ends.remove(&id) {
+            self.to_flush.remove(&(end, id));
+        }
+        if let Some(oldest) = tree.and_then(|of| of.immutables.front()) {
+            self.ends.insert(id, oldest.end);
+            self.to_flush.insert((oldest.end, id));
+        }
+        let note = |set: &mut BTreeSet<u32>, is_in: bool| if is_in { set.insert(id) } else { set.remove(&id) };
+        note(&mut self.crowded, tree.is_some_and(|of| of.immutables.len() >= options.immutable_memtables_max));
+        note(&mut self.to_compact, tree.is_some_and(|of| !picker::is_settled(&of.version, options)));
+        match tree.map(|of| pressure(of, options)) {
+            Some(pressure) if pressure > 0.0 => self.pressures.insert(id, pressure),
+            _ => self.pressures.remove(&id),
+        };
+    }
+
+    /// Returns the end of the oldest full memtable of all, and its tree.
+    pub(super) fn next_flush(&self) -> Option<(CommitPosition, u32)> {
+        self.to_flush.first().copied()
+    }
+
+    /// Returns the number of trees with full memtables.
+    pub(super) fn flushes(&self) -> usize {
+        self.to_flush.len()
+    }
+
+    /// Returns the highest [`pressure`], or 0.
+    pub(super) fn pressure(&self) -> f64 {
+        self.pressures.values().copied().fold(0.0, f64::max)
+    }
+}
+
+/// Returns how far `tree` is from the point where writes slow down (0) to the point where they stop (1).
+fn pressure<E: Env>(tree: &TreeState<E>, options: &Options) -> f64 {
+    let runs = tree.version.runs().len();
+    let slow_from = options.l0_compaction_files.midpoint(options.l0_stall_files);
+    let steps = (options.l0_stall_files - slow_from).max(1) as f64;
+    let by_runs = (runs as f64 + 1.0 - slow_from as f64) / steps;
+    let debt = picker::debt_bytes(&tree.version, options) as f64;
+    let by_debt = debt / options.level_bytes_base.saturating_mul(DEBT_SIZES_MAX) as f64 - 0.25;
+    by_runs.max(by_debt)
+}

@@ -1,0 +1,444 @@
+//! [`MergingIterator`]: merges several cursors into one, in both directions.
+//!
+//! It sits between the user's iterator (or a compaction) and the memtables, tables and levels. It belongs to one thread at a time.
+//!
+//! - Entries are ordered by user key, then by descending tag, then by position in the list of children. The engine never creates equal
+//!   internal keys. If there are some, each is returned once, and in reverse order when moving backward.
+//! - When moving forward, the current child is at the current entry, and every other child at its first entry after it. When moving
+//!   backward, the others are at their last entry before it. A change of direction seeks all children except the current one.
+//! - The first error of any child ends the iteration. The cursor is then invalid and repeats that error.
+//!
+//! The valid children form a binary heap with the current one on top. A step moves that child and sifts it down. With a single child, every
+//! call goes straight to it.
+//!
+//! **Heads.** An element of the heap stores the number of its child, the tag, and 8 bytes of the key as a number in key order. These bytes
+//! follow a prefix that all keys in the heap share. They decide most comparisons, so that no child is accessed. A seek chooses the prefix.
+//! It is chosen again when a key lacks it, or when heads were often equal.
+
+use super::InternalIterator;
+use crate::base::key::{Tag, same};
+use crate::base::{Error, Result};
+use crate::lsm::data::table::format::{common_len, head_behind};
+use crate::lsm::data::values::ValueLoader;
+use crate::lsm::parts::value::Value;
+use std::cell::Cell;
+use std::cmp::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{self, AtomicUsize};
+
+/// Bytes of a key in a head.
+const HEAD_BYTES: usize = 8;
+/// Number of common bytes that stay in the heads, because later keys may share fewer.
+const SLACK_BYTES: usize = 4;
+/// Number of comparisons undecided by heads before the prefix is chosen again.
+const TIES_MAX: u32 = 64;
+
+/// Merges cursors into one, in internal key order.
+pub struct MergingIterator {
+    children: Vec<Box<dyn InternalIterator>>,
+    /// The valid children, with the current one first. Unused with a single child.
+    heap: Vec<HeapEntry>,
+    /// A common prefix of all keys in the heap. Empty with a single key.
+    prefix: Vec<u8>,
+    /// Comparisons undecided by heads since the prefix was chosen.
+    ties: Cell<u32>,
+    backward: bool,
+    error: Option<Error>,
+    /// The current key during a change of direction.
+    pivot: Vec<u8>,
+    /// Loads the separated values to which entries refer.
+    values: Option<Arc<dyn ValueLoader>>,
+    /// Counts the entries that children skip because range tombstones cover them; `None` without range tombstones.
+    passed_covered: Option<Arc<AtomicUsize>>,
+}
+
+/// A valid child, with the data that decides most comparisons.
+#[derive(Clone, Copy)]
+struct HeapEntry {
+    head: u64,
+    tag: Tag,
+    key_len: usize,
+    child: usize,
+}
+
+impl HeapEntry {
+    /// Creates an element for the current entry of `child`. The first `skip` bytes of its key are the common prefix.
+    #[inline]
+    fn new(child: usize, (key, tag): (&[u8], Tag), skip: usize) -> HeapEntry {
+        HeapEntry { head: head_behind(key, skip), tag, key_len: key.len(), child }
+    }
+}
+
+impl MergingIterator {
+    /// Merges `children`. For equal internal keys, the child that is earlier in the list comes first.
+    pub fn new(children: Vec<Box<dyn InternalIterator>>) -> MergingIterator {
+        let passed_covered = children.iter().find_map(|child| child.passed_covered()).cloned();
+        let heap = Vec::with_capacity(if children.len() > 1 { children.len() } else { 0 });
+        let (prefix, ties, pivot) = (Vec::new(), Cell::new(0), Vec::new());
+        let (backward, error, values) = (false, None, None);
+        MergingIterator { children, heap, prefix, ties, backward, error, pivot, values, passed_covered }
+    }
+
+    /// Sets the source from which [`load`](Self::load) reads separated values.
+    pub(in crate::lsm) fn with_values(mut self, values: Arc<dyn ValueLoader>) -> MergingIterator {
+        self.values = Some(values);
+        self
+    }
+
+    /// Returns the value of `key` to which `reference` leads. The reference comes from an entry of that key.
+    pub(in crate::lsm) fn load(&self, key: &[u8], reference: &[u8]) -> Result<Value> {
+        self.values.as_ref().expect("whoever reads tables knows where their values lie").load(key, reference)
+    }
+
+    /// Returns true if range tombstones may hide some entries.
+    #[inline]
+    pub(in crate::lsm) fn is_covered(&self) -> bool {
+        self.passed_covered.is_some()
+    }
+
+    /// Returns how many covered entries were skipped since the last call.
+    #[inline]
+    pub(in crate::lsm) fn take_passed_covered(&mut self) -> usize {
+        match &self.passed_covered {
+            Some(passed) if passed.load(atomic::Ordering::Relaxed) > 0 => passed.swap(0, atomic::Ordering::Relaxed),
+            _ => 0,
+        }
+    }
+
+    /// Returns the only child, if there is just one. All calls then go to it.
+    #[inline]
+    fn only(&mut self) -> Option<&mut Box<dyn InternalIterator>> {
+        match &mut self.children[..] {
+            [only] => Some(only),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    fn current(&self) -> &dyn InternalIterator {
+        if let [only] = &self.children[..] {
+            return &**only;
+        }
+        assert!(self.error.is_none(), "the cursor stands on no entry");
+        &*self.children[self.heap.first().expect("the cursor stands on an entry").child]
+    }
+
+    /// Returns true if `a` comes before `b` in the current direction.
+    #[inline]
+    fn before(&self, a: &HeapEntry, b: &HeapEntry) -> bool {
+        let order = a.head.cmp(&b.head).then_with(|| self.compare_behind(a, b));
+        let order = order.then_with(|| b.tag.cmp(&a.tag)).then(a.child.cmp(&b.child));
+        order == if self.backward { Ordering::Greater } else { Ordering::Less }
+    }
+
+    /// Compares two keys whose heads are equal.
+    #[inline]
+    fn compare_behind(&self, a: &HeapEntry, b: &HeapEntry) -> Ordering {
+        if a.key_len.max(b.key_len) <= self.prefix.len() + HEAD_BYTES {
+            // The keys differ only in the number of trailing zeros, which the head pads. So the lengths decide.
+            return a.key_len.cmp(&b.key_len);
+        }
+        self.ties.set(self.ties.get() + 1);
+        self.children[a.child].key().cmp(self.children[b.child].key())
+    }
+
+    #[inline]
+    fn has_prefix(&self, key: &[u8]) -> bool {
+        key.get(..self.prefix.len()).is_some_and(|begin| same(begin, &self.prefix))
+    }
+
+    /// Chooses the prefix and recomputes the heads, which keeps the order of the heap.
+    #[cold]
+    fn choose_prefix(&mut self) {
+        let MergingIterator { children, heap, prefix, ties, .. } = self;
+        ties.set(0);
+        prefix.clear();
+        let [first, others @ ..] = &heap[..] else { return };
+        if others.is_empty() {
+            return;
+        }
+        let key = children[first.child].key();
+        let shared = others.iter().fold(key.len(), |len, other| common_len(&key[..len], children[other.child].key()));
+        prefix.extend_from_slice(&key[..shared.saturating_sub(SLACK_BYTES)]);
+        for position in heap {
+            *position = HeapEntry::new(position.child, (children[position.child].key(), position.tag), prefix.len());
+        }
+    }
+
+    fn sift_down(&mut self, mut at: usize) {
+        loop {
+            let mut first = 2 * at + 1;
+            if first >= self.heap.len() {
+                return;
+            }
+            if first + 1 < self.heap.len() && self.before(&self.heap[first + 1], &self.heap[first]) {
+                first += 1;
+            }
+            if !self.before(&self.heap[first], &self.heap[at]) {
+                return;
+            }
+            self.heap.swap(first, at);
+            at = first;
+        }
+    }
+
+    /// Positions every child with `position`, and builds the heap.
+    fn position_all(
+        &mut self,
+        backward: bool,
+        mut position: impl FnMut(usize, &mut dyn InternalIterator) -> Result<()>,
+    ) -> Result<()> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+        self.backward = backward;
+        self.heap.clear();
+        for (number, child) in self.children.iter_mut().enumerate() {
+            if let Err(error) = position(number, &mut **child) {
+                self.heap.clear();
+                self.error = Some(error.clone());
+                return Err(error);
+            }
+            if let Some((_, tag)) = child.peek() {
+                self.heap.push(HeapEntry { head: 0, tag, key_len: 0, child: number });
+            }
+        }
+        self.choose_prefix();
+        for at in (0..self.heap.len() / 2).rev() {
+            self.sift_down(at);
+        }
+        Ok(())
+    }
+
+    /// Moves one entry in the given direction.
+    fn step(&mut self, backward: bool) -> Result<()> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+        let Some(&HeapEntry { child: current, .. }) = self.heap.first() else { return Ok(()) };
+        if self.backward != backward {
+            return self.turn(current, backward);
+        }
+        let child = &mut self.children[current];
+        let moved = if backward { child.prev() } else { child.next() };
+        if let Err(error) = moved {
+            self.heap.clear();
+            self.error = Some(error.clone());
+            return Err(error);
+        }
+        let is_alone = self.heap.len() == 1;
+        match self.children[current].peek() {
+            None => {
+                self.heap.swap_remove(0);
+            }
+            Some((_, tag)) if is_alone => self.heap[0].tag = tag,
+            Some(entry) if self.has_prefix(entry.0) && self.ties.get() < TIES_MAX => {
+                self.heap[0] = HeapEntry::new(current, entry, self.prefix.len());
+            }
+            Some((_, tag)) => {
+                self.heap[0].tag = tag;
+                self.choose_prefix();
+            }
+        }
+        self.sift_down(0);
+        Ok(())
+    }
+
+    /// Reverses the direction and moves one entry.
+    fn turn(&mut self, current: usize, backward: bool) -> Result<()> {
+        let mut pivot = std::mem::take(&mut self.pivot);
+        pivot.clear();
+        pivot.extend_from_slice(self.children[current].key());
+        let tag = self.children[current].tag();
+        let at_pivot =
+            |child: &dyn InternalIterator| child.valid() && (child.key(), child.tag()) == (pivot.as_slice(), tag);
+        let positioned = self.position_all(backward, |number, child| match (number == current, backward) {
+            (true, false) => child.next(),
+            (true, true) => child.prev(),
+            (false, false) => {
+                child.seek(&pivot, tag)?;
+                // An equal entry of an earlier child sorts before the current one, so skip it.
+                if number < current && at_pivot(child) { child.next() } else { Ok(()) }
+            }
+            (false, true) => {
+                child.seek_for_prev(&pivot, tag)?;
+                if number > current && at_pivot(child) { child.prev() } else { Ok(()) }
+            }
+        });
+        self.pivot = pivot;
+        positioned
+    }
+}
+
+impl InternalIterator for MergingIterator {
+    fn valid(&self) -> bool {
+        match &self.children[..] {
+            [only] => only.valid(),
+            _ => !self.heap.is_empty(),
+        }
+    }
+
+    fn seek_to_first(&mut self) -> Result<()> {
+        if let Some(only) = self.only() {
+            return only.seek_to_first();
+        }
+        self.position_all(false, |_, child| child.seek_to_first())
+    }
+
+    fn seek_to_last(&mut self) -> Result<()> {
+        if let Some(only) = self.only() {
+            return only.seek_to_last();
+        }
+        self.position_all(true, |_, child| child.seek_to_last())
+    }
+
+    fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        if let Some(only) = self.only() {
+            return only.seek(key, tag);
+        }
+        self.position_all(false, |_, child| child.seek(key, tag))
+    }
+
+    fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        if let Some(only) = self.only() {
+            return only.seek_for_prev(key, tag);
+        }
+        self.position_all(true, |_, child| child.seek_for_prev(key, tag))
+    }
+
+    fn next(&mut self) -> Result<()> {
+        if let Some(only) = self.only() {
+            return only.next();
+        }
+        self.step(false)
+    }
+
+    fn prev(&mut self) -> Result<()> {
+        if let Some(only) = self.only() {
+            return only.prev();
+        }
+        self.step(true)
+    }
+
+    fn key(&self) -> &[u8] {
+        self.current().key()
+    }
+
+    fn tag(&self) -> Tag {
+        match &self.children[..] {
+            [only] => only.tag(),
+            _ => self.heap.first().expect("the cursor stands on an entry").tag,
+        }
+    }
+
+    fn value(&self) -> &[u8] {
+        self.current().value()
+    }
+
+    fn value_owned(&self) -> Value {
+        self.current().value_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{Step, VecIterator, steps, walk};
+    use super::*;
+    use crate::base::key::compare;
+    use crate::base::test_scale::scaled;
+    use proptest::prelude::*;
+
+    type Entries = Vec<(Vec<u8>, Tag, Vec<u8>)>;
+
+    fn children() -> impl Strategy<Value = Vec<Entries>> {
+        let entry = (prop::collection::vec(0u8..3, 0..3), 0u64..4, any::<bool>());
+        let child = prop::collection::vec(entry, 0..12);
+        prop::collection::vec(child, 0..6).prop_map(|children| {
+            let numbered = children.into_iter().enumerate();
+            numbered.map(|(number, child)| VecIterator::sorted(child, number as u8)).collect()
+        })
+    }
+
+    /// Returns all entries in merge order. Equal internal keys are ordered by child.
+    fn merged(children: &[Entries]) -> Entries {
+        let mut all: Entries = children.concat();
+        all.sort_by(|a, b| compare((&a.0, a.1), (&b.0, b.1)));
+        all
+    }
+
+    fn merging(children: &[Entries]) -> MergingIterator {
+        let children = children.iter().map(|child| Box::new(VecIterator::new(child.clone())) as _);
+        MergingIterator::new(children.collect())
+    }
+
+    /// Repeats each letter of a key `times` times. This keeps the order, but lengthens common prefixes.
+    fn stretched(key: &mut Vec<u8>, times: usize) {
+        *key = key.iter().flat_map(|letter| std::iter::repeat_n(*letter, times)).collect();
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(scaled(64, 256) as u32))]
+
+        #[test]
+        fn matches_a_sorted_vec(mut children in children(), mut steps in steps(), times in 1usize..9) {
+            children.iter_mut().flatten().for_each(|entry| stretched(&mut entry.0, times));
+            for step in &mut steps {
+                if let Step::Seek(key, _) | Step::SeekForPrev(key, _) = step {
+                    stretched(key, times);
+                }
+            }
+            let mut model = VecIterator::new(merged(&children));
+            // For equal keys, "last at or before" is the entry of the last child. The model has the same order.
+            walk(&mut merging(&children), &mut model, &steps);
+        }
+
+        #[test]
+        fn an_error_ends_it(children in children(), steps in steps(), fuse in 0usize..30) {
+            prop_assume!(!children.is_empty());
+            let mut cursors: Vec<Box<dyn InternalIterator>> = Vec::new();
+            for (number, child) in children.iter().enumerate() {
+                let mut cursor = VecIterator::new(child.clone());
+                cursor.fail_after = (number == children.len() / 2).then_some(fuse);
+                cursors.push(Box::new(cursor));
+            }
+            let mut merging = MergingIterator::new(cursors);
+            let mut failed = false;
+            for step in steps.iter().chain(&[Step::First, Step::Last, Step::Next, Step::Prev]) {
+                let result = step.take(&mut merging);
+                prop_assert!(!failed || result.is_err(), "an error was forgotten");
+                failed |= result.is_err();
+                prop_assert!(!failed || !merging.valid());
+            }
+        }
+    }
+
+    #[test]
+    fn keys_that_share_much_and_then_little_stay_in_order() {
+        let key = |number: u64| format!("{:05}:the same in all of them:{:05}", number / 300, number % 300).into_bytes();
+        let tag = Tag::seek(crate::base::key::SeqNum(1));
+        let children: Vec<Entries> = (0..3)
+            .map(|child| (0..3000).filter(|at| at % 3 == child).map(|at| (key(at), tag, vec![])).collect())
+            .collect();
+        let mut merging = merging(&children);
+        merging.seek_to_first().unwrap();
+        for number in 0..3000 {
+            assert_eq!(merging.key(), key(number));
+            merging.next().unwrap();
+        }
+        merging.seek_to_last().unwrap();
+        for number in (0..3000).rev() {
+            assert_eq!(merging.key(), key(number));
+            merging.prev().unwrap();
+        }
+        assert!(!merging.valid());
+    }
+
+    #[test]
+    fn nothing_to_merge_is_never_valid() {
+        let mut none = merging(&[]);
+        for step in [Step::First, Step::Last, Step::Next, Step::Prev] {
+            step.take(&mut none).unwrap();
+            assert!(!none.valid());
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! The MANIFEST: a log of version edits that defines the tables of the engine. The file `CURRENT` names it.
+//!
+//! The holder of the engine's manifest lock writes it (open, flush, compaction). Only open reads it.
+//!
+//! - An edit counts once it is synced. After a failed write or sync nothing more is written, because the contents on disk are unknown until
+//!   the directory is opened again.
+//! - **On a full disk** an edit is refused without effect: the file is first extended with zeros, and then the record overwrites them. A
+//!   file system that never writes in place may still refuse the record and leave a part of it, but never all of it. No other record
+//!   overwrites this part, because it could use the same nonce. The next edit begins a new MANIFEST instead.
+//! - A MANIFEST and its directory entry are durable before `CURRENT` names it. The older one is removed afterwards.
+//! - An open without space for a new MANIFEST inherits the old one. The first edit then begins a new one.
+
+pub mod format;
+
+use self::format::{VersionEdit, decode_current, decode_file, encode_current, encode_file, key_header, put_record};
+use crate::base::key::SeqNum;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, settle_full, write_beside, write_zeros};
+use crate::log::Lsn;
+use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
+use crate::lsm::parts::file_names::{CURRENT, manifest_name};
+use crate::planted;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The rewrite of a shorter state costs no more than its syncs.
+const REWRITE_BYTES_CHEAP: u64 = 16 << 10;
+
+/// The MANIFEST to which edits are appended.
+pub(in crate::lsm) struct Manifest<E: Env> {
+    env: E,
+    path: PathBuf,
+    file_no: u64,
+    file: <E::Disk as Disk>::File,
+    key: Option<FileKey>,
+    end: u64,
+    /// Length of the file, including the zeros behind `end`.
+    file_bytes: u64,
+    /// The last written sequence number up to which tables hold all commits, and the log position from which replay is needed.
+    position: (SeqNum, Lsn),
+    /// The last written sequence number up to which the outcome of ingests is known.
+    settled: Option<SeqNum>,
+    /// Length of the content when the file was created.
+    first_end: u64,
+    /// True if the file may contain a part of a refused record, or is inherited.
+    is_spoilt: bool,
+    /// If the file is inherited: the files that it does not name, which may go once another MANIFEST is in force.
+    orphans: Option<Vec<PathBuf>>,
+    failed: Option<Error>,
+}
+
+/// A complete MANIFEST that is not in force yet.
+pub(in crate::lsm) struct Prepared<E: Env> {
+    manifest: Manifest<E>,
+    dir: PathBuf,
+    /// The file that will replace `CURRENT`.
+    current: PathBuf,
+}
+
+impl<E: Env> Manifest<E> {
+    /// Creates MANIFEST `file_no` durably, with `state` as its first record, and points `CURRENT` to it. Encrypts it with the current key
+    /// of `keys`.
+    pub(in crate::lsm) fn create(
+        env: &E,
+        dir: &Path,
+        file_no: u64,
+        state: &VersionEdit,
+        keys: Option<&KeyRing>,
+    ) -> Result<Manifest<E>> {
+        Manifest::prepare(env, dir, file_no, state, keys)?.put_in_force()
+    }
+
+    /// Creates the same MANIFEST as [`create`](Self::create), but does not change `CURRENT`.
+    ///
+    /// # Errors
+    /// The previous MANIFEST stays in force.
+    pub(in crate::lsm) fn prepare(
+        env: &E,
+        dir: &Path,
+        file_no: u64,
+        state: &VersionEdit,
+        keys: Option<&KeyRing>,
+    ) -> Result<Prepared<E>> {
+        let path = dir.join(manifest_name(file_no));
+        let file = env.disk().open(&path, OpenMode::CreateNew).map_err(|error| Error::io("create", &path, error))?;
+        let key = FileKey::create(env, keys, FileKind::Manifest, file_no);
+        let bytes = encode_file(file_no, state, key.as_ref());
+        let current = write_whole(env, &path, &file, &bytes).and_then(|()| {
+            let current = dir.join(CURRENT);
+            let written = write_beside(env.disk(), &current, encode_current(file_no).as_bytes(), |_| Ok(()));
+            let current = written.map_err(|error| Error::io("replace", &current, error))?;
+            sync_dir(env, dir).map(|()| current)
+        });
+        let current = current.inspect_err(|_| {
+            // If this fails, the next open removes the file.
+            let _ = env.disk().remove(&path);
+        })?;
+        let position = (state.last_seq.unwrap_or_default(), state.wal_lsn.unwrap_or_default());
+        let (end, settled, is_spoilt, failed) = (bytes.len() as u64, state.settled, false, None);
+        let env = env.clone();
+        let (file_bytes, first_end, orphans) = (end, end, None);
+        let manifest = Manifest {
+            env,
+            path,
+            file_no,
+            file,
+            key,
+            end,
+            file_bytes,
+            position,
+            settled,
+            first_end,
+            is_spoilt,
+            orphans,
+            failed,
+        };
+        Ok(Prepared { manifest, dir: dir.to_path_buf(), current })
+    }
+
+    /// Keeps MANIFEST `file_no` of an earlier process in force, for an engine that only reads until there is space for a new one. `position`
+    /// and `settled` are its last values.
+    ///
+    /// A sync of that process may have failed, so its last edit need not be durable. No file may be removed and no commit logged on its word.
+    pub(in crate::lsm) fn inherit(
+        env: &E,
+        dir: &Path,
+        file_no: u64,
+        (position, settled): ((SeqNum, Lsn), Option<SeqNum>),
+        mut orphans: Vec<PathBuf>,
+    ) -> Result<Manifest<E>> {
+        let path = dir.join(manifest_name(file_no));
+        let file = env.disk().open(&path, OpenMode::ReadWrite).map_err(|error| Error::io("open", &path, error))?;
+        // The process may have died before its sync. Readers must not see an edit that the next power loss takes back.
+        let synced = file.sync(SyncKind::All).and_then(|()| env.disk().sync_dir(dir)).and_then(|()| file.len());
+        let end = synced.map_err(|error| Error::io("sync", &path, error))?;
+        orphans.retain(|orphan| *orphan != path);
+        let (env, key, is_spoilt, orphans, failed) = (env.clone(), None, true, Some(orphans), None);
+        let (file_bytes, first_end) = (end, end);
+        Ok(Manifest {
+            env,
+            path,
+            file_no,
+            file,
+            key,
+            end,
+            file_bytes,
+            position,
+            settled,
+            first_end,
+            is_spoilt,
+            orphans,
+            failed,
+        })
+    }
+
+    /// Returns the files that wait for the replacement of an inherited MANIFEST; `None` if this process has written it.
+    pub(in crate::lsm) fn orphans(&self) -> Option<&[PathBuf]> {
+        self.orphans.as_deref()
+    }
+
+    /// Returns true if the file exceeds `bytes_max`, and edits are at least half of it. A state beyond the limit is not rewritten at each edit.
+    pub(in crate::lsm) fn is_too_long(&self, bytes_max: u64) -> bool {
+        self.end > bytes_max && (self.first_end < REWRITE_BYTES_CHEAP || self.end >= 2 * self.first_end)
+    }
+
+    /// Appends `edit` and syncs it.
+    ///
+    /// # Errors
+    /// If the MANIFEST has not [`failed`](Self::has_failed), there was no space: nothing has changed, and a later edit may succeed.
+    /// Otherwise this or an earlier write or sync failed.
+    pub(in crate::lsm) fn append(&mut self, edit: &VersionEdit) -> Result<()> {
+        if let Some(error) = &self.failed {
+            return Err(error.clone());
+        }
+        assert!(!self.is_spoilt, "a spoilt MANIFEST gets no more edits");
+        let mut bytes = Vec::new();
+        put_record(&mut bytes, self.file_no, self.end, edit, self.key.as_ref());
+        self.make_room(bytes.len() as u64)?;
+        if let Err(error) = self.write_record(&bytes) {
+            let error = self.refuse("write", error);
+            self.is_spoilt = !self.has_failed();
+            return Err(error);
+        }
+        if let Err(error) = self.sync_records() {
+            return Err(self.fail(Error::io("sync", &self.path, error)));
+        }
+        self.end += bytes.len() as u64;
+        self.position = (edit.last_seq.unwrap_or(self.position.0), edit.wal_lsn.unwrap_or(self.position.1));
+        self.settled = edit.settled.or(self.settled);
+        Ok(())
+    }
+
+    /// Writes a record at the end. If its bytes are complete in the file, the write counts as successful.
+    fn write_record(&self, bytes: &[u8]) -> std::io::Result<()> {
+        let written = self.file.write_at(bytes, self.end);
+        planted!(self.env, "manifest_refused_edit_whole" => return written);
+        settle_full(&self.file, bytes, self.end, written)
+    }
+
+    fn sync_records(&self) -> std::io::Result<()> {
+        planted!(self.env, "manifest_not_synced" => return Ok(()));
+        self.file.sync(SyncKind::Data)
+    }
+
+    /// Extends the file so that it has space for a record of `bytes`.
+    ///
+    /// # Errors
+    /// As [`append`](Self::append).
+    pub(in crate::lsm) fn make_room(&mut self, bytes: u64) -> Result<()> {
+        let end = self.end + bytes;
+        if end > self.file_bytes {
+            write_zeros(&self.file, self.file_bytes, end).map_err(|error| self.refuse("write", error))?;
+            self.file_bytes = end;
+        }
+        Ok(())
+    }
+
+    /// Handles a failed write. If there was no space, the MANIFEST remains usable.
+    fn refuse(&mut self, what: &str, error: io::Error) -> Error {
+        let error = Error::io(what, &self.path, error);
+        if *error.kind() == ErrorKind::NoSpace { error } else { self.fail(error) }
+    }
+
+    fn fail(&mut self, error: Error) -> Error {
+        self.failed = Some(error.clone());
+        error
+    }
+
+    /// Returns true if the contents on disk are unknown.
+    pub(in crate::lsm) fn has_failed(&self) -> bool {
+        self.failed.is_some()
+    }
+
+    /// Returns true if the MANIFEST accepts no more edits and must be replaced. All its previous edits are intact.
+    pub(in crate::lsm) fn is_spoilt(&self) -> bool {
+        self.is_spoilt
+    }
+
+    /// Returns the length of the content.
+    pub(in crate::lsm) fn bytes(&self) -> u64 {
+        self.end
+    }
+
+    /// Returns the sequence number up to which tables hold all commits, and the log position from which replay is needed.
+    pub(in crate::lsm) fn position(&self) -> (SeqNum, Lsn) {
+        self.position
+    }
+
+    /// Returns the sequence number up to which the outcome of ingests is known.
+    pub(in crate::lsm) fn settled(&self) -> Option<SeqNum> {
+        self.settled
+    }
+
+    /// Returns the file's path.
+    pub(in crate::lsm) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl<E: Env> Prepared<E> {
+    /// Points `CURRENT` to this MANIFEST, durably.
+    ///
+    /// # Errors
+    /// Until the directory is opened again, it is unknown which MANIFEST is in force.
+    pub(in crate::lsm) fn put_in_force(self) -> Result<Manifest<E>> {
+        let Prepared { manifest, dir, current } = self;
+        let path = dir.join(CURRENT);
+        manifest.env.disk().rename(&current, &path).map_err(|error| Error::io("replace", &path, error))?;
+        planted!(manifest.env, "current_rename_without_dir_sync" => return Ok(manifest));
+        sync_dir(&manifest.env, &dir)?;
+        Ok(manifest)
+    }
+}
+
+fn sync_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
+    env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
+}
+
+/// Writes and syncs the contents of the new file at `path`.
+fn write_whole<E: Env>(env: &E, path: &Path, file: &<E::Disk as Disk>::File, bytes: &[u8]) -> Result<()> {
+    file.write_at(bytes, 0).map_err(|error| Error::io("write", path, error))?;
+    planted!(env, "manifest_not_synced" => return Ok(()));
+    file.sync(SyncKind::All).map_err(|error| Error::io("sync", path, error))
+}
+
+/// Returns the number of the MANIFEST that `CURRENT` names.
+pub(in crate::lsm) fn read_current<E: Env>(env: &E, dir: &Path) -> Result<u64> {
+    let path = dir.join(CURRENT);
+    let bytes = read_file(env.disk(), &path).map_err(|error| Error::io("read", &path, error))?;
+    decode_current(&bytes).map_err(|what| Error::corruption(&path, 0, what))
+}
+
+/// Returns true if MANIFEST `file_no` is still in force, and no edit has begun at `end`.
+pub(in crate::lsm) fn is_unchanged<E: Env>(env: &E, dir: &Path, (file_no, end): (u64, u64)) -> bool {
+    let mut next = [0; 16];
+    let mut read = || {
+        let file = env.disk().open(&dir.join(manifest_name(file_no)), OpenMode::Read)?;
+        let len = file.len()?.saturating_sub(end).min(next.len() as u64);
+        file.read_exact_at(&mut next[..len as usize], end)
+    };
+    read().is_ok() && next == [0; 16] && read_current(env, dir).is_ok_and(|current| current == file_no)
+}
+
+/// Reads the edits of MANIFEST `file_no`, and the offset where they end. `keys` must contain the key of an encrypted file.
+pub(in crate::lsm) fn read_manifest<E: Env>(
+    env: &E,
+    dir: &Path,
+    file_no: u64,
+    keys: Option<&KeyRing>,
+) -> Result<(Vec<VersionEdit>, u64)> {
+    let path = dir.join(manifest_name(file_no));
+    let bytes = read_file(env.disk(), &path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Error::corruption(&path, 0, "the manifest that CURRENT names is missing"),
+        _ => Error::io("read", &path, error),
+    })?;
+    let (edits, end) = decode(&bytes, file_no, keys, &path)?;
+    if end < bytes.len() as u64 {
+        env.reached("lsm.manifest_torn_tail");
+    }
+    Ok((edits, end))
+}
+
+/// Decodes the bytes of MANIFEST `file_no`, whose path is `path`; see [`decode_file`].
+pub(in crate::lsm) fn decode(
+    bytes: &[u8],
+    file_no: u64,
+    keys: Option<&KeyRing>,
+    path: &Path,
+) -> Result<(Vec<VersionEdit>, u64)> {
+    let corruption = |(offset, what)| Error::corruption(path, offset, what);
+    let header = key_header(bytes, file_no).map_err(corruption)?;
+    let key = header.map(|header| FileKey::open(keys, FileKind::Manifest, file_no, header, path)).transpose()?;
+    decode_file(bytes, file_no, key.as_ref()).map_err(corruption)
+}

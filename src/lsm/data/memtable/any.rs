@@ -1,0 +1,214 @@
+//! [`AnyMemtable`]: the memtable that an engine's options name. It is chosen once and called without a virtual table.
+//!
+//! Range tombstones are stored beside the entries ([`MemoryRanges`]), and a read of a key checks both.
+//!
+//! The commit leader, the state and the super-versions hold it. A clone is another handle of the same memtable.
+
+use super::filter::MemtableFilter;
+use super::{ChunkPool, Memtable, NewEntry, SkipList, SortedBatch, WideTable};
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::Env;
+use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::data::ranges::{MemoryRanges, RangeTombstones, Rewritten};
+use crate::lsm::parts::options::MemtableKind;
+use crate::planted;
+use std::sync::Arc;
+
+/// Bugs that the simulator can switch on in a memtable.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Planted {
+    /// A lookup that finds nothing in its leaf skips the next leaf.
+    pub(super) stops_at_leaf_end: bool,
+    /// A node skips one byte more than its keys have in common.
+    pub(super) prefix_too_long: bool,
+    /// A reader takes a child without checking the order again; only under the model checker.
+    #[cfg_attr(not(all(loom, test)), expect(dead_code, reason = "its race is between two instructions"))]
+    pub(super) chooses_once: bool,
+    /// Other writers add to a new leaf before its split is complete; only under the model checker.
+    #[cfg(all(loom, test))]
+    pub(super) new_leaves_open: bool,
+    /// Backward iteration returns entries that range tombstones cover.
+    pub(super) covered_shown_backward: bool,
+}
+
+/// A memtable of either kind, with its range tombstones.
+#[derive(Clone)]
+pub struct AnyMemtable {
+    entries: Entries,
+    ranges: Arc<MemoryRanges>,
+    planted: Planted,
+}
+
+#[derive(Clone)]
+enum Entries {
+    Wide(Arc<WideTable>),
+    SkipList(Arc<SkipList>),
+    Sorted(Arc<SortedBatch>),
+}
+
+impl AnyMemtable {
+    /// Creates an empty memtable with a filter for `bytes` of entries.
+    pub fn new<E: Env>(env: &E, kind: MemtableKind, bytes: usize) -> AnyMemtable {
+        let planted = Planted::default();
+        planted!(env, "memtable_lookup_stops_at_leaf_end" => let planted =
+            Planted { stops_at_leaf_end: true, ..planted });
+        planted!(env, "memtable_prefix_too_long" => let planted = Planted { prefix_too_long: true, ..planted });
+        planted!(env, "range_covered_shown_backward" => let planted =
+            Planted { covered_shown_backward: true, ..planted });
+        let filter = Some(MemtableFilter::deferred(bytes));
+        let entries = match kind {
+            MemtableKind::Wide => Entries::Wide(Arc::new(WideTable::build(filter, planted))),
+            MemtableKind::SkipList => Entries::SkipList(Arc::new(SkipList::build(filter))),
+        };
+        AnyMemtable { entries, ranges: Arc::new(MemoryRanges::new::<E>()), planted }
+    }
+
+    /// Creates a memtable from `batch`. It accepts no further entries.
+    pub(in crate::lsm) fn of_batch<E: Env>(batch: Arc<SortedBatch>) -> AnyMemtable {
+        let ranges = Arc::new(MemoryRanges::new::<E>());
+        AnyMemtable { entries: Entries::Sorted(batch), ranges, planted: Planted::default() }
+    }
+
+    /// Lets a wide memtable take its memory from `pool`, and return it there.
+    pub(in crate::lsm) fn use_pool(&self, pool: &Arc<ChunkPool>) {
+        if let Entries::Wide(table) = &self.entries {
+            table.use_pool(pool);
+        }
+    }
+
+    /// Returns false if the memtable was created from a batch.
+    pub(in crate::lsm) fn can_grow(&self) -> bool {
+        !matches!(self.entries, Entries::Sorted(_))
+    }
+
+    /// Prefetches memory for an [`insert`](Self::insert) of `key` that follows soon. Changes nothing.
+    #[inline]
+    pub fn expect(&self, key: &[u8]) {
+        match &self.entries {
+            Entries::Wide(table) => table.expect(key),
+            Entries::SkipList(list) => list.expect(key),
+            Entries::Sorted(_) => {}
+        }
+    }
+
+    /// As [`expect`](Self::expect) for several keys, and for the nodes on their paths.
+    pub(in crate::lsm) fn expect_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        if let Entries::Wide(table) = &self.entries {
+            table.expect_all(keys);
+        }
+    }
+
+    /// Adds an entry, or a range tombstone from `key` to the key in `value`.
+    ///
+    /// # Panics
+    /// As [`Memtable::insert`].
+    #[inline]
+    pub fn insert(&self, key: &[u8], tag: Tag, value: &[u8]) {
+        if tag.kind() == ValueKind::RangeDelete {
+            return self.ranges.add(key, value, tag.seq());
+        }
+        self.ranges.before_entry(key);
+        match &self.entries {
+            Entries::Wide(table) => insert(table, &table.filter, key, tag, value),
+            Entries::SkipList(list) => insert(list, &list.filter, key, tag, value),
+            Entries::Sorted(_) => unreachable!("a batch is full: the leader puts another memtable in its place first"),
+        }
+    }
+
+    /// Returns true if the memtable takes [shared inserts](Self::insert_shared) from now on.
+    pub(in crate::lsm) fn is_sharable(&self) -> bool {
+        matches!(&self.entries, Entries::Wide(table) if table.filter.as_ref().is_none_or(MemtableFilter::is_filled))
+    }
+
+    /// Adds a few entries, which are no range tombstones. Other threads may do so meanwhile, but must not call [`insert`](Self::insert).
+    pub(in crate::lsm) fn insert_shared(&self, entries: &[NewEntry<'_>], relax: &dyn Fn()) {
+        let Entries::Wide(table) = &self.entries else { unreachable!("the leader has checked the memtable") };
+        entries.iter().for_each(|(key, ..)| self.ranges.before_entry(key));
+        table.insert_shared(entries, relax);
+    }
+
+    /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
+    #[inline]
+    pub fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])> {
+        match &self.entries {
+            Entries::Wide(table) => table.get(key, seq),
+            Entries::SkipList(list) => list.get(key, seq),
+            Entries::Sorted(batch) => batch.get(key, seq),
+        }
+    }
+
+    /// Returns the sequence number of the newest range tombstone over `key` that is visible at `seq`; 0 if there is none.
+    #[inline]
+    pub(in crate::lsm) fn cover(&self, key: &[u8], seq: SeqNum) -> SeqNum {
+        self.ranges.newest(key, seq)
+    }
+
+    /// Returns true if there are range tombstones.
+    #[inline]
+    pub(in crate::lsm) fn has_ranges(&self) -> bool {
+        self.ranges.len() > 0
+    }
+
+    /// Returns the sets that together hold all range tombstones.
+    pub(in crate::lsm) fn ranges(&self) -> Vec<Arc<RangeTombstones>> {
+        self.ranges.sets()
+    }
+
+    /// Returns the places where entries were inserted under a range tombstone; `None` if there are no range tombstones.
+    pub(in crate::lsm) fn rewritten(&self) -> Option<Arc<Rewritten>> {
+        self.ranges.rewritten()
+    }
+
+    /// Returns true if a planted bug shows covered keys to backward iteration.
+    pub(in crate::lsm) fn shows_covered_backward(&self) -> bool {
+        self.planted.covered_shown_backward
+    }
+
+    /// Returns a cursor. It also sees entries inserted after its creation.
+    pub fn iter(&self) -> Box<dyn InternalIterator> {
+        match &self.entries {
+            Entries::Wide(table) => Box::new(table.iter()),
+            Entries::SkipList(list) => Box::new(list.iter()),
+            Entries::Sorted(batch) => Box::new(batch.iter()),
+        }
+    }
+
+    /// Returns the bytes of entries, range tombstones and their links.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        let bytes = match &self.entries {
+            Entries::Wide(table) => table.bytes(),
+            Entries::SkipList(list) => list.bytes(),
+            Entries::Sorted(batch) => batch.bytes(),
+        };
+        bytes + self.ranges.bytes()
+    }
+
+    /// Returns the number of entries, without range tombstones.
+    pub fn len(&self) -> usize {
+        match &self.entries {
+            Entries::Wide(table) => table.len(),
+            Entries::SkipList(list) => list.len(),
+            Entries::Sorted(batch) => batch.len(),
+        }
+    }
+
+    /// Returns true if there are no entries and no range tombstones.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0 && self.ranges.len() == 0
+    }
+
+    /// Returns true if both are handles of the same memtable.
+    pub fn is(&self, other: &AnyMemtable) -> bool {
+        Arc::ptr_eq(&self.ranges, &other.ranges)
+    }
+}
+
+/// Adds an entry to `memtable`, whose filter is `filter`.
+#[inline]
+fn insert<M: Memtable>(memtable: &Arc<M>, filter: &Option<MemtableFilter>, key: &[u8], tag: Tag, value: &[u8]) {
+    memtable.insert(key, tag, value);
+    if let Some(filter) = filter {
+        filter.fill_if_due(memtable.bytes(), || memtable.iter());
+    }
+}

@@ -1,0 +1,159 @@
+//! [`MemtableFilter`]: rules out absent keys cheaply. In a full engine most lookups of a memtable are for absent keys.
+//!
+//! A Bloom filter of cache-line blocks: one hash selects a block of 512 bits and six bits within it. The writer sets the bits before it
+//! publishes the entry's sequence number, and readers check them after they load that number. Relaxed accesses therefore suffice, and a
+//! reader misses no visible entry.
+//!
+//! The filter of an engine's memtable gets its memory only when the entries take as much, so that a small keyspace stays small. Until then
+//! it passes every key. The writer adds all earlier keys before it publishes the blocks.
+//!
+//! A filter of the usual size drops out of the nearest caches while the log is written. The leader therefore
+//! [prefetches](MemtableFilter::fetch) the block of a key before, which hides some 100 ns of a put.
+
+use crate::base::hash::hash64;
+use crate::base::prefetch::prefetch;
+use crate::lsm::data::internal_iterator::InternalIterator;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Bits set for a key.
+const PROBES: u32 = 6;
+const WORDS_PER_BLOCK: usize = 8;
+/// Memtable bytes for each byte of filter: 8 bits for each 64 bytes of entries and their links.
+const BYTES_PER_FILTER_BYTE: usize = 64;
+const SEED: u64 = 0x6d65_6d74_6162_6c65;
+
+/// One cache line.
+#[derive(Default)]
+#[repr(align(64))]
+struct Block([AtomicU64; WORDS_PER_BLOCK]);
+
+/// The filter of one memtable.
+pub(super) struct MemtableFilter {
+    blocks: OnceLock<Box<[Block]>>,
+    /// The number of blocks, once there are any.
+    len: usize,
+}
+
+impl MemtableFilter {
+    /// Creates an empty filter for a memtable of `memtable_bytes`.
+    pub(super) fn new(memtable_bytes: usize) -> MemtableFilter {
+        let filter = MemtableFilter::deferred(memtable_bytes);
+        filter.blocks.get_or_init(|| filter.empty_blocks());
+        filter
+    }
+
+    /// As [`new`](Self::new), without memory until it is [filled](Self::fill_if_due).
+    pub(super) fn deferred(memtable_bytes: usize) -> MemtableFilter {
+        let len = memtable_bytes / BYTES_PER_FILTER_BYTE / size_of::<Block>();
+        MemtableFilter { blocks: OnceLock::new(), len: len.max(1) }
+    }
+
+    fn empty_blocks(&self) -> Box<[Block]> {
+        (0..self.len).map(|_| Block::default()).collect()
+    }
+
+    /// Fills a deferred filter with the keys of `entries`, if their `bytes` have reached its own. Only the writer calls it.
+    #[inline]
+    pub(super) fn fill_if_due<I: InternalIterator>(&self, bytes: usize, entries: impl FnOnce() -> I) {
+        if self.blocks.get().is_none() && bytes >= self.len * size_of::<Block>() {
+            self.fill(&mut entries());
+        }
+    }
+
+    #[cold]
+    fn fill(&self, entries: &mut dyn InternalIterator) {
+        let blocks = self.empty_blocks();
+        entries.seek_to_first().expect("a memtable is read without errors");
+        while entries.valid() {
+            set(&blocks, entries.key());
+            entries.next().expect("a memtable is read without errors");
+        }
+        self.blocks.get_or_init(|| blocks);
+    }
+
+    /// Adds `key`; one writer at a time.
+    #[inline]
+    pub(super) fn insert(&self, key: &[u8]) {
+        if let Some(blocks) = self.blocks.get() {
+            set(blocks, key);
+        }
+    }
+
+    /// Returns false while the filter is deferred.
+    pub(super) fn is_filled(&self) -> bool {
+        self.blocks.get().is_some()
+    }
+
+    /// Adds `key` to a filled filter, beside other threads that do so.
+    #[inline]
+    pub(super) fn insert_shared(&self, key: &[u8]) {
+        let hash = hash64(key, SEED);
+        let block = block(self.blocks.get().expect("a lone writer has filled the filter"), hash);
+        for (word, bit) in probes(hash) {
+            if block.0[word].load(Ordering::Relaxed) & bit == 0 {
+                block.0[word].fetch_or(bit, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Prefetches the block that [`insert`](Self::insert) of `key` will change, without waiting for it.
+    #[inline]
+    pub(super) fn fetch(&self, key: &[u8]) {
+        if let Some(blocks) = self.blocks.get() {
+            prefetch(block(blocks, hash64(key, SEED)));
+        }
+    }
+
+    /// Returns false only if `key` was never added.
+    #[inline]
+    pub(super) fn may_contain(&self, key: &[u8]) -> bool {
+        let Some(blocks) = self.blocks.get() else { return true };
+        let hash = hash64(key, SEED);
+        let block = block(blocks, hash);
+        probes(hash).all(|(word, bit)| block.0[word].load(Ordering::Relaxed) & bit != 0)
+    }
+}
+
+#[inline]
+fn block(blocks: &[Block], hash: u64) -> &Block {
+    // The high half of the hash selects the block; the low half selects the bits.
+    &blocks[(((hash >> 32) * blocks.len() as u64) >> 32) as usize]
+}
+
+/// Sets the bits of `key`.
+#[inline]
+fn set(blocks: &[Block], key: &[u8]) {
+    let hash = hash64(key, SEED);
+    let block = block(blocks, hash);
+    for (word, bit) in probes(hash) {
+        let word = &block.0[word];
+        word.store(word.load(Ordering::Relaxed) | bit, Ordering::Relaxed);
+    }
+}
+
+/// Returns word and bit of each probe. Each probe takes nine bits of the low half of the hash, which is multiplied in between.
+#[inline]
+fn probes(hash: u64) -> impl Iterator<Item = (usize, u64)> {
+    let mut state = hash as u32;
+    (0..PROBES).map(move |_| {
+        state = state.wrapping_mul(0x9e37_79b9);
+        let at = state >> 23;
+        ((at >> 6) as usize, 1 << (at & 63))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_key_is_missed_and_few_others_pass() {
+        let filter = MemtableFilter::new(1 << 20);
+        let entries = (1 << 20) / 130u64;
+        (0..entries).for_each(|number| filter.insert(&number.to_be_bytes()));
+        assert!((0..entries).all(|number| filter.may_contain(&number.to_be_bytes())));
+        let passed = (entries..11 * entries).filter(|number| filter.may_contain(&number.to_be_bytes())).count() as u64;
+        assert!(passed * 100 < 3 * 10 * entries, "{passed} of {} strangers pass", 10 * entries);
+    }
+}

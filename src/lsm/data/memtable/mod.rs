@@ -1,0 +1,70 @@
+//! The memtable: entries that are written but not flushed yet, in internal key order.
+//!
+//! The commit leader inserts, or several writers at once in a wide memtable. Any number of readers look up and iterate meanwhile without
+//! waiting. The flush iterates after the last insert.
+//!
+//! - A reader sees an entry completely or not at all. It sees every entry whose `insert` returned before the read began.
+//! - Entries are never moved, changed or removed before the whole memtable is dropped.
+//! - An internal key is inserted once.
+//!
+//! There are two implementations: [`WideTable`], the engine's default, and [`SkipList`], the simple reference. [`AnyMemtable`] is the one
+//! that [`Options::memtable`](crate::Options::memtable) names, or a single large batch (`sorted`).
+
+mod any;
+mod arena;
+mod filter;
+mod pool;
+mod skiplist;
+mod sorted;
+mod sync;
+mod wide;
+
+pub use crate::lsm::parts::options::MemtableKind;
+pub use any::AnyMemtable;
+pub(in crate::lsm) use pool::ChunkPool;
+pub use skiplist::{SkipList, SkipListIterator};
+pub(in crate::lsm) use sorted::SortedBatch;
+pub use wide::{WideIterator, WideTable};
+
+use super::internal_iterator::InternalIterator;
+use crate::base::key::{SeqNum, Tag};
+use std::sync::Arc;
+
+/// The most keys whose searches are prefetched together. A processor overlaps about as many cache misses.
+pub(in crate::lsm) const EXPECTED_TOGETHER_MAX: usize = 16;
+
+/// Key, tag and value.
+pub(super) type NewEntry<'a> = (&'a [u8], Tag, &'a [u8]);
+
+/// An ordered map of internal keys with one writer and any number of readers.
+pub trait Memtable: Send + Sync + 'static {
+    /// The cursor over the map, which it keeps alive.
+    type Iter: InternalIterator + 'static;
+
+    /// Prefetches memory for an [`insert`](Self::insert) of `key` that follows soon. Changes nothing.
+    fn expect(&self, key: &[u8]);
+
+    /// Adds an entry.
+    ///
+    /// # Panics
+    /// If another thread is inserting, if the internal key is present, or if key or value exceed
+    /// [`limits`](crate::base::limits).
+    fn insert(&self, key: &[u8], tag: Tag, value: &[u8]);
+
+    /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
+    fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])>;
+
+    /// Returns a cursor. It also sees entries inserted after its creation.
+    fn iter(self: &Arc<Self>) -> Self::Iter;
+
+    /// Returns the bytes of entries and their links.
+    fn bytes(&self) -> usize;
+
+    /// Returns the number of entries.
+    fn len(&self) -> usize;
+
+    /// Returns true if there are no entries.
+    fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}

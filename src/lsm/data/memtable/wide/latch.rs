@@ -1,0 +1,52 @@
+//! [`Latch`]: a lock of four bytes between the writers of a wide memtable. Readers ignore it.
+//!
+//! It is held for less than a microsecond, and never during an `Env` operation. So a waiter spins, and a simulated thread never waits.
+
+use crate::lsm::data::memtable::sync::{AtomicU32, Ordering};
+
+/// Attempts before a waiter assumes that the holder has lost its processor.
+const SPINS: u32 = if cfg!(all(loom, test)) { 1 } else { 64 };
+
+pub(super) struct Latch(AtomicU32);
+
+/// Releases its latch when it is dropped.
+pub(super) struct Held<'l>(&'l Latch);
+
+impl Latch {
+    pub(super) fn new() -> Latch {
+        Latch(AtomicU32::new(0))
+    }
+
+    #[inline]
+    pub(super) fn try_lock(&self) -> Option<Held<'_>> {
+        self.0.compare_exchange(0, 1, Ordering::Acquire, Ordering::Relaxed).is_ok().then(|| Held(self))
+    }
+
+    /// Waits for the latch. `relax` lets other threads run.
+    #[inline]
+    pub(super) fn lock(&self, relax: &dyn Fn()) -> Held<'_> {
+        loop {
+            for _ in 0..SPINS {
+                if let Some(held) = self.try_lock() {
+                    return held;
+                }
+                std::hint::spin_loop();
+            }
+            relax();
+        }
+    }
+
+    /// Takes a latch that no other thread can reach yet.
+    #[inline]
+    pub(super) fn lock_new(&self) -> Held<'_> {
+        self.0.store(1, Ordering::Relaxed);
+        Held(self)
+    }
+}
+
+impl Drop for Held<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.0.store(0, Ordering::Release);
+    }
+}

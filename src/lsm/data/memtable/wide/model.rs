@@ -1,0 +1,186 @@
+//! Tests of the wide memtable under loom: the results of readers at every point of an insert that fills, splits or grows.
+//!
+//! `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::memtable::wide::model`. Each model fills a table
+//! without readers, then runs one writer beside one reader in every relevant interleaving. The reader first loads which inserts have
+//! returned. It must find all of those, in order and complete, and may find others. Planted bugs prove that the models detect errors.
+//! Further models run two writers. The whole run takes seconds.
+
+use super::*;
+use crate::base::key::ValueKind;
+use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::data::memtable::any::Planted;
+use loom::sync::atomic::AtomicUsize as Counter;
+use std::sync::atomic::AtomicUsize;
+
+/// Reads the table. It must find at least the given keys.
+type Reader = fn(&Arc<WideTable>, &[&str]);
+
+fn insert(table: &WideTable, key: &str, seq: usize) {
+    table.insert(key.as_bytes(), Tag::new(SeqNum(seq as u64 + 1), ValueKind::Put), key.as_bytes());
+}
+
+fn check(before: &'static [&str], during: &'static [&str], read: Reader) {
+    let runs = explore(Planted::default(), before, during, read);
+    println!("{} keys, then {during:?}: {runs} runs", before.len());
+    assert!(runs > 1, "one order alone was tried");
+}
+
+/// Runs a writer beside a reader in every interleaving. Returns the number of interleavings.
+fn explore(planted: Planted, before: &'static [&str], during: &'static [&str], read: Reader) -> usize {
+    let runs = std::sync::Arc::new(AtomicUsize::new(0));
+    let counted = runs.clone();
+    let mut model = loom::model::Builder::new();
+    model.max_branches = 20_000;
+    model.check(move || {
+        counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let table = Arc::new(WideTable::build(None, planted));
+        before.iter().enumerate().for_each(|(seq, key)| insert(&table, key, seq));
+        let returned = Arc::new(Counter::new(0));
+        let writer = loom::thread::spawn({
+            let (table, returned) = (table.clone(), returned.clone());
+            move || {
+                for (number, key) in during.iter().enumerate() {
+                    insert(&table, key, before.len() + number);
+                    returned.store(number + 1, Ordering::Release);
+                }
+            }
+        });
+        let certain = returned.load(Ordering::Acquire);
+        let known: Vec<&str> = before.iter().chain(&during[..certain]).copied().collect();
+        read(&table, &known);
+        writer.join().unwrap();
+    });
+    runs.load(std::sync::atomic::Ordering::Relaxed)
+}
+
+fn get_last(table: &Arc<WideTable>, known: &[&str]) {
+    let key = known[known.len() - 1];
+    let found = table.get(key.as_bytes(), SeqNum::MAX).expect("inserted before");
+    assert_eq!(found.1, key.as_bytes());
+}
+
+fn get_largest(table: &Arc<WideTable>, known: &[&str]) {
+    let key = known.iter().max().expect("there is a key");
+    let found = table.get(key.as_bytes(), SeqNum::MAX).expect("inserted before");
+    assert_eq!(found.1, key.as_bytes());
+}
+
+fn walk(table: &Arc<WideTable>, known: &[&str], backwards: bool) {
+    let mut iter = table.iter();
+    if backwards { iter.seek_to_last() } else { iter.seek_to_first() }.unwrap();
+    let mut seen = Vec::new();
+    while iter.valid() {
+        assert_eq!(iter.key(), iter.value());
+        seen.push(String::from_utf8(iter.key().to_vec()).unwrap());
+        if backwards { iter.prev() } else { iter.next() }.unwrap();
+    }
+    if backwards {
+        seen.reverse();
+    }
+    assert!(seen.is_sorted(), "{seen:?}");
+    assert!(known.iter().all(|key| seen.iter().any(|other| other == key)), "{known:?} in {seen:?}");
+}
+
+fn walk_forwards(table: &Arc<WideTable>, known: &[&str]) {
+    walk(table, known, false);
+}
+
+fn walk_backwards(table: &Arc<WideTable>, known: &[&str]) {
+    walk(table, known, true);
+}
+
+const ALL: [Reader; 4] = [get_last, get_largest, walk_forwards, walk_backwards];
+
+#[test]
+fn a_leaf_with_room() {
+    ALL.iter().for_each(|read| check(&["c"], &["b", "a"], *read));
+}
+
+#[test]
+fn the_root_leaf_is_split() {
+    ALL.iter().for_each(|read| check(&["d", "b", "f"], &["c", "e"], *read));
+}
+
+#[test]
+fn the_last_leaf_gets_a_neighbour() {
+    ALL.iter().for_each(|read| check(&["a", "b", "c"], &["d", "e"], *read));
+}
+
+#[test]
+fn a_leaf_between_others_is_split() {
+    // The leaves are a b | c d e | g h with the same long prefix, which the middle one skips.
+    const FILLED: &[&str] = &["prefix/a", "prefix/c", "prefix/g", "prefix/b", "prefix/h", "prefix/d", "prefix/e"];
+    ALL.iter().for_each(|read| check(FILLED, &["prefix/da"], *read));
+}
+
+#[test]
+#[should_panic(expected = "prefix/")]
+fn a_reader_that_chooses_a_child_once_misses_entries() {
+    const FILLED: &[&str] = &["prefix/a", "prefix/c", "prefix/g", "prefix/b", "prefix/h", "prefix/d", "prefix/e"];
+    explore(Planted { chooses_once: true, ..Planted::default() }, FILLED, &["prefix/da"], walk_backwards);
+}
+
+#[test]
+#[should_panic(expected = "inserted before")]
+fn a_lookup_that_stops_at_the_end_of_a_leaf_misses_entries() {
+    let planted = Planted { stops_at_leaf_end: true, ..Planted::default() };
+    // The right half begins with `d`. A lookup of `d` passes the left half.
+    explore(planted, &["b", "f", "d"], &["c"], get_last);
+}
+
+#[test]
+fn a_range_with_its_own_prefix_is_split_off() {
+    // The left half of the last leaf is replaced by a leaf that skips a prefix, while the target lies in the right half.
+    const FILLED: &[&str] = &["k/aaaaaa", "k/bbbbb1", "k/bbbbb2", "k/bbbbb3", "k/bbbbb4"];
+    ALL.iter().for_each(|read| check(FILLED, &["k/bbbbb5", "k/bbbbb35"], *read));
+}
+
+#[test]
+fn an_inner_node_is_split() {
+    const FILLED: &[&str] = &["c", "g", "k", "o", "a", "e", "i", "m", "q", "b", "d"];
+    ALL.iter().for_each(|read| check(FILLED, &["da", "ca"], *read));
+}
+
+#[test]
+fn the_last_inner_node_gets_a_neighbour() {
+    const FILLED: &[&str] = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
+    ALL.iter().for_each(|read| check(FILLED, &["m"], *read));
+}
+
+/// Runs two writers with one key each. Each then reads: it must find its own key, however far the other one is.
+fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2]) {
+    let mut model = loom::model::Builder::new();
+    (model.max_branches, model.preemption_bound) = (20_000, Some(2));
+    model.check(move || {
+        let table = Arc::new(WideTable::build(None, planted));
+        before.iter().enumerate().for_each(|(seq, key)| insert(&table, key, seq));
+        let add = move |table: &Arc<WideTable>, key: &str| {
+            let entry = (key.as_bytes(), Tag::new(SeqNum(99), ValueKind::Put), key.as_bytes());
+            table.insert_shared(&[entry], &loom::thread::yield_now);
+            walk_forwards(table, &[before, &[key]].concat());
+        };
+        let theirs = table.clone();
+        let first = loom::thread::spawn(move || add(&theirs, keys[0]));
+        add(&table, keys[1]);
+        first.join().unwrap();
+        ALL.iter().for_each(|read| read(&table, &[before, &keys].concat()));
+    });
+}
+
+/// The leaves are a b | c d e | g h.
+const MIDDLE_IS_FULL: &[&str] = &["a", "c", "g", "b", "h", "d", "e"];
+
+#[test]
+fn two_writers_fill_and_split_leaves() {
+    two_writers(Planted::default(), &["c"], ["a", "b"]);
+    two_writers(Planted::default(), &["b", "d"], ["a", "c"]);
+    two_writers(Planted::default(), &["a", "b", "c"], ["d", "e"]);
+    two_writers(Planted::default(), MIDDLE_IS_FULL, ["da", "db"]);
+    two_writers(Planted::default(), &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"], ["m", "ka"]);
+}
+
+#[test]
+#[should_panic(expected = "] in [")]
+fn an_insert_into_a_leaf_of_an_unfinished_split_is_missed() {
+    two_writers(Planted { new_leaves_open: true, ..Planted::default() }, MIDDLE_IS_FULL, ["da", "db"]);
+}

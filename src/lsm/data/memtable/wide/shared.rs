@@ -1,0 +1,52 @@
+//! Inserts into the wide memtable by several threads at once.
+//!
+//! A thread copies its entries and searches their leaves without a lock, as a reader does. Six of seven entries then need only the latch of
+//! their leaf. The others split it as the table's [`Writer`], which also allocates.
+//!
+//! 1. A leaf with room was never split, so its range is the one that the search saw. Only the holder of its latch adds to it.
+//! 2. A full leaf gets no further entry. So the writer splits it without its latch.
+//! 3. New leaves stay latched until their split is complete. Otherwise an insert there could return while the leaf before still leads to the
+//!    old one, and a scan would miss its entry.
+//!
+//! A thread waits only while it holds no latch. The models in `model` check these rules.
+#![expect(unsafe_code, reason = "calls what is safe under a latch alone")]
+
+use super::node::{Count, Header, Ref, Target, WIDTH, head};
+use super::writer::Writer;
+use super::{EXPECTED_TOGETHER_MAX, WideTable};
+use crate::lsm::data::memtable::NewEntry;
+
+impl WideTable {
+    /// Adds at most [`EXPECTED_TOGETHER_MAX`] entries. Other threads may call this meanwhile, but not `insert`. `relax` lets them run.
+    pub(in crate::lsm::data::memtable) fn insert_shared(&self, entries: &[NewEntry<'_>], relax: &dyn Fn()) {
+        assert!(entries.len() <= EXPECTED_TOGETHER_MAX);
+        let writer = Writer::wait(self, relax);
+        let places: [_; EXPECTED_TOGETHER_MAX] =
+            std::array::from_fn(|at| entries.get(at).map(|(key, _, value)| writer.allocate(key, value)));
+        drop(writer);
+        // By itself the model checker never lets two writers allocate before one of them splits.
+        #[cfg(all(loom, test))]
+        relax();
+        if entries.len() > 1 {
+            self.expect_all(entries.iter().map(|(key, ..)| *key));
+        }
+        for (&(key, tag, value), place) in entries.iter().zip(places.into_iter().flatten()) {
+            let target = Target { key, tag };
+            self.filter.iter().for_each(|filter| filter.insert_shared(key));
+            let entry = place.fill(&target, value);
+            while !self.add_to_leaf(&target, entry, relax) && !Writer::wait(self, relax).split_for(&target, entry) {}
+        }
+    }
+
+    /// Adds `entry` to its leaf. Returns false if that is full.
+    fn add_to_leaf(&self, target: &Target<'_>, entry: Ref<Header>, relax: &dyn Fn()) -> bool {
+        let leaf = self.store.leaf(self.leaf_of(target, Count::UpTo));
+        let _held = leaf.latch.lock(relax);
+        let (order, head) = (leaf.keys.order(), head(target.key, leaf.skip));
+        if order.len() < WIDTH {
+            // SAFETY: the latch excludes other writers of this leaf, and `order` was loaded under it.
+            unsafe { leaf.insert(order, self.position_for(leaf, order, head, target), head, entry) };
+        }
+        order.len() < WIDTH
+    }
+}

@@ -1,0 +1,352 @@
+//! [`Writer`]: inserts entries into the wide memtable and splits its nodes.
+//!
+//! One committing thread at a time is the writer. The module above states the guarantees for readers. [`Writer::split_leaf`] and
+//! [`Writer::hand_up`] implement its two orderings.
+//!
+//! - A full leaf is split into halves, including the new entry. If the new entry follows all others in the last leaf, that leaf stays full
+//!   and gets a new neighbour. Inner nodes are split likewise.
+//! - A new node skips the common prefix of the first key of its range and the first key behind it. It does so only if this prefix is at
+//!   least 4 bytes longer than that of the old node. Otherwise the heads still distinguish the keys, and need not be computed again from
+//!   the entries.
+//! - Nodes at the edges of the tree have a range that is open on one side, so they skip nothing.
+#![expect(unsafe_code, reason = "calls what is safe for the only writer alone")]
+
+use super::latch::{Held, Latch};
+use super::node::{BlankEntry, Count, EntryRef, Header, Inner, Leaf, Ref, Store, Target, WIDTH, head, shared};
+use super::order::Permutation;
+use super::{Order, Ordering, WideTable, pack, unpack};
+use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::lsm::data::memtable::arena::ArenaRef;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering as Plain};
+
+/// Maximal number of levels of inner nodes. With at least seven children each, this suits more entries than an arena holds.
+const HEIGHT_MAX: usize = 16;
+/// Minimal number of bytes by which a prefix grows.
+const SKIP_GAIN_MIN: u32 = 4;
+
+/// A head and its entry.
+type Item = (u64, Ref<Header>);
+
+/// The fields of a table that its writer changes. They have a cache line apart from those that every search reads.
+#[repr(align(64))]
+pub(super) struct Writing {
+    latch: Latch,
+    pub(super) len: AtomicUsize,
+    /// Address of the last leaf.
+    tail: AtomicU32,
+}
+
+impl Writing {
+    pub(super) fn new(first: Ref<Leaf>) -> Writing {
+        Writing { latch: Latch::new(), len: AtomicUsize::new(0), tail: AtomicU32::new(first.address()) }
+    }
+}
+
+/// The only thread that allocates in a table and splits its nodes, until this is dropped.
+pub(super) struct Writer<'t> {
+    table: &'t WideTable,
+    store: &'t Store,
+    _held: Held<'t>,
+}
+
+/// The inner nodes from the root down to a leaf, each with the number of separators before the chosen child.
+struct Path {
+    steps: [(ArenaRef, usize); HEIGHT_MAX],
+    height: usize,
+}
+
+/// The result of splitting a full child.
+struct Split {
+    /// Replaces the child; `None` if the child stays.
+    left: Option<ArenaRef>,
+    /// The first entry of `right`.
+    separator: Ref<Header>,
+    right: ArenaRef,
+}
+
+/// The first entry of a range and the first entry behind it; `None` where the range is open.
+#[derive(Clone, Copy)]
+struct Fences {
+    low: Option<Ref<Header>>,
+    high: Option<Ref<Header>>,
+}
+
+/// Creates the only node of an empty table.
+pub(super) fn first_leaf(store: &Store) -> Ref<Leaf> {
+    // SAFETY: the table is under construction, so no other thread has the store.
+    unsafe { store.new_node(Leaf::new(0, &[], None)) }
+}
+
+/// Returns the inner node at `address`: the root of a tree with inner nodes, or a child above the lowest level.
+#[inline]
+pub(super) fn inner_at(address: ArenaRef) -> Ref<Inner> {
+    // SAFETY: all leaves have the same depth. Callers count levels from the root's word, which holds the height.
+    unsafe { Ref::from_address(address) }
+}
+
+/// Returns the leaf at `address`: a child of the lowest inner nodes, or the root of a tree without inner nodes.
+#[inline]
+pub(super) fn leaf_at(address: ArenaRef) -> Ref<Leaf> {
+    // SAFETY: as for `inner_at`.
+    unsafe { Ref::from_address(address) }
+}
+
+impl<'t> Writer<'t> {
+    pub(super) fn begin(table: &'t WideTable) -> Writer<'t> {
+        Writer {
+            table,
+            store: &table.store,
+            _held: table.writing.latch.try_lock().expect("two writers in one memtable"),
+        }
+    }
+
+    /// As [`begin`](Self::begin), but waits for another writer.
+    pub(super) fn wait(table: &'t WideTable, relax: &dyn Fn()) -> Writer<'t> {
+        Writer { table, store: &table.store, _held: table.writing.latch.lock(relax) }
+    }
+
+    /// Allocates and counts an entry.
+    #[inline]
+    pub(super) fn allocate(&self, key: &[u8], value: &[u8]) -> BlankEntry<'t> {
+        assert!(key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX, "entry over the limits");
+        let len = &self.table.writing.len;
+        len.store(len.load(Plain::Relaxed) + 1, Plain::Relaxed);
+        // SAFETY: this is the only writer.
+        unsafe { self.store.new_entry(key.len() + value.len()) }
+    }
+
+    /// Adds `entry` by a split of its leaf. Returns false if the leaf has room, because another writer has just made it.
+    pub(super) fn split_for(&self, target: &Target<'_>, entry: Ref<Header>) -> bool {
+        let (path, at) = self.descend(target);
+        let leaf = self.store.leaf(at);
+        let (order, head) = (leaf.keys.order(), head(target.key, leaf.skip));
+        if order.len() == WIDTH {
+            self.split_leaf(&path, at, self.table.position_for(leaf, order, head, target), (head, entry));
+        }
+        order.len() == WIDTH
+    }
+
+    /// Adds an entry while no other thread adds any.
+    pub(super) fn insert(&self, target: &Target<'_>, value: &[u8]) {
+        if self.append(target, value) {
+            return;
+        }
+        let (path, at) = self.descend(target);
+        let leaf = self.store.leaf(at);
+        let order = leaf.keys.order();
+        let head = head(target.key, leaf.skip);
+        let position = self.table.position_for(leaf, order, head, target);
+        let entry = self.allocate(target.key, value).fill(target, value);
+        if order.len() < WIDTH {
+            // SAFETY: this is the only writer, and nothing was stored since `order` was loaded.
+            unsafe { leaf.insert(order, position, head, entry) };
+        } else {
+            self.split_leaf(&path, at, position, (head, entry));
+        }
+    }
+
+    /// Appends the target as the last entry. Returns false if it does not belong there, or if the last leaf is full.
+    fn append(&self, target: &Target<'_>, value: &[u8]) -> bool {
+        let leaf = self.store.leaf(leaf_at(self.table.writing.tail.load(Plain::Relaxed)));
+        let order = leaf.keys.order();
+        if order.len() == WIDTH || order.len() == 0 {
+            return false;
+        }
+        let (last, head) = (order.len() - 1, head(target.key, 0));
+        assert!(leaf.skip == 0, "the last leaf has a range without an end");
+        let behind = match leaf.keys.head(order, last).cmp(&head) {
+            Order::Equal => self.entry(leaf.keys.entry(order, last)).compare(target) == Order::Less,
+            unequal => unequal == Order::Less,
+        };
+        if behind {
+            // SAFETY: this is the only writer, and nothing was stored since `order` was loaded.
+            unsafe { leaf.insert(order, order.len(), head, self.allocate(target.key, value).fill(target, value)) };
+        }
+        behind
+    }
+
+    fn entry(&self, at: Ref<Header>) -> EntryRef<'t> {
+        self.store.entry(at)
+    }
+
+    fn descend(&self, target: &Target<'_>) -> (Path, Ref<Leaf>) {
+        let (mut address, height) = unpack(self.table.root.load(Ordering::Relaxed));
+        let mut path = Path { steps: [(0, 0); HEIGHT_MAX], height: height as usize };
+        for step in &mut path.steps[..height as usize] {
+            let inner = self.store.inner(inner_at(address));
+            let order = inner.keys.order();
+            let at = inner.keys.rank(self.store, order, head(target.key, inner.skip), target, Count::UpTo);
+            *step = (address, at);
+            address = inner.child(order, at);
+            self.store.prefetch_node(address);
+        }
+        (path, leaf_at(address))
+    }
+
+    /// Returns the range of the node below the first `steps` of the path.
+    fn fences(&self, path: &Path, steps: usize) -> Fences {
+        let (mut low, mut high) = (None, None);
+        for (address, at) in path.steps[..steps].iter().rev() {
+            let keys = &self.store.inner(inner_at(*address)).keys;
+            let order = keys.order();
+            if low.is_none() && *at > 0 {
+                low = Some(keys.entry(order, at - 1));
+            }
+            if high.is_none() && *at < order.len() {
+                high = Some(keys.entry(order, *at));
+            }
+        }
+        Fences { low, high }
+    }
+
+    /// Returns the length of the prefix that a new node of this range skips. The old node skipped `skip` bytes.
+    fn skip(&self, fences: Fences, skip: u32) -> u32 {
+        let (Some(low), Some(high)) = (fences.low, fences.high) else {
+            assert!(skip == 0, "a range without an end was part of one with two");
+            return 0;
+        };
+        let prefix = shared(self.entry(low), self.entry(high));
+        assert!(prefix >= skip, "the range of a new node is part of the old one's");
+        let grown = if prefix >= skip + SKIP_GAIN_MIN { prefix } else { skip };
+        grown + u32::from(self.table.planted.prefix_too_long && grown > 0)
+    }
+
+    /// Recomputes the heads of `items` for a node that skips `to` bytes instead of `from`.
+    fn rebase(&self, items: &mut [Item], from: u32, to: u32) {
+        if from == to {
+            return;
+        }
+        items.iter().for_each(|item| self.store.prefetch_entry(item.1));
+        for item in items {
+            item.0 = head(self.entry(item.1).key(), to);
+        }
+    }
+
+    /// Finds the leaf before the one at the end of the path.
+    fn leaf_before(&self, path: &Path) -> Option<Ref<Leaf>> {
+        let steps = &path.steps[..path.height];
+        let turn = steps.iter().rposition(|(_, at)| *at > 0)?;
+        let (address, at) = steps[turn];
+        let inner = self.store.inner(inner_at(address));
+        let mut address = inner.child(inner.keys.order(), at - 1);
+        for _ in turn + 1..path.height {
+            let inner = self.store.inner(inner_at(address));
+            let order = inner.keys.order();
+            address = inner.child(order, order.len());
+        }
+        Some(leaf_at(address))
+    }
+
+    /// Inserts `new` at `position` of a full leaf.
+    fn split_leaf(&self, path: &Path, at: Ref<Leaf>, position: usize, new: Item) {
+        let leaf = self.store.leaf(at);
+        let mut items = self.items(&leaf.keys, leaf.keys.order(), position, new);
+        let (next, fences) = (leaf.next(), self.fences(path, path.height));
+        let is_last = next.is_none();
+        let cut = if is_last && position == WIDTH { WIDTH } else { items.len().div_ceil(2) };
+        let separator = items[cut].1;
+        let left_skip = self.skip(Fences { high: Some(separator), ..fences }, leaf.skip);
+        let right_skip = self.skip(Fences { low: Some(separator), ..fences }, leaf.skip);
+        let (left_items, right_items) = items.split_at_mut(cut);
+        self.rebase(left_items, leaf.skip, left_skip);
+        self.rebase(right_items, leaf.skip, right_skip);
+        let (right, _held) = self.new_leaf(Leaf::new(right_skip, right_items, next));
+        if is_last {
+            self.table.writing.tail.store(right.address(), Plain::Relaxed);
+        }
+        if cut == WIDTH && left_skip == leaf.skip {
+            leaf.set_next(right);
+            self.hand_up(path, Split { left: None, separator, right: right.address() });
+            return;
+        }
+        let before = self.leaf_before(path);
+        let (left, _held) = self.new_leaf(Leaf::new(left_skip, left_items, Some(right)));
+        self.hand_up(path, Split { left: Some(left.address()), separator, right: right.address() });
+        if let Some(before) = before {
+            self.store.leaf(before).set_next(left);
+        }
+        leaf.mark_replaced();
+    }
+
+    /// Moves a leaf into the store, and takes its latch.
+    #[inline]
+    fn new_leaf(&self, leaf: Leaf) -> (Ref<Leaf>, Held<'t>) {
+        // SAFETY: this is the only writer.
+        let at = unsafe { self.store.new_node(leaf) };
+        #[cfg(all(loom, test))]
+        if self.table.planted.new_leaves_open {
+            return (at, Box::leak(Box::new(Latch::new())).lock_new());
+        }
+        (at, self.store.leaf(at).latch.lock_new())
+    }
+
+    /// Returns the items of a full node, with the new one at `position`.
+    fn items(&self, keys: &super::Keys, order: Permutation, position: usize, new: Item) -> [Item; WIDTH + 1] {
+        assert!(order.len() == WIDTH);
+        std::array::from_fn(|at| match at.cmp(&position) {
+            Order::Equal => new,
+            Order::Less => (keys.head(order, at), keys.entry(order, at)),
+            Order::Greater => (keys.head(order, at - 1), keys.entry(order, at - 1)),
+        })
+    }
+
+    /// Updates the parents after a split of the leaf at the end of the path.
+    fn hand_up(&self, path: &Path, mut split: Split) {
+        for step in (0..path.height).rev() {
+            let (address, at) = path.steps[step];
+            let inner = self.store.inner(inner_at(address));
+            let order = inner.keys.order();
+            let item = (head(self.entry(split.separator).key(), inner.skip), split.separator);
+            if order.len() == WIDTH {
+                split = self.split_inner(path, step, item, &split);
+                continue;
+            }
+            // SAFETY: this is the only writer, and nothing was stored since `order` was loaded.
+            unsafe { inner.insert(order, at, item, split.right) };
+            if let Some(left) = split.left {
+                // Store the child after the order, so that a reader of this child also sees the order with its right neighbour.
+                inner.replace(order, at, left);
+            }
+            return;
+        }
+        let (root, height) = unpack(self.table.root.load(Ordering::Relaxed));
+        assert!((height as usize) < HEIGHT_MAX, "a tree higher than its memory");
+        let separator = (head(self.entry(split.separator).key(), 0), split.separator);
+        let children = [split.left.unwrap_or(root), split.right];
+        // SAFETY: this is the only writer.
+        let root = unsafe { self.store.new_node(Inner::new(0, &[separator], &children)) };
+        self.table.root.store(pack(root.address(), height + 1), Ordering::Release);
+    }
+
+    /// Splits the full inner node at `step` of the path, and inserts the result of splitting its child.
+    fn split_inner(&self, path: &Path, step: usize, item: Item, child: &Split) -> Split {
+        let (address, at) = path.steps[step];
+        let inner = self.store.inner(inner_at(address));
+        let order = inner.keys.order();
+        let mut items = self.items(&inner.keys, order, at, item);
+        let mut children: [ArenaRef; WIDTH + 2] = std::array::from_fn(|position| match position.cmp(&(at + 1)) {
+            Order::Equal => child.right,
+            Order::Less => inner.child(order, position),
+            Order::Greater => inner.child(order, position - 1),
+        });
+        children[at] = child.left.unwrap_or(children[at]);
+        let fences = self.fences(path, step);
+        let cut = if fences.high.is_none() && at == WIDTH { WIDTH } else { WIDTH / 2 };
+        let separator = items[cut].1;
+        let left_skip = self.skip(Fences { high: Some(separator), ..fences }, inner.skip);
+        let right_skip = self.skip(Fences { low: Some(separator), ..fences }, inner.skip);
+        let (left_items, right_items) = items.split_at_mut(cut);
+        let right_items = &mut right_items[1..];
+        self.rebase(left_items, inner.skip, left_skip);
+        self.rebase(right_items, inner.skip, right_skip);
+        // SAFETY: this is the only writer.
+        let right = unsafe { self.store.new_node(Inner::new(right_skip, right_items, &children[cut + 1..])) };
+        let stays = cut == WIDTH && child.left.is_none() && left_skip == inner.skip;
+        let left = (!stays).then(|| {
+            // SAFETY: as above.
+            let left = unsafe { self.store.new_node(Inner::new(left_skip, left_items, &children[..=cut])) };
+            left.address()
+        });
+        Split { left, separator, right: right.address() }
+    }
+}

@@ -1,0 +1,472 @@
+//! [`Uncovered`]: a cursor over one source that omits entries covered by range tombstones.
+//!
+//! It sits between a source and the merge, in both directions, and only if there are range tombstones. Otherwise reading has no extra cost.
+//! No reader at the cursor's sequence number or later sees the omitted entries in any version.
+//!
+//! - Entries covered by a tombstone of a newer source are skipped with a seek, because all of them are older. Whole blocks and tables are
+//!   never read.
+//! - For tombstones of the same source, sequence numbers are compared and covered entries are skipped one by one. After several in a row in
+//!   a memtable, the cursor seeks to the next keys written after the tombstone ([`Rewritten`]).
+//! - An iteration over a part of the key space reads no covered entries outside that part ([`Limits`]).
+
+use super::ends_behind;
+use super::rewritten::{Rewritten, Stretch, index_of};
+use super::tombstones::{RangeTombstones, TombstoneSpan};
+use crate::base::Result;
+use crate::base::key::{SeqNum, Tag};
+use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::parts::value::Value;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The range tombstones of one source, as visible at `seq`, in ascending sets that do not overlap.
+pub(in crate::lsm) struct Layer {
+    pub(in crate::lsm) sets: Vec<Arc<RangeTombstones>>,
+    pub(in crate::lsm) seq: SeqNum,
+}
+
+impl Layer {
+    /// Returns the span that contains `key`.
+    fn span(&self, key: &[u8]) -> TombstoneSpan<'_> {
+        let at = self.sets.partition_point(|set| !ends_behind(set.end(), key));
+        match self.sets.get(at) {
+            Some(set) if set.begin() <= key => set.span(key, self.seq),
+            next => {
+                let low = at.checked_sub(1).map_or(&[][..], |before| self.sets[before].end());
+                TombstoneSpan { low, high: next.map_or(&[], |next| next.begin()), newest: SeqNum(0) }
+            }
+        }
+    }
+}
+
+/// The newest tombstone of several layers over a key, cached for the span that contains the key.
+pub(in crate::lsm) struct Cover {
+    layers: Arc<[Layer]>,
+    which: Range<usize>,
+    low: Vec<u8>,
+    high: Vec<u8>,
+    newest: SeqNum,
+    known: bool,
+}
+
+impl Cover {
+    /// Creates a cover for the tombstones of `set` that are visible at `seq`.
+    pub(in crate::lsm) fn of(set: &Arc<RangeTombstones>, seq: SeqNum) -> Cover {
+        Cover::new(&[Layer { sets: vec![Arc::clone(set)], seq }].into(), 0..1)
+    }
+
+    fn new(layers: &Arc<[Layer]>, which: Range<usize>) -> Cover {
+        let (low, high) = (Vec::new(), Vec::new());
+        Cover { layers: Arc::clone(layers), which, low, high, newest: SeqNum(0), known: false }
+    }
+
+    /// Returns the newest tombstone over `key`, 0 if there is none. Afterwards `low` and `high` bound the span that contains `key`.
+    #[inline]
+    pub(in crate::lsm) fn over(&mut self, key: &[u8]) -> SeqNum {
+        if !self.known || key < self.low.as_slice() || !ends_behind(&self.high, key) {
+            self.look_up(key);
+        }
+        self.newest
+    }
+
+    fn look_up(&mut self, key: &[u8]) {
+        let mut all = TombstoneSpan { low: &[], high: &[], newest: SeqNum(0) };
+        for layer in &self.layers[self.which.clone()] {
+            let span = layer.span(key);
+            all.low = all.low.max(span.low);
+            if !span.high.is_empty() && ends_behind(all.high, span.high) {
+                all.high = span.high;
+            }
+            all.newest = all.newest.max(span.newest);
+        }
+        self.low.clear();
+        self.low.extend_from_slice(all.low);
+        self.high.clear();
+        self.high.extend_from_slice(all.high);
+        (self.newest, self.known) = (all.newest, true);
+    }
+}
+
+/// Number of covered entries of the same source that are skipped one by one before a seek.
+const PASSED_BY_STEPS: usize = 8;
+
+/// The keys written to a memtable under one of its tombstones, as last loaded.
+struct Newer {
+    rewritten: Arc<Rewritten>,
+    /// The tombstone to which the stretches belong.
+    of: SeqNum,
+    stretches: Vec<Stretch>,
+}
+
+impl Newer {
+    /// Returns the key ranges written under `tombstone`. Keys recorded after the first call are too new for this reader.
+    fn under(&mut self, tombstone: SeqNum) -> &[Stretch] {
+        if self.of != tombstone {
+            (self.of, self.stretches) = (tombstone, self.rewritten.under(tombstone));
+        }
+        &self.stretches
+    }
+}
+
+/// The part of the key space to iterate over: from `low` up to but not including `high`. An empty `high` means no upper bound.
+#[derive(Clone, Debug, Default)]
+pub(in crate::lsm) struct Limits {
+    pub(in crate::lsm) low: Vec<u8>,
+    pub(in crate::lsm) high: Vec<u8>,
+}
+
+/// A cursor over the entries of `inner` that are not covered.
+struct Uncovered {
+    inner: Box<dyn InternalIterator>,
+    /// The tombstones of newer sources.
+    above: Cover,
+    /// The tombstones of the same source.
+    own: Cover,
+    newer: Option<Newer>,
+    /// Number of skipped entries in a row that are covered by the same source.
+    passed: usize,
+    /// Steps and seeks over covered entries, for all sources of a merge.
+    passed_in_all: Arc<AtomicUsize>,
+    /// True if all entries up to the limit are covered.
+    ended: bool,
+    limits: Arc<Limits>,
+    shown_backward: bool,
+}
+
+/// A cursor over one source, and the range tombstones of that source. For a memtable, also the keys written under them.
+pub(in crate::lsm) type Covering = (Box<dyn InternalIterator>, Vec<Layer>, Option<Arc<Rewritten>>);
+
+/// Wraps cursors so that they omit covered entries. The newest source comes first, and the iteration stays within `limits`. With
+/// `shown_backward` a planted bug returns covered entries in backward iteration.
+pub(in crate::lsm) fn uncovered(
+    sources: Vec<Covering>,
+    limits: Arc<Limits>,
+    shown_backward: bool,
+) -> Vec<Box<dyn InternalIterator>> {
+    if sources.iter().all(|(_, own, _)| own.is_empty()) {
+        return sources.into_iter().map(|(inner, ..)| inner).collect();
+    }
+    let mut layers = Vec::new();
+    let mut cursors = Vec::with_capacity(sources.len());
+    for (inner, own, rewritten) in sources {
+        let above = layers.len();
+        layers.extend(own);
+        cursors.push((inner, above..layers.len(), rewritten));
+    }
+    let (layers, all): (Arc<[Layer]>, _) = (layers.into(), Arc::new(AtomicUsize::new(0)));
+    let wrap = |(inner, own, rewritten): (Box<dyn InternalIterator>, Range<usize>, Option<Arc<Rewritten>>)| {
+        if own.end == 0 {
+            return inner;
+        }
+        let (above, own) = (Cover::new(&layers, 0..own.start), Cover::new(&layers, own));
+        let newer = rewritten.map(|rewritten| Newer { rewritten, of: SeqNum(0), stretches: Vec::new() });
+        let (limits, passed, passed_in_all, ended) = (Arc::clone(&limits), 0, Arc::clone(&all), false);
+        Box::new(Uncovered { inner, above, own, newer, passed, passed_in_all, ended, limits, shown_backward }) as _
+    };
+    cursors.into_iter().map(wrap).collect()
+}
+
+impl Uncovered {
+    /// Moves forward to the first entry that is not covered.
+    fn skip_forward(&mut self) -> Result<()> {
+        while self.inner.valid() {
+            let key = self.inner.key();
+            if self.above.over(key) > SeqNum(0) {
+                self.passed_in_all.fetch_add(1, Ordering::Relaxed);
+                if !ends_behind(&self.limits.high, &self.above.high) || self.above.high.is_empty() {
+                    self.ended = true;
+                    return Ok(());
+                }
+                self.inner.seek(&self.above.high, Tag::seek(SeqNum::MAX))?;
+            } else if self.own.over(key) >= self.inner.tag().seq() {
+                self.passed_in_all.fetch_add(1, Ordering::Relaxed);
+                self.pass_forward()?;
+                if self.ended {
+                    return Ok(());
+                }
+            } else {
+                self.passed = 0;
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves forward past an entry that is covered by the same source.
+    fn pass_forward(&mut self) -> Result<()> {
+        self.passed += 1;
+        let (own, key) = (&self.own, self.inner.key());
+        if !ends_behind(&self.limits.high, key) {
+            self.ended = true;
+            return Ok(());
+        }
+        let Some(newer) = self.newer.as_mut().filter(|_| self.passed > PASSED_BY_STEPS) else {
+            return self.inner.next();
+        };
+        let stretches = newer.under(own.newest);
+        let to = match index_of(stretches, key).map_err(|behind| stretches.get(behind)) {
+            Ok(_) => return self.inner.next(),
+            Err(Some((low, _))) if ends_behind(&own.high, low) => low,
+            Err(_) if own.high.is_empty() => {
+                self.ended = true;
+                return Ok(());
+            }
+            Err(_) => &own.high,
+        };
+        self.inner.seek(to, Tag::seek(SeqNum::MAX))
+    }
+
+    /// Moves backward past an entry that is covered by the same source.
+    fn pass_backward(&mut self) -> Result<()> {
+        self.passed += 1;
+        let (own, key) = (&self.own, self.inner.key());
+        if key < self.limits.low.as_slice() {
+            self.ended = true;
+            return Ok(());
+        }
+        let Some(newer) = self.newer.as_mut().filter(|_| self.passed > PASSED_BY_STEPS) else {
+            return self.inner.prev();
+        };
+        let stretches = newer.under(own.newest);
+        match index_of(stretches, key).map_err(|behind| stretches[..behind].last()) {
+            Ok(_) => self.inner.prev(),
+            // This tag sorts after all entries of that key.
+            Err(Some((_, high))) if *high >= own.low => self.inner.seek_for_prev(high, Tag::seek(SeqNum(0))),
+            Err(_) if own.low.is_empty() => {
+                self.ended = true;
+                Ok(())
+            }
+            Err(_) => self.inner.seek_for_prev(&own.low, Tag::seek(SeqNum::MAX)),
+        }
+    }
+
+    /// Moves backward to the last entry that is not covered.
+    fn skip_backward(&mut self) -> Result<()> {
+        while self.inner.valid() && !self.shown_backward {
+            let key = self.inner.key();
+            if self.above.over(key) > SeqNum(0) {
+                if self.above.low <= self.limits.low {
+                    self.ended = true;
+                    return Ok(());
+                }
+                // No entry of a key sorts at or before this tag.
+                self.inner.seek_for_prev(&self.above.low, Tag::seek(SeqNum::MAX))?;
+            } else if self.own.over(key) >= self.inner.tag().seq() {
+                self.pass_backward()?;
+                if self.ended {
+                    return Ok(());
+                }
+            } else {
+                self.passed = 0;
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl InternalIterator for Uncovered {
+    fn valid(&self) -> bool {
+        !self.ended && self.inner.valid()
+    }
+
+    fn seek_to_first(&mut self) -> Result<()> {
+        self.seek(&[], Tag::seek(SeqNum::MAX))
+    }
+
+    fn seek_to_last(&mut self) -> Result<()> {
+        self.ended = false;
+        self.inner.seek_to_last()?;
+        self.skip_backward()
+    }
+
+    fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        self.ended = false;
+        // Skip covered entries without reading them.
+        if self.above.over(key) > SeqNum(0) && !self.above.high.is_empty() {
+            if !ends_behind(&self.limits.high, &self.above.high) {
+                self.ended = true;
+                return Ok(());
+            }
+            self.inner.seek(&self.above.high, Tag::seek(SeqNum::MAX))?;
+        } else {
+            self.inner.seek(key, tag)?;
+        }
+        self.skip_forward()
+    }
+
+    fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        self.ended = false;
+        if self.above.over(key) > SeqNum(0) && !self.above.low.is_empty() {
+            self.inner.seek_for_prev(&self.above.low, Tag::seek(SeqNum::MAX))?;
+        } else {
+            self.inner.seek_for_prev(key, tag)?;
+        }
+        self.skip_backward()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        if self.ended {
+            return Ok(());
+        }
+        self.inner.next()?;
+        self.skip_forward()
+    }
+
+    fn prev(&mut self) -> Result<()> {
+        if self.ended {
+            return Ok(());
+        }
+        self.inner.prev()?;
+        self.skip_backward()
+    }
+
+    fn key(&self) -> &[u8] {
+        self.inner.key()
+    }
+
+    fn tag(&self) -> Tag {
+        self.inner.tag()
+    }
+
+    fn value(&self) -> &[u8] {
+        self.inner.value()
+    }
+
+    fn passed_covered(&self) -> Option<&Arc<AtomicUsize>> {
+        Some(&self.passed_in_all)
+    }
+
+    fn peek(&self) -> Option<(&[u8], Tag)> {
+        if self.ended { None } else { self.inner.peek() }
+    }
+
+    fn value_owned(&self) -> Value {
+        self.inner.value_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::key::ValueKind;
+    use crate::env::StdEnv;
+    use crate::lsm::data::internal_iterator::testing::Counting;
+    use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
+    use proptest::prelude::*;
+
+    fn key(number: u64) -> Vec<u8> {
+        format!("{number:05}").into_bytes()
+    }
+
+    fn delete(memtable: &AnyMemtable, range: Range<u64>, seq: u64) {
+        memtable.insert(&key(range.start), Tag::new(SeqNum(seq), ValueKind::RangeDelete), &key(range.end));
+    }
+
+    /// Returns a cursor over the entries of `memtable` within `limits` that are visible at `seq`, and the counter of its moves.
+    fn walk(memtable: &AnyMemtable, seq: u64, limits: Limits) -> (Box<dyn InternalIterator>, Arc<AtomicUsize>) {
+        let moves = Arc::new(AtomicUsize::new(0));
+        let layers = memtable.ranges().into_iter().map(|set| Layer { sets: vec![set], seq: SeqNum(seq) }).collect();
+        let cursor = Box::new(Counting(memtable.iter(), Arc::clone(&moves)));
+        (uncovered(vec![(cursor, layers, memtable.rewritten())], limits.into(), false).remove(0), moves)
+    }
+
+    /// Returns the entries of `memtable` that are visible at `seq`, and the number of moves needed.
+    fn shown(memtable: &AnyMemtable, seq: u64, backward: bool) -> (Vec<(Vec<u8>, u64)>, usize) {
+        let (mut cursor, moves) = walk(memtable, seq, Limits::default());
+        let mut found = Vec::new();
+        if backward { cursor.seek_to_last() } else { cursor.seek_to_first() }.unwrap();
+        while cursor.valid() {
+            if cursor.tag().seq() <= SeqNum(seq) {
+                found.push((cursor.key().to_vec(), cursor.tag().seq().0));
+            }
+            if backward { cursor.prev() } else { cursor.next() }.unwrap();
+        }
+        if backward {
+            found.reverse();
+        }
+        (found, moves.load(Ordering::Relaxed))
+    }
+
+    #[test]
+    fn what_a_memtable_covers_itself_is_passed_by_seeking() {
+        for kind in [MemtableKind::Wide, MemtableKind::SkipList] {
+            let memtable = AnyMemtable::new(&StdEnv, kind, 1 << 20);
+            let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
+            (0..10_000).for_each(|number| put(number, 1 + number));
+            delete(&memtable, 100..9_900, 10_001);
+            put(20, 10_002);
+            for backward in [false, true] {
+                let (found, moves) = shown(&memtable, 10_002, backward);
+                assert!(found.len() == 201 && moves < 201 + 20, "{moves} moves for {} entries", found.len());
+            }
+            (5_000..5_003).for_each(|number| put(number, number + 5_003));
+            for backward in [false, true] {
+                let (found, moves) = shown(&memtable, 10_005, backward);
+                assert!(found.len() == 204 && moves < 204 + 40, "{moves} moves for {} entries", found.len());
+                assert_eq!(shown(&memtable, 10_000, backward).0.len(), 10_000, "an older reader sees them all");
+            }
+            put(101, 10_006);
+            put(9_898, 10_007);
+            for backward in [false, true] {
+                let (found, moves) = shown(&memtable, 10_007, backward);
+                assert!(found.len() == 206 && moves < 206 + 80, "{moves} moves for {} entries", found.len());
+            }
+        }
+    }
+
+    #[test]
+    fn who_walks_a_part_passes_nothing_beside_it() {
+        let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
+        let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
+        (0..10_000).for_each(|number| put(number, 1 + number));
+        delete(&memtable, 0..10_000, 10_001);
+        // Write more keys than there are stretches, so that the entries between some of them are skipped one by one.
+        (0..100).for_each(|number| put(number * 100, 10_002 + number));
+        for part in 0..99 {
+            let (low, high) = (key(part * 100), key(part * 100 + 1));
+            let (mut cursor, moves) = walk(&memtable, 20_000, Limits { low: low.clone(), high: high.clone() });
+            cursor.seek(&low, Tag::seek(SeqNum::MAX)).unwrap();
+            assert_eq!(cursor.key(), low);
+            cursor.next().unwrap();
+            assert!(!cursor.valid());
+            cursor.seek_for_prev(&high, Tag::seek(SeqNum::MAX)).unwrap();
+            assert_eq!(cursor.key(), low);
+            cursor.prev().unwrap();
+            assert!(!cursor.valid() && moves.load(Ordering::Relaxed) < 12, "{moves:?} moves");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_entry_is_passed_that_is_not_covered(
+            operations in prop::collection::vec((0u64..120, 0u64..90, 0u8..12), 1..400),
+            readers in prop::collection::vec(0u64..400, 3),
+        ) {
+            let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
+            let (mut puts, mut deletes) = (Vec::new(), Vec::new());
+            for (at, (number, len, kind)) in operations.iter().enumerate() {
+                let seq = 1 + at as u64;
+                if *kind == 0 {
+                    delete(&memtable, *number..number + len + 1, seq);
+                    deletes.push((*number..number + len + 1, seq));
+                } else {
+                    memtable.insert(&key(*number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
+                    puts.push((*number, seq));
+                }
+            }
+            for reader in readers.into_iter().chain([400]) {
+                let covered = |(number, seq): &(u64, u64)| {
+                    deletes.iter().any(|(range, of)| range.contains(number) && of > seq && *of <= reader)
+                };
+                let seen = puts.iter().filter(|put| put.1 <= reader && !covered(put));
+                let mut wanted: Vec<_> = seen.map(|(number, seq)| (key(*number), *seq)).collect();
+                wanted.sort_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
+                for backward in [false, true] {
+                    prop_assert_eq!(&shown(&memtable, reader, backward).0, &wanted, "reader {}, {}", reader, backward);
+                }
+            }
+        }
+    }
+}

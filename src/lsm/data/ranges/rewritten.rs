@@ -1,0 +1,103 @@
+//! [`Rewritten`]: for each range tombstone of a memtable, the key ranges that were written after it.
+//!
+//! A memtable keeps the entries that a range delete covers, and cannot find the newer ones among them. The commit leader therefore records
+//! the keys written under each tombstone as a few stretches, each with a first and last key. Readers seek past the gaps between stretches,
+//! or past the whole range if there are none. Within a stretch they check each entry.
+//!
+//! - A tombstone has at most [`STRETCHES_MAX`] stretches. A key that would need another one extends the neighbouring stretch with which it
+//!   shares the longer prefix.
+//! - A key is recorded before its entry is inserted, and so before any reader can see the entry. The stretches therefore contain every
+//!   entry that a reader sees.
+//! - A key is recorded only for the newest tombstone over it. A reader for which that is the newest tombstone sees no key recorded for
+//!   others.
+
+use crate::base::key::SeqNum;
+use crate::env::{Env, RwLock};
+use crate::lsm::data::table::format::common_len;
+use std::collections::BTreeMap;
+
+/// The first and last key of a stretch.
+pub(super) type Stretch = (Vec<u8>, Vec<u8>);
+
+/// Maximal number of stretches for each tombstone.
+const STRETCHES_MAX: usize = 16;
+
+/// Returns the index of the stretch that contains `key`, or as an error that of the next one. The stretches ascend.
+pub(super) fn index_of(stretches: &[Stretch], key: &[u8]) -> Result<usize, usize> {
+    let at = stretches.partition_point(|(_, high)| high.as_slice() < key);
+    if stretches.get(at).is_some_and(|(low, _)| low.as_slice() <= key) { Ok(at) } else { Err(at) }
+}
+
+/// Adds `key` to `stretches`.
+fn take_in(stretches: &mut Vec<Stretch>, key: &[u8]) {
+    let Err(at) = index_of(stretches, key) else { return };
+    if stretches.len() < STRETCHES_MAX {
+        stretches.insert(at, (key.to_vec(), key.to_vec()));
+        return;
+    }
+    let before = at.checked_sub(1).map(|before| common_len(&stretches[before].1, key));
+    let behind = stretches.get(at).map(|(low, _)| common_len(low, key));
+    match before {
+        Some(_) if before >= behind => stretches[at - 1].1 = key.to_vec(),
+        _ => stretches[at].0 = key.to_vec(),
+    }
+}
+
+/// The keys written under each range tombstone.
+pub(in crate::lsm) struct Rewritten(Box<dyn Shared>);
+
+/// Hides the environment's type of the lock from the memtable.
+trait Shared: Send + Sync {
+    fn note(&self, under: SeqNum, key: &[u8]);
+    fn under(&self, tombstone: SeqNum) -> Vec<Stretch>;
+}
+
+struct Locked<E: Env>(RwLock<E, BTreeMap<SeqNum, Vec<Stretch>>>);
+
+impl<E: Env> Shared for Locked<E> {
+    fn note(&self, under: SeqNum, key: &[u8]) {
+        if self.0.read().get(&under).is_none_or(|stretches| index_of(stretches, key).is_err()) {
+            take_in(self.0.write().entry(under).or_default(), key);
+        }
+    }
+
+    fn under(&self, tombstone: SeqNum) -> Vec<Stretch> {
+        self.0.read().get(&tombstone).cloned().unwrap_or_default()
+    }
+}
+
+impl Rewritten {
+    pub(super) fn new<E: Env>() -> Rewritten {
+        Rewritten(Box::new(Locked::<E>(RwLock::<E, _>::new(BTreeMap::new()))))
+    }
+
+    /// Records a write of `key`. `under` is the newest tombstone over it.
+    pub(super) fn note(&self, under: SeqNum, key: &[u8]) {
+        self.0.note(under, key);
+    }
+
+    /// Returns the key ranges written under `tombstone`, ascending.
+    pub(super) fn under(&self, tombstone: SeqNum) -> Vec<Stretch> {
+        self.0.under(tombstone)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn every_key_lies_in_one_of_a_few_stretches(keys in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 1..80)) {
+            let mut stretches = Vec::new();
+            for (at, key) in keys.iter().enumerate() {
+                take_in(&mut stretches, key);
+                prop_assert!(stretches.len() <= STRETCHES_MAX);
+                prop_assert!(stretches.iter().all(|(low, high)| low <= high));
+                prop_assert!(stretches.windows(2).all(|pair| pair[0].1 < pair[1].0));
+                prop_assert!(keys[..=at].iter().all(|key| index_of(&stretches, key).is_ok()));
+            }
+        }
+    }
+}

@@ -1,0 +1,399 @@
+//! [`TableBuilder`]: writes one table from entries in order.
+//!
+//! Flushes and compactions use it on their background thread.
+//!
+//! - Entries come in strictly ascending internal key order (asserted). Keys and values are within `base::limits`. Range tombstones come in
+//!   order of their keys.
+//! - Bytes go to the file in order, through one buffer. Nothing is written twice.
+//! - [`TableBuilder::finish`] returns once the file is synced. The caller syncs the directory before it names the table anywhere.
+//! - After an error every call returns the same error, and the caller abandons the file.
+//!
+//! A block is cut when it is full, before an entry that would make it a quarter too large, and before and after a jumbo entry (over 64
+//! KiB), which has a block of its own. The separator of a block is known once the next key arrives.
+
+use super::block::{BlockBuilder, entry_bytes_max};
+use super::compress::Backoff;
+use super::filter::FilterBuilder;
+use super::format::{BlockHandle, FOOTER_BYTES, Footer, Properties, Seal};
+use super::index::{IndexBuilder, separator, sole_tag};
+use super::{TableInfo, TableOptions};
+use crate::base::hash::hash64;
+use crate::base::key::{SeqNum, Tag, ValueKind, compare};
+use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::{Error, Result};
+use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use crate::lsm::data::ranges::RangeInfo;
+use crate::lsm::data::ranges::format::{self as ranges, Fragment};
+use crate::lsm::data::ttl::expiries::Sample;
+use crate::lsm::data::ttl::format::decode;
+use crate::lsm::data::values::Uses;
+use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::crypt::{FileKey, FileKind};
+use crate::lsm::parts::file_writer::{WRITE_BUFFER_BYTES, write_out};
+use crate::lsm::parts::options::Compression;
+use crate::planted;
+use std::mem::take;
+use std::path::{Path, PathBuf};
+
+/// Maximal bytes of the entries in one block, since their offsets have 16 bits. A larger entry has a block of its own.
+const JUMBO_BYTES_MIN: usize = 64 * 1024;
+
+/// Writes one table, entry by entry.
+pub struct TableBuilder<E: Env> {
+    env: E,
+    file: <E::Disk as Disk>::File,
+    /// The file had other contents before, and may be longer than the table.
+    is_reused: bool,
+    path: PathBuf,
+    file_no: u64,
+    key: Option<FileKey>,
+    options: TableOptions,
+    /// Receives the blocks while it has room.
+    cache: Option<BlockCache>,
+    keyspace: Option<(u32, String)>,
+    ingested_after: Option<SeqNum>,
+    failed: Option<Error>,
+    /// Sealed blocks that are not written yet, and their offset in the file.
+    buffer: Vec<u8>,
+    buffer_offset: u64,
+    block: BlockBuilder,
+    payload: Vec<u8>,
+    index: IndexBuilder,
+    filter: FilterBuilder,
+    /// End of the last cut block, which waits for its separator.
+    unindexed_end: Option<u64>,
+    /// That block has one jumbo entry.
+    is_jumbo: bool,
+    smallest: Option<(Vec<u8>, Tag)>,
+    last_key: Vec<u8>,
+    last_tag: Tag,
+    entries: u64,
+    tombstones: u64,
+    raw_bytes: u64,
+    seq_min: SeqNum,
+    seq_max: SeqNum,
+    ranges: Vec<Fragment>,
+    expiring: Sample,
+    values: Uses,
+    hidden_bytes: u64,
+    last_expired: u64,
+    backoff: Backoff,
+}
+
+impl<E: Env> TableBuilder<E> {
+    /// Creates the file at `path`, which must not exist. The caller syncs the directory.
+    ///
+    /// # Errors
+    /// The file exists or cannot be created.
+    ///
+    /// # Panics
+    /// If `options` are outside their ranges.
+    pub fn create(env: &E, path: &Path, file_no: u64, options: TableOptions) -> Result<TableBuilder<E>> {
+        TableBuilder::open(env, path, file_no, options, OpenMode::CreateNew)
+    }
+
+    /// As [`create`](Self::create), but overwrites an existing file and reuses its space.
+    ///
+    /// # Errors
+    /// The file cannot be opened.
+    pub(in crate::lsm) fn reuse(env: &E, path: &Path, file_no: u64, options: TableOptions) -> Result<TableBuilder<E>> {
+        TableBuilder::open(env, path, file_no, options, OpenMode::ReadWrite)
+    }
+
+    fn open(env: &E, path: &Path, file_no: u64, options: TableOptions, mode: OpenMode) -> Result<TableBuilder<E>> {
+        options.check();
+        let keys = options.encryption.as_ref();
+        planted!(env, "encryption_table_plain" => let keys = None);
+        let key = FileKey::create(env, keys, FileKind::Table, file_no);
+        let file = env.disk().open(path, mode).map_err(|error| Error::io("create", path, error))?;
+        Ok(TableBuilder {
+            env: env.clone(),
+            file,
+            is_reused: mode == OpenMode::ReadWrite,
+            path: path.to_path_buf(),
+            file_no,
+            key,
+            options,
+            cache: None,
+            keyspace: None,
+            ingested_after: None,
+            failed: None,
+            buffer: Vec::new(),
+            buffer_offset: 0,
+            block: BlockBuilder::default(),
+            payload: Vec::new(),
+            index: IndexBuilder::default(),
+            filter: FilterBuilder::default(),
+            unindexed_end: None,
+            is_jumbo: false,
+            smallest: None,
+            last_key: Vec::new(),
+            last_tag: Tag::seek(SeqNum::MAX),
+            entries: 0,
+            tombstones: 0,
+            raw_bytes: 0,
+            seq_min: SeqNum::MAX,
+            seq_max: SeqNum(0),
+            ranges: Vec::new(),
+            expiring: Sample::default(),
+            values: Uses::default(),
+            hidden_bytes: 0,
+            last_expired: 0,
+            backoff: Backoff::default(),
+        })
+    }
+
+    /// Sets the approximate number of bytes in older tables that this table's entries hide.
+    pub(in crate::lsm) fn set_hidden_bytes(&mut self, bytes: u64) {
+        self.hidden_bytes = bytes;
+    }
+
+    /// Offers the blocks to `cache`, so that the first reads of the table need not read and decompress them.
+    pub(in crate::lsm) fn warm(&mut self, cache: &BlockCache) {
+        self.cache = Some(cache.clone());
+    }
+
+    /// Sets the keyspace of the entries, if it is not the default one.
+    pub fn set_keyspace(&mut self, number: u32, name: &str) {
+        self.keyspace = (number != 0).then(|| (number, name.to_owned()));
+    }
+
+    /// Marks the table as ingested: entries have the sequence number 0, and later get one higher than `seq`.
+    pub fn set_ingested_after(&mut self, seq: SeqNum) {
+        self.ingested_after = Some(seq);
+    }
+
+    /// Adds an entry.
+    ///
+    /// # Errors
+    /// A block could not be written; this and every later call return the same error.
+    ///
+    /// # Panics
+    /// If the entry does not follow the last one, or if key or value exceed `base::limits`.
+    pub fn add(&mut self, key: &[u8], tag: Tag, value: &[u8]) -> Result<()> {
+        assert!(key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX, "entry over the limits");
+        if let Some(error) = &self.failed {
+            return Err(error.clone());
+        }
+        let new_key = self.entries == 0 || self.last_key != key;
+        if self.entries == 0 {
+            self.smallest = Some((key.to_vec(), tag));
+        } else {
+            let order = compare((&self.last_key, self.last_tag), (key, tag));
+            assert!(order.is_lt(), "table {} gets {key:?} {tag:?} after {:?}", self.file_no, self.last_tag);
+        }
+        let entry_bytes = entry_bytes_max(key, value);
+        let jumbo = entry_bytes > JUMBO_BYTES_MIN;
+        let bytes_max = (self.options.block_bytes / 4 * 5).min(JUMBO_BYTES_MIN);
+        let is_over = |bytes: usize| bytes + entry_bytes > bytes_max;
+        // The first check mostly decides, without comparing keys.
+        let full = is_over(self.block.bytes_sharing(0)) && is_over(self.block.bytes_beside(key));
+        if !self.block.is_empty() && (jumbo || full) {
+            self.cut_block()?;
+        }
+        self.index_block(Some((key, tag)));
+        let hash = hash64(key, 0);
+        if new_key && self.options.filter_bits_per_key > 0 {
+            self.filter.add(hash);
+        }
+        self.last_key.clear();
+        self.last_key.extend_from_slice(key);
+        self.last_tag = tag;
+        self.entries += 1;
+        self.tombstones += u64::from(tag.kind() == ValueKind::Delete);
+        if matches!(tag.kind(), ValueKind::PutTtl | ValueKind::PutTtlRef) {
+            self.expiring.note(value);
+        }
+        if tag.kind() == ValueKind::Expired {
+            self.last_expired = decode(value).map_or(0, |(time, _)| time).max(self.last_expired);
+        }
+        self.raw_bytes += (key.len() + value.len()) as u64;
+        self.seq_min = self.seq_min.min(tag.seq());
+        self.seq_max = self.seq_max.max(tag.seq());
+        self.values.count(tag, value).map_err(|damage| Error::corruption(&self.path, self.offset(), damage))?;
+        if jumbo {
+            self.is_jumbo = true;
+            self.payload.clear();
+            BlockBuilder::single(key, hash, tag, value, &mut self.payload);
+            return self.seal_block();
+        }
+        self.block.add_hashed(key, hash, tag, value);
+        if self.block.estimated_bytes() >= self.options.block_bytes { self.cut_block() } else { Ok(()) }
+    }
+
+    /// Adds range tombstones behind those added before. Their position relative to the entries does not matter.
+    ///
+    /// # Panics
+    /// If they overlap or are out of order.
+    pub fn add_ranges(&mut self, fragments: Vec<Fragment>) {
+        for fragment in fragments {
+            let last = self.ranges.last();
+            assert!(
+                last.is_none_or(|last| !last.end.is_empty() && last.end <= fragment.begin),
+                "{fragment:?} after {last:?}"
+            );
+            let (newest, oldest) = fragment.seqs.first().zip(fragment.seqs.last()).expect("a fragment has a number");
+            self.seq_max = self.seq_max.max(*newest);
+            self.seq_min = self.seq_min.min(*oldest);
+            self.ranges.push(fragment);
+        }
+    }
+
+    /// Adds a point tombstone for the first key of a table that has only range tombstones. It hides nothing more, but every table needs an
+    /// entry.
+    fn add_first(&mut self) -> Result<()> {
+        let first = self.ranges.first().expect("a table has an entry or a range tombstone");
+        let (key, seq) = (first.begin.clone(), first.seqs[0]);
+        self.add(&key, Tag::new(seq, ValueKind::Delete), &[])
+    }
+
+    /// Returns the number of entries so far.
+    pub fn entries(&self) -> u64 {
+        self.entries
+    }
+
+    /// Returns the approximate length of the file if it were finished here.
+    pub fn estimated_bytes(&self) -> u64 {
+        let filter_bytes = self.filter.bytes(self.options.filter_bits_per_key);
+        self.offset() + (self.block.estimated_bytes() + self.index.bytes() + filter_bytes + FOOTER_BYTES) as u64
+    }
+
+    /// Returns the last key added.
+    pub fn last_key(&self) -> Option<(&[u8], Tag)> {
+        (self.entries > 0).then_some((&self.last_key, self.last_tag))
+    }
+
+    /// Writes index, filter, range tombstones and footer and syncs the file.
+    ///
+    /// # Errors
+    /// The file could not be written or synced. Its contents are then unknown, and the caller must remove it.
+    ///
+    /// # Durability
+    /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the directory.
+    ///
+    /// # Panics
+    /// If there are no entries and no range tombstones.
+    pub fn finish(mut self) -> Result<TableInfo> {
+        if self.entries == 0 {
+            self.add_first()?;
+        }
+        if let Some(error) = &self.failed {
+            return Err(error.clone());
+        }
+        self.cut_block()?;
+        self.index_block(None);
+        let data_bytes = self.offset();
+        let bits_per_key = self.options.filter_bits_per_key;
+        let filter = if bits_per_key == 0 {
+            BlockHandle { offset: data_bytes, bytes: 0 }
+        } else {
+            self.put_part(|builder, out| builder.filter.finish(bits_per_key, out))
+        };
+        let index = self.put_part(|builder, out| builder.index.finish(out));
+        let range_tombstones = match self.ranges.is_empty() {
+            true => BlockHandle { offset: self.offset(), bytes: 0 },
+            false => self.put_part(|builder, out| ranges::encode(out, &builder.ranges)),
+        };
+        let smallest = self.smallest.take().expect("set with the first entry");
+        let largest = (take(&mut self.last_key), self.last_tag);
+        let (keyspace, ingested_after, values) = (self.keyspace.take(), self.ingested_after, self.values.to_vec());
+        let expiries = take(&mut self.expiring).finish();
+        let (hidden_bytes, last_expired) = (self.hidden_bytes, self.last_expired);
+        let parts =
+            Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes, last_expired };
+        let properties = self.put_part(|_, out| parts.encode(out));
+        let footer = Footer {
+            file_no: self.file_no,
+            data_bytes,
+            filter,
+            index,
+            range_tombstones,
+            properties,
+            entries: self.entries,
+            tombstones: self.tombstones,
+            raw_bytes: self.raw_bytes,
+            seq_min: self.seq_min,
+            seq_max: self.seq_max,
+            blocks: self.index.len() as u64,
+            filter_bits_per_key: u32::from(bits_per_key),
+            encrypted: self.key.is_some(),
+        };
+        let key_header = self.key.as_ref().map(FileKey::header);
+        self.buffer.extend(key_header.iter().flat_map(|header| header.encode(self.file_no)));
+        let key_id = key_header.map_or(0, |header| header.key_id);
+        let offset = self.offset();
+        footer.encode(&mut self.buffer, offset);
+        self.write_out()?;
+        if self.is_reused {
+            self.file.truncate(self.offset()).map_err(|error| Error::io("cut", &self.path, error))?;
+        }
+        let info = footer.info(self.offset(), key_id, parts, RangeInfo::of(&self.ranges));
+        planted!(self.env, "table_not_synced" => return Ok(info));
+        self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
+        Ok(info)
+    }
+
+    /// Closes and removes the file.
+    ///
+    /// # Errors
+    /// The file could not be removed.
+    pub fn abandon(self) -> Result<()> {
+        let TableBuilder { env, file, path, .. } = self;
+        drop(file);
+        env.disk().remove(&path).map_err(|error| Error::io("remove", &path, error))
+    }
+
+    /// Returns the offset of the next sealed block.
+    fn offset(&self) -> u64 {
+        self.buffer_offset + self.buffer.len() as u64
+    }
+
+    /// Seals the current block, if it has entries.
+    fn cut_block(&mut self) -> Result<()> {
+        if self.block.is_empty() {
+            return Ok(());
+        }
+        self.payload.clear();
+        self.block.finish(&mut self.payload);
+        self.cache = self.cache.take().filter(|cache| cache.insert_if_room(self.file_no, self.offset(), &self.payload));
+        self.seal_block()
+    }
+
+    /// Seals the data block in `payload`.
+    fn seal_block(&mut self) -> Result<()> {
+        assert!(self.unindexed_end.is_none(), "the block before has its separator");
+        let offset = self.offset();
+        let seal = Seal::new(self.file_no, self.key.as_ref());
+        seal.seal(&mut self.buffer, offset, self.backoff.choose(self.options.compression), &self.payload);
+        self.backoff.note(self.payload.len(), self.offset() - offset);
+        self.unindexed_end = Some(self.offset());
+        // Free the memory of a jumbo value, which the rest of the table does not need.
+        self.payload.shrink_to(WRITE_BUFFER_BYTES);
+        if self.buffer.len() >= WRITE_BUFFER_BYTES { self.write_out() } else { Ok(()) }
+    }
+
+    /// Adds the last cut block to the index. `next` is the entry after it; `None` stands for the end of the table.
+    fn index_block(&mut self, next: Option<(&[u8], Tag)>) {
+        let Some(end) = self.unindexed_end.take() else { return };
+        let last = (&self.last_key[..], self.last_tag);
+        let is_sole = take(&mut self.is_jumbo) && last.1 >= sole_tag() && next.is_none_or(|next| next.0 != last.0);
+        let (key, tag) = if is_sole { (last.0, sole_tag()) } else { next.map_or(last, |next| separator(last, next)) };
+        self.index.add(key, tag, end);
+    }
+
+    /// Seals the bytes that `fill` writes, uncompressed, as a part behind the data blocks.
+    fn put_part(&mut self, fill: impl FnOnce(&TableBuilder<E>, &mut Vec<u8>)) -> BlockHandle {
+        let mut payload = take(&mut self.payload);
+        payload.clear();
+        fill(self, &mut payload);
+        let offset = self.offset();
+        Seal::new(self.file_no, self.key.as_ref()).seal(&mut self.buffer, offset, Compression::None, &payload);
+        BlockHandle { offset, bytes: self.offset() - offset }
+    }
+
+    /// Writes the buffer to the file.
+    fn write_out(&mut self) -> Result<()> {
+        let written = write_out(&self.file, &self.path, &mut self.buffer, &mut self.buffer_offset);
+        written.inspect_err(|error| self.failed = Some(error.clone()))
+    }
+}

@@ -1,0 +1,176 @@
+//! Block compression: codecs, the decision to compress, and bounded decompression.
+//!
+//! Sealing a block calls this module ([`format`](super::format)). If a codec does not shrink a block by at least an eighth, the block is
+//! stored as is, and reading it is a plain slice. Decompression never writes or allocates past the stated length. That length is bounded by
+//! the maximum that the codec can produce from the payload.
+//!
+//! Tables of level 0 are compressed too, although most are rewritten soon. This reduces writes, and a table that overlaps no other can move
+//! down unchanged.
+
+use super::format::Damage;
+use super::zstandard;
+use crate::base::zstandard::{COMPRESSES, compressed_len_max, content_len};
+use crate::lsm::parts::options::Compression;
+
+/// After this many incompressible blocks in a row, only one of [`RETRY_EVERY`] is tried.
+const FAILURES_MAX: u64 = 8;
+const RETRY_EVERY: u64 = 16;
+
+/// Pauses LZ4 while the blocks of a file do not shrink. The other codecs are chosen for size, and try every block.
+#[derive(Default)]
+pub(in crate::lsm) struct Backoff {
+    /// Blocks in a row that were stored as they are.
+    plain: u64,
+}
+
+impl Backoff {
+    /// Returns the compression to try on the next block.
+    pub(in crate::lsm) fn choose(&self, wanted: Compression) -> Compression {
+        let pauses = self.plain >= FAILURES_MAX && !self.plain.is_multiple_of(RETRY_EVERY);
+        if pauses && wanted == Compression::Lz4 { Compression::None } else { wanted }
+    }
+
+    /// Records that a block of `raw_len` bytes takes `stored_bytes` in its file.
+    pub(in crate::lsm) fn note(&mut self, raw_len: usize, stored_bytes: u64) {
+        self.plain = if stored_bytes < raw_len as u64 { 0 } else { self.plain + 1 };
+    }
+}
+
+/// Returns the maximal decompressed length of `stored_len` bytes.
+pub(super) fn raw_len_max(compression: Compression, stored_len: usize) -> usize {
+    match compression {
+        Compression::None => stored_len,
+        // Each further byte extends a match by 255.
+        Compression::Lz4 => stored_len.saturating_mul(255),
+        // A copy of 64 bytes takes at least two bytes.
+        Compression::Snappy => stored_len.saturating_mul(32),
+        // A run of 128 KiB takes four bytes.
+        Compression::Zstd => stored_len.saturating_mul(32 << 10),
+    }
+}
+
+/// Appends `raw` to `out`, compressed if that saves an eighth. Returns the compression used.
+pub(super) fn compress(compression: Compression, raw: &[u8], out: &mut Vec<u8>) -> Compression {
+    let compression = if compression == Compression::Zstd && !COMPRESSES { Compression::Lz4 } else { compression };
+    let start = out.len();
+    let stored_len_max = raw.len() - raw.len() / 8;
+    let stored_len = match compression {
+        Compression::None => None,
+        Compression::Lz4 => {
+            out.resize(start + lz4_flex::block::get_maximum_output_size(raw.len()), 0);
+            lz4_flex::block::compress_into(raw, &mut out[start..]).ok()
+        }
+        Compression::Snappy => {
+            out.resize(start + snap::raw::max_compress_len(raw.len()), 0);
+            snap::raw::Encoder::new().compress(raw, &mut out[start..]).ok()
+        }
+        Compression::Zstd => {
+            out.resize(start + compressed_len_max(raw.len()), 0);
+            zstandard::compress(raw, &mut out[start..]).ok()
+        }
+    };
+    if let Some(len) = stored_len.filter(|len| *len < stored_len_max) {
+        out.truncate(start + len);
+        return compression;
+    }
+    out.truncate(start);
+    out.extend_from_slice(raw);
+    Compression::None
+}
+
+/// Decompresses `stored` to exactly `raw_len` bytes. The caller has bounded this length.
+pub(super) fn decompress(compression: Compression, stored: &[u8], raw_len: usize) -> Result<Vec<u8>, Damage> {
+    let stated_len = match compression {
+        Compression::Snappy => snap::raw::decompress_len(stored).ok(),
+        Compression::Zstd => content_len(stored),
+        Compression::None | Compression::Lz4 => Some(raw_len),
+    };
+    if stated_len != Some(raw_len) {
+        return Err("the block does not decompress to its length");
+    }
+    let mut raw = vec![0; raw_len];
+    let len = match compression {
+        Compression::None => return Err("the block is not compressed"),
+        Compression::Lz4 => lz4_flex::block::decompress_into(stored, &mut raw).ok(),
+        Compression::Snappy => snap::raw::Decoder::new().decompress(stored, &mut raw).ok(),
+        Compression::Zstd => zstandard::decompress(stored, &mut raw).ok(),
+    };
+    if len != Some(raw_len) {
+        return Err("the block does not decompress to its length");
+    }
+    Ok(raw)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const CODECS: &[Compression] = if COMPRESSES {
+        &[Compression::Lz4, Compression::Snappy, Compression::Zstd]
+    } else {
+        &[Compression::Lz4, Compression::Snappy]
+    };
+
+    #[test]
+    fn what_does_not_shrink_is_stored_as_is() {
+        let noise: Vec<u8> =
+            (0..4096u64).map(|at| crate::base::hash::hash64(&[at as u8, (at >> 8) as u8], 0) as u8).collect();
+        for &compression in CODECS {
+            let mut out = b"before".to_vec();
+            assert_eq!(compress(compression, &noise, &mut out), Compression::None);
+            assert_eq!(out, [&b"before"[..], &noise].concat());
+            out.clear();
+            assert_eq!(compress(compression, &[7; 4096], &mut out), compression);
+            assert!(out.len() < 400 && raw_len_max(compression, out.len()) >= 4096);
+        }
+    }
+
+    #[test]
+    fn lz4_pauses_among_incompressible_blocks_and_resumes_after_them() {
+        let mut backoff = Backoff::default();
+        let mut tried_of_1000 = |compressed_bytes| {
+            let tries = |_: &u32| {
+                let tries = backoff.choose(Compression::Lz4) == Compression::Lz4;
+                backoff.note(4096, if tries { compressed_bytes } else { 4096 });
+                tries
+            };
+            (0..1000).filter(tries).count()
+        };
+        assert_eq!([2000, 4096, 2000].map(&mut tried_of_1000), [1000, 70, 992]);
+    }
+
+    #[test]
+    fn the_best_ratio_is_within_the_bound() {
+        let zeros = vec![0; 16 << 20];
+        for &compression in CODECS {
+            let mut out = Vec::new();
+            assert_eq!(compress(compression, &zeros, &mut out), compression);
+            assert!(raw_len_max(compression, out.len()) >= zeros.len());
+            assert_eq!(decompress(compression, &out, zeros.len()), Ok(zeros.clone()));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn round_trips(raw in prop::collection::vec(0u8..4, 0..3000)) {
+            for &compression in CODECS {
+                let mut out = Vec::new();
+                let used = compress(compression, &raw, &mut out);
+                if used == Compression::None {
+                    prop_assert_eq!(&out, &raw);
+                } else {
+                    prop_assert_eq!(decompress(used, &out, raw.len()), Ok(raw.clone()));
+                    prop_assert!(decompress(used, &out, raw.len() + 1).is_err());
+                }
+            }
+        }
+
+        #[test]
+        fn survives_anything(stored: Vec<u8>, raw_len in 0usize..10_000) {
+            for compression in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd] {
+                let _ = decompress(compression, &stored, raw_len);
+            }
+        }
+    }
+}

@@ -1,0 +1,648 @@
+//! The bytes of a table. Little-endian, except where a column holds key bytes as a number.
+//!
+//! ```text
+//! file        := data blocks | filter? | index | range tombstones? | properties | key header? | footer  (no gap between them)
+//! the key header is there if the table is encrypted: see `crypt::format`. All before it are sealed blocks:
+//!   payload   possibly compressed, then possibly encrypted
+//!   u8        compression of the payload: 0 none, 1 LZ4 block, 2 Snappy raw, 3 zstd frame
+//!   u32       length of the payload once decompressed
+//!   if plain      u32   CRC-32 over u64 file number, u64 file offset of the payload, payload, and the two fields above
+//!   if encrypted  [16]  AES-256-GCM tag of the payload at this file offset, with the two fields above as associated data
+//!
+//! data block (decompressed), n entries in internal key order, which take at most 65,536 bytes unless n = 1:
+//!   0  u16    n, at least 1
+//!   2  u16    p, length of the common prefix of all its user keys
+//!   4  u8     w, 0 to 8: bytes a key has in the head column
+//!   5  [u8;3] zero
+//!   8  [p]    the common prefix
+//!      [n]    fingerprints: bits 56..64 of hash64(user key, 0)
+//!      [w*n]  heads: the first w bytes of each key's suffix (what follows the prefix), padded with zeros
+//!      [2*n]  u16 offset of each entry from the first; the last entry ends with the block
+//!      entries: u64 tag | varint length of the suffix | the suffix from byte w on | value
+//!
+//! index (never compressed), n data blocks, block i spans the file's bytes from end i-1 (or 0) to end i:
+//!   0  u32    n            4  u16  p, length of the prefix all separators share        6  u16  zero
+//!   8  [p]    the common prefix
+//!      [8*n]  u64 end of each sealed block
+//!      [8*n]  u64 tag of each separator
+//!      [4*n]  u32 end of each separator's suffix, then the suffixes
+//!   Separator i is at or after the last internal key of block i and before the first of block i+1.
+//!   One with the tag of a put at sequence number 0 has the key of the only entry of its block, unless that is the last of an ingested table.
+//!
+//! filter (never compressed): u32 number of 256-byte blocks | u8 probes a key, 1 to 30 | [u8;3] zero | the blocks
+//!   h = hash64(user key, 0); block = (h >> 32) * blocks >> 32; bits from ten 11-bit fields a multiplication: see Filter
+//!
+//! range tombstones (never compressed): see `ranges::format`
+//!
+//! properties: (varint id | varint length | bytes)*, ids ascending; unknown ids are skipped
+//!   1 smallest: u64 tag, user key     2 largest: the same
+//!   3 keyspace: varint number, its name; not there for the default keyspace
+//!   4 ingested: varint sequence number, older than the one that the MANIFEST gives every entry; those stored are 0
+//!   5 references to values: varint number of files; of each, ascending: varint file number, varint values, varint bytes
+//!   20 when values expire, if some do: varint number of these, varint time by which about half have, varint by which all have
+//!   21 varint, about how many bytes of older tables its entries hid when it was written, if any
+//!   22 varint, the latest expiry time of its entries of kind 8 (tombstones of expired values), if there are any
+//!
+//! footer, the last 152 bytes
+//!   0    u64  file number                     8    u64  end of the data blocks (they start at 0)
+//!   16   u64  filter offset, 24 u64 length    32   u64  index offset, 40 u64 length
+//!   48   u64  range tombstones offset, 56 u64 length: 0 if there are none
+//!   64   u64  properties offset, 72 u64 length
+//!   80   u64  entries                         88   u64  tombstones
+//!   96   u64  bytes of all keys and values    104  u64  smallest, 112 u64 largest sequence number, range tombstones too
+//!   120  u64  data blocks                     128  u32  bits of filter a key, 132 u32 zero
+//!   136  u32  format version                  140  u32  CRC-32 over u64 file number, u64 footer offset, bytes 0..140
+//!   144  [8]  "AiDbSST" and a zero byte
+//! ```
+//!
+//! **Damage.** Every byte is covered by a CRC or tag, or is a fixed magic byte. Each check includes the position of its block, so it
+//! detects a flipped bit as well as a block from another place or file. There is no torn tail: a table is synced before anything names it,
+//! so every failed check is corruption.
+//!
+//! **Encryption.** Only sealed blocks contain keys and values. The numbers in the footer stay readable.
+//!
+//! **Evolution.** [`FormatVersion`] is append-only, and each version is read forever. Programs from before range tombstones refuse a table
+//! that has some. Programs from before files of values refuse a table that refers to them. Properties may be added without a new version. A
+//! new version may change anything, except the magic and the meaning of the last 16 bytes. A reader refuses a version that it does not
+//! know.
+//!
+//! **Example.** `a = "1"` at sequence 5 in a block of its own: `0100 0100 00 000000 | 61 | 6c | (no heads) | 0000 |
+//! 0105000000000000 00 31`, then `00 16000000` and the CRC: prefix "a", an empty suffix, one entry of ten bytes.
+
+pub use super::block::{Block, BlockBuilder};
+pub use super::filter::{Filter, FilterBuilder};
+pub use super::index::{Index, IndexBuilder};
+pub use super::seal::{SEAL_BYTES, SEAL_ENCRYPTED_BYTES, Seal, seal, unseal};
+
+use super::TableInfo;
+use crate::base::checksum::crc32;
+use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};
+use crate::base::key::{SeqNum, Tag, compare};
+use crate::base::limits::{KEY_BYTES_MAX, KEYSPACE_NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::lsm::data::ranges::RangeInfo;
+use crate::lsm::data::ttl::expiries::Expiries;
+use crate::lsm::data::values::ValueUse;
+use crate::lsm::parts::crypt::KEY_HEADER_BYTES;
+use std::cmp::Ordering;
+
+/// A description of the failed check. The caller adds file and offset.
+pub type Damage = &'static str;
+
+/// The last eight bytes of every table.
+pub const MAGIC: [u8; 8] = *b"AiDbSST\0";
+/// Length of the footer.
+pub const FOOTER_BYTES: usize = 152;
+/// Longest decompressed block: one entry with the longest key and value.
+pub const BLOCK_RAW_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX + 1024;
+
+const FOOTER_CRC_AT: usize = 140;
+const PROPERTY_SMALLEST: u64 = 1;
+const PROPERTY_LARGEST: u64 = 2;
+const PROPERTY_KEYSPACE: u64 = 3;
+const PROPERTY_INGESTED: u64 = 4;
+const PROPERTY_VALUES: u64 = 5;
+const PROPERTY_EXPIRIES: u64 = 20;
+const PROPERTY_HIDDEN: u64 = 21;
+const PROPERTY_EXPIRED: u64 = 22;
+
+const _: () = assert!(FOOTER_CRC_AT + 4 + MAGIC.len() == FOOTER_BYTES);
+const _: () = assert!(BLOCK_RAW_BYTES_MAX < u32::MAX as usize);
+
+/// The versions of this format. Append-only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u32)]
+pub enum FormatVersion {
+    /// The layout above, without encryption. Still written for plain tables.
+    V1 = 1,
+    /// Blocks are encrypted, and there is a key header.
+    V2 = 2,
+}
+
+impl FormatVersion {
+    fn from_u32(number: u32) -> Option<FormatVersion> {
+        [FormatVersion::V1, FormatVersion::V2].into_iter().find(|version| *version as u32 == number)
+    }
+}
+
+/// Reads `width` bytes (at most 8) at `at` as a big-endian number whose first byte is the most significant of eight.
+/// Needs 8 readable bytes at `at`.
+#[inline]
+pub(super) fn load_head(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
+    let word = u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?);
+    Some(if width == 0 { 0 } else { word & (u64::MAX << (64 - 8 * width)) })
+}
+
+/// Returns the head of `suffix`: its first `width` bytes (at most 8), padded with zeros, as [`load_head`] reads them.
+#[inline]
+pub(in crate::lsm) fn head_of(suffix: &[u8], width: usize) -> u64 {
+    if width == 8
+        && let Some(first) = suffix.first_chunk()
+    {
+        return u64::from_be_bytes(*first);
+    }
+    let mut padded = [0; 8];
+    let len = suffix.len().min(width);
+    padded[..len].copy_from_slice(&suffix[..len]);
+    u64::from_be_bytes(padded)
+}
+
+/// Returns the head of `key` behind its first `skip` bytes: 8 bytes, padded with zeros. `key` has at least `skip` bytes.
+#[inline]
+pub(crate) fn head_behind(key: &[u8], skip: usize) -> u64 {
+    let suffix = &key[skip..];
+    match (suffix.first_chunk(), key.last_chunk()) {
+        (Some(first), _) => u64::from_be_bytes(*first),
+        // The last 8 bytes of the key contain the suffix and some bytes before it. Shift those out.
+        (None, Some(last)) if !suffix.is_empty() => u64::from_be_bytes(*last) << (64 - 8 * suffix.len()),
+        _ => head_of(suffix, 8),
+    }
+}
+
+/// Returns the length of the common prefix of `a` and `b`.
+pub(crate) fn common_len(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+}
+
+/// Returns the bytes of a head.
+#[inline]
+pub(super) fn head_bytes(head: u64) -> [u8; 8] {
+    head.to_be_bytes()
+}
+
+/// Appends `value` as 2 bytes.
+pub(super) fn put_u16(out: &mut Vec<u8>, value: u16) {
+    out.extend_from_slice(&value.to_le_bytes());
+}
+
+/// Overwrites the 2 bytes at `at`.
+pub(super) fn set_u16(out: &mut [u8], at: usize, value: u16) {
+    out[at..at + 2].copy_from_slice(&value.to_le_bytes());
+}
+
+/// A range of the file; `bytes` is 0 for a part that the table lacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BlockHandle {
+    /// Offset of the first byte.
+    pub offset: u64,
+    /// Length, seal included.
+    pub bytes: u64,
+}
+
+/// The name of the first release.
+#[doc(hidden)]
+pub use self::BlockHandle as Handle;
+
+impl BlockHandle {
+    /// Returns the offset behind the last byte.
+    #[inline]
+    pub fn end(self) -> u64 {
+        self.offset + self.bytes
+    }
+}
+
+/// The footer of a table, which has a fixed length.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Footer {
+    /// The file number under which the table was written.
+    pub file_no: u64,
+    /// End of the data blocks.
+    pub data_bytes: u64,
+    /// The filter, if there is one.
+    pub filter: BlockHandle,
+    /// The index.
+    pub index: BlockHandle,
+    /// The range tombstones, if there are any.
+    pub range_tombstones: BlockHandle,
+    /// The properties.
+    pub properties: BlockHandle,
+    /// Number of entries.
+    pub entries: u64,
+    /// Number of tombstones among them.
+    pub tombstones: u64,
+    /// Bytes of all keys and values.
+    pub raw_bytes: u64,
+    /// Smallest sequence number.
+    pub seq_min: SeqNum,
+    /// Largest sequence number.
+    pub seq_max: SeqNum,
+    /// Number of data blocks.
+    pub blocks: u64,
+    /// Configured filter bits for each key.
+    pub filter_bits_per_key: u32,
+    /// True if the parts are encrypted, and a key header lies before the footer.
+    pub encrypted: bool,
+}
+
+impl Footer {
+    fn version(&self) -> FormatVersion {
+        if self.encrypted { FormatVersion::V2 } else { FormatVersion::V1 }
+    }
+
+    /// Returns the position of the key header in a table whose footer lies at `footer_offset`.
+    pub fn key_header(&self, footer_offset: u64) -> Option<BlockHandle> {
+        let bytes = KEY_HEADER_BYTES as u64;
+        self.encrypted.then(|| BlockHandle { offset: footer_offset - bytes, bytes })
+    }
+
+    /// Appends the footer, which will lie at `offset`.
+    pub fn encode(&self, out: &mut Vec<u8>, offset: u64) {
+        let start = out.len();
+        put_u64(out, self.file_no);
+        put_u64(out, self.data_bytes);
+        for handle in [self.filter, self.index, self.range_tombstones, self.properties] {
+            put_u64(out, handle.offset);
+            put_u64(out, handle.bytes);
+        }
+        for number in [self.entries, self.tombstones, self.raw_bytes, self.seq_min.0, self.seq_max.0, self.blocks] {
+            put_u64(out, number);
+        }
+        put_u32(out, self.filter_bits_per_key);
+        put_u32(out, 0);
+        put_u32(out, self.version() as u32);
+        assert_eq!(out.len() - start, FOOTER_CRC_AT);
+        let crc = crc32(&[self.file_no, offset], &[&out[start..]]);
+        put_u32(out, crc);
+        out.extend_from_slice(&MAGIC);
+    }
+
+    /// Decodes the last [`FOOTER_BYTES`] of a file of `file_bytes` bytes that should be `file_no`.
+    ///
+    /// The returned footer is consistent: the parts follow one another without a gap up to the footer.
+    ///
+    /// # Errors
+    /// The check that failed.
+    pub fn decode(bytes: &[u8], file_no: u64, file_bytes: u64) -> Result<Footer, Damage> {
+        let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| "the file is shorter than a footer")?;
+        let offset = file_bytes.checked_sub(FOOTER_BYTES as u64).ok_or("the file is shorter than a footer")?;
+        if bytes[FOOTER_BYTES - MAGIC.len()..] != MAGIC {
+            return Err("not a table: wrong magic");
+        }
+        let version = get_u32(bytes, 136).and_then(FormatVersion::from_u32);
+        let version = version.ok_or("unknown table format version, or a damaged one")?;
+        let stored_no = get_u64(bytes, 0).ok_or("short footer")?;
+        if get_u32(bytes, FOOTER_CRC_AT) != Some(crc32(&[stored_no, offset], &[&bytes[..FOOTER_CRC_AT]])) {
+            return Err("footer checksum mismatch");
+        }
+        let footer = Footer::parse(bytes, version).ok_or("short footer")?;
+        if footer.file_no != file_no {
+            return Err("the table was written for another file number");
+        }
+        footer.check(offset)?;
+        Ok(footer)
+    }
+
+    fn parse(bytes: &[u8], version: FormatVersion) -> Option<Footer> {
+        let mut d = Decoder::new(bytes);
+        let (file_no, data_bytes) = (d.u64()?, d.u64()?);
+        let mut handle = || Some(BlockHandle { offset: d.u64()?, bytes: d.u64()? });
+        let (filter, index, range_tombstones, properties) = (handle()?, handle()?, handle()?, handle()?);
+        let (entries, tombstones, raw_bytes) = (d.u64()?, d.u64()?, d.u64()?);
+        let (seq_min, seq_max) = (SeqNum(d.u64()?), SeqNum(d.u64()?));
+        let (blocks, filter_bits_per_key) = (d.u64()?, d.u32()?);
+        Some(Footer {
+            file_no,
+            data_bytes,
+            filter,
+            index,
+            range_tombstones,
+            properties,
+            entries,
+            tombstones,
+            raw_bytes,
+            seq_min,
+            seq_max,
+            blocks,
+            filter_bits_per_key,
+            encrypted: version == FormatVersion::V2,
+        })
+    }
+
+    fn check(&self, footer_offset: u64) -> Result<(), Damage> {
+        let mut end = self.data_bytes;
+        let (seal_bytes, key_bytes) =
+            if self.encrypted { (SEAL_ENCRYPTED_BYTES, KEY_HEADER_BYTES as u64) } else { (SEAL_BYTES, 0) };
+        for (part, optional) in
+            [(self.filter, true), (self.index, false), (self.range_tombstones, true), (self.properties, false)]
+        {
+            if part.offset != end || (part.bytes < seal_bytes as u64 && !(optional && part.bytes == 0)) {
+                return Err("the footer's parts do not follow one another");
+            }
+            end = end.checked_add(part.bytes).ok_or("the footer's parts do not follow one another")?;
+        }
+        if end.checked_add(key_bytes) != Some(footer_offset) {
+            return Err("the footer's parts do not fill the file");
+        }
+        if self.entries == 0 || self.blocks == 0 || self.blocks > self.entries || self.tombstones > self.entries {
+            return Err("the footer's counts contradict each other");
+        }
+        if self.seq_min > self.seq_max || self.seq_max > SeqNum::MAX {
+            return Err("the footer's sequence numbers are out of order");
+        }
+        Ok(())
+    }
+
+    /// Combines footer, key, properties and range tombstones into the public description.
+    pub(super) fn info(
+        &self,
+        file_bytes: u64,
+        key_id: u32,
+        properties: Properties,
+        ranges: Option<RangeInfo>,
+    ) -> TableInfo {
+        TableInfo {
+            file_no: self.file_no,
+            file_bytes,
+            entries: self.entries,
+            tombstones: self.tombstones,
+            raw_bytes: self.raw_bytes,
+            smallest: properties.smallest,
+            largest: properties.largest,
+            seq_min: self.seq_min,
+            seq_max: self.seq_max,
+            ranges,
+            is_cold: false,
+            key_id,
+            values: properties.values,
+        }
+    }
+}
+
+/// The parts of a table's description that have no fixed length.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Properties {
+    /// The first internal key.
+    pub smallest: (Vec<u8>, Tag),
+    /// The last internal key.
+    pub largest: (Vec<u8>, Tag),
+    /// Number and name of the keyspace, if it is not the default one. Repair uses them when no MANIFEST is readable.
+    pub keyspace: Option<(u32, String)>,
+    /// Set if entries are stored without their sequence number: it is higher than this one. Repair uses it too.
+    pub ingested_after: Option<SeqNum>,
+    /// References to files of values, by ascending file numbers.
+    pub values: Vec<ValueUse>,
+    /// When values expire, if some do. The oldest tables with expiring values lack this property.
+    pub expiries: Option<Expiries>,
+    /// Approximate number of bytes in older tables that the entries hid when the table was written.
+    pub hidden_bytes: u64,
+    /// The latest expiry time of entries of kind [`Expired`](crate::base::key::ValueKind::Expired), or 0 if there are none.
+    pub last_expired: u64,
+}
+
+impl Properties {
+    /// Appends the properties.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut field = Vec::new();
+        for (id, (key, tag)) in [(PROPERTY_SMALLEST, &self.smallest), (PROPERTY_LARGEST, &self.largest)] {
+            field.clear();
+            put_u64(&mut field, tag.to_u64());
+            field.extend_from_slice(key);
+            put_varint(out, id);
+            put_slice(out, &field);
+        }
+        if let Some((number, name)) = &self.keyspace {
+            field.clear();
+            put_varint(&mut field, (*number).into());
+            field.extend_from_slice(name.as_bytes());
+            put_varint(out, PROPERTY_KEYSPACE);
+            put_slice(out, &field);
+        }
+        if let Some(seq) = self.ingested_after {
+            field.clear();
+            put_varint(&mut field, seq.0);
+            put_varint(out, PROPERTY_INGESTED);
+            put_slice(out, &field);
+        }
+        if !self.values.is_empty() {
+            field.clear();
+            put_uses(&mut field, &self.values);
+            put_varint(out, PROPERTY_VALUES);
+            put_slice(out, &field);
+        }
+        if let Some(Expiries { count, half, last }) = self.expiries {
+            field.clear();
+            [count, half, last].into_iter().for_each(|number| put_varint(&mut field, number));
+            put_varint(out, PROPERTY_EXPIRIES);
+            put_slice(out, &field);
+        }
+        if self.hidden_bytes > 0 {
+            field.clear();
+            put_varint(&mut field, self.hidden_bytes);
+            put_varint(out, PROPERTY_HIDDEN);
+            put_slice(out, &field);
+        }
+        if self.last_expired > 0 {
+            field.clear();
+            put_varint(&mut field, self.last_expired);
+            put_varint(out, PROPERTY_EXPIRED);
+            put_slice(out, &field);
+        }
+    }
+
+    /// Decodes unsealed properties.
+    ///
+    /// # Errors
+    /// The check that failed.
+    pub fn decode(bytes: &[u8]) -> Result<Properties, Damage> {
+        let mut decoder = Decoder::new(bytes);
+        let (mut smallest, mut largest, mut keyspace, mut last_id) = (None, None, None, 0);
+        let (mut ingested_after, mut values, mut expiries) = (None, Vec::new(), None);
+        let (mut hidden_bytes, mut last_expired) = (0, 0);
+        while !decoder.is_empty() {
+            let id = decoder.varint().ok_or("a property has no id")?;
+            let field = decoder.slice().ok_or("a property ends early")?;
+            if id <= last_id {
+                return Err("the properties are out of order");
+            }
+            last_id = id;
+            match id {
+                PROPERTY_SMALLEST => smallest = Some(internal_key(field)?),
+                PROPERTY_LARGEST => largest = Some(internal_key(field)?),
+                PROPERTY_KEYSPACE => keyspace = Some(keyspace_of(field).ok_or("a property holds no keyspace")?),
+                PROPERTY_INGESTED => {
+                    let seq = Decoder::new(field).varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX);
+                    ingested_after = Some(seq.ok_or("a property holds no sequence number")?);
+                }
+                PROPERTY_VALUES => {
+                    let mut decoder = Decoder::new(field);
+                    values = decode_uses(&mut decoder)
+                        .filter(|_| decoder.is_empty())
+                        .ok_or("a property holds no references")?;
+                }
+                PROPERTY_EXPIRIES => expiries = Some(expiries_of(field).ok_or("a property holds no expiries")?),
+                PROPERTY_HIDDEN => {
+                    hidden_bytes = Decoder::new(field).varint().ok_or("a property holds no number of bytes")?;
+                }
+                PROPERTY_EXPIRED => {
+                    last_expired = Decoder::new(field).varint().ok_or("a property holds no time")?;
+                }
+                _ => {}
+            }
+        }
+        let (smallest, largest) = smallest.zip(largest).ok_or("a property is missing")?;
+        if compare((&smallest.0, smallest.1), (&largest.0, largest.1)) == Ordering::Greater {
+            return Err("the largest key is before the smallest");
+        }
+        Ok(Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes, last_expired })
+    }
+}
+
+/// Appends a table's references to files of values.
+pub(in crate::lsm) fn put_uses(out: &mut Vec<u8>, uses: &[ValueUse]) {
+    put_varint(out, uses.len() as u64);
+    for used in uses {
+        for number in [used.file_no, used.records, used.bytes] {
+            put_varint(out, number);
+        }
+    }
+}
+
+/// Decodes the output of [`put_uses`]. Refuses empty references and file numbers that do not ascend.
+pub(in crate::lsm) fn decode_uses(decoder: &mut Decoder<'_>) -> Option<Vec<ValueUse>> {
+    let count = decoder.varint().filter(|count| *count > 0)?;
+    let mut uses: Vec<ValueUse> = Vec::new();
+    for _ in 0..count {
+        let used = ValueUse { file_no: decoder.varint()?, records: decoder.varint()?, bytes: decoder.varint()? };
+        let is_next = uses.last().is_none_or(|last| last.file_no < used.file_no);
+        uses.push(Some(used).filter(|used| is_next && used.records > 0 && used.bytes >= used.records)?);
+    }
+    Some(uses)
+}
+
+fn keyspace_of(field: &[u8]) -> Option<(u32, String)> {
+    let mut decoder = Decoder::new(field);
+    let number = decoder.varint().and_then(|number| u32::try_from(number).ok()).filter(|number| *number > 0)?;
+    let name = str::from_utf8(decoder.rest()).ok()?;
+    (1..=KEYSPACE_NAME_BYTES_MAX).contains(&name.len()).then(|| (number, name.to_owned()))
+}
+
+fn expiries_of(field: &[u8]) -> Option<Expiries> {
+    let mut decoder = Decoder::new(field);
+    let expiries = Expiries { count: decoder.varint()?, half: decoder.varint()?, last: decoder.varint()? };
+    (expiries.count > 0 && expiries.half <= expiries.last).then_some(expiries)
+}
+
+fn internal_key(field: &[u8]) -> Result<(Vec<u8>, Tag), Damage> {
+    let tag = get_u64(field, 0).and_then(Tag::from_u64).ok_or("a property holds no tag")?;
+    let key = &field[8..];
+    if key.len() > KEY_BYTES_MAX {
+        return Err("a property holds a key that is too long");
+    }
+    Ok((key.to_vec(), tag))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::key::ValueKind;
+    use proptest::prelude::*;
+
+    fn footer() -> Footer {
+        Footer {
+            file_no: 7,
+            data_bytes: 100,
+            filter: BlockHandle { offset: 100, bytes: 0 },
+            index: BlockHandle { offset: 100, bytes: 50 },
+            range_tombstones: BlockHandle { offset: 150, bytes: 0 },
+            properties: BlockHandle { offset: 150, bytes: 30 },
+            entries: 3,
+            tombstones: 1,
+            raw_bytes: 60,
+            seq_min: SeqNum(4),
+            seq_max: SeqNum(9),
+            blocks: 2,
+            filter_bits_per_key: 15,
+            encrypted: false,
+        }
+    }
+
+    #[test]
+    fn the_head_behind_a_prefix_is_that_of_the_rest() {
+        let key: Vec<u8> = (1..=20).collect();
+        for len in 0..=key.len() {
+            for skip in 0..=len {
+                assert_eq!(head_behind(&key[..len], skip), head_of(&key[skip..len], 8), "{len} behind {skip}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_worked_example_holds() {
+        let mut block = BlockBuilder::default();
+        block.add(b"a", Tag::new(SeqNum(5), ValueKind::Put), b"1");
+        let mut payload = Vec::new();
+        block.finish(&mut payload);
+        let mut sealed = Vec::new();
+        seal(&mut sealed, 1, 0, crate::lsm::data::table::Compression::None, &payload);
+        let hex: String = sealed[..sealed.len() - 4].iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(
+            hex,
+            "0100010000000000".to_owned() + "61" + "6c" + "0000" + "0105000000000000" + "00" + "31" + "00" + "16000000"
+        );
+    }
+
+    #[test]
+    fn footer_round_trips_and_every_flip_shows() {
+        for (footer, offset) in [(footer(), 180), (Footer { encrypted: true, ..footer() }, 212)] {
+            let mut bytes = Vec::new();
+            footer.encode(&mut bytes, offset);
+            let file_bytes = offset + FOOTER_BYTES as u64;
+            assert_eq!(Footer::decode(&bytes, 7, file_bytes).as_ref(), Ok(&footer));
+            assert!(Footer::decode(&bytes, 8, file_bytes).is_err(), "another file's");
+            assert!(Footer::decode(&bytes, 7, file_bytes + 1).is_err(), "at another place");
+            for bit in 0..bytes.len() * 8 {
+                bytes[bit / 8] ^= 1 << (bit % 8);
+                assert!(Footer::decode(&bytes, 7, file_bytes).is_err(), "bit {bit}");
+                bytes[bit / 8] ^= 1 << (bit % 8);
+            }
+        }
+    }
+
+    #[test]
+    fn footer_with_a_gap_is_refused() {
+        for break_it in [
+            |footer: &mut Footer| footer.data_bytes -= 1,
+            |footer: &mut Footer| footer.index.bytes = u64::MAX,
+            |footer: &mut Footer| footer.properties.bytes += 1,
+            |footer: &mut Footer| footer.tombstones = 4,
+            |footer: &mut Footer| footer.seq_min = SeqNum(10),
+        ] {
+            let mut broken = footer();
+            break_it(&mut broken);
+            let mut bytes = Vec::new();
+            broken.encode(&mut bytes, 180);
+            assert!(Footer::decode(&bytes, 7, 180 + FOOTER_BYTES as u64).is_err());
+        }
+    }
+
+    #[test]
+    fn properties_skip_what_they_do_not_know() {
+        let tag = Tag::new(SeqNum(1), ValueKind::Put);
+        let keyspace = Some((7, "events".to_owned()));
+        let properties = Properties {
+            smallest: (b"a".to_vec(), tag),
+            largest: (b"b".to_vec(), tag),
+            keyspace,
+            ingested_after: Some(SeqNum(300)),
+            values: vec![
+                ValueUse { file_no: 3, records: 2, bytes: 999 },
+                ValueUse { file_no: 4, records: 1, bytes: 1 },
+            ],
+            expiries: Some(Expiries { count: 3, half: 1 << 50, last: 1 << 51 }),
+            hidden_bytes: 1 << 40,
+            last_expired: 1 << 49,
+        };
+        let mut bytes = Vec::new();
+        properties.encode(&mut bytes);
+        put_varint(&mut bytes, 77);
+        put_slice(&mut bytes, b"of a later version");
+        assert_eq!(Properties::decode(&bytes), Ok(properties));
+    }
+
+    proptest! {
+        #[test]
+        fn decoders_survive_anything(bytes: Vec<u8>) {
+            let _ = Properties::decode(&bytes);
+            let _ = Footer::decode(&bytes, 1, bytes.len() as u64);
+        }
+    }
+}

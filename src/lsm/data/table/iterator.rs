@@ -1,0 +1,353 @@
+//! [`TableIterator`]: a cursor over one table, in both directions.
+//!
+//! A cursor belongs to one thread at a time. It holds its current block and copies only the key, because blocks store keys in parts. Moving
+//! within a block allocates nothing and reads nothing.
+//!
+//! **Read-ahead.** After two consecutive moves to the neighbouring block in one direction, an uncached block is read together with the
+//! following ones. Read-ahead starts at 16 KiB and doubles up to 256 KiB. Without `fill_cache` (compaction), forward reads use the maximum
+//! at once. The blocks are checked and offered to the cache one by one, as the cursor reaches them. A scan therefore does not evict
+//! frequently read blocks for blocks that it reads once.
+//!
+//! **Limits.** A cursor [within](TableIterator::within) limits omits the blocks that the index shows to lie outside them, in every movement.
+//! So a scan does not read a large value beside its range.
+
+use super::Table;
+use super::block::{Block, Layout};
+use super::format::BlockHandle;
+use crate::base::key::{SeqNum, Tag, ValueKind, compare};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::data::ranges::Limits;
+use crate::lsm::parts::value::Value;
+use bytes::Bytes;
+use std::ops::Range;
+use std::sync::Arc;
+
+const AHEAD_BYTES_MIN: u64 = 16 * 1024;
+const AHEAD_BYTES_MAX: u64 = 256 * 1024;
+/// Consecutive moves to the neighbouring block before read-ahead begins.
+const AHEAD_AFTER_MOVES: u32 = 2;
+
+/// A cursor over a table, which it keeps open.
+pub struct TableIterator<E: Env> {
+    table: Arc<Table<E>>,
+    fill_cache: bool,
+    limits: Option<Arc<Limits>>,
+    error: Option<Error>,
+    valid: bool,
+    /// The current block: its number, its bytes (empty before the first move) and the current entry.
+    block_at: usize,
+    block: Bytes,
+    layout: Layout,
+    entry_at: usize,
+    key: Vec<u8>,
+    tag: Tag,
+    value: Range<usize>,
+    /// Blocks read ahead, in stored form, and their offset in the file.
+    ahead: Vec<u8>,
+    ahead_offset: u64,
+    ahead_bytes: u64,
+    /// True if the last move went to the previous block; then the number of consecutive moves in this direction.
+    backward: bool,
+    moves: u32,
+}
+
+impl<E: Env> TableIterator<E> {
+    pub(super) fn new(table: Arc<Table<E>>, fill_cache: bool) -> TableIterator<E> {
+        let tag = table.info().smallest.1;
+        TableIterator {
+            table,
+            fill_cache,
+            limits: None,
+            error: None,
+            valid: false,
+            block_at: 0,
+            block: Bytes::new(),
+            layout: Layout::default(),
+            entry_at: 0,
+            key: Vec::new(),
+            tag,
+            value: 0..0,
+            ahead: Vec::new(),
+            ahead_offset: 0,
+            ahead_bytes: if fill_cache { AHEAD_BYTES_MIN } else { AHEAD_BYTES_MAX },
+            backward: false,
+            moves: if fill_cache { 0 } else { AHEAD_AFTER_MOVES },
+        }
+    }
+
+    /// Lets the cursor omit entries outside `limits`.
+    pub(in crate::lsm) fn within(self, limits: Option<Arc<Limits>>) -> TableIterator<E> {
+        TableIterator { limits, ..self }
+    }
+
+    /// Returns the lower limit if all keys of block `at` are known to be below it.
+    #[inline]
+    fn limit_after(&self, at: usize) -> Option<&[u8]> {
+        let low = &self.limits.as_ref()?.low;
+        self.table.index().compare_key(at, low).is_lt().then_some(low)
+    }
+
+    /// Returns the upper limit if all keys of block `at` are known to be at or above it.
+    #[inline]
+    fn limit_before(&self, at: usize) -> Option<&[u8]> {
+        let (high, index) = (&self.limits.as_ref().filter(|limits| !limits.high.is_empty())?.high, self.table.index());
+        let is_outside = match at.checked_sub(1) {
+            None => self.table.info().smallest.0 >= *high,
+            Some(_) if index.has_sole_tag(at) && (at + 1 < index.len() || self.table.given().is_none()) => {
+                index.compare_key(at, high).is_ge()
+            }
+            Some(before) => index.compare_key(before, high).is_ge(),
+        };
+        is_outside.then_some(high)
+    }
+
+    #[inline]
+    fn is_omitted(&self, at: usize) -> bool {
+        self.limit_after(at).is_some() || self.limit_before(at).is_some()
+    }
+
+    /// Runs `step` unless an earlier step failed. `step` returns true if the cursor is on an entry.
+    #[inline]
+    fn run(&mut self, step: impl FnOnce(&mut Self) -> Result<bool>) -> Result<()> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+        self.valid = false;
+        match step(self) {
+            Ok(valid) => {
+                self.valid = valid;
+                Ok(())
+            }
+            Err(error) => {
+                self.error = Some(error.clone());
+                Err(error)
+            }
+        }
+    }
+
+    #[inline]
+    fn view(&self) -> Block<'_> {
+        Block::with(&self.block, self.layout)
+    }
+
+    /// Makes block `at` the current one.
+    fn enter_block(&mut self, at: usize) -> Result<()> {
+        if at == self.block_at && !self.block.is_empty() {
+            return Ok(());
+        }
+        if self.fill_cache {
+            self.note_move(at);
+        }
+        // If the read fails, the cursor has no block.
+        self.block = Bytes::new();
+        let block = self.fetch(at)?;
+        self.layout = Block::decode(&block).map_err(|damage| self.table.damaged(at, damage))?.layout();
+        self.block = block;
+        self.block_at = at;
+        Ok(())
+    }
+
+    /// Counts a move to block `at` for the read-ahead.
+    fn note_move(&mut self, at: usize) {
+        let (next, before) = (at == self.block_at + 1, at + 1 == self.block_at);
+        let is_neighbour = !self.block.is_empty() && (next || before);
+        if !is_neighbour || before != self.backward {
+            (self.moves, self.ahead_bytes, self.backward) = (0, AHEAD_BYTES_MIN, before);
+        }
+        self.moves = self.moves.saturating_add(u32::from(is_neighbour));
+    }
+
+    fn fetch(&mut self, at: usize) -> Result<Bytes> {
+        let handle = self.table.index().block(at);
+        // Search the cache first: its blocks are already checked and decompressed.
+        if let Some(block) = self.table.cached(handle, self.fill_cache) {
+            return Ok(block);
+        }
+        if let Some(block) = self.take_ahead(at, handle) {
+            return block;
+        }
+        if self.moves < AHEAD_AFTER_MOVES {
+            return self.table.read_block(at, self.fill_cache);
+        }
+        let Some(stretch) = self.stretch(at, handle) else { return self.table.read_block(at, self.fill_cache) };
+        // If the read fails, nothing counts as read ahead.
+        let mut ahead = std::mem::take(&mut self.ahead);
+        self.table.read_stored_into(stretch, &mut ahead)?;
+        (self.ahead, self.ahead_offset) = (ahead, stretch.offset);
+        self.ahead_bytes = (self.ahead_bytes * 2).min(AHEAD_BYTES_MAX);
+        self.take_ahead(at, handle).expect("just read")
+    }
+
+    /// Returns the range to read together with block `at`; `None` if the block alone exceeds the limit.
+    fn stretch(&self, at: usize, handle: BlockHandle) -> Option<BlockHandle> {
+        let index = self.table.index();
+        let (begin, end) = if self.backward {
+            let begins = (0..=at).rev().map(|block| index.block(block).offset);
+            (begins.take_while(|begin| handle.end() - begin <= self.ahead_bytes).last()?, handle.end())
+        } else {
+            let ends = (at..index.len()).map(|block| index.block(block).end());
+            (handle.offset, ends.take_while(|end| end - handle.offset <= self.ahead_bytes).last()?)
+        };
+        Some(BlockHandle { offset: begin, bytes: end - begin })
+    }
+
+    /// Returns block `at` if it was read ahead.
+    fn take_ahead(&self, at: usize, handle: BlockHandle) -> Option<Result<Bytes>> {
+        let start = usize::try_from(handle.offset.checked_sub(self.ahead_offset)?).ok()?;
+        let stored = self.ahead.get(start..start.checked_add(usize::try_from(handle.bytes).ok()?)?)?;
+        Some(self.table.decode(at, stored, self.fill_cache))
+    }
+
+    /// Moves to entry `at` of the current block. `key` may still hold a key of another block.
+    fn stand_on(&mut self, at: usize) -> Result<bool> {
+        let mut key = std::mem::take(&mut self.key);
+        let read = self.view().read(at, &mut key);
+        self.key = key;
+        self.take_entry(at, read)
+    }
+
+    /// Moves to entry `at` of the current block. `key` must hold a key of the same block.
+    #[inline]
+    fn step_to(&mut self, at: usize) -> Result<bool> {
+        let mut key = std::mem::take(&mut self.key);
+        let read = self.view().read_next(at, &mut key);
+        self.key = key;
+        self.take_entry(at, read)
+    }
+
+    #[inline]
+    fn take_entry(&mut self, at: usize, read: Result<(Tag, Range<usize>), super::format::Damage>) -> Result<bool> {
+        let (tag, value) = read.map_err(|damage| self.table.damaged(self.block_at, damage))?;
+        self.entry_at = at;
+        self.tag = self.table.given().map_or(tag, |given| Tag::new(given, tag.kind()));
+        self.value = value;
+        Ok(true)
+    }
+
+    fn first_of(&mut self, block_at: usize) -> Result<bool> {
+        let index = self.table.index();
+        if block_at == index.len() {
+            return Ok(false);
+        }
+        let first = self.limit_after(block_at).map_or(Some(block_at), |low| index.find(low, Tag::seek(SeqNum::MAX)));
+        let Some(block_at) = first.filter(|at| self.limit_before(*at).is_none()) else { return Ok(false) };
+        self.enter_block(block_at)?;
+        self.stand_on(0)
+    }
+
+    fn last_of(&mut self, block_at: Option<usize>) -> Result<bool> {
+        let mut last = block_at;
+        // The second round passes the block in which the limit would lie.
+        while let Some((at, high)) = last.and_then(|at| Some((at, self.limit_before(at)?))) {
+            let found = self.table.index().find(high, Tag::seek(SeqNum::MAX));
+            last = found.filter(|found| *found < at).or(at.checked_sub(1));
+        }
+        let Some(block_at) = last.filter(|at| self.limit_after(*at).is_none()) else { return Ok(false) };
+        self.enter_block(block_at)?;
+        self.stand_on(self.view().len() - 1)
+    }
+
+    /// Returns the tag to search for. If the table stores its entries without their sequence number, the result sorts before or after all
+    /// stored versions of a key. It sorts before them if `is_before` is true for `tag` and the actual tag of the entries.
+    #[inline]
+    fn stored(&self, tag: Tag, is_before: fn(&Tag, &Tag) -> bool) -> Tag {
+        match self.table.given() {
+            None => tag,
+            Some(given) if is_before(&tag, &Tag::new(given, ValueKind::Put)) => Tag::seek(SeqNum(0)),
+            Some(_) => Tag::new(SeqNum(0), ValueKind::Delete),
+        }
+    }
+
+    fn lower_bound(&mut self, block_at: usize, key: &[u8], tag: Tag) -> Result<usize> {
+        self.enter_block(block_at)?;
+        self.view().lower_bound(key, tag).map_err(|damage| self.table.damaged(block_at, damage))
+    }
+}
+
+impl<E: Env> InternalIterator for TableIterator<E> {
+    fn valid(&self) -> bool {
+        self.valid
+    }
+
+    fn seek_to_first(&mut self) -> Result<()> {
+        self.run(|this| this.first_of(0))
+    }
+
+    fn seek_to_last(&mut self) -> Result<()> {
+        self.run(|this| this.last_of(this.table.index().len().checked_sub(1)))
+    }
+
+    fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        let tag = self.stored(tag, Tag::ge);
+        self.run(|this| {
+            let Some(block_at) = this.table.index().find(key, tag) else { return Ok(false) };
+            if this.is_omitted(block_at) {
+                return this.first_of(block_at);
+            }
+            let at = this.lower_bound(block_at, key, tag)?;
+            if at < this.view().len() { this.stand_on(at) } else { this.first_of(block_at + 1) }
+        })
+    }
+
+    fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        let tag = self.stored(tag, Tag::gt);
+        self.run(|this| {
+            let Some(block_at) = this.table.index().find(key, tag) else {
+                return this.last_of(this.table.index().len().checked_sub(1));
+            };
+            if this.is_omitted(block_at) {
+                return this.last_of(Some(block_at));
+            }
+            let at = this.lower_bound(block_at, key, tag)?;
+            if at < this.view().len() && this.stand_on(at)? && compare((&this.key, this.tag), (key, tag)).is_eq() {
+                return Ok(true);
+            }
+            if at > 0 { this.stand_on(at - 1) } else { this.last_of(block_at.checked_sub(1)) }
+        })
+    }
+
+    #[inline]
+    fn next(&mut self) -> Result<()> {
+        let valid = self.valid;
+        self.run(|this| {
+            let at = this.entry_at + 1;
+            match valid {
+                false => Ok(false),
+                true if at < this.view().len() => this.step_to(at),
+                true => this.first_of(this.block_at + 1),
+            }
+        })
+    }
+
+    #[inline]
+    fn prev(&mut self) -> Result<()> {
+        let valid = self.valid;
+        self.run(|this| match (valid, this.entry_at.checked_sub(1)) {
+            (false, _) => Ok(false),
+            (true, Some(at)) => this.step_to(at),
+            (true, None) => this.last_of(this.block_at.checked_sub(1)),
+        })
+    }
+
+    fn key(&self) -> &[u8] {
+        assert!(self.valid, "the cursor stands on no entry");
+        &self.key
+    }
+
+    fn tag(&self) -> Tag {
+        assert!(self.valid, "the cursor stands on no entry");
+        self.tag
+    }
+
+    fn value(&self) -> &[u8] {
+        assert!(self.valid, "the cursor stands on no entry");
+        &self.block[self.value.clone()]
+    }
+
+    fn value_owned(&self) -> Value {
+        assert!(self.valid, "the cursor stands on no entry");
+        Value::from_block(&self.block, self.value.clone())
+    }
+}

@@ -1,0 +1,315 @@
+//! [`Salvage`]: reads the intact parts of a damaged table.
+//!
+//! Repair and the tool that prints tables use it. Only a file that cannot be opened is an error. If reading a part fails even after a
+//! retry, the part counts as damaged.
+//!
+//! - With a valid footer and index every intact block is found, wherever the damaged ones are.
+//! - Otherwise blocks are found one after another from the start, because the seal shows where a block ends. All blocks behind the first
+//!   damaged one are then lost, since the start of the next one is unknown.
+//! - Properties and range tombstones are found in both cases.
+//! - If more than one byte of an encrypted table's key header is damaged, nothing in the table is readable.
+
+use super::TableInfo;
+use super::block::Block;
+use super::format::{BlockHandle, Damage, FOOTER_BYTES, Footer, Properties, Seal};
+use super::index::Index;
+use crate::base::key::{Tag, compare};
+use crate::base::{Error, Result};
+use crate::env::{Disk, DiskFile, Env, OpenMode, insist};
+use crate::lsm::data::ranges::format::{self as ranges, Fragment};
+use crate::lsm::data::ranges::set_of;
+use crate::lsm::parts::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing};
+use std::path::{Path, PathBuf};
+
+/// An unreadable range of the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// Offset of the first unreadable byte.
+    pub offset: u64,
+    /// Length in bytes; 0 if unknown.
+    pub bytes: u64,
+    /// A description of the damage.
+    pub what: String,
+    /// The last readable key before lost entries, if there is one.
+    pub after: Option<Vec<u8>>,
+    /// The first readable key after lost entries, if there is one.
+    pub before: Option<Vec<u8>>,
+    /// True if entries are lost, and not only data that speeds up reading.
+    pub loses_entries: bool,
+}
+
+/// The file of a table, readable or not.
+pub struct Salvage<E: Env> {
+    file: <E::Disk as Disk>::File,
+    path: PathBuf,
+    file_no: u64,
+    file_bytes: u64,
+    key: Option<FileKey>,
+    footer: Option<Footer>,
+    index: Option<Index>,
+    properties: Option<Properties>,
+    ranges: Vec<Fragment>,
+    problems: Vec<Problem>,
+}
+
+impl<E: Env> Salvage<E> {
+    /// Opens the table at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted table.
+    ///
+    /// # Errors
+    /// The file cannot be opened; [`Key`](crate::ErrorKind::Key) if its key is missing or wrong.
+    pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>) -> Result<Salvage<E>> {
+        let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
+        let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
+        let (footer, index, properties) = (None, None, None);
+        let (path, key, ranges, problems) = (path.to_path_buf(), None, Vec::new(), Vec::new());
+        let mut salvage = Salvage { file, path, file_no, file_bytes, key, footer, index, properties, ranges, problems };
+        salvage.read_footer();
+        salvage.read_key(keys)?;
+        salvage.read_parts();
+        Ok(salvage)
+    }
+
+    /// Returns the footer, if it is readable.
+    pub fn footer(&self) -> Option<&Footer> {
+        self.footer.as_ref()
+    }
+
+    /// Returns the properties, if they are readable. Without a valid footer they are known only after the blocks were read.
+    pub fn properties(&self) -> Option<&Properties> {
+        self.properties.as_ref()
+    }
+
+    /// Returns the description of the table, if footer and properties are readable.
+    pub fn info(&self) -> Option<TableInfo> {
+        let ranges = set_of(&self.ranges).map(|set| set.info());
+        let key_id = self.key.as_ref().map_or(0, |key| key.header().key_id);
+        Some(self.footer.as_ref()?.info(self.file_bytes, key_id, self.properties.clone()?, ranges))
+    }
+
+    /// Returns the range tombstones, if they are readable. Without a valid footer they are known only after the blocks were read.
+    pub fn ranges(&self) -> &[Fragment] {
+        &self.ranges
+    }
+
+    /// Returns the damage found so far.
+    pub fn problems(&self) -> &[Problem] {
+        &self.problems
+    }
+
+    /// Returns the file's length.
+    pub fn file_bytes(&self) -> u64 {
+        self.file_bytes
+    }
+
+    /// Calls `see` with each readable block and its position, in order.
+    ///
+    /// # Errors
+    /// An error of `see`.
+    pub fn blocks(&mut self, see: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>) -> Result<()> {
+        let mut walk = Walk::default();
+        let Some(index) = self.index.take() else { return self.search(&mut walk, see) };
+        for at in 0..index.len() {
+            let handle = index.block(at);
+            match self.unsealed(handle) {
+                Ok(payload) => walk.block(&mut self.problems, handle, &payload, see)?,
+                Err(what) => walk.lost(&mut self.problems, handle, &what),
+            }
+        }
+        self.index = Some(index);
+        Ok(())
+    }
+
+    fn problem(&mut self, handle: BlockHandle, what: impl Into<String>) {
+        let BlockHandle { offset, bytes } = handle;
+        let what = what.into();
+        self.problems.push(Problem { offset, bytes, what, after: None, before: None, loses_entries: false });
+    }
+
+    fn read(&self, handle: BlockHandle) -> std::result::Result<Vec<u8>, String> {
+        let inside = handle.offset.checked_add(handle.bytes).is_some_and(|end| end <= self.file_bytes);
+        let len = usize::try_from(handle.bytes).ok().filter(|_| inside).ok_or("the file ends within this block")?;
+        let mut bytes = vec![0; len];
+        match insist(|| self.file.read_exact_at(&mut bytes, handle.offset)) {
+            Ok(()) => Ok(bytes),
+            Err(error) => Err(Error::io("read", &self.path, error).to_string()),
+        }
+    }
+
+    fn seal(&self) -> Seal<'_> {
+        Seal::new(self.file_no, self.key.as_ref())
+    }
+
+    fn unsealed(&self, handle: BlockHandle) -> std::result::Result<bytes::Bytes, String> {
+        self.seal().unseal_owned(self.read(handle)?, handle.offset).map_err(str::to_owned)
+    }
+
+    fn read_footer(&mut self) {
+        let bytes = FOOTER_BYTES as u64;
+        let Some(offset) = self.file_bytes.checked_sub(bytes) else {
+            return self
+                .problem(BlockHandle { offset: 0, bytes: self.file_bytes }, "the file is shorter than a footer");
+        };
+        let handle = BlockHandle { offset, bytes };
+        let decode = |stored: Vec<u8>| Footer::decode(&stored, self.file_no, self.file_bytes).map_err(str::to_owned);
+        match self.read(handle).and_then(decode) {
+            Ok(footer) => self.footer = Some(footer),
+            Err(what) => self.problem(handle, format!("footer: {what}")),
+        }
+    }
+
+    /// Reads the key header of an encrypted table, even if a damaged footer does not mention it.
+    fn read_key(&mut self, keys: Option<&KeyRing>) -> Result<()> {
+        let bytes = KEY_HEADER_BYTES as u64;
+        let Some(offset) = self.file_bytes.checked_sub(FOOTER_BYTES as u64 + bytes) else { return Ok(()) };
+        if self.footer.as_ref().is_some_and(|footer| !footer.encrypted) {
+            return Ok(());
+        }
+        let handle = BlockHandle { offset, bytes };
+        let stored = self.read(handle);
+        let decoded = stored.clone().and_then(|stored| Ok(KeyHeader::decode(&stored, self.file_no)?));
+        let header = match (decoded, &self.footer) {
+            (Ok(header), _) => header,
+            // Without a footer or a readable key header, treat the table as plain.
+            (Err(_), None) => return Ok(()),
+            (Err(what), Some(_)) => match stored.and_then(|stored| Ok(KeyHeader::repair(&stored, self.file_no)?)) {
+                Ok(header) => {
+                    self.problem(handle, "key header: one byte is wrong, and known");
+                    header
+                }
+                Err(_) => {
+                    self.problem(handle, format!("key header, without which nothing is readable: {what}"));
+                    return Ok(());
+                }
+            },
+        };
+        self.key = Some(FileKey::open(keys, FileKind::Table, self.file_no, header, &self.path)?);
+        Ok(())
+    }
+
+    /// Reads properties and index, each if it is valid.
+    fn read_parts(&mut self) {
+        let Some(footer) = self.footer.clone() else { return };
+        let part = |handle: BlockHandle| self.unsealed(handle);
+        let properties = part(footer.properties).and_then(|bytes| Ok(Properties::decode(&bytes)?));
+        let index = part(footer.index).and_then(|bytes| Ok(Index::decode(bytes, footer.data_bytes)?));
+        let ranges = match footer.range_tombstones.bytes {
+            0 => Ok(Vec::new()),
+            _ => part(footer.range_tombstones).and_then(|bytes| Ok(ranges::decode(&bytes)?)),
+        };
+        let filter = if footer.filter.bytes == 0 { Ok(()) } else { part(footer.filter).map(|_| ()) };
+        match properties {
+            Ok(properties) => self.properties = Some(properties),
+            Err(what) => self.problem(footer.properties, format!("properties: {what}")),
+        }
+        match ranges {
+            Ok(ranges) => self.ranges = ranges,
+            Err(what) => {
+                self.problem(footer.range_tombstones, format!("range tombstones, so that keys may be back: {what}"))
+            }
+        }
+        match index {
+            Ok(index) => self.index = Some(index),
+            Err(what) => self.problem(footer.index, format!("index: {what}")),
+        }
+        if let Err(what) = filter {
+            self.problem(footer.filter, format!("filter: {what}"));
+        }
+    }
+
+    /// Finds blocks without an index.
+    fn search(&mut self, walk: &mut Walk, see: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>) -> Result<()> {
+        let bytes = match self.read(BlockHandle { offset: 0, bytes: self.file_bytes }) {
+            Ok(bytes) => bytes,
+            Err(what) => {
+                walk.lost(&mut self.problems, BlockHandle { offset: 0, bytes: self.file_bytes }, &what);
+                return Ok(());
+            }
+        };
+        let known_end = self.footer.as_ref().map(|footer| footer.data_bytes);
+        let (mut at, mut in_data) = (0, true);
+        while let Some(len) = self.seal().find_end(&bytes[at..], at as u64) {
+            let handle = BlockHandle { offset: at as u64, bytes: len as u64 };
+            in_data &= known_end.is_none_or(|end| handle.offset < end);
+            let payload = self.seal().unseal(&bytes[at..at + len], handle.offset);
+            let is_data = |payload: &&[u8]| Block::decode(payload).is_ok_and(|block| block.check().is_ok());
+            match payload.as_deref().ok().filter(|payload| in_data && is_data(payload)) {
+                Some(payload) => walk.block(&mut self.problems, handle, payload, see)?,
+                // The data blocks have ended, and this is one of the parts behind them.
+                None => {
+                    in_data = false;
+                    let payload = payload.unwrap_or_default();
+                    self.properties = self.properties.take().or(Properties::decode(&payload).ok());
+                    // Filter, index and properties never decode as range tombstones: their first bytes would yield a fragment without a
+                    // sequence number, or with the number 0.
+                    if let Ok(ranges) = ranges::decode(&payload) {
+                        self.ranges = ranges;
+                    }
+                }
+            }
+            at += len;
+        }
+        // Without a footer, the data has ended only if another part follows.
+        let end = known_end.unwrap_or(self.file_bytes);
+        if in_data && (known_end.is_none() || (at as u64) < end) {
+            let lost = BlockHandle { offset: at as u64, bytes: end - at as u64 };
+            walk.lost(&mut self.problems, lost, "no good block begins here, and there is no index to find others");
+        }
+        Ok(())
+    }
+}
+
+/// The state of a walk over the blocks.
+#[derive(Default)]
+struct Walk {
+    last: Option<(Vec<u8>, Tag)>,
+    /// The first problem without a readable key behind it so far.
+    open: Option<usize>,
+}
+
+impl Walk {
+    fn block(
+        &mut self,
+        problems: &mut Vec<Problem>,
+        handle: BlockHandle,
+        payload: &[u8],
+        see: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let block = match self.checked(payload) {
+            Ok(block) => block,
+            Err(what) => {
+                self.lost(problems, handle, what);
+                return Ok(());
+            }
+        };
+        let mut first = Vec::new();
+        if let (Some(open), Ok(_)) = (self.open.take(), block.read(0, &mut first)) {
+            problems[open..].iter_mut().for_each(|problem| problem.before = Some(first.clone()));
+        }
+        let mut last = Vec::new();
+        if let Ok((tag, _)) = block.read(block.len() - 1, &mut last) {
+            self.last = Some((last, tag));
+        }
+        see(handle, &block)
+    }
+
+    /// Decodes a block, and checks that its entries are in order and follow the previous block.
+    fn checked<'a>(&self, payload: &'a [u8]) -> std::result::Result<Block<'a>, Damage> {
+        let block = Block::decode(payload)?;
+        block.check()?;
+        let mut key = Vec::new();
+        let (tag, _) = block.read(0, &mut key)?;
+        match &self.last {
+            Some((last, last_tag)) if compare((last, *last_tag), (&key, tag)).is_ge() => {
+                Err("the block's entries are not after those of the block before")
+            }
+            _ => Ok(block),
+        }
+    }
+
+    fn lost(&mut self, problems: &mut Vec<Problem>, handle: BlockHandle, what: &str) {
+        let BlockHandle { offset, bytes } = handle;
+        let after = self.last.as_ref().map(|(key, _)| key.clone());
+        self.open.get_or_insert(problems.len());
+        problems.push(Problem { offset, bytes, what: what.to_owned(), after, before: None, loses_entries: true });
+    }
+}

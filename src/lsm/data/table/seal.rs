@@ -1,0 +1,248 @@
+//! [`Seal`]: wraps a block for the file, and checks and unwraps it after reading.
+//!
+//! The builder, readers on any thread and salvage use it. [`mod@format`](super::format) holds the bytes.
+//!
+//! - A payload is compressed, then encrypted if the table has a key.
+//! - A plain block ends with a CRC, an encrypted one with a tag. Both cover payload, compression, length and position. The check therefore
+//!   detects changed bytes and blocks from another place or file. No part of a block is used before its check has passed.
+
+use super::compress::{self};
+use super::format::{BLOCK_RAW_BYTES_MAX, Damage};
+use crate::base::checksum::crc32;
+use crate::base::coding::{get_u32, put_u32};
+use crate::lsm::parts::crypt::{FileKey, TAG_BYTES};
+use crate::lsm::parts::options::Compression;
+use bytes::Bytes;
+
+/// Bytes that sealing adds to a plain payload.
+pub const SEAL_BYTES: usize = FIELD_BYTES + 4;
+/// Bytes that sealing adds to an encrypted payload.
+pub const SEAL_ENCRYPTED_BYTES: usize = FIELD_BYTES + TAG_BYTES;
+/// Compression and decompressed length.
+const FIELD_BYTES: usize = 5;
+
+/// Seals and unseals the blocks of one table.
+#[derive(Clone, Copy, Debug)]
+pub struct Seal<'a> {
+    /// The table's number.
+    pub file_no: u64,
+    /// The table's key, if it is encrypted.
+    pub key: Option<&'a FileKey>,
+    /// False only for planted bugs: the seal then accepts blocks whose check fails.
+    pub checks: bool,
+}
+
+/// A block that passed its check.
+struct Opened {
+    payload_len: usize,
+    compression: Compression,
+    raw_len: usize,
+}
+
+impl<'a> Seal<'a> {
+    /// Returns the seal of table `file_no`. `key` is the key of an encrypted table.
+    pub fn new(file_no: u64, key: Option<&'a FileKey>) -> Seal<'a> {
+        Seal { file_no, key, checks: true }
+    }
+
+    /// Appends `payload`, sealed for `offset`. Compresses it with `compression` if that makes it smaller.
+    pub fn seal(&self, out: &mut Vec<u8>, offset: u64, compression: Compression, payload: &[u8]) {
+        assert!(payload.len() <= BLOCK_RAW_BYTES_MAX, "block of {} bytes", payload.len());
+        let start = out.len();
+        let used = compress::compress(compression, payload, out);
+        self.seal_stored(out, start, offset, used, payload.len());
+    }
+
+    /// Seals the stored payload `out[start..]`, whose decompressed length is `raw_len`.
+    fn seal_stored(&self, out: &mut Vec<u8>, start: usize, offset: u64, used: Compression, raw_len: usize) {
+        let fields_at = out.len();
+        out.push(used as u8);
+        put_u32(out, u32::try_from(raw_len).expect("bounded by BLOCK_RAW_BYTES_MAX"));
+        match self.key {
+            None => {
+                let crc = crc32(&[self.file_no, offset], &[&out[start..]]);
+                put_u32(out, crc);
+            }
+            Some(key) => {
+                let (payload, fields) = out[start..].split_at_mut(fields_at - start);
+                let tag = key.seal(offset, fields, payload);
+                out.extend_from_slice(&tag);
+            }
+        }
+    }
+
+    /// Returns the bytes of a sealed block besides its payload.
+    fn bytes(&self) -> usize {
+        if self.key.is_some() { SEAL_ENCRYPTED_BYTES } else { SEAL_BYTES }
+    }
+
+    /// Checks the sealed block `stored`, which was read at `offset`, and returns its decompressed payload.
+    ///
+    /// # Errors
+    /// The check that failed. The allocation is bounded by the maximum that the compression can produce from the payload.
+    pub fn unseal(&self, stored: &[u8], offset: u64) -> Result<Bytes, Damage> {
+        if self.key.is_some() {
+            return self.unseal_owned(stored.to_vec(), offset);
+        }
+        let Opened { payload_len, compression, raw_len } = self.open_plain(stored, offset)?;
+        match compression {
+            Compression::None => Ok(Bytes::copy_from_slice(&stored[..payload_len])),
+            _ => compress::decompress(compression, &stored[..payload_len], raw_len).map(Bytes::from),
+        }
+    }
+
+    /// As [`unseal`](Self::unseal), but reuses the memory of a block that is stored as is.
+    ///
+    /// # Errors
+    /// As [`unseal`](Self::unseal).
+    pub fn unseal_owned(&self, mut stored: Vec<u8>, offset: u64) -> Result<Bytes, Damage> {
+        let opened = match self.key {
+            None => self.open_plain(&stored, offset)?,
+            Some(key) => self.decrypt(key, &mut stored, offset)?,
+        };
+        match opened.compression {
+            Compression::None => {
+                stored.truncate(opened.payload_len);
+                Ok(Bytes::from(stored))
+            }
+            used => compress::decompress(used, &stored[..opened.payload_len], opened.raw_len).map(Bytes::from),
+        }
+    }
+
+    fn open_plain(&self, stored: &[u8], offset: u64) -> Result<Opened, Damage> {
+        let crc_at = stored.len().checked_sub(4).ok_or("the block is shorter than its checksum")?;
+        let payload_len = stored.len().checked_sub(SEAL_BYTES).ok_or("the block is shorter than its seal")?;
+        let crc = get_u32(stored, crc_at).ok_or("the block has no checksum")?;
+        if self.checks && crc != crc32(&[self.file_no, offset], &[&stored[..crc_at]]) {
+            return Err("block checksum mismatch");
+        }
+        fields(stored, payload_len)
+    }
+
+    /// Decrypts the payload in place.
+    fn decrypt(&self, key: &FileKey, stored: &mut [u8], offset: u64) -> Result<Opened, Damage> {
+        let payload_len = stored.len().checked_sub(SEAL_ENCRYPTED_BYTES).ok_or("the block is shorter than its seal")?;
+        let (payload, seal) = stored.split_at_mut(payload_len);
+        let (associated, tag) = seal.split_at(FIELD_BYTES);
+        let tag = tag.first_chunk().ok_or("the block has no tag")?;
+        match self.checks {
+            true if !key.unseal(offset, associated, payload, tag) => return Err("the block's tag is wrong"),
+            true => {}
+            false => key.unseal_unchecked(offset, payload),
+        }
+        fields(stored, payload_len)
+    }
+
+    /// Returns the length of the sealed block at the start of `bytes`, which lie at `offset`. The block ends where its check passes.
+    pub fn find_end(&self, bytes: &[u8], offset: u64) -> Option<usize> {
+        let payload_len_max = bytes.len().checked_sub(self.bytes())?.min(BLOCK_RAW_BYTES_MAX);
+        // Compute the check only where the fields before it are plausible.
+        let plausible = |len: &usize| match (Compression::from_u8(bytes[*len]), get_u32(bytes, len + 1)) {
+            (Some(Compression::None), Some(raw_len)) => raw_len as usize == *len,
+            (Some(used), Some(raw_len)) => {
+                (*len..=compress::raw_len_max(used, *len).min(BLOCK_RAW_BYTES_MAX)).contains(&(raw_len as usize))
+            }
+            _ => false,
+        };
+        let end = |len: usize| len + self.bytes();
+        let is_good = |len: &usize| match self.key {
+            None => get_u32(bytes, len + 5) == Some(crc32(&[self.file_no, offset], &[&bytes[..len + 5]])),
+            Some(key) => self.decrypt(key, &mut bytes[..end(*len)].to_vec(), offset).is_ok(),
+        };
+        (1..=payload_len_max).find(|len| plausible(len) && is_good(len)).map(end)
+    }
+}
+
+/// Reads the fields behind the payload of a block that passed its check.
+fn fields(stored: &[u8], payload_len: usize) -> Result<Opened, Damage> {
+    let compression = Compression::from_u8(stored[payload_len]).ok_or("unknown block compression")?;
+    let raw_len = get_u32(stored, payload_len + 1).ok_or("the block has no length")? as usize;
+    if raw_len > compress::raw_len_max(compression, payload_len).min(BLOCK_RAW_BYTES_MAX) {
+        return Err("the block's decompressed length is impossible");
+    }
+    if compression == Compression::None && raw_len != payload_len {
+        return Err("the block's length differs from its payload's");
+    }
+    Ok(Opened { payload_len, compression, raw_len })
+}
+
+/// Appends `payload`, sealed for `offset` of the plain table `file_no`; see [`Seal::seal`].
+pub fn seal(out: &mut Vec<u8>, file_no: u64, offset: u64, compression: Compression, payload: &[u8]) {
+    Seal::new(file_no, None).seal(out, offset, compression, payload);
+}
+
+/// Returns the payload of a block of the plain table `file_no`.
+///
+/// # Errors
+/// As [`Seal::unseal`].
+pub fn unseal(stored: &[u8], file_no: u64, offset: u64) -> Result<Bytes, Damage> {
+    Seal::new(file_no, None).unseal(stored, offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+    use crate::lsm::parts::crypt::{FileKind, KeyRing};
+    use proptest::prelude::*;
+
+    fn key() -> FileKey {
+        let ring = KeyRing::new(1, [(1, [1; 32])]).unwrap();
+        FileKey::create(&StdEnv, Some(&ring), FileKind::Table, 3).unwrap()
+    }
+
+    #[test]
+    fn a_block_of_another_position_is_refused() {
+        let key = key();
+        for (compression, key) in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd]
+            .into_iter()
+            .flat_map(|compression| [(compression, None), (compression, Some(&key))])
+        {
+            let seal = Seal::new(3, key);
+            let mut stored = Vec::new();
+            seal.seal(&mut stored, 4096, compression, &[9; 500]);
+            assert_eq!(seal.unseal(&stored, 4096).unwrap(), vec![9; 500]);
+            assert_eq!(seal.unseal_owned(stored.clone(), 4096).unwrap(), vec![9; 500]);
+            assert!(seal.unseal(&stored, 0).is_err());
+            assert_eq!(Seal { checks: false, ..seal }.unseal(&stored, 4096).unwrap(), vec![9; 500]);
+            let mut more = stored.clone();
+            seal.seal(&mut more, 4096 + stored.len() as u64, compression, &[8; 500]);
+            assert_eq!(seal.find_end(&more, 4096), Some(stored.len()));
+            for at in 0..stored.len() {
+                stored[at] ^= 1;
+                assert!(seal.unseal(&stored, 4096).is_err(), "{compression:?}, byte {at}");
+                stored[at] ^= 1;
+            }
+        }
+        let mut stored = Vec::new();
+        seal(&mut stored, 3, 4096, Compression::None, b"block");
+        assert!(unseal(&stored, 4, 4096).is_err(), "of another table");
+    }
+
+    #[test]
+    fn a_length_that_cannot_be_is_refused_before_allocation() {
+        let key = key();
+        for key in [None, Some(&key)] {
+            for used in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd] {
+                let (mut stored, seal) = (vec![0; 40], Seal::new(3, key));
+                seal.seal_stored(&mut stored, 0, 0, used, 1 << 30);
+                assert!(seal.unseal(&stored, 0).unwrap_err().contains("impossible"));
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn unsealing_survives_anything(bytes: Vec<u8>) {
+            let key = key();
+            for key in [None, Some(&key)] {
+                for checks in [true, false] {
+                    let seal = Seal { file_no: 3, key, checks };
+                    let _ = seal.unseal(&bytes, 0);
+                    let _ = seal.unseal_owned(bytes.clone(), 0);
+                    let _ = seal.find_end(&bytes, 0);
+                }
+            }
+        }
+    }
+}

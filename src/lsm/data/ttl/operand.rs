@@ -1,0 +1,106 @@
+//! [`Operand`]: a merge operand, which expires with the value below it.
+//!
+//! Once an engine has expiring values, each operand is stored with its commit time. Consider a value that expires at `e`, and its operands
+//! from oldest to newest:
+//!
+//! - Before `e` all operands are merged onto the value.
+//! - From `e` on the value is absent, and so are the operands before the first one that was committed at `e` or later. That operand and all
+//!   newer ones are merged onto an absent value. Sequence numbers define the order, since the commit times of concurrent commits may be
+//!   in another order.
+//! - An operand without a commit time, from an earlier version, outlives the value.
+//!
+//! **Invariant:** merging operands early changes no result. [`join_alike`] merges those that expire together for every possible base. Only
+//! a commit in progress at `e` may count as before or after it.
+
+use super::format::{EXPIRY_BYTES, decode, with_time};
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::lsm::parts::value::Value;
+
+/// Stands for the missing commit time of an operand. It is later than any expiry time.
+const NO_TIME: u64 = u64::MAX;
+
+/// A merge operand, with its commit time.
+#[derive(Clone, Debug)]
+pub(in crate::lsm) struct Operand {
+    pub(in crate::lsm) seq: SeqNum,
+    time: u64,
+    pub(in crate::lsm) value: Value,
+}
+
+impl Operand {
+    /// Decodes the operand of an entry. The entry must be a merge.
+    pub(in crate::lsm) fn of(tag: Tag, stored: Value) -> Operand {
+        let timed = if tag.kind() == ValueKind::TimedMerge { decode(&stored).map(|(time, _)| time) } else { None };
+        match timed {
+            Some(time) => Operand { seq: tag.seq(), time, value: stored.slice_from(EXPIRY_BYTES..) },
+            None => Operand { seq: tag.seq(), time: NO_TIME, value: stored },
+        }
+    }
+
+    /// Encodes the operand as an entry.
+    pub(in crate::lsm) fn entry(&self) -> (Tag, Value) {
+        match self.time {
+            NO_TIME => (Tag::new(self.seq, ValueKind::Merge), self.value.clone()),
+            time => (Tag::new(self.seq, ValueKind::TimedMerge), with_time(time, &self.value).into()),
+        }
+    }
+
+    /// Returns true if the operand expires with a value below it that expires at `expiry`.
+    pub(in crate::lsm) fn goes_with(&self, expiry: u64) -> bool {
+        self.time < expiry
+    }
+}
+
+/// The possible expiry times of the value below some operands. The value may also not expire.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::lsm) struct Expiry {
+    first: u64,
+    last: u64,
+}
+
+impl Expiry {
+    /// The value does not expire, or there is none.
+    pub(in crate::lsm) const NEVER: Expiry = Expiry { first: u64::MAX, last: 0 };
+
+    /// The value expires at `time`.
+    pub(in crate::lsm) fn at(time: u64) -> Expiry {
+        Expiry { first: time, last: time }
+    }
+
+    /// The value expires at `time` or before.
+    pub(in crate::lsm) fn until(time: u64) -> Expiry {
+        Expiry { first: 0, last: time }
+    }
+
+    /// Returns true if the operand committed at `next` expires exactly if the older ones do, whose latest commit time is `before`.
+    fn joins(self, before: u64, next: u64) -> bool {
+        next <= before || next < self.first || self.last <= before
+    }
+}
+
+/// Removes the operands that expired with the value below them at `expiry`. `operands` begin with the oldest.
+pub(in crate::lsm) fn forget_expired(operands: &mut Vec<Operand>, expiry: u64) {
+    let gone = operands.iter().take_while(|operand| operand.goes_with(expiry)).count();
+    operands.drain(..gone);
+}
+
+/// Merges adjacent `operands`, oldest first, with `join`. It merges only operands that expire together, for each possible expiry time of the
+/// value `below`.
+pub(in crate::lsm) fn join_alike(
+    operands: impl Iterator<Item = Operand>,
+    below: Expiry,
+    mut join: impl FnMut(Vec<(Tag, Value)>) -> Vec<(Tag, Value)>,
+) -> Vec<Operand> {
+    let plain = |operand: Operand| (Tag::new(operand.seq, ValueKind::Merge), operand.value);
+    let (mut joined, mut operands) = (Vec::new(), operands.peekable());
+    while let Some(first) = operands.next() {
+        let mut time = first.time;
+        let mut alike = vec![plain(first)];
+        while let Some(next) = operands.next_if(|next| below.joins(time, next.time)) {
+            time = time.max(next.time);
+            alike.push(plain(next));
+        }
+        joined.extend(join(alike).into_iter().map(|(tag, value)| Operand { seq: tag.seq(), time, value }));
+    }
+    joined
+}

@@ -1,0 +1,182 @@
+//! Merges onto expiring values, compared with a model that merges at once.
+
+use super::{Expiry, ReadPoint, format};
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::StdEnv;
+use crate::lsm::core::compaction::{Read, Rewrite};
+use crate::lsm::data::internal_iterator::testing::VecIterator;
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::parts::merge::{Append, Merger};
+use crate::lsm::versions::db_iter::{Bounds, Cursor, ReadView};
+use proptest::prelude::*;
+use std::sync::Arc;
+
+/// An operation on the key, and the time that passes before it.
+#[derive(Clone, Debug)]
+enum Step {
+    Put(u64),
+    Delete(u64),
+    Expire(u64, u64),
+    Merge(u64),
+}
+
+type Entries = Vec<(Vec<u8>, Tag, Vec<u8>)>;
+/// The value of the key and its expiry time.
+type Held = Option<(String, u64)>;
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let step = prop_oneof![
+        1 => (0u64..5).prop_map(Step::Put),
+        1 => (0u64..5).prop_map(Step::Delete),
+        3 => (0u64..5, 0u64..12).prop_map(|(passes, ttl)| Step::Expire(passes, ttl)),
+        9 => (0u64..5).prop_map(Step::Merge),
+    ];
+    prop::collection::vec(step, 1..14)
+}
+
+/// Returns the entries of the steps, newest first, the time of each step, and the value and expiry time of the key after each step.
+fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
+    let (mut now, mut entries, mut times) = (100, Entries::new(), Vec::new());
+    let (mut held, mut after): (Held, Vec<_>) = (None, Vec::new());
+    for (seq, step) in (1u8..).zip(steps) {
+        let letter = char::from(b'a' + seq - 1).to_string();
+        let (Step::Put(passes) | Step::Delete(passes) | Step::Expire(passes, _) | Step::Merge(passes)) = step;
+        now += passes;
+        held = held.filter(|(_, expiry)| *expiry > now);
+        let (kind, value) = match step {
+            Step::Put(_) => (ValueKind::Put, letter.clone().into_bytes()),
+            Step::Delete(_) => (ValueKind::Delete, Vec::new()),
+            Step::Expire(_, ttl) => (ValueKind::PutTtl, format::with_time(now + ttl, letter.as_bytes())),
+            Step::Merge(_) => (ValueKind::TimedMerge, format::with_time(now, letter.as_bytes())),
+        };
+        held = match step {
+            Step::Put(_) => Some((letter, u64::MAX)),
+            Step::Delete(_) => None,
+            Step::Expire(_, ttl) => Some((letter, now + ttl)),
+            Step::Merge(_) => {
+                let (before, expiry) = held.unwrap_or((String::new(), u64::MAX));
+                Some((before + &letter, expiry))
+            }
+        };
+        entries.insert(0, (b"key".to_vec(), Tag::new(SeqNum(seq.into()), kind), value));
+        times.push(now);
+        after.push(held.clone());
+    }
+    (entries, times, after)
+}
+
+fn merger() -> Merger {
+    Merger { operator: Some(Arc::new(Append::new(""))), name: Some("appends".into()) }
+}
+
+fn iterator(layers: &[Entries]) -> MergingIterator {
+    let cursor = |layer: &Entries| Box::new(VecIterator::new(layer.clone())) as Box<dyn InternalIterator>;
+    MergingIterator::new(layers.iter().map(cursor).collect())
+}
+
+/// Returns the value that a reader finds in forward and in backward direction.
+fn read(layers: &[Entries], at: ReadPoint) -> [Option<String>; 2] {
+    [Cursor::seek_to_first, Cursor::seek_to_last].map(|seek| {
+        let mut cursor = Cursor::new(iterator(layers), ReadView::at(at, merger()), Bounds::default());
+        seek(&mut cursor).unwrap();
+        cursor.valid().then(|| String::from_utf8(cursor.value().unwrap().to_vec()).unwrap())
+    })
+}
+
+/// Rewrites `layers` into one, for `readers`. There are no newer layers if `top` is set, and no older ones if `bottom` is set. A value in older
+/// layers expires as `below` tells.
+fn rewritten(layers: &[Entries], readers: &[ReadPoint], top: bool, bottom: bool, below: Expiry) -> Entries {
+    let (mut iter, mut written) = (iterator(layers), Entries::new());
+    let mut rewrite =
+        Rewrite::new(&StdEnv, readers.to_vec(), None, merger(), None, Arc::default()).between(|_, _| below, |_| !top);
+    let mut out = |(key, tag, value): Read<'_>| {
+        written.push((key.to_vec(), tag, value.to_vec()));
+        Ok(())
+    };
+    iter.seek_to_first().unwrap();
+    while iter.valid() {
+        rewrite.add((iter.key(), iter.tag(), iter.value()), || bottom, &mut out).unwrap();
+        iter.next().unwrap();
+    }
+    rewrite.finish(&mut out).unwrap();
+    written
+}
+
+/// Returns when the value in `layers` may expire: exactly, or the latest expiry time of all entries.
+fn expiry_in(layers: &[Entries], exactly: bool) -> Expiry {
+    let expiry = |(_, tag, value): &(Vec<u8>, Tag, Vec<u8>)| {
+        let expires = matches!(tag.kind(), ValueKind::PutTtl | ValueKind::Expired);
+        expires.then(|| format::decode(value).unwrap().0)
+    };
+    let entries = || layers.iter().flatten();
+    if exactly {
+        entries().find(|entry| !entry.1.kind().is_merge()).and_then(expiry).map_or(Expiry::NEVER, Expiry::at)
+    } else {
+        Expiry::until(entries().filter_map(expiry).max().unwrap_or(0))
+    }
+}
+
+proptest! {
+    #[test]
+    fn what_is_merged_lives_as_long_as_what_it_is_merged_onto(
+        steps in steps(),
+        cuts in prop::collection::vec(0usize..14, 0..3),
+        snapshot in prop::option::of(0usize..14),
+        later in 0u64..12,
+        exactly in any::<bool>(),
+    ) {
+        let (entries, times, after) = model(&steps);
+        let newest = steps.len() - 1;
+        let at = |step: usize, later: u64| ReadPoint { seq: SeqNum(step as u64 + 1), time: times[step] + later };
+        let mut readers: Vec<ReadPoint> = snapshot.iter().map(|step| at((*step).min(newest), 0)).collect();
+        readers.push(at(newest, later));
+        let wanted = |reader: &ReadPoint| {
+            let held = after[reader.seq.0 as usize - 1].clone();
+            held.filter(|(_, expiry)| *expiry > reader.time).map(|(value, _)| value)
+        };
+        let check = |layers: &[Entries], when: &str| {
+            for reader in &readers {
+                assert_eq!(read(layers, *reader), [wanted(reader), wanted(reader)], "{when}, {reader:?}: {layers:?}");
+            }
+        };
+        // Newest first, as memtables and tables are.
+        let (mut layers, mut rest) = (Vec::new(), &entries[..]);
+        for cut in cuts {
+            let (layer, behind) = rest.split_at(cut.min(rest.len()));
+            layers.push(layer.to_vec());
+            rest = behind;
+        }
+        layers.push(rest.to_vec());
+        check(&layers, "as written");
+        for layer in (0..layers.len()).rev() {
+            let (below, bottom) = (expiry_in(&layers[layer + 1..], exactly), layer + 1 == layers.len());
+            layers[layer] = rewritten(&layers[layer..=layer], &readers,layer == 0, bottom, below);
+            check(&layers, "flushed");
+        }
+        let upper = layers.len().min(2);
+        let (below, bottom) = (expiry_in(&layers[upper..], exactly), layers.len() == upper);
+        let joined = rewritten(&layers[..upper], &readers,true, bottom, below);
+        layers.splice(..upper, [joined]);
+        check(&layers, "compacted in part");
+        check(&[rewritten(&layers, &readers,true, true, Expiry::NEVER)], "compacted");
+    }
+}
+
+/// Operands of earlier versions have no commit time, and outlive the value below them.
+#[test]
+fn an_operand_without_a_time_outlives_the_value() {
+    let entry = |seq, kind, value: &[u8]| (b"key".to_vec(), Tag::new(SeqNum(seq), kind), value.to_vec());
+    let timed = |time, value: &str| format::with_time(time, value.as_bytes());
+    let entries = vec![
+        entry(4, ValueKind::TimedMerge, &timed(40, "d")),
+        entry(3, ValueKind::Merge, b"c"),
+        entry(2, ValueKind::TimedMerge, &timed(20, "b")),
+        entry(1, ValueKind::PutTtl, &timed(50, "a")),
+    ];
+    for (time, wanted) in [(49, "abcd"), (50, "cd")] {
+        let at = ReadPoint { seq: SeqNum(4), time };
+        let wanted = [Some(wanted.to_owned()), Some(wanted.to_owned())];
+        assert_eq!(read(std::slice::from_ref(&entries), at), wanted);
+        assert_eq!(read(&[rewritten(std::slice::from_ref(&entries), &[at], true, true, Expiry::NEVER)], at), wanted);
+    }
+}

@@ -1,0 +1,350 @@
+//! [`ValueFile`]: an open file of values, for readers on any thread. `ValueFileWriter` writes one.
+//!
+//! - Header and footer are checked on open. A record is checked whenever it is read from the file: its seal, position and key.
+//! - A record needs one read, and is offered to the block cache like a block.
+//! - The file stays open, so that it can be removed from its directory while readers continue.
+
+use super::format::{
+    FOOTER_BYTES, Footer, HEADER_BYTES, LENGTH_BYTES, Reference, decode_header, decode_payload, put_header, put_record,
+    stretch_bytes,
+};
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, insist};
+use crate::lsm::data::table::format::{Damage, Seal};
+use crate::lsm::data::table::{Backoff, Compression};
+use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
+use crate::lsm::parts::damage::DamageMark;
+use crate::lsm::parts::file_writer::{WRITE_BUFFER_BYTES, write_out};
+use crate::lsm::parts::value::Value;
+use crate::planted;
+use bytes::Bytes;
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The description of a file of values. It is the same when written and opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ValueFileInfo {
+    /// The number in the file's name.
+    pub file_no: u64,
+    /// The file's length.
+    pub file_bytes: u64,
+    /// Number of values.
+    pub records: u64,
+}
+
+impl ValueFileInfo {
+    /// Returns the total length of the records.
+    pub fn record_bytes(&self) -> u64 {
+        self.file_bytes.saturating_sub((HEADER_BYTES + FOOTER_BYTES) as u64)
+    }
+}
+
+/// Receives records: reference, key and value.
+pub type SeeRecord<'a> = &'a mut dyn FnMut(Reference, &[u8], &[u8]) -> Result<()>;
+
+/// An open file of values.
+pub struct ValueFile<E: Env> {
+    env: E,
+    file: <E::Disk as Disk>::File,
+    path: PathBuf,
+    cache: BlockCache,
+    info: ValueFileInfo,
+    key: Option<FileKey>,
+    pub(in crate::lsm) mark: DamageMark,
+}
+
+impl<E: Env> ValueFile<E> {
+    /// Opens the file at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or its header or footer is damaged; [`Key`](crate::ErrorKind::Key) if its key is missing.
+    pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<ValueFile<E>> {
+        let mut opened = ValueFile::unchecked(env, path, file_no, cache)?;
+        opened.info.records = opened.check_ends()?.records;
+        opened.read_key(keys)?;
+        Ok(opened)
+    }
+
+    /// Opens the file without reading it. Its key and its number of records are still unknown.
+    fn unchecked(env: &E, path: &Path, file_no: u64, cache: BlockCache) -> Result<ValueFile<E>> {
+        let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
+        let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
+        let info = ValueFileInfo { file_no, file_bytes, records: 0 };
+        Ok(ValueFile {
+            env: env.clone(),
+            file,
+            path: path.to_path_buf(),
+            mark: DamageMark::new(&cache),
+            cache,
+            info,
+            key: None,
+        })
+    }
+
+    /// As [`open`](Self::open), but also opens a file whose header or footer is damaged or cannot be read, even after a retry. That error
+    /// is returned beside the file.
+    ///
+    /// # Errors
+    /// The file cannot be opened, or its key is missing.
+    pub(in crate::lsm) fn open_damaged(
+        env: &E,
+        path: &Path,
+        file_no: u64,
+        keys: Option<&KeyRing>,
+    ) -> Result<(ValueFile<E>, Option<Error>)> {
+        let cache = BlockCache::new(0);
+        let damage = match insist(|| ValueFile::open(env, path, file_no, keys, cache.clone())) {
+            Err(error) if *error.kind() != ErrorKind::Key => error,
+            opened => return opened.map(|file| (file, None)),
+        };
+        let mut opened = ValueFile::unchecked(env, path, file_no, cache)?;
+        match insist(|| opened.read_key(keys)) {
+            Err(error) if *error.kind() == ErrorKind::Key => Err(error),
+            // If the header is damaged, encrypted records cannot be read. The returned damage reports that.
+            _ => Ok((opened, Some(damage))),
+        }
+    }
+
+    /// Loads the key that the header names.
+    fn read_key(&mut self, keys: Option<&KeyRing>) -> Result<()> {
+        let header = self.read(0, HEADER_BYTES)?;
+        let header = decode_header(&header, self.info.file_no);
+        let header = header.map_err(|damage| Error::corruption(&self.path, 0, damage))?;
+        let open = |header| FileKey::open(keys, FileKind::Values, self.info.file_no, header, &self.path);
+        self.key = header.map(open).transpose()?;
+        Ok(())
+    }
+
+    /// Returns the number of the file's encryption key, 0 for none.
+    pub fn key_id(&self) -> u32 {
+        self.key.as_ref().map_or(0, |key| key.header().key_id)
+    }
+
+    /// Reads header and footer and checks them.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn check_ends(&self) -> Result<Footer> {
+        let ValueFileInfo { file_no, file_bytes, .. } = self.info;
+        let Some(footer_at) = file_bytes.checked_sub(FOOTER_BYTES as u64) else {
+            return Err(Error::corruption(&self.path, 0, "the file of values is shorter than a footer"));
+        };
+        let header = self.read(0, HEADER_BYTES.min(file_bytes as usize))?;
+        decode_header(&header, file_no).map_err(|damage| Error::corruption(&self.path, 0, damage))?;
+        let footer = self.read(footer_at, FOOTER_BYTES)?;
+        Footer::decode(&footer, file_no, file_bytes).map_err(|damage| Error::corruption(&self.path, footer_at, damage))
+    }
+
+    /// Returns the description of the file.
+    pub fn info(&self) -> &ValueFileInfo {
+        &self.info
+    }
+
+    /// Returns the file's path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the value of `key` to which `reference` leads. With `fill_cache` the access is counted and the value is cached.
+    ///
+    /// # Errors
+    /// The record cannot be read, is damaged, or belongs to another key.
+    pub fn get(&self, reference: Reference, key: &[u8], fill_cache: bool) -> Result<Value> {
+        let Reference { file_no, offset, .. } = reference;
+        assert_eq!(file_no, self.info.file_no, "a reference to another file");
+        let cached = if fill_cache {
+            self.cache.get_on(self.env.lane(), file_no, offset)
+        } else {
+            self.cache.peek(file_no, offset)
+        };
+        let payload = match cached {
+            Some(payload) => payload,
+            None => {
+                let payload = self.mark.read(|| self.payload(reference))?;
+                if fill_cache {
+                    self.cache.insert(file_no, offset, payload.clone());
+                }
+                payload
+            }
+        };
+        let damaged = |damage: Damage| self.mark.note(Error::corruption(&self.path, offset, damage));
+        let (stored_key, value) = decode_payload(&payload).map_err(damaged)?;
+        planted!(self.env, "value_of_another_key" => let stored_key = key);
+        if stored_key != key {
+            return Err(damaged("the value there is that of another key"));
+        }
+        Ok(Value::from_block(&payload, value))
+    }
+
+    /// Checks the record of `key` to which `reference` leads. Always reads from the disk.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub fn verify(&self, reference: Reference, key: &[u8]) -> Result<()> {
+        let payload = self.payload(reference)?;
+        let damaged = |damage: Damage| Error::corruption(&self.path, reference.offset, damage);
+        match decode_payload(&payload).map_err(damaged)?.0 == key {
+            true => Ok(()),
+            false => Err(damaged("the value there is that of another key")),
+        }
+    }
+
+    /// Reads a record and unseals its payload.
+    fn payload(&self, Reference { offset, bytes, .. }: Reference) -> Result<Bytes> {
+        let end = offset.checked_add(bytes);
+        if end.is_none_or(|end| end > self.info.file_bytes) {
+            return Err(Error::corruption(&self.path, offset, "a reference leads behind the values of this file"));
+        }
+        let at = offset + LENGTH_BYTES as u64;
+        let stretch = self.read(at, bytes as usize - LENGTH_BYTES)?;
+        self.unseal(stretch, at)
+    }
+
+    fn unseal(&self, stretch: Vec<u8>, at: u64) -> Result<Bytes> {
+        let seal = Seal::new(self.info.file_no, self.key.as_ref());
+        planted!(self.env, "block_crc_unchecked" => let seal = Seal { checks: false, ..seal });
+        seal.unseal_owned(stretch, at).map_err(|damage| Error::corruption(&self.path, at, damage))
+    }
+
+    /// Reads every record in order, and calls `see` with reference, key and value.
+    ///
+    /// # Errors
+    /// The first damage, or an error of `see`.
+    pub fn records(&self, see: SeeRecord<'_>) -> Result<()> {
+        let footer = self.check_ends()?;
+        let (mut at, mut seen) = (HEADER_BYTES as u64, 0);
+        while at < footer.end {
+            let damaged = |damage: Damage| Error::corruption(&self.path, at, damage);
+            let stretch = self.read(at, LENGTH_BYTES)?;
+            let bytes = stretch_bytes(&stretch).unwrap_or_default() + LENGTH_BYTES;
+            let reference = Reference { file_no: self.info.file_no, offset: at, bytes: bytes as u64 };
+            if bytes == LENGTH_BYTES || at + bytes as u64 > footer.end {
+                return Err(damaged("the record of a value has an impossible length"));
+            }
+            let payload = self.payload(reference)?;
+            let (key, value) = decode_payload(&payload).map_err(damaged)?;
+            see(reference, key, &payload[value])?;
+            seen += 1;
+            at += bytes as u64;
+        }
+        match seen == footer.records {
+            true => Ok(()),
+            false => Err(Error::corruption(&self.path, footer.end, "the footer counts other records than there are")),
+        }
+    }
+
+    /// Reads a range of the file. The caller has checked its length against the file's.
+    fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        match self.file.read_exact_at(&mut bytes, offset) {
+            Ok(()) => Ok(bytes),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(Error::corruption(&self.path, offset, "the file of values ends early"))
+            }
+            Err(error) => Err(Error::io("read", &self.path, error)),
+        }
+    }
+}
+
+impl<E: Env> fmt::Debug for ValueFile<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ValueFile").field("path", &self.path).field("info", &self.info).finish_non_exhaustive()
+    }
+}
+
+/// Writes a file of values, record by record.
+pub struct ValueFileWriter<E: Env> {
+    env: E,
+    file: <E::Disk as Disk>::File,
+    path: PathBuf,
+    file_no: u64,
+    key: Option<FileKey>,
+    compression: Compression,
+    backoff: Backoff,
+    buffer: Vec<u8>,
+    /// The file offset of the buffer.
+    buffer_offset: u64,
+    payload: Vec<u8>,
+    records: u64,
+}
+
+impl<E: Env> ValueFileWriter<E> {
+    /// Creates the file at `path`, which must not exist, encrypted with the current key of `keys`. The caller syncs the directory.
+    ///
+    /// # Errors
+    /// The file exists or cannot be created.
+    pub fn create(
+        env: &E,
+        path: &Path,
+        file_no: u64,
+        compression: Compression,
+        keys: Option<&KeyRing>,
+    ) -> Result<ValueFileWriter<E>> {
+        let key = FileKey::create(env, keys, FileKind::Values, file_no);
+        let file = env.disk().open(path, OpenMode::CreateNew).map_err(|error| Error::io("create", path, error))?;
+        let mut buffer = Vec::new();
+        put_header(&mut buffer, file_no, key.as_ref().map(FileKey::header));
+        let (env, path, payload) = (env.clone(), path.to_path_buf(), Vec::new());
+        let (backoff, buffer_offset, records) = (Backoff::default(), 0, 0);
+        Ok(ValueFileWriter {
+            env,
+            file,
+            path,
+            file_no,
+            key,
+            compression,
+            backoff,
+            buffer,
+            buffer_offset,
+            payload,
+            records,
+        })
+    }
+
+    /// Returns the current length of the file.
+    pub fn bytes(&self) -> u64 {
+        self.buffer_offset + self.buffer.len() as u64
+    }
+
+    /// Adds the value of `key` and returns the reference to it.
+    ///
+    /// # Errors
+    /// The file cannot be written. The caller must abandon it.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<Reference> {
+        let position = (Seal::new(self.file_no, self.key.as_ref()), self.bytes());
+        let compression = self.backoff.choose(self.compression);
+        let reference = put_record(&mut self.buffer, position, compression, (key, value), &mut self.payload);
+        self.backoff.note(self.payload.len(), reference.bytes);
+        self.records += 1;
+        // Free the memory of a huge value, which the rest of the file does not need.
+        self.payload.shrink_to(WRITE_BUFFER_BYTES);
+        if self.buffer.len() >= WRITE_BUFFER_BYTES {
+            self.write_out()?;
+        }
+        Ok(reference)
+    }
+
+    /// Writes the footer and syncs the file.
+    ///
+    /// # Errors
+    /// The file could not be written or synced. The caller must remove it.
+    ///
+    /// # Durability
+    /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the directory.
+    pub fn finish(mut self) -> Result<ValueFileInfo> {
+        assert!(self.records > 0, "a file of values without one");
+        let footer = Footer { records: self.records, end: self.bytes() };
+        footer.encode(&mut self.buffer, self.file_no);
+        self.write_out()?;
+        let info = ValueFileInfo { file_no: self.file_no, file_bytes: self.buffer_offset, records: self.records };
+        planted!(self.env, "value_file_not_synced" => return Ok(info));
+        self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
+        Ok(info)
+    }
+
+    fn write_out(&mut self) -> Result<()> {
+        write_out(&self.file, &self.path, &mut self.buffer, &mut self.buffer_offset)
+    }
+}

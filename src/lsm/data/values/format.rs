@@ -1,0 +1,260 @@
+//! The bytes of a file of values, `NNNNNN.val`, and of the references to it. Little-endian.
+//!
+//! ```text
+//! file := header | records | footer      (no gap between them)
+//!
+//! header
+//!   0   [8]  magic "AIDBVALS"
+//!   8   u32  format version, 1
+//!   12  u32  CRC-32 over (u64 file number, bytes 0..12, bytes 16..48)
+//!   16  [32] the key header, as `crypt::format` says, of an encrypted file, else zeros
+//!
+//! record
+//!   0   u32  length of what follows
+//!   4   ...  a sealed stretch, as `table::format` has them: the payload, possibly compressed and encrypted, then compression, length and
+//!            a CRC-32 over file number, offset and all of it, or the tag of an encrypted one
+//!            payload: varint length of the key | the key | the value
+//!
+//! footer, the last 32 bytes
+//!   0   u64  number of records
+//!   8   u64  where the records end
+//!   16  u32  reserved, 0
+//!   20  u32  CRC-32 over (u64 file number, u64 offset of the footer, bytes 0..20)
+//!   24  [8]  magic "AIDBVALS"
+//!
+//! reference, the value of an entry whose kind says so; behind the time at which it expires if it does
+//!   varint file number | varint offset of the record | varint length of the record
+//! ```
+//!
+//! **Validity.** A reference holds if the record lies within the records of a live file, its seal is good at its offset of that
+//! file, and its key is the entry's: so neither a stale nor a misdirected record, nor that of a neighbour, passes for the value.
+//! A file is synced before anything names it: there is no torn tail, whatever is wrong is corruption.
+//!
+//! **Evolution.** Any other change needs a new version. A reader refuses a version that it does not know.
+//!
+//! **Example.** `k = "v"`, uncompressed, is the first record of file 1: `0c000000`, then `01 6b 76`, then the seal `00 03000000` and the
+//! CRC. The reference to it is `01 30 10`.
+
+use crate::base::checksum::crc32;
+use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};
+use crate::lsm::data::table::Compression;
+use crate::lsm::data::table::format::{Damage, SEAL_BYTES, Seal};
+use crate::lsm::parts::crypt::{KEY_HEADER_BYTES, KeyHeader};
+use std::ops::Range;
+
+const MAGIC: [u8; 8] = *b"AIDBVALS";
+const VERSION: u32 = 1;
+/// Offset of the first record.
+pub const HEADER_BYTES: usize = 48;
+const KEY_AT: usize = 16;
+/// Length of the footer.
+pub const FOOTER_BYTES: usize = 32;
+/// Bytes of a record before its sealed part.
+pub const LENGTH_BYTES: usize = 4;
+const _: () = assert!(HEADER_BYTES == MAGIC.len() + 4 + 4 + KEY_HEADER_BYTES);
+const _: () = assert!(FOOTER_BYTES == 8 + 8 + 4 + 4 + MAGIC.len());
+
+/// The position of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Reference {
+    /// The number of the file.
+    pub file_no: u64,
+    /// Offset of the record.
+    pub offset: u64,
+    /// Length of the record.
+    pub bytes: u64,
+}
+
+impl Reference {
+    /// Appends the reference.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.file_no, self.offset, self.bytes] {
+            put_varint(out, number);
+        }
+    }
+
+    /// Decodes all of `bytes`.
+    ///
+    /// # Errors
+    /// The bytes are not a valid reference.
+    pub fn decode(bytes: &[u8]) -> Result<Reference, Damage> {
+        let mut decoder = Decoder::new(bytes);
+        let mut number = || decoder.varint().ok_or("a reference to a value ends early");
+        let reference = Reference { file_no: number()?, offset: number()?, bytes: number()? };
+        let is_possible = reference.offset >= HEADER_BYTES as u64
+            && reference.bytes > (LENGTH_BYTES + SEAL_BYTES) as u64
+            && reference.offset.checked_add(reference.bytes).is_some();
+        match decoder.is_empty() && is_possible {
+            true => Ok(reference),
+            false => Err("a reference to a value that cannot be"),
+        }
+    }
+}
+
+/// Appends the header of file `file_no` to an empty buffer. `key` is the key header of an encrypted file.
+pub fn put_header(out: &mut Vec<u8>, file_no: u64, key: Option<&KeyHeader>) {
+    assert!(out.is_empty(), "the header stands at the start of the file");
+    out.extend_from_slice(&MAGIC);
+    put_u32(out, VERSION);
+    let key = key.map_or([0; KEY_HEADER_BYTES], |key| key.encode(file_no));
+    put_u32(out, crc32(&[file_no], &[&out[..], &key]));
+    out.extend_from_slice(&key);
+    assert_eq!(out.len(), HEADER_BYTES);
+}
+
+/// Decodes the header of file `file_no`. Returns the key header of an encrypted file; together with the master keys it is enough to read
+/// the file.
+///
+/// # Errors
+/// The check that failed.
+pub fn decode_header(header: &[u8], file_no: u64) -> Result<Option<KeyHeader>, Damage> {
+    let header = header.get(..HEADER_BYTES).ok_or("the file of values is shorter than its header")?;
+    if header[..MAGIC.len()] != MAGIC
+        || get_u32(header, 12) != Some(crc32(&[file_no], &[&header[..12], &header[KEY_AT..]]))
+    {
+        return Err("not a file of values, or the header of another one");
+    }
+    match get_u32(header, 8) {
+        Some(VERSION) if header[KEY_AT..] == [0; KEY_HEADER_BYTES] => Ok(None),
+        Some(VERSION) => KeyHeader::decode(&header[KEY_AT..], file_no).map(Some),
+        _ => Err("file of values of an unknown format version"),
+    }
+}
+
+/// Appends the record of `value`, which will be at `offset` of the file that `seal` belongs to. `payload` is a scratch buffer.
+pub fn put_record(
+    out: &mut Vec<u8>,
+    (seal, offset): (Seal<'_>, u64),
+    compression: Compression,
+    (key, value): (&[u8], &[u8]),
+    payload: &mut Vec<u8>,
+) -> Reference {
+    payload.clear();
+    put_slice(payload, key);
+    payload.extend_from_slice(value);
+    let start = out.len();
+    put_u32(out, 0);
+    seal.seal(out, offset + LENGTH_BYTES as u64, compression, payload);
+    let stretch = u32::try_from(out.len() - start - LENGTH_BYTES).expect("key and value are within their limits");
+    out[start..start + LENGTH_BYTES].copy_from_slice(&stretch.to_le_bytes());
+    Reference { file_no: seal.file_no, offset, bytes: (out.len() - start) as u64 }
+}
+
+/// Returns the key in the payload of a record, and the range of the value.
+///
+/// # Errors
+/// The payload has no key.
+pub fn decode_payload(payload: &[u8]) -> Result<(&[u8], Range<usize>), Damage> {
+    let mut decoder = Decoder::new(payload);
+    let key = decoder.slice().ok_or("the record of a value has no key")?;
+    Ok((key, decoder.position()..payload.len()))
+}
+
+/// The footer behind the records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Footer {
+    /// Number of records.
+    pub records: u64,
+    /// Offset behind the last record, where the footer begins.
+    pub end: u64,
+}
+
+impl Footer {
+    /// Appends the footer of file `file_no`.
+    pub fn encode(&self, out: &mut Vec<u8>, file_no: u64) {
+        let start = out.len();
+        put_u64(out, self.records);
+        put_u64(out, self.end);
+        put_u32(out, 0);
+        let crc = crc32(&[file_no, self.end], &[&out[start..]]);
+        put_u32(out, crc);
+        out.extend_from_slice(&MAGIC);
+        assert_eq!(out.len() - start, FOOTER_BYTES);
+    }
+
+    /// Decodes the last [`FOOTER_BYTES`] of file `file_no`, which has `file_bytes` bytes.
+    ///
+    /// # Errors
+    /// The check that failed.
+    pub fn decode(bytes: &[u8], file_no: u64, file_bytes: u64) -> Result<Footer, Damage> {
+        let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| "the file of values is shorter than a footer")?;
+        let offset = file_bytes.checked_sub(FOOTER_BYTES as u64).filter(|offset| *offset >= HEADER_BYTES as u64);
+        let offset = offset.ok_or("the file of values is shorter than header and footer")?;
+        let crc = Some(crc32(&[file_no, offset], &[&bytes[..20]]));
+        if bytes[FOOTER_BYTES - MAGIC.len()..] != MAGIC || get_u32(bytes, 20) != crc {
+            return Err("footer of a file of values: checksum");
+        }
+        let footer = get_u64(bytes, 0).zip(get_u64(bytes, 8)).map(|(records, end)| Footer { records, end });
+        let record_bytes_min = (LENGTH_BYTES + SEAL_BYTES + 1) as u64;
+        let is_sound = |footer: &Footer| {
+            let most = (offset - HEADER_BYTES as u64) / record_bytes_min;
+            footer.end == offset && (1..=most).contains(&footer.records)
+        };
+        footer.filter(is_sound).ok_or("footer of a file of values: its numbers contradict each other")
+    }
+}
+
+/// Returns the length of the sealed part of the record at the start of `bytes`.
+pub fn stretch_bytes(bytes: &[u8]) -> Option<usize> {
+    get_u32(bytes, 0).and_then(|len| usize::try_from(len).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lsm::data::table::format::unseal;
+    use proptest::prelude::*;
+
+    #[test]
+    fn worked_example() {
+        let mut file = Vec::new();
+        put_header(&mut file, 1, None);
+        let reference =
+            put_record(&mut file, (Seal::new(1, None), 48), Compression::None, (b"k", b"v"), &mut Vec::new());
+        assert_eq!(file[48..60], *b"\x0c\0\0\0\x01kv\0\x03\0\0\0");
+        assert_eq!(file.len(), 64);
+        let mut bytes = Vec::new();
+        reference.encode(&mut bytes);
+        assert_eq!(bytes, [1, 0x30, 0x10]);
+        assert_eq!(Reference::decode(&bytes), Ok(reference));
+        let payload = unseal(&file[52..], 1, 52).unwrap();
+        assert_eq!(decode_payload(&payload), Ok((&b"k"[..], 2..3)));
+    }
+
+    #[test]
+    fn header_and_footer_round_trip_and_every_flip_shows() {
+        let mut header = Vec::new();
+        put_header(&mut header, 7, None);
+        let footer = Footer { records: 3, end: 400 };
+        let mut bytes = Vec::new();
+        footer.encode(&mut bytes, 7);
+        assert_eq!(decode_header(&header, 7), Ok(None));
+        assert_eq!(Footer::decode(&bytes, 7, 432), Ok(footer));
+        assert!(decode_header(&header, 8).is_err() && Footer::decode(&bytes, 8, 432).is_err(), "another file's");
+        assert!(Footer::decode(&bytes, 7, 433).is_err(), "at another place");
+        for bit in 0..bytes.len() * 8 {
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert!(Footer::decode(&bytes, 7, 432).is_err(), "bit {bit}");
+            bytes[bit / 8] ^= 1 << (bit % 8);
+        }
+        for bit in 0..header.len() * 8 {
+            header[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode_header(&header, 7).is_err(), "bit {bit}");
+            header[bit / 8] ^= 1 << (bit % 8);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn decoders_survive_anything(bytes: Vec<u8>) {
+            let _ = decode_header(&bytes, 1);
+            let _ = Footer::decode(&bytes, 1, bytes.len() as u64);
+            let _ = decode_payload(&bytes);
+            if let Ok(reference) = Reference::decode(&bytes) {
+                let mut again = Vec::new();
+                reference.encode(&mut again);
+                prop_assert_eq!(again, bytes);
+            }
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Value separation: large values are stored in separate files, `NNNNNN.val`, and tables hold references to them. A compaction that only
+//! sorts keys therefore does not rewrite the values.
+//!
+//! | file | content |
+//! |---|---|
+//! | [`mod@format`] | bytes of the files and of references |
+//! | `file` | [`ValueFile`], one open file, and its writer |
+//! | `collect` | selects files with too much garbage |
+//!
+//! [`Options::separated_value_bytes_min`](crate::lsm::Options::separated_value_bytes_min) sets the minimal length of a separated value. The log
+//! and memtables hold whole values. A flush, compaction or ingest writes the large ones to a file of values beside its tables. The entry in
+//! the table then has the kind [`PutRef`](crate::base::key::ValueKind::PutRef) and the reference as its value. A reader follows the
+//! reference only if the caller asks for the value. Merge operands stay in tables, because they are small and read together.
+//!
+//! **Live files.** Every table records, in its properties and in the MANIFEST, how many values and bytes of which files it refers to. A
+//! file is live as long as a table refers to it. Values without a reference are garbage. Neither state is stored, because both follow from
+//! the tables. No crash and no failed compaction can therefore make them wrong.
+//!
+//! - A reference leads to a file in the same version (`ValueFiles`), and the MANIFEST names both in one edit.
+//! - The file and its directory entry are synced before that edit. Its number comes from the counter for tables.
+//! - At most one entry in the tables of a version refers to a value. The referenced bytes of a file therefore never exceed its length.
+//! - A file is removed once no version in use refers to it. Iterators, snapshots and checkpoints keep versions in use.
+//!
+//! [`validate_integrity`](crate::lsm::Engine::validate_integrity) checks all of these except the last, by following every reference.
+//!
+//! Sources: WiscKey (Lu et al., FAST 2016); RocksDB `db/blob`; Pebble `internal/manifest/blob_metadata.go`, for the accounting by table.
+
+mod collect;
+mod file;
+pub mod format;
+
+pub use file::{SeeRecord, ValueFile, ValueFileInfo, ValueFileWriter};
+
+pub(in crate::lsm) use collect::Urgency;
+
+use self::format::Reference;
+use super::internal_iterator::InternalIterator;
+use super::table::format::Damage;
+use super::table::{Table, TableInfo};
+use super::ttl::format::EXPIRY_BYTES;
+use crate::base::key::{Tag, ValueKind};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::lsm::parts::value::Value;
+use crate::planted;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The references of one table to one file of values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ValueUse {
+    /// The number of the file.
+    pub file_no: u64,
+    /// Number of referenced values.
+    pub records: u64,
+    /// Total length of their records.
+    pub bytes: u64,
+}
+
+/// Counts references by file.
+#[derive(Debug, Default)]
+pub(in crate::lsm) struct Uses(BTreeMap<u64, ValueUse>);
+
+impl Uses {
+    /// Counts the reference of an entry, if it has one.
+    #[inline]
+    pub(in crate::lsm) fn count(&mut self, tag: Tag, stored: &[u8]) -> Result<(), Damage> {
+        if tag.kind().is_ref() { self.count_ref(tag, stored) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn count_ref(&mut self, tag: Tag, stored: &[u8]) -> Result<(), Damage> {
+        let Reference { file_no, bytes, .. } = reference_of(tag, stored)?;
+        let of = self.0.entry(file_no).or_insert(ValueUse { file_no, ..ValueUse::default() });
+        of.records += 1;
+        of.bytes = of.bytes.saturating_add(bytes);
+        Ok(())
+    }
+
+    /// Returns the counts, by ascending file numbers.
+    pub(in crate::lsm) fn to_vec(&self) -> Vec<ValueUse> {
+        self.0.values().copied().collect()
+    }
+}
+
+/// Returns the reference in `stored`, the value of an entry with `tag`.
+pub(in crate::lsm) fn reference_of(tag: Tag, stored: &[u8]) -> Result<Reference, Damage> {
+    let skip = if tag.kind() == ValueKind::PutTtlRef { EXPIRY_BYTES } else { 0 };
+    Reference::decode(stored.get(skip..).ok_or("an entry with its expiry cut short")?)
+}
+
+/// Splits `stored`, the value of an entry with a reference, into its expiry time, if it has one, and the reference.
+pub(in crate::lsm) fn split_stored(tag: Tag, stored: &[u8]) -> Result<(&[u8], Reference), Damage> {
+    let reference = reference_of(tag, stored)?;
+    Ok((if tag.kind() == ValueKind::PutTtlRef { &stored[..EXPIRY_BYTES] } else { &[] }, reference))
+}
+
+/// Loads separated values, for a cursor.
+pub(in crate::lsm) trait ValueLoader: Send + Sync {
+    /// Returns the value of `key` behind the encoded `reference`.
+    fn load(&self, key: &[u8], reference: &[u8]) -> Result<Value>;
+}
+
+/// A file and its referenced part.
+struct Live<E: Env> {
+    file: Arc<ValueFile<E>>,
+    /// The references of all tables to the file.
+    used: ValueUse,
+}
+
+impl<E: Env> Clone for Live<E> {
+    fn clone(&self) -> Live<E> {
+        Live { file: Arc::clone(&self.file), used: self.used }
+    }
+}
+
+impl<E: Env> Live<E> {
+    fn garbage_bytes(&self) -> u64 {
+        self.file.info().record_bytes().saturating_sub(self.used.bytes)
+    }
+}
+
+/// The files of values that the tables of a version refer to.
+pub(in crate::lsm) struct ValueFiles<E: Env>(BTreeMap<u64, Live<E>>);
+
+impl<E: Env> Default for ValueFiles<E> {
+    fn default() -> ValueFiles<E> {
+        ValueFiles(BTreeMap::new())
+    }
+}
+
+impl<E: Env> ValueFiles<E> {
+    /// Returns the files after `removed` tables are replaced by `added` ones. The values of the added tables lie in these files or in
+    /// `new`.
+    ///
+    /// # Errors
+    /// The number of a missing file to which a table refers, or of a file with more references than records.
+    pub(in crate::lsm) fn apply<'a>(
+        &self,
+        env: &E,
+        removed: impl Iterator<Item = &'a TableInfo>,
+        added: impl Iterator<Item = &'a TableInfo>,
+        new: &[Arc<ValueFile<E>>],
+    ) -> Result<ValueFiles<E>, (u64, Damage)> {
+        let mut files = self.0.clone();
+        for file in new {
+            let file_no = file.info().file_no;
+            files.insert(file_no, Live { file: Arc::clone(file), used: ValueUse { file_no, ..ValueUse::default() } });
+        }
+        for used in added.flat_map(|table| &table.values) {
+            let of = files.get_mut(&used.file_no).ok_or((used.file_no, "a table refers to it, and it is not there"))?;
+            of.used.records = of.used.records.saturating_add(used.records);
+            of.used.bytes = of.used.bytes.saturating_add(used.bytes);
+        }
+        for used in removed.flat_map(|table| &table.values) {
+            // A planted bug may have removed the file.
+            let Some(of) = files.get_mut(&used.file_no) else { continue };
+            planted!(env, "value_garbage_counted_twice" => let used =
+                &ValueUse { records: 2 * used.records, bytes: 2 * used.bytes, ..*used });
+            of.used.records = of.used.records.saturating_sub(used.records);
+            of.used.bytes = of.used.bytes.saturating_sub(used.bytes);
+        }
+        files.retain(|_, of| of.used.records > 0);
+        let too_much = files.values().find(|of| {
+            let info = of.file.info();
+            of.used.records > info.records || of.used.bytes > info.record_bytes()
+        });
+        match too_much {
+            None => Ok(ValueFiles(files)),
+            Some(of) => Err((of.used.file_no, "tables refer to more of it than it has")),
+        }
+    }
+
+    /// Returns each file.
+    pub(in crate::lsm) fn files(&self) -> impl Iterator<Item = &Arc<ValueFile<E>>> {
+        self.0.values().map(|of| &of.file)
+    }
+
+    /// Returns the description of each file, for a version edit.
+    pub(in crate::lsm) fn infos(&self) -> Vec<ValueFileInfo> {
+        self.files().map(|file| *file.info()).collect()
+    }
+
+    /// Returns the file with that number.
+    pub(in crate::lsm) fn file(&self, file_no: u64) -> Option<&Arc<ValueFile<E>>> {
+        self.0.get(&file_no).map(|of| &of.file)
+    }
+
+    /// Returns the files that are not in `other`.
+    pub(in crate::lsm) fn without<'a>(
+        &'a self,
+        other: &'a ValueFiles<E>,
+    ) -> impl Iterator<Item = &'a Arc<ValueFile<E>>> {
+        self.files().filter(|file| !other.0.contains_key(&file.info().file_no))
+    }
+
+    /// Returns the number of files, the bytes of live values, and the bytes of garbage.
+    pub(in crate::lsm) fn sizes(&self) -> (u64, u64, u64) {
+        let live = self.0.values().map(|of| of.used.bytes).sum();
+        (self.0.len() as u64, live, self.0.values().map(Live::garbage_bytes).sum())
+    }
+
+    /// Splits `stored`, the value of an entry with `tag`, into its expiry time, if it has one, and its reference.
+    pub(in crate::lsm) fn split<'b>(&self, tag: Tag, stored: &'b [u8]) -> Result<(&'b [u8], Reference)> {
+        split_stored(tag, stored).map_err(|damage| self.missing(0, damage))
+    }
+
+    /// Returns the value of `key` behind `reference`.
+    ///
+    /// # Errors
+    /// The file is missing; otherwise as [`ValueFile::get`].
+    pub(in crate::lsm) fn get(&self, key: &[u8], reference: Reference, fill_cache: bool) -> Result<Value> {
+        self.source(reference)?.get(reference, key, fill_cache)
+    }
+
+    /// Returns the file to which `reference` leads.
+    fn source(&self, reference: Reference) -> Result<&Arc<ValueFile<E>>> {
+        let missing = || self.missing(reference.file_no, "a value lies in this file, which is not there");
+        self.file(reference.file_no).ok_or_else(missing)
+    }
+
+    /// Checks the recorded references to each file against `tables`.
+    ///
+    /// # Errors
+    /// Names the first file with a difference.
+    pub(in crate::lsm) fn recount<'a>(&self, tables: impl Iterator<Item = &'a TableInfo>) -> Result<()> {
+        let mut sums: BTreeMap<u64, ValueUse> = BTreeMap::new();
+        for used in tables.flat_map(|table| &table.values) {
+            let sum = sums.entry(used.file_no).or_insert(ValueUse { file_no: used.file_no, ..ValueUse::default() });
+            (sum.records, sum.bytes) = (sum.records + used.records, sum.bytes + used.bytes);
+        }
+        let known: BTreeMap<u64, ValueUse> = self.0.iter().map(|(file_no, of)| (*file_no, of.used)).collect();
+        let differs = |file_no: &&u64| sums.get(file_no) != known.get(file_no);
+        match sums.keys().chain(known.keys()).find(differs) {
+            None => Ok(()),
+            Some(file_no) => Err(self.missing(*file_no, "what is alive of it is not what tables refer to")),
+        }
+    }
+
+    /// Follows every reference of `table`, and returns the number of references.
+    ///
+    /// # Errors
+    /// The first invalid reference.
+    pub(in crate::lsm) fn verify(&self, table: &Arc<Table<E>>) -> Result<u64> {
+        if table.info().values.is_empty() {
+            return Ok(0);
+        }
+        let mut count = 0;
+        let mut iter = table.iter(false);
+        iter.seek_to_first()?;
+        while iter.valid() {
+            if iter.tag().kind().is_ref() {
+                let (_, reference) = self.split(iter.tag(), iter.value())?;
+                // Read from the disk, even if the value is cached.
+                self.source(reference)?.verify(reference, iter.key())?;
+                count += 1;
+            }
+            iter.next()?;
+        }
+        Ok(count)
+    }
+
+    #[cold]
+    fn missing(&self, file_no: u64, damage: Damage) -> Error {
+        let dir = self.files().next().and_then(|file| file.path().parent()).map(PathBuf::from).unwrap_or_default();
+        Error::corruption(&crate::lsm::parts::file_names::value_path(&dir, file_no), 0, damage)
+    }
+}
+
+impl<E: Env> ValueLoader for ValueFiles<E> {
+    fn load(&self, key: &[u8], reference: &[u8]) -> Result<Value> {
+        let reference = Reference::decode(reference).map_err(|damage| self.missing(0, damage))?;
+        self.get(key, reference, true)
+    }
+}

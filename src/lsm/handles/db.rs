@@ -1,0 +1,694 @@
+//! [`Engine`]: the user's handle. It passes calls to the other modules.
+//!
+//! Used on any thread. A call after [`close`](Engine::close) fails with [`Closed`](crate::ErrorKind::Closed). Existing iterators and values
+//! remain usable.
+
+pub use crate::lsm::core::commit::CommitInfo;
+
+use super::handle::EngineHandle;
+use super::snapshot::Snapshot;
+use crate::base::Result;
+use crate::base::key::{SeqNum, ValueKind};
+use crate::env::{Env, EnvCondvar, EnvJoin, StdEnv};
+use crate::log::Lsn;
+use crate::lsm::core::commit::{Batch, PendingCommit};
+use crate::lsm::core::integrity::IntegrityReport;
+use crate::lsm::core::recovery;
+use crate::lsm::core::state::Core;
+use crate::lsm::core::stats::Statistics;
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::manifest::format::VersionEdit;
+use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::parts::options::{Durability, Options, WriteOptions};
+use crate::lsm::parts::swap_cell::SwapGuard;
+use crate::lsm::parts::timings::Timed;
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
+use crate::lsm::versions::tree::{Tree, TreeState};
+use crate::lsm::versions::version::{SuperSource, SuperVersion};
+use crate::planted;
+use std::ops::RangeBounds;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// An engine over the operating system.
+pub type DB = Engine<StdEnv>;
+
+/// A durable ordered map of byte strings. Cheap to clone. All clones are the same engine, which closes when the last one is dropped.
+///
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+/// db.put("apple", "red")?;
+/// db.put("pear", "green")?;
+/// assert_eq!(db.get("apple")?.unwrap(), b"red");
+/// let keys: Vec<Vec<u8>> = db.iter().map(|entry| Ok(entry?.key)).collect::<aidb::Result<_>>()?;
+/// assert_eq!(keys, [b"apple".to_vec(), b"pear".to_vec()]);
+/// db.close()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Engine<E: Env>(pub(in crate::lsm) Arc<EngineHandle<E>>);
+
+impl<E: Env> Clone for Engine<E> {
+    fn clone(&self) -> Engine<E> {
+        Engine(Arc::clone(&self.0))
+    }
+}
+
+impl<E: Env> std::fmt::Debug for Engine<E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Engine").field("path", &self.path()).finish_non_exhaustive()
+    }
+}
+
+impl Engine<StdEnv> {
+    /// Opens the engine in directory `path`, creating it unless [`Options::create_if_missing`] is off.
+    ///
+    /// A process that forks should open the engine after the fork, because the engine's threads stay in the process that opened it. A
+    /// service may still become a daemon with its engine open: once the parent has ended, the child opens the directory again at its next
+    /// call. While the parent lives, calls in the child fail. Keyspaces, snapshots and transactions from before the fork always fail there.
+    ///
+    /// # Errors
+    /// [`Locked`](crate::ErrorKind::Locked) if the engine is already open, [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for an
+    /// option out of range or a changed merge operator, [`Corruption`](crate::ErrorKind::Corruption) with the file if durable data is
+    /// damaged or missing, or an I/O error. A failed open loses nothing.
+    pub fn open(path: impl AsRef<Path>, options: Options) -> Result<DB> {
+        Engine::open_in(StdEnv, path, options)
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// Opens the engine in directory `path` of `env`.
+    ///
+    /// # Errors
+    /// As [`Engine::open`].
+    pub fn open_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<Engine<E>> {
+        Self::open_dir(env, path.as_ref(), options)
+    }
+
+    #[inline(never)]
+    fn open_dir(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
+        let core = Arc::new(recovery::open(env, path, options)?);
+        // From this point on, dropping the handle stops the started threads.
+        let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core))));
+        core.start_threads()?;
+        engine.set_scrub_every(core.options.scrub_every)?;
+        if !core.options.wal {
+            // Flush the data of the existing log to tables, after which the log is not needed.
+            core.flush_and_wait(None)?;
+        }
+        Ok(engine)
+    }
+
+    /// Returns the environment that the engine runs in.
+    pub fn env(&self) -> &E {
+        &self.own().env
+    }
+
+    /// Returns the core that this handle was made with; in a forked child it refuses all calls.
+    #[inline]
+    pub(in crate::lsm) fn own(&self) -> &Core<E> {
+        &self.0.core
+    }
+
+    /// Returns the engine for calls: this one, or in a forked child the one opened there.
+    #[inline]
+    pub(in crate::lsm) fn here(&self) -> &Engine<E> {
+        let own = self.own();
+        if own.forks == own.env.forks() { self } else { self.0.in_child().map_or(self, Engine::here) }
+    }
+
+    /// Returns the core for calls.
+    #[inline]
+    pub(in crate::lsm) fn core(&self) -> &Core<E> {
+        self.here().own()
+    }
+
+    /// Sets `key` to `value`.
+    ///
+    /// # Errors
+    /// As [`Engine::write_opt`].
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`].
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let (key, value) = (key.as_ref(), value.as_ref());
+        let mut batch =
+            WriteBatch::with_capacity(key.len().saturating_add(value.len()).saturating_add(16).min(1 << 20));
+        batch.put(key, value);
+        self.write(batch).map(|_| ())
+    }
+
+    /// Removes `key`, whether it exists or not.
+    ///
+    /// # Errors
+    /// As [`Engine::write_opt`].
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`].
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.delete(key);
+        self.write(batch).map(|_| ())
+    }
+
+    /// Sets `key` to `value` until `ttl` after the commit. Then the key has no value, as after a delete.
+    ///
+    /// The time to live counts in microseconds. No step of the wall clock changes it while the engine is open. While the engine is closed, it
+    /// counts by the wall clock, unless that goes back. A leap ahead by more than a year may be an error: it hides values without removing
+    /// them, until the next write with a time to live, or the next merge. Iterators and snapshots keep seeing values that
+    /// had not expired when they were made. Compactions free the space. Operands [merged](Engine::merge) onto such a value expire with
+    /// it, and the next merge starts from an absent value. The expiry of a value is not a conflict for a transaction.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// db.put_with_ttl("session", "ada", Duration::from_secs(3600))?;
+    /// assert_eq!(db.get("session")?.unwrap(), b"ada");
+    /// db.put_with_ttl("session", "ada", Duration::ZERO)?;
+    /// assert_eq!(db.get("session")?, None);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Engine::write_opt`]; the maximum length of the value is 8 bytes less than usual.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`]. After an orderly close, expired values stay expired. After a crash they do too, if a flush or
+    /// compaction followed the expiry, or if the wall clock was not set back to before it.
+    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.put_with_ttl(key, value, ttl);
+        self.write(batch).map(|_| ())
+    }
+
+    /// Merges `operand` onto the value of `key` with [`Options::merge_operator`], without reading the value first. The value keeps its
+    /// [expiry time](Engine::put_with_ttl).
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// let merge_operator = Some(std::sync::Arc::new(aidb::lsm::merge::AddI64) as std::sync::Arc<dyn aidb::MergeOperator>);
+    /// let db = aidb::DB::open(dir.path(), aidb::Options { merge_operator, ..aidb::Options::default() })?;
+    /// db.merge("visits", 1i64.to_le_bytes())?;
+    /// db.merge("visits", 2i64.to_le_bytes())?;
+    /// assert_eq!(db.get("visits")?.unwrap(), 3i64.to_le_bytes());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no operator, or a different one than
+    /// for earlier merges: nothing was written. If the operator cannot merge the operand, reads of the key report it.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`].
+    pub fn merge(&self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.merge(key, operand);
+        self.write(batch).map(|_| ())
+    }
+
+    /// Removes every key in `range` with one operation, whose cost does not depend on the number of keys.
+    ///
+    /// Earlier snapshots still see the keys, and later writes to the range are visible. An empty range, such as one that ends before it
+    /// begins, is no operation. Compactions free the space of the keys.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// # for key in ["log/1", "log/2", "log/3", "name"] { db.put(key, "")?; }
+    /// db.delete_range(.."log/3")?;
+    /// let left: Vec<Vec<u8>> = db.iter().map(|entry| Ok(entry?.key)).collect::<aidb::Result<_>>()?;
+    /// assert_eq!(left, [b"log/3".to_vec(), b"name".to_vec()]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Engine::write_opt`]; both bounds have the limit of a key.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`].
+    pub fn delete_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.delete_range(range);
+        self.write(batch).map(|_| ())
+    }
+
+    /// Returns the value of `key`.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the value was merged, and the operator is missing or cannot merge it.
+    /// Damage or an I/O error of a table that may have the key.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        let core = self.core();
+        core.get_at(&core.tree, key.as_ref(), None)
+    }
+
+    /// Returns the value of each of `keys`, in their order, all as of one point in time.
+    ///
+    /// This costs less than a get of each key, because neighbouring keys share the search, and adjacent blocks are read at once.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// db.put("apple", "red")?;
+    /// let colours = db.multi_get(["pear", "apple"])?;
+    /// assert!(colours[0].is_none());
+    /// assert_eq!(colours[1].as_deref(), Some(&b"red"[..]));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Engine::get`], of any of the keys.
+    pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
+        let core = self.core();
+        core.get_many(&core.tree, &Vec::from_iter(keys), None)
+    }
+
+    /// Starts to read the block of `key` from the device, without waiting. Returns false while [`get`](Self::get) would wait for it.
+    ///
+    /// One thread can keep many reads in flight this way. The result is an estimate: a get may need a further block, or a file of large
+    /// values, and the operating system may not tell. Errors are left to the get.
+    pub fn prefetch(&self, key: impl AsRef<[u8]>) -> bool {
+        let core = self.core();
+        core.check_open().is_err() || core.tree.load(&core.env).prefetch(key.as_ref())
+    }
+
+    /// Returns true if `key` has a value.
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        let core = self.core();
+        core.contains_at(&core.tree, key.as_ref(), None)
+    }
+
+    /// Commits `batch` with the durability of [`Options::durability`].
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// let mut batch = aidb::WriteBatch::new();
+    /// batch.put("from", "90");
+    /// batch.put("to", "10");
+    /// db.write(batch)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Engine::write_opt`].
+    pub fn write(&self, batch: WriteBatch) -> Result<CommitInfo> {
+        self.write_opt(batch, WriteOptions::default())
+    }
+
+    /// Commits `batch`: all of its operations become visible at the same time.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a key, a value or the batch exceeds its [limit](crate::base::limits):
+    /// nothing was written. [`Poisoned`](crate::ErrorKind::Poisoned) after an earlier write or sync failed. If this write's own append or
+    /// sync fails, that error: it is unknown until the next open whether the write survives. If writes must wait for a flush or compaction
+    /// that fails, its error: nothing was written.
+    ///
+    /// # Durability
+    /// Determined by `options.durability` or else by [`Options::durability`], see [`Durability`]. Recovery never restores later writes
+    /// without this one.
+    pub fn write_opt(&self, batch: WriteBatch, options: WriteOptions) -> Result<CommitInfo> {
+        let core = self.core();
+        let durability = options.durability.unwrap_or(core.options.durability);
+        core.commit(PendingCommit { batch: Batch::Small(batch), durability, check: None })
+    }
+
+    /// Makes everything committed so far as durable as requested.
+    ///
+    /// # Errors
+    /// The log could not be written or synced; the engine is poisoned.
+    pub fn persist(&self, durability: Durability) -> Result<()> {
+        self.core().persist(durability)
+    }
+
+    /// Returns once the log is durable up to `lsn`, a [`CommitInfo::lsn`]. One sync serves all waiting callers.
+    ///
+    /// # Errors
+    /// As [`Engine::persist`].
+    #[inline(never)]
+    pub fn sync_to(&self, lsn: Lsn) -> Result<()> {
+        let core = self.core();
+        core.options.check_durability(Durability::Sync)?;
+        core.check_running()?;
+        core.stir();
+        core.check_log_result(core.log.sync_to(lsn))
+    }
+
+    /// Iterates over all keys in order, from either end, as of this moment: later writes are not visible.
+    ///
+    /// An error (damage or I/O of a table, a closed engine) is the last item.
+    pub fn iter(&self) -> DbIterator {
+        self.range::<[u8; 0]>(..)
+    }
+
+    /// Iterates over the keys in `range`.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// # for key in ["a", "b", "c", "d"] { db.put(key, "")?; }
+    /// let last = db.range("b".."d").next_back().unwrap()?;
+    /// assert_eq!(last.key, b"c");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
+        let core = self.core();
+        core.iter_at(&core.tree, Bounds::from_range(&range), None)
+    }
+
+    /// Iterates over the keys from `low` up to, but not including, `high`.
+    pub fn scan(&self, low: impl AsRef<[u8]>, high: impl AsRef<[u8]>) -> DbIterator {
+        self.range(low.as_ref()..high.as_ref())
+    }
+
+    /// Iterates over the keys that begin with `prefix`.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
+        let core = self.core();
+        core.iter_at(&core.tree, Bounds::from_prefix(prefix.as_ref()), None)
+    }
+
+    /// Takes a consistent view, which keeps the engine open.
+    pub fn snapshot(&self) -> Snapshot<E> {
+        Snapshot::new(self.here().clone())
+    }
+
+    /// Writes all memtables to tables and waits for it.
+    ///
+    /// # Errors
+    /// The flush failed. It is repeated in the background, and nothing is lost.
+    pub fn flush(&self) -> Result<()> {
+        self.core().flush_and_wait(None)
+    }
+
+    /// Flushes the data that only the log holds, so that its segments are not needed. Returns the number of their bytes that were freed or
+    /// kept for reuse. The active segment stays.
+    ///
+    /// # Errors
+    /// As [`flush`](Engine::flush).
+    pub fn cleanup_wal(&self) -> Result<u64> {
+        let bytes = || self.core().log.segments().iter().map(|segment| segment.file_bytes).sum::<u64>();
+        let before = bytes();
+        self.flush()?;
+        Ok(before.saturating_sub(bytes()))
+    }
+
+    /// Flushes, then compacts every table down to the last level in use, and waits for it.
+    ///
+    /// Afterwards all tables and the log are encrypted as [`Options::encryption`] determines for new files. Older keys are then needed for
+    /// backups only.
+    ///
+    /// # Errors
+    /// A flush or compaction failed; nothing is lost.
+    #[inline(never)]
+    pub fn force_compaction(&self) -> Result<()> {
+        let core = self.core();
+        core.flush_and_wait(None)?;
+        let trees: Vec<_> = core.state.lock().trees.values().map(|of| Arc::clone(&of.tree)).collect();
+        core.compact_all(&trees)?;
+        core.drop_old_keys_of_log()
+    }
+
+    /// Flushes the memtables if they have keys of `range`, compacts every table with such keys down to the last level in use, and waits for
+    /// it.
+    ///
+    /// This frees space after many deletes, and lets reads of the range search one place. Writes and background compactions continue
+    /// meanwhile; closing the engine stops it.
+    ///
+    /// # Errors
+    /// As [`Engine::force_compaction`].
+    pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
+        let core = self.core();
+        core.compact_range(&core.tree, &Bounds::from_range(&range))
+    }
+
+    /// Reads every table, and checks the directory, the MANIFEST and the rules of the levels. Problems are in the report.
+    ///
+    /// # Errors
+    /// The directory could not be listed, or the engine is closed.
+    #[inline(never)]
+    pub fn validate_integrity(&self) -> Result<IntegrityReport> {
+        self.core().check_integrity()
+    }
+
+    /// Returns whether a failure has ended all writes until the next open.
+    #[doc(hidden)]
+    pub fn is_poisoned(&self) -> bool {
+        self.core().halted.load(std::sync::atomic::Ordering::Acquire)
+    }
+
+    /// Returns counters and sizes; see [`Statistics`].
+    #[inline(never)]
+    pub fn statistics(&self) -> Statistics {
+        self.core().statistics()
+    }
+
+    /// Returns the newest sequence number that readers see.
+    pub fn visible_seq(&self) -> SeqNum {
+        self.core().visible()
+    }
+
+    #[doc(hidden)]
+    pub fn in_tables(&self) -> SeqNum {
+        self.flushed_seq()
+    }
+
+    /// Returns the commit up to which everything is in tables. These commits survive any crash, even without a [log](Options::wal).
+    pub fn flushed_seq(&self) -> SeqNum {
+        let core = self.core();
+        // Read this before the memtables, which also have later commits.
+        let seen = core.visible();
+        let state = core.state.lock();
+        let begins = state.trees.values().filter_map(TreeState::begin).map(|begin| begin.seq);
+        begins.min().map_or(seen, |begin| begin.min(seen))
+    }
+
+    /// Returns the time by which values expire, in microseconds since 1970-01-01 UTC. It is 0 if no value ever had a time to live, and never
+    /// decreases. It differs from the wall clock if that was wrong.
+    pub fn clock(&self) -> u64 {
+        let core = self.core();
+        core.clock.now(&core.env)
+    }
+
+    /// Makes everything durable, stops the background threads and releases the directory, for all clones.
+    ///
+    /// Dropping the last clone does the same, but cannot report a failure. Closing again does nothing.
+    ///
+    /// # Errors
+    /// The log could not be synced; without a [log](Options::wal), the memtables could not be flushed.
+    pub fn close(&self) -> Result<()> {
+        self.core().close()
+    }
+
+    /// Returns the directory.
+    pub fn path(&self) -> &Path {
+        &self.own().dir
+    }
+}
+
+/// A write in two steps, so that one thread can apply many writes before it waits for one sync.
+#[cfg(feature = "command")]
+impl<E: Env> Engine<E> {
+    /// Commits a batch that is not empty, with [`Durability::Os`]. May call `ordered` before the batch is visible: the log then has it, and
+    /// later commits follow it. `ordered` must not wait for one of them.
+    pub(crate) fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
+        let commit = PendingCommit { batch: Batch::Small(batch), durability: Durability::Os, check: None };
+        self.core().finish_commit(self.core().begin_commit(commit, Some(ordered))?)
+    }
+
+    /// Waits until the batches that were [ordered](Self::write_in_order) so far are visible.
+    pub(crate) fn await_ordered(&self) {
+        self.core().pipeline.drain(self.env());
+    }
+
+    /// Starts to load the filters for gets of `keys` that follow soon, so that their cache misses overlap.
+    pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let core = self.core();
+        if core.check_open().is_ok() {
+            let current = core.tree.load(&core.env);
+            keys.for_each(|key| current.warm(key));
+        }
+    }
+}
+
+#[cfg(feature = "async")]
+impl<E: Env> Engine<E> {
+    /// Makes `batch`, which must not be empty unless it is invalid, visible to readers.
+    pub(crate) fn begin_write(&self, batch: WriteBatch) -> Result<crate::lsm::core::commit::VisibleCommit> {
+        let core = self.core();
+        let commit = PendingCommit { batch: Batch::Small(batch), durability: core.options.durability, check: None };
+        core.begin_commit(commit, None)
+    }
+
+    /// Waits until the write is as durable as the options demand.
+    pub(crate) fn finish_write(&self, commit: crate::lsm::core::commit::VisibleCommit) -> Result<()> {
+        self.core().finish_commit(commit).map(drop)
+    }
+}
+
+impl<E: Env> Core<E> {
+    /// Returns the value of `key` as `held` sees it, or the current one.
+    #[inline(never)]
+    pub(super) fn get_at(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<Option<Value>> {
+        let begun = self.timings.begin_get(&self.env);
+        let value = self.look_up(tree, key, held);
+        self.timings.end(&self.env, Timed::Get, begun);
+        value
+    }
+
+    #[inline]
+    fn look_up(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<Option<Value>> {
+        self.check_open()?;
+        tree.check_there()?;
+        let at = held.map(Snapshot::at);
+        let (current, seq) = match held {
+            Some(held) => (SwapGuard::Counted(held.current(tree)), held.at().seq),
+            None => self.newest(tree, || tree.load(&self.env)),
+        };
+        self.report_debt(tree, &current.version);
+        match current.get(key, seq, &self.counters)? {
+            None => Ok(None),
+            Some((tag, value)) if tag.kind() == ValueKind::Put => Ok(Some(value)),
+            Some((tag, value)) => {
+                let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
+                current.resolve(key, (tag, value), &ReadView::at(ReadPoint { seq, time }, tree.merger()))
+            }
+        }
+    }
+
+    /// Returns the super-version of `tree`, which `load` returns, and the sequence number to read it at.
+    ///
+    /// It loads the super-version first. Entries that a compaction drops in between are invisible at the later number. But if tables are
+    /// ingested in between, the super-version lacks them and has later commits, so it is loaded again.
+    #[inline]
+    pub(in crate::lsm) fn newest<C>(&self, tree: &Tree<E>, load: impl Fn() -> C) -> (C, SeqNum) {
+        loop {
+            let ingests = tree.ingests();
+            let current = load();
+            self.env.race_point();
+            let seq = self.visible();
+            planted!(self.env, "ingest_between_reads" => return (current, seq));
+            if tree.ingests() == ingests {
+                return (current, seq);
+            }
+        }
+    }
+
+    /// Returns true if `key` has a value, for `held` or at present.
+    #[inline(never)]
+    pub(super) fn contains_at(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<bool> {
+        self.check_open()?;
+        tree.check_there()?;
+        let at = held.map(Snapshot::at);
+        let (current, seq) = match held {
+            Some(held) => (held.current(tree), held.at().seq),
+            None => self.newest(tree, || tree.current()),
+        };
+        self.report_debt(tree, &current.version);
+        let Some(found) = current.get(key, seq, &self.counters)? else { return Ok(false) };
+        let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
+        current.holds(key, found, &ReadView::at(ReadPoint { seq, time }, tree.merger()))
+    }
+
+    /// Returns an iterator over the entries that `held` sees, or over the current ones.
+    #[inline(never)]
+    pub(super) fn iter_at(&self, tree: &Tree<E>, bounds: Bounds, held: Option<&Snapshot<E>>) -> DbIterator {
+        if let Err(error) = self.check_open().and_then(|()| tree.check_there()) {
+            return DbIterator::failed(error, bounds);
+        }
+        // Read this first, because later commits may be in a memtable that `current` lacks.
+        let sees = held.map_or_else(|| self.visible(), |held| held.at().seq);
+        let open = |current: Arc<SuperVersion<E>>, at| {
+            current.version.count_scan(&bounds);
+            self.report_debt(tree, &current.version);
+            let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };
+            DbIterator::new(Box::new(SuperSource(current)), view, bounds)
+        };
+        planted!(self.env, "iterator_moment_first" => if held.is_none() {
+            let at = self.at();
+            self.env.race_point();
+            return open(self.newest(tree, || tree.current()).0, at);
+        });
+        self.env.race_point();
+        match held {
+            Some(held) => open(held.current(tree), held.at()),
+            None => {
+                let (current, seq) = self.newest(tree, || tree.current());
+                open(current, ReadPoint { seq, time: self.clock.now(&self.env) })
+            }
+        }
+    }
+
+    /// Flushes and compacts the keys within `bounds`.
+    #[inline(never)]
+    pub(in crate::lsm) fn compact_range(&self, tree: &Arc<Tree<E>>, bounds: &Bounds) -> Result<()> {
+        self.check_caller()?;
+        self.check_running()?;
+        tree.check_there()?;
+        if tree.current().memtables_meet(bounds)? {
+            self.flush_and_wait(Some(tree.id))?;
+        }
+        self.compact_bounds(tree, bounds)
+    }
+
+    /// Tells the threads to end, without waiting for them.
+    pub(in crate::lsm) fn abandon(&self) {
+        self.closing.store(true, Ordering::Release);
+        self.wake_all();
+    }
+
+    #[inline(never)]
+    pub(in crate::lsm) fn close(&self) -> Result<()> {
+        self.check_process()?;
+        self.check_caller()?;
+        let in_tables = match self.options.wal || self.closing.load(Ordering::Acquire) {
+            true => Ok(()),
+            false => self.flush_and_wait(None),
+        };
+        if self.closing.swap(true, Ordering::AcqRel) {
+            return Ok(());
+        }
+        let threads = {
+            // Wake the threads under the lock, so that a thread which has checked its condition is already asleep.
+            let mut state = self.state.lock();
+            self.wake_all();
+            std::mem::take(&mut state.threads)
+        };
+        // Wait for the last leader. Later ones see that the engine is closing.
+        self.run_as_leader(|_| ());
+        for thread in threads {
+            thread.join();
+        }
+        // A forced compaction runs on its caller's thread, and must not use the directory after its lock is released.
+        let mut state = self.state.lock();
+        while state.manual || state.ingesting || state.compacting > 0 {
+            self.progress.wait(&mut state);
+        }
+        drop(state);
+        self.purge_obsolete();
+        self.chunks.release();
+        let kept = self.keep_clock();
+        // Ignore the result: a lack of space is harmless here, and closing the log reports other failures.
+        let _ = self.trim_idle_log();
+        let closed = self.log.close();
+        self.dir_locks.lock().clear();
+        self.events.close();
+        closed.and(kept).and(in_tables)
+    }
+
+    /// Stores the latest time of the clock in the MANIFEST, so that expired values stay expired.
+    fn keep_clock(&self) -> Result<()> {
+        let (clock @ Some(_), wall) = self.clock.to_record(&self.env) else { return Ok(()) };
+        if let Some(error) = self.state.lock().poisoned.clone() {
+            return Err(error);
+        }
+        let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
+        self.commit_edit(&mut self.manifest.lock(), &edit, |_| {})
+    }
+}

@@ -1,0 +1,188 @@
+//! The ends of a map: whether it is empty, and its first and last entry, in each of the engine's views.
+//!
+//! Each call costs one seek, and skips the tombstones before the entry. A transaction records the skipped keys as read.
+
+use super::db::Engine;
+use super::keyspace::Keyspace;
+use super::ops::read_only::ReadOnly;
+use super::snapshot::Snapshot;
+use super::txn::Transaction;
+use crate::base::Result;
+use crate::env::Env;
+use crate::lsm::versions::db_iter::{DbIterator, Entry};
+
+/// Returns true if `entries` is empty, without loading a value.
+fn has_none(entries: DbIterator) -> Result<bool> {
+    let mut cursor = entries.into_cursor()?;
+    cursor.seek_to_first()?;
+    Ok(!cursor.valid())
+}
+
+impl<E: Env> Engine<E> {
+    /// Returns true if the default keyspace has no key. There is no `len`, because counting the keys would read all of them.
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn is_empty(&self) -> Result<bool> {
+        has_none(self.iter())
+    }
+
+    /// Returns the entry with the smallest key.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// assert!(db.is_empty()?);
+    /// for (day, note) in [("monday", "rain"), ("friday", "sun")] {
+    ///     db.put(day, note)?;
+    /// }
+    /// assert_eq!(db.first()?.unwrap().key, b"friday");
+    /// assert_eq!(db.last()?.unwrap().value, b"rain");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn first(&self) -> Result<Option<Entry>> {
+        self.iter().next().transpose()
+    }
+
+    /// Returns the entry with the largest key; see [`first`](Engine::first).
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn last(&self) -> Result<Option<Entry>> {
+        self.iter().next_back().transpose()
+    }
+}
+
+impl<E: Env> Keyspace<E> {
+    /// Returns true if the keyspace has no key.
+    ///
+    /// # Errors
+    /// As [`Keyspace::get`].
+    pub fn is_empty(&self) -> Result<bool> {
+        has_none(self.iter())
+    }
+
+    /// Returns the entry with the smallest key; see [`Engine::first`].
+    ///
+    /// # Errors
+    /// As [`Keyspace::get`].
+    pub fn first(&self) -> Result<Option<Entry>> {
+        self.iter().next().transpose()
+    }
+
+    /// Returns the entry with the largest key; see [`Engine::first`].
+    ///
+    /// # Errors
+    /// As [`Keyspace::get`].
+    pub fn last(&self) -> Result<Option<Entry>> {
+        self.iter().next_back().transpose()
+    }
+}
+
+impl<E: Env> Snapshot<E> {
+    /// Returns true if there was no key.
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn is_empty(&self) -> Result<bool> {
+        has_none(self.iter())
+    }
+
+    /// Returns the entry that had the smallest key; see [`Engine::first`].
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn first(&self) -> Result<Option<Entry>> {
+        self.iter().next().transpose()
+    }
+
+    /// Returns the entry that had the largest key; see [`Engine::first`].
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn last(&self) -> Result<Option<Entry>> {
+        self.iter().next_back().transpose()
+    }
+}
+
+impl<E: Env> ReadOnly<E> {
+    /// Returns true if the keyspace had no key at the last scan.
+    ///
+    /// # Errors
+    /// As [`ReadOnly::get`].
+    pub fn is_empty(&self) -> Result<bool> {
+        has_none(self.iter())
+    }
+
+    /// Returns the entry that had the smallest key at the last scan; see [`Engine::first`].
+    ///
+    /// # Errors
+    /// As [`ReadOnly::get`].
+    pub fn first(&self) -> Result<Option<Entry>> {
+        self.iter().next().transpose()
+    }
+
+    /// Returns the entry that had the largest key at the last scan; see [`Engine::first`].
+    ///
+    /// # Errors
+    /// As [`ReadOnly::get`].
+    pub fn last(&self) -> Result<Option<Entry>> {
+        self.iter().next_back().transpose()
+    }
+}
+
+impl<E: Env> Transaction<E> {
+    /// Returns true if there is no key, including its own writes. The commit conflicts if another one writes the found key, or a key before
+    /// it.
+    ///
+    /// # Errors
+    /// As [`Transaction::get`].
+    pub fn is_empty(&self) -> Result<bool> {
+        has_none(self.iter())
+    }
+
+    /// Returns true if `keyspace` has no key; see [`is_empty`](Transaction::is_empty).
+    ///
+    /// # Errors
+    /// As [`Transaction::get_in`].
+    pub fn is_empty_in(&self, keyspace: &Keyspace<E>) -> Result<bool> {
+        has_none(self.iter_in(keyspace))
+    }
+
+    /// Returns the entry with the smallest key, including its own writes. The commit conflicts if another one writes that key, or a key
+    /// before it.
+    ///
+    /// # Errors
+    /// As [`Transaction::get`].
+    pub fn first(&self) -> Result<Option<Entry>> {
+        self.iter().next().transpose()
+    }
+
+    /// Returns the entry of `keyspace` with the smallest key; see [`first`](Transaction::first).
+    ///
+    /// # Errors
+    /// As [`Transaction::get_in`].
+    pub fn first_in(&self, keyspace: &Keyspace<E>) -> Result<Option<Entry>> {
+        self.iter_in(keyspace).next().transpose()
+    }
+
+    /// Returns the entry with the largest key, including its own writes. The commit conflicts if another one writes that key, or a key
+    /// after it. So of two transactions that append after the last key, only one commits.
+    ///
+    /// # Errors
+    /// As [`Transaction::get`].
+    pub fn last(&self) -> Result<Option<Entry>> {
+        self.iter().next_back().transpose()
+    }
+
+    /// Returns the entry of `keyspace` with the largest key; see [`last`](Transaction::last).
+    ///
+    /// # Errors
+    /// As [`Transaction::get_in`].
+    pub fn last_in(&self, keyspace: &Keyspace<E>) -> Result<Option<Entry>> {
+        self.iter_in(keyspace).next_back().transpose()
+    }
+}

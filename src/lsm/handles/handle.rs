@@ -1,0 +1,74 @@
+//! [`EngineHandle`]: shared by all clones of an engine. Dropping the last clone closes the engine, also during a panic. The background
+//! threads own only the core.
+//!
+//! **After a fork** the child lacks the engine's threads, and a lock that one of them held stays locked. So the child uses nothing of the
+//! old core except its options. A service can still open its engine and then become a daemon: its parent ends right after the fork, and the
+//! child opens the directory again. While the parent lives, the directory belongs to it, and calls in the child fail with an error that
+//! says so.
+
+use super::db::Engine;
+use crate::base::{ErrorKind, while_dropping};
+use crate::env::{Disk, Env};
+use crate::lsm::core::state::Core;
+use crate::lsm::parts::options::Options;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// How often the first call in a child checks whether the parent has ended, before it fails.
+const LOOKS: usize = 400;
+const BETWEEN_LOOKS: Duration = Duration::from_millis(5);
+
+/// Closes the engine when it is dropped; see the module documentation.
+pub(in crate::lsm) struct EngineHandle<E: Env> {
+    pub(in crate::lsm) core: Arc<Core<E>>,
+    /// The engine opened in this process, if it is a forked child.
+    child: OnceLock<Engine<E>>,
+    has_waited: AtomicBool,
+}
+
+impl<E: Env> EngineHandle<E> {
+    pub(in crate::lsm) fn new(core: Arc<Core<E>>) -> EngineHandle<E> {
+        EngineHandle { core, child: OnceLock::new(), has_waited: AtomicBool::new(false) }
+    }
+
+    /// Returns the engine of a forked child, and opens it if the directory is free. Returns `None` while the parent has the directory.
+    #[cold]
+    #[inline(never)]
+    pub(in crate::lsm) fn in_child(&self) -> Option<&Engine<E>> {
+        let core = &self.core;
+        if core.closing.load(Ordering::Relaxed) {
+            return None;
+        }
+        core.leave_to_parent();
+        let mut looks = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { LOOKS };
+        while self.child.get().is_none() {
+            let options = Options { error_if_exists: false, ..core.options.clone() };
+            match Engine::open_in(core.env.clone(), &core.dir, options) {
+                Ok(engine) => drop(self.child.set(engine)),
+                Err(error) if *error.kind() == ErrorKind::Locked && looks > 1 => {
+                    looks -= 1;
+                    core.env.sleep(BETWEEN_LOOKS);
+                }
+                Err(_) => return None,
+            }
+        }
+        self.child.get()
+    }
+}
+
+impl<E: Env> Drop for EngineHandle<E> {
+    fn drop(&mut self) {
+        // A panic changes nothing here: every call that holds a lock of the engine borrows a handle, or runs on a background thread.
+        if self.core.check_process().is_err() {
+            return;
+        }
+        // If the disk is gone, waiting is pointless: the threads are told to end and left alone. The same applies on a background thread,
+        // which cannot wait for itself.
+        if self.core.env.disk().free_space(&self.core.dir).is_err() || self.core.check_caller().is_err() {
+            self.core.abandon();
+        } else {
+            while_dropping(|| drop(self.core.close()));
+        }
+    }
+}

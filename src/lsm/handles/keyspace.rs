@@ -1,0 +1,449 @@
+//! [`Keyspace`]: a named map beside the default one, in the same engine.
+//!
+//! Keyspaces share the engine's log, sequence numbers and threads. So a batch over several of them is one commit, and a snapshot sees all
+//! of them at one point in time. Each has its own memtables and tables. A commit leader creates and drops keyspaces, durably before the
+//! call returns.
+
+use super::db::Engine;
+use crate::base::key::SeqNum;
+use crate::base::key::ValueKind;
+use crate::base::limits::KEYSPACE_NAME_BYTES_MAX;
+use crate::base::{Error, Result};
+use crate::env::{Env, StdEnv};
+use crate::lsm::core::commit::LeaderMemtable;
+use crate::lsm::core::recovery::no_log_for_keyspaces;
+use crate::lsm::core::state::{Core, State};
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::batch::format::NOWHERE;
+use crate::lsm::data::batch::format::Operation;
+use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
+use crate::lsm::data::ranges::span_of;
+use crate::lsm::data::ttl;
+use crate::lsm::parts::counters::LevelStatistics;
+use crate::lsm::parts::options::KeyspaceOptions;
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::db_iter::{Bounds, DbIterator};
+use crate::lsm::versions::tree::{ActiveMemtable, RecoveredTree, Tree, TreeState};
+use crate::lsm::versions::version::Version;
+use std::collections::VecDeque;
+use std::ops::RangeBounds;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A named, ordered map of byte strings beside the default one. Cheap to clone; keeps the engine open.
+///
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+/// let users = db.keyspace("users", aidb::KeyspaceOptions::default())?;
+/// let emails = db.keyspace("emails", aidb::KeyspaceOptions::default())?;
+/// let mut batch = aidb::WriteBatch::new();
+/// batch.put_in(&users, "7", "ada@example.org");
+/// batch.put_in(&emails, "ada@example.org", "7");
+/// db.write(batch)?; // both or neither
+/// assert_eq!(users.get("7")?.unwrap(), b"ada@example.org");
+/// assert!(db.get("7")?.is_none());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Keyspace<E: Env = StdEnv> {
+    engine: Engine<E>,
+    tree: Arc<Tree<E>>,
+}
+
+impl<E: Env> Clone for Keyspace<E> {
+    fn clone(&self) -> Keyspace<E> {
+        Keyspace { engine: self.engine.clone(), tree: Arc::clone(&self.tree) }
+    }
+}
+
+impl<E: Env> std::fmt::Debug for Keyspace<E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Keyspace").field("name", &self.tree.name).field("engine", &self.engine).finish()
+    }
+}
+
+impl<E: Env> Keyspace<E> {
+    /// Returns its name.
+    pub fn name(&self) -> &str {
+        &self.tree.name
+    }
+
+    /// Returns its number, which is never reused in the engine.
+    pub fn id(&self) -> u32 {
+        self.tree.id
+    }
+
+    pub(in crate::lsm) fn identity(&self) -> &Arc<()> {
+        &self.engine.own().identity
+    }
+
+    pub(in crate::lsm) fn core(&self) -> &Core<E> {
+        self.engine.own()
+    }
+
+    pub(in crate::lsm) fn engine(&self) -> &Engine<E> {
+        &self.engine
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.core().check_process()?;
+        self.engine.write(batch).map(|_| ())
+    }
+
+    pub(in crate::lsm) fn tree(&self) -> &Arc<Tree<E>> {
+        &self.tree
+    }
+
+    /// Sets `key` to `value`.
+    ///
+    /// # Errors
+    /// As [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::lsm::Options::durability).
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.put_in(self, key, value);
+        self.write(batch)
+    }
+
+    /// Removes `key`, whether it exists or not.
+    ///
+    /// # Errors
+    /// As [`put`](Keyspace::put).
+    ///
+    /// # Durability
+    /// As [`put`](Keyspace::put).
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.delete_in(self, key);
+        self.write(batch)
+    }
+
+    /// Sets `key` to `value` until `ttl` after the commit; see [`Engine::put_with_ttl`].
+    ///
+    /// # Errors
+    /// As [`put`](Keyspace::put); the maximum length of the value is 8 bytes less than usual.
+    ///
+    /// # Durability
+    /// As [`Engine::put_with_ttl`].
+    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.put_with_ttl_in(self, key, value, ttl);
+        self.write(batch)
+    }
+
+    /// Merges `operand` onto the value of `key`; see [`Engine::merge`].
+    ///
+    /// # Errors
+    /// As [`Engine::merge`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    ///
+    /// # Durability
+    /// As [`put`](Keyspace::put).
+    pub fn merge(&self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.merge_in(self, key, operand);
+        self.write(batch)
+    }
+
+    /// Removes every key in `range` with one operation; see [`Engine::delete_range`].
+    ///
+    /// # Errors
+    /// As [`Keyspace::put`]; both bounds have the limit of a key.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::lsm::Options::durability).
+    pub fn delete_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.delete_range_in(self, range);
+        self.write(batch)
+    }
+
+    /// Returns the value of `key`.
+    ///
+    /// # Errors
+    /// As [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.engine.own().get_at(&self.tree, key.as_ref(), None)
+    }
+
+    /// Returns the value of each of `keys`, in their order, all as of one point in time; see [`Engine::multi_get`].
+    ///
+    /// # Errors
+    /// As [`get`](Keyspace::get), of any of the keys.
+    pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
+        self.engine.own().get_many(&self.tree, &Vec::from_iter(keys), None)
+    }
+
+    /// Returns true if `key` has a value.
+    ///
+    /// # Errors
+    /// As [`get`](Keyspace::get).
+    pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        self.engine.own().contains_at(&self.tree, key.as_ref(), None)
+    }
+
+    /// Iterates over all keys in order; see [`Engine::iter`].
+    pub fn iter(&self) -> DbIterator {
+        self.range::<[u8; 0]>(..)
+    }
+
+    /// Iterates over the keys in `range`.
+    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
+        self.engine.own().iter_at(&self.tree, Bounds::from_range(&range), None)
+    }
+
+    /// Iterates over the keys from `low` up to, but not including, `high`.
+    pub fn scan(&self, low: impl AsRef<[u8]>, high: impl AsRef<[u8]>) -> DbIterator {
+        self.range(low.as_ref()..high.as_ref())
+    }
+
+    /// Iterates over the keys that begin with `prefix`.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
+        self.engine.own().iter_at(&self.tree, Bounds::from_prefix(prefix.as_ref()), None)
+    }
+
+    /// Writes its memtables to tables and waits for it.
+    ///
+    /// # Errors
+    /// As [`Engine::flush`].
+    pub fn flush(&self) -> Result<()> {
+        self.engine.own().flush_and_wait(Some(self.tree.id))
+    }
+
+    /// Flushes, then compacts every table down to the last level in use, and waits for it.
+    ///
+    /// # Errors
+    /// As [`Engine::force_compaction`].
+    #[inline(never)]
+    pub fn force_compaction(&self) -> Result<()> {
+        self.flush()?;
+        self.engine.own().compact_all(std::slice::from_ref(&self.tree))
+    }
+
+    /// As [`Engine::compact_range`], for this keyspace.
+    ///
+    /// # Errors
+    /// As [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
+        self.engine.own().compact_range(&self.tree, &Bounds::from_range(&range))
+    }
+
+    /// Returns its tables by level, newest first.
+    pub fn levels(&self) -> Vec<LevelStatistics> {
+        self.tree.current().version.level_statistics()
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// Returns the keyspace `name`, creating it if there is none.
+    ///
+    /// `options` apply to everything that this process writes to it from now on.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the name is empty or over 255 bytes, an option is out of range, or the
+    /// merge operator differs from that of the keyspace's earlier merges. If the MANIFEST could not be written, the engine is poisoned.
+    ///
+    /// # Durability
+    /// A new keyspace is on disk when the call returns.
+    #[inline(never)]
+    pub fn keyspace(&self, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
+        if !(1..=KEYSPACE_NAME_BYTES_MAX).contains(&name.len()) {
+            let len = name.len();
+            return Err(Error::invalid_argument(format_args!(
+                "the name of a keyspace has {len} bytes, must have 1 to {KEYSPACE_NAME_BYTES_MAX}"
+            )));
+        }
+        let engine = self.here();
+        let core = engine.own();
+        options.over(&core.options).validate()?;
+        let tree = core.open_keyspace(name, &options)?;
+        Ok(Keyspace { engine: engine.clone(), tree })
+    }
+
+    /// Returns the names of all keyspaces except the default one, in the order of their creation.
+    pub fn keyspaces(&self) -> Vec<String> {
+        let state = self.core().state.lock();
+        let named = state.trees.values().filter(|state| state.tree.id != DEFAULT_KEYSPACE);
+        named.map(|state| state.tree.name.clone()).collect()
+    }
+
+    /// Changes how much memory the engine takes: the size at which memtables of the default keyspace are full, and that of the block cache.
+    ///
+    /// Blocks that have no room any more go at once, a memtable that is too large with the next write. An engine that was opened without
+    /// a block cache goes on without one.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `memtable_bytes` is out of the range of
+    /// [`Options::memtable_bytes`](crate::Options::memtable_bytes), or the engine is closed.
+    pub fn set_memory(&self, memtable_bytes: usize, block_cache_bytes: usize) -> Result<()> {
+        let core = self.core();
+        let own = KeyspaceOptions { memtable_bytes: Some(memtable_bytes), ..KeyspaceOptions::default() };
+        own.over(&core.options).validate()?;
+        core.cache.set_capacity(block_cache_bytes as u64);
+        core.check_caller()?;
+        core.run_as_leader(|leader| {
+            core.check_running()?;
+            core.tree.configure(&core.options, &own);
+            leader.trees.get_mut(&core.tree.id).expect("the default keyspace is there").bytes_max = memtable_bytes;
+            Ok(())
+        })
+    }
+
+    /// Returns the block cache.
+    #[cfg(feature = "command")]
+    pub(crate) fn block_cache(&self) -> &crate::lsm::parts::cache::BlockCache {
+        &self.core().cache
+    }
+
+    /// Removes the keyspace `name` with all its data; returns false if there is none.
+    ///
+    /// Its handles fail from then on. Existing iterators and values remain usable, and the space is freed once none of them uses it.
+    ///
+    /// # Errors
+    /// If the MANIFEST could not be written, the engine is poisoned.
+    ///
+    /// # Durability
+    /// When the call returns, the removal survives any crash. A later keyspace with this name is empty.
+    pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
+        let dropped = self.core().drop_keyspace(name)?;
+        self.core().purge_obsolete();
+        Ok(dropped)
+    }
+}
+
+fn find<E: Env>(state: &State<E>, name: &str) -> Option<Arc<Tree<E>>> {
+    state.index.names.get(name).map(|id| Arc::clone(&state.trees[id].tree))
+}
+
+impl<E: Env> Core<E> {
+    fn open_keyspace(&self, name: &str, options: &KeyspaceOptions) -> Result<Arc<Tree<E>>> {
+        self.check_caller()?;
+        self.check_running()?;
+        self.run_as_leader(|leader| {
+            self.check_running()?;
+            let there = find(&self.state.lock(), name);
+            if let Some(tree) = &there {
+                tree.check_operator(options.over(&self.options).merge_operator.as_deref())?;
+            }
+            let tree = match there {
+                Some(tree) => tree,
+                None => {
+                    let (tree, writing) = self.create_keyspace(name, leader.last_seq)?;
+                    leader.trees.insert(tree.id, writing);
+                    tree
+                }
+            };
+            tree.configure(&self.options, options);
+            let writing = leader.trees.get_mut(&tree.id).expect("the leader writes what is there");
+            writing.bytes_max = tree.options().memtable_bytes;
+            Ok(tree)
+        })
+    }
+
+    /// Makes the keyspace durable, then visible. Called by a commit leader, so no other thread creates one at the same time.
+    fn create_keyspace(&self, name: &str, last_seq: SeqNum) -> Result<(Arc<Tree<E>>, LeaderMemtable<E>)> {
+        if !self.options.wal {
+            return Err(no_log_for_keyspaces());
+        }
+        let mut manifest = self.manifest.lock();
+        let id = self.state.lock().next_keyspace;
+        let Some(next) = id.checked_add(1).filter(|next| *next < NOWHERE) else {
+            return Err(Error::invalid_argument("numbers of keyspaces are used up"));
+        };
+        let found = RecoveredTree {
+            version: Version::empty(self.options.levels_max),
+            flushed: last_seq,
+            merge_operator: None,
+            memtable: ActiveMemtable::new(&self.env, self.options.memtable, self.options.memtable_bytes),
+            immutables: VecDeque::new(),
+        };
+        let state = Tree::open(id, name.to_owned(), self.options.clone(), found);
+        let writing = LeaderMemtable::new(&state);
+        // The keyspace begins after everything written so far. If that were lost, its own sequence numbers would be reused.
+        self.check_log_result(self.log.sync_to(self.log.end()))?;
+        let created =
+            TreeEdit { keyspace: id, created: Some(name.to_owned()), flushed: Some(last_seq), ..TreeEdit::default() };
+        let edit = VersionEdit { next_keyspace: Some(next), trees: vec![created], ..VersionEdit::default() };
+        self.commit_edit(&mut manifest, &edit, |all| {
+            all.next_keyspace = next;
+            all.index.add(&state, &self.options);
+            all.trees.insert(id, state);
+        })?;
+        self.env.reached("lsm.keyspace_created");
+        Ok((Arc::clone(&writing.tree), writing))
+    }
+
+    #[inline(never)]
+    fn drop_keyspace(&self, name: &str) -> Result<bool> {
+        self.check_caller()?;
+        self.check_running()?;
+        self.run_as_leader(|leader| {
+            self.check_running()?;
+            let mut manifest = self.manifest.lock();
+            let there = find(&self.state.lock(), name);
+            let Some(tree) = there else { return Ok(false) };
+            let dropped = TreeEdit { keyspace: tree.id, dropped: true, ..TreeEdit::default() };
+            let edit = VersionEdit { trees: vec![dropped], ..VersionEdit::default() };
+            self.commit_edit(&mut manifest, &edit, |state| {
+                tree.set_dropped();
+                state.index.names.remove(name);
+                if let Some(TreeState { version, .. }) = state.trees.remove(&tree.id) {
+                    state.obsolete.extend(version.tables().map(|(_, table)| Arc::clone(table)));
+                    state.obsolete_values.extend(version.values().files().map(Arc::clone));
+                }
+                self.publish(state, tree.id);
+            })?;
+            tree.forget(&self.env);
+            leader.trees.remove(&tree.id);
+            Ok(true)
+        })
+    }
+}
+
+impl WriteBatch {
+    /// Sets `key` to `value` in `keyspace`.
+    pub fn put_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        let (key, value) = (key.as_ref(), value.as_ref());
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Put, key, value });
+    }
+
+    /// Removes `key` in `keyspace`, whether it exists or not.
+    pub fn delete_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) {
+        let key = key.as_ref();
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value: &[] });
+    }
+
+    /// Sets `key` to `value` in `keyspace`. The value expires `ttl` after the commit.
+    pub fn put_with_ttl_in<E: Env>(
+        &mut self,
+        keyspace: &Keyspace<E>,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) {
+        let value = ttl::format::encode(ttl, value.as_ref());
+        let (key, kind) = (key.as_ref(), ValueKind::PutTtl);
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind, key, value: &value });
+    }
+
+    /// Merges `operand` onto the value of `key` in `keyspace`.
+    pub fn merge_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) {
+        let (key, value) = (key.as_ref(), operand.as_ref());
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Merge, key, value });
+    }
+
+    /// Removes every key of `keyspace` in `range` with one operation; see [`delete_range`](WriteBatch::delete_range).
+    pub fn delete_range_in<E: Env, K: AsRef<[u8]>>(&mut self, keyspace: &Keyspace<E>, range: impl RangeBounds<K>) {
+        if let Some((key, value)) = span_of(&range) {
+            let (key, value) = (&key[..], &value[..]);
+            self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::RangeDelete, key, value });
+        }
+    }
+
+    fn push_in<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
+        self.join(keyspace.identity(), &[keyspace.id()]);
+        self.push(operation);
+    }
+}

@@ -1,0 +1,22 @@
+//! The types that programs hold, and most public calls.
+//!
+//! | module | content |
+//! |---|---|
+//! | `db`, `handle`, `keyspace`, `snapshot` | the engine, its keyspaces, and views of them |
+//! | `txn` | transactions |
+//! | `multi_get`, `ends`, `lifetime` | gets of many keys; first and last entry; remaining time of a value |
+//! | `repair_by_copy` | the damage that is known, the scrub, and tables that a copy has replaced |
+//! | `in_memory` | databases in memory |
+//! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer, ingest, repair |
+
+pub mod db;
+pub(super) mod ends;
+pub(super) mod handle;
+pub(super) mod in_memory;
+pub mod keyspace;
+pub(super) mod lifetime;
+pub(super) mod multi_get;
+pub mod ops;
+pub(super) mod repair_by_copy;
+pub mod snapshot;
+pub mod txn;

@@ -1,0 +1,134 @@
+//! `multi_get`: looks up many keys together, as of one point in time.
+//!
+//! Called on readers' threads by every handle that has `get`.
+//!
+//! - The result equals that of a separate get for each key by a reader at that point in time, in the order of the keys.
+//! - Internally the keys are sorted. Each source is searched for all keys that the newer sources have not decided. So neighbouring keys
+//!   share the search for a table, a cache lookup and a read of the file (`table::many`).
+
+use super::snapshot::Snapshot;
+use crate::base::Result;
+use crate::base::hash::hash64;
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::Env;
+use crate::lsm::core::state::Core;
+use crate::lsm::data::table::{LookupKey, Table};
+use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::swap_cell::SwapGuard;
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::db_iter::ReadView;
+use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::version::{Misses, SuperVersion, lookup_in_memory, under};
+use crate::planted;
+
+/// Keys, and the results so far.
+struct Many<'k> {
+    /// Keys that no source has decided yet, ascending.
+    open: Vec<LookupKey<'k>>,
+    /// Results, by the key's position in the request.
+    found: Vec<Option<(Tag, Value)>>,
+}
+
+impl<'k> Many<'k> {
+    fn new<K: AsRef<[u8]>>(keys: &'k [K]) -> Many<'k> {
+        let sought =
+            |(index, key): (usize, &'k K)| LookupKey { key: key.as_ref(), hash: hash64(key.as_ref(), 0), index };
+        let mut open: Vec<LookupKey<'k>> = keys.iter().enumerate().map(sought).collect();
+        open.sort_unstable_by_key(|sought| (sought.key, sought.index));
+        Many { open, found: vec![None; keys.len()] }
+    }
+
+    /// Removes the decided keys.
+    fn close(&mut self) {
+        let found = &self.found;
+        self.open.retain(|sought| found[sought.index].is_none());
+    }
+
+    /// Searches `table` for the undecided keys `from..to`, as far as it covers them.
+    fn ask<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
+        let Many { open, found } = self;
+        let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
+        open[keys.0..keys.1].iter().for_each(|sought| table.warm_filter(sought.hash));
+        let passed: Vec<LookupKey<'k>> =
+            covered().filter(|sought| table.may_contain_hash(sought.hash)).copied().collect();
+        let mut misses = Misses { in_filter: (covered().count() - passed.len()) as u64, in_block: passed.len() as u64 };
+        table.get_many(&passed, seq, |index, entry| {
+            found[index] = Some(entry);
+            misses.in_block -= 1;
+        })?;
+        if table.ranges().is_some() {
+            for sought in covered() {
+                found[sought.index] = under(table.cover(sought.key, seq), found[sought.index].take());
+            }
+        }
+        Ok(misses)
+    }
+}
+
+impl<E: Env> SuperVersion<E> {
+    /// Returns the visible value of each of `keys`. `view` is called only if the sequence number alone does not decide.
+    pub(in crate::lsm) fn get_many<K: AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+        seq: SeqNum,
+        counters: &Counters,
+        view: impl FnOnce() -> ReadView,
+    ) -> Result<Vec<Option<Value>>> {
+        let mut many = Many::new(keys);
+        for memtable in self.memtables() {
+            for sought in &many.open {
+                many.found[sought.index] = lookup_in_memory(memtable, sought.key, seq);
+            }
+            many.close();
+        }
+        for (index, level) in self.version.sorted_tables().iter().enumerate() {
+            let mut from = 0;
+            while let Some(first) = many.open.get(from) {
+                let at = level.partition_point(|table| !table.info().reaches(first.key));
+                let Some(table) = level.get(at) else { break };
+                let to = from + many.open[from..].partition_point(|sought| table.info().reaches(sought.key));
+                self.version.count_misses(index, table.lane(), many.ask(table, (from, to), seq)?, counters);
+                from = to;
+            }
+            many.close();
+        }
+        let by_seq = |found: &Option<(Tag, Value)>| {
+            found.as_ref().is_none_or(|(tag, _)| matches!(tag.kind(), ValueKind::Put | ValueKind::Delete))
+        };
+        let view = if many.found.iter().all(by_seq) { None } else { Some(view()) };
+        let value = |(key, found): (&K, Option<(Tag, Value)>)| match (found, &view) {
+            (None, _) => Ok(None),
+            (Some(found), Some(view)) => self.resolve(key.as_ref(), found, view),
+            (Some((tag, value)), None) => Ok((tag.kind() == ValueKind::Put).then_some(value)),
+        };
+        keys.iter().zip(many.found).map(value).collect()
+    }
+}
+
+impl<E: Env> Core<E> {
+    /// Returns the values of `keys` as `held` sees them, or the current ones.
+    pub(in crate::lsm) fn get_many<K: AsRef<[u8]>>(
+        &self,
+        tree: &Tree<E>,
+        keys: &[K],
+        held: Option<&Snapshot<E>>,
+    ) -> Result<Vec<Option<Value>>> {
+        self.check_open()?;
+        tree.check_there()?;
+        planted!(self.env, "multi_get_not_at_once" => {
+            return keys.iter().map(|key| self.get_at(tree, key.as_ref(), held)).collect();
+        });
+        let at = held.map(Snapshot::at);
+        let (current, seq) = match held {
+            Some(held) => (SwapGuard::Counted(held.current(tree)), held.at().seq),
+            None => self.newest(tree, || tree.load(&self.env)),
+        };
+        self.report_debt(tree, &current.version);
+        let view = || {
+            let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
+            ReadView::at(ReadPoint { seq, time }, tree.merger())
+        };
+        current.get_many(keys, seq, &self.counters, view)
+    }
+}

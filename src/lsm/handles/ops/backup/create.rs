@@ -1,0 +1,299 @@
+//! [`Engine::backup`]: adds the engine's current state to a backup directory.
+//!
+//! Runs on the caller's thread. Writers, flushes and compactions continue.
+//!
+//! 1. Take a [`LiveFiles`].
+//! 2. Read each of its tables once to compute the checksum. If the directory has no table with that number and checksum, copy it.
+//! 3. Read back every block of a copy before it gets its name.
+//! 4. Write the log behind the tables, sync the directories, and write the manifest last.
+
+use super::super::live_files::LiveFiles;
+use super::format::{LogFile, Manifest, Outline, TableFile};
+use super::log::LogWriter;
+use super::store::Store;
+use crate::base::checksum::Crc64;
+use crate::base::key::SeqNum;
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env, write_file_atomic};
+use crate::lsm::core::state::Core;
+use crate::lsm::data::table::Table;
+use crate::lsm::data::values::ValueFile;
+use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::ops::files::{copy, read_pieces};
+use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::crypt::{FileKey, FileKind};
+use crate::planted;
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The result of [`Engine::backup`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// The number of the backup.
+    pub number: u64,
+    /// The sequence number of the newest commit in the backup.
+    pub seq: SeqNum,
+    /// Number of tables in the backup.
+    pub tables: u64,
+    /// Tables that no earlier backup had.
+    pub tables_new: u64,
+    /// Bytes of the backup's tables, files of values and log.
+    pub bytes: u64,
+    /// Bytes written for this backup.
+    pub bytes_new: u64,
+    /// Number of records in the backup's log.
+    pub records: u64,
+}
+
+impl fmt::Display for BackupReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let BackupReport { number, seq, tables, tables_new, bytes, bytes_new, records } = self;
+        write!(
+            f,
+            "backup {number}: sequence number {seq}, {tables} tables ({tables_new} new), {bytes} bytes ({bytes_new} new), \
+             {records} records of the log"
+        )
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// Adds a backup of all committed data, in all keyspaces, to the backup directory `dir`. Creates the directory if it is missing.
+    ///
+    /// Tables that an earlier backup in `dir` has are shared with it. Other tables are copied, and each copy is read back and checked.
+    /// Every table is read once, copied or not. See [`backup`](super) for the directory, and [`restore`](super::restore) to restore a
+    /// backup.
+    ///
+    /// ```
+    /// # let scratch = tempfile::tempdir()?;
+    /// # let (dir, backups, again) = (scratch.path().join("db"), scratch.path().join("backups"), scratch.path().join("again"));
+    /// let db = aidb::DB::open(&dir, aidb::Options::default())?;
+    /// db.put("key", "then")?;
+    /// let then = db.backup(&backups)?.number;
+    /// db.put("key", "now")?;
+    /// db.backup(&backups)?;
+    /// aidb::backup::restore(&backups, Some(then), &again)?;
+    /// let again = aidb::DB::open(&again, aidb::Options::default())?;
+    /// assert_eq!(again.get("key")?.unwrap(), b"then");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Locked`](crate::ErrorKind::Locked) if another process changes `dir`; [`Corruption`](crate::ErrorKind::Corruption) naming a damaged
+    /// table of the engine; an I/O error. Earlier backups stay intact, and the next attempt uses the files already copied.
+    ///
+    /// # Durability
+    /// The backup survives a power loss once this method returns. After an earlier power loss the backup is either complete or absent.
+    pub fn backup(&self, dir: impl AsRef<Path>) -> Result<BackupReport> {
+        self.backup_to(dir.as_ref())
+    }
+
+    #[inline(never)]
+    fn backup_to(&self, dir: &Path) -> Result<BackupReport> {
+        let core = self.core();
+        core.check_running()?;
+        let made = core.backup(&Store::new(&core.env, &core.env.disk().absolute(dir)));
+        // Compacted tables were kept until the copy was complete.
+        core.purge_obsolete();
+        made
+    }
+}
+
+impl<E: Env> Core<E> {
+    fn backup(&self, store: &Store<'_, E>) -> Result<BackupReport> {
+        for dir in [store.dir(), &store.tables_dir(), &store.logs_dir()] {
+            let made = self.env.disk().create_dir_all(dir);
+            made.map_err(|error| Error::io("create directory", dir, error))?;
+        }
+        let _lock = store.lock()?;
+        store.remove_temporary()?;
+        let number = store.numbers()?.last().map_or(Some(1), |last| last.checked_add(1));
+        let number = number.ok_or_else(|| Error::invalid_argument("numbers of backups are used up"))?;
+        let live = self.live_files()?;
+        let mut report = BackupReport { number, seq: live.seq, ..BackupReport::default() };
+        planted!(self.env, "backup_manifest_first" => {
+            let tables = self.checksums(&live)?;
+            let values = self.value_checksums(&live)?;
+            self.write_manifest(store, number, &live, None,tables, values)?;
+        });
+        let tables = self.backup_tables(store, &live, &mut report)?;
+        let values = self.backup_values(store, &live, &mut report)?;
+        let log = match live.has_records() {
+            true => Some(self.backup_log(store, &live, number)?),
+            false => None,
+        };
+        if let Some(log) = log {
+            report.records = log.records;
+            report.bytes += log.bytes;
+            report.bytes_new += log.bytes;
+        }
+        self.sync_tables(store)?;
+        store.sync_dir(&store.logs_dir())?;
+        self.write_manifest(store, number, &live, log, tables, values)?;
+        self.env.reached("lsm.backup");
+        if report.tables_new < report.tables {
+            self.env.reached("lsm.backup_shared");
+        }
+        Ok(report)
+    }
+
+    fn sync_tables(&self, store: &Store<'_, E>) -> Result<()> {
+        planted!(self.env, "backup_table_not_synced" => return Ok(()));
+        store.sync_dir(&store.tables_dir())
+    }
+
+    fn write_manifest(
+        &self,
+        store: &Store<'_, E>,
+        number: u64,
+        live: &LiveFiles<E>,
+        log: Option<LogFile>,
+        tables: Vec<TableFile>,
+        values: Vec<TableFile>,
+    ) -> Result<()> {
+        let (created, seq, manifest_no) = (self.env.wall().0, live.seq, live.next_file);
+        let manifest = Manifest { created, seq, log, tables, values, manifest_no, state: live.as_edit() };
+        let path = store.manifest_path(number);
+        let key = FileKey::create(&self.env, self.options.encryption.as_ref(), FileKind::Manifest, manifest_no);
+        let bytes = manifest.encode(number, key.as_ref());
+        let read = Outline::decode(&bytes, number).and_then(|outline| outline.open(key.as_ref()));
+        assert_eq!(read.as_ref(), Ok(&manifest), "a manifest reads as it was written");
+        write_file_atomic(self.env.disk(), &path, &bytes).map_err(|error| Error::io("write", &path, error))
+    }
+
+    /// Returns the checksums of the tables for the planted bug `backup_manifest_first`, which writes the manifest before the tables.
+    fn checksums(&self, live: &LiveFiles<E>) -> Result<Vec<TableFile>> {
+        let file = |table: &Arc<Table<E>>| {
+            let (file_no, bytes) = (table.info().file_no, table.info().file_bytes);
+            Ok(TableFile { file_no, bytes, crc: checksum(&self.env, table.path(), bytes)? })
+        };
+        let mut tables: Vec<TableFile> = live.tables().map(file).collect::<Result<_>>()?;
+        tables.sort_unstable();
+        Ok(tables)
+    }
+
+    fn value_checksums(&self, live: &LiveFiles<E>) -> Result<Vec<TableFile>> {
+        let file = |file: &Arc<ValueFile<E>>| {
+            let (file_no, bytes) = (file.info().file_no, file.info().file_bytes);
+            Ok(TableFile { file_no, bytes, crc: checksum(&self.env, file.path(), bytes)? })
+        };
+        let mut files: Vec<TableFile> = live.values().map(file).collect::<Result<_>>()?;
+        files.sort_unstable();
+        Ok(files)
+    }
+
+    /// Copies the files of values that `store` lacks.
+    fn backup_values(
+        &self,
+        store: &Store<'_, E>,
+        live: &LiveFiles<E>,
+        report: &mut BackupReport,
+    ) -> Result<Vec<TableFile>> {
+        let there = store.values()?;
+        let files = self.value_checksums(live)?;
+        for file in &files {
+            self.check_open()?;
+            report.bytes += file.bytes;
+            if there.contains(file) {
+                continue;
+            }
+            let source = live.values().find(|source| source.info().file_no == file.file_no);
+            self.copy_values(store, source.expect("the checksum is of one of them"), file)?;
+            report.bytes_new += file.bytes;
+        }
+        Ok(files)
+    }
+
+    fn copy_values(&self, store: &Store<'_, E>, source: &ValueFile<E>, file: &TableFile) -> Result<()> {
+        let temporary = store.temporary_path(file.file_no);
+        copy(&self.env, source.path(), &temporary, file.bytes, &mut |_| ())?;
+        let keys = self.options.encryption.as_ref();
+        let copied = ValueFile::open(&self.env, &temporary, file.file_no, keys, BlockCache::new(0));
+        if let Err(error) = copied.and_then(|copied| copied.records(&mut |_, _, _| Ok(()))) {
+            store.remove(&temporary)?;
+            // The engine's own file has the same damage, unless the disk changed the copy.
+            source.records(&mut |_, _, _| Ok(()))?;
+            return Err(error);
+        }
+        if checksum(&self.env, &temporary, file.bytes)? != file.crc {
+            store.remove(&temporary)?;
+            return Err(Error::corruption(&temporary, 0, "the copy of a file of values is not that file"));
+        }
+        let path = store.value_path(file);
+        self.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))
+    }
+
+    /// Copies the tables that `store` lacks.
+    fn backup_tables(
+        &self,
+        store: &Store<'_, E>,
+        live: &LiveFiles<E>,
+        report: &mut BackupReport,
+    ) -> Result<Vec<TableFile>> {
+        let there = store.tables()?;
+        let mut tables = Vec::new();
+        for table in live.tables() {
+            self.check_open()?;
+            let (file_no, bytes) = (table.info().file_no, table.info().file_bytes);
+            // If the directory has no table with this number, the copy yields the checksum.
+            let known = match there.iter().any(|there| there.file_no == file_no) {
+                true => Some(TableFile { file_no, bytes, crc: checksum(&self.env, table.path(), bytes)? }),
+                false => None,
+            };
+            let file = match known.filter(|known| there.contains(known)) {
+                Some(known) => known,
+                None => {
+                    report.tables_new += 1;
+                    report.bytes_new += bytes;
+                    self.copy_table(store, table)?
+                }
+            };
+            report.tables += 1;
+            report.bytes += bytes;
+            tables.push(file);
+        }
+        tables.sort_unstable();
+        Ok(tables)
+    }
+
+    fn copy_table(&self, store: &Store<'_, E>, table: &Table<E>) -> Result<TableFile> {
+        let (file_no, bytes) = (table.info().file_no, table.info().file_bytes);
+        let temporary = store.temporary_path(file_no);
+        let mut crc = Crc64::new();
+        copy(&self.env, table.path(), &temporary, bytes, &mut |piece| crc.update(piece))?;
+        let keys = self.options.encryption.as_ref();
+        let copied = Table::open_named(&self.env, &temporary, table.info(), keys, BlockCache::new(0));
+        let copied = copied.and_then(|copy| copy.verify());
+        // The engine's own table has the same damage, unless the disk changed the copy.
+        if !copied.as_ref().is_ok_and(|info| info == table.info()) {
+            store.remove(&temporary)?;
+            table.verify()?;
+            copied?;
+            return Err(Error::corruption(&temporary, 0, "the copy of a table is not that table"));
+        }
+        let file = TableFile { file_no, bytes, crc: crc.value() };
+        let path = store.table_path(&file);
+        self.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))?;
+        Ok(file)
+    }
+
+    fn backup_log(&self, store: &Store<'_, E>, live: &LiveFiles<E>, number: u64) -> Result<LogFile> {
+        let mut log = LogWriter::create(store, number, self.options.encryption.as_ref())?;
+        live.records(&mut |frame| {
+            self.check_open()?;
+            log.add(frame.payload)
+        })?;
+        log.finish()
+    }
+}
+
+/// Returns the checksum of the first `bytes` of a file.
+pub(super) fn checksum<E: Env>(env: &E, path: &Path, bytes: u64) -> Result<u64> {
+    let mut crc = Crc64::new();
+    read_pieces(env, path, bytes, &mut |piece| {
+        crc.update(piece);
+        Ok(())
+    })?;
+    Ok(crc.value())
+}

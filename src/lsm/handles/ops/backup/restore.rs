@@ -1,0 +1,177 @@
+//! [`restore`]: creates an engine's directory from a backup.
+//!
+//! Copies the tables and compares their checksums on the way. The log is written anew. [`EngineDirBuilder`] ensures that the directory opens complete
+//! or is refused.
+
+use super::super::dir_builder::EngineDirBuilder;
+use super::format::{Manifest, TableFile};
+use super::log::read_log;
+use super::store::Store;
+use super::verify::{verify_table, verify_values};
+use crate::base::checksum::Crc64;
+use crate::base::key::SeqNum;
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env, StdEnv};
+use crate::log::{Frame, FrameKind, Lsn};
+use crate::lsm::data::batch::format::decode_record;
+use crate::lsm::handles::ops::files::copy;
+use crate::lsm::parts::crypt::KeyRing;
+use crate::lsm::parts::file_names::{table_path, value_path};
+use crate::lsm::parts::options::Options;
+use std::fmt;
+use std::path::Path;
+
+/// The result of [`restore`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The number of the backup.
+    pub number: u64,
+    /// The sequence number of the newest commit in it.
+    pub seq: SeqNum,
+    /// Tables restored.
+    pub tables: u64,
+    /// Bytes of these tables and of their files of values.
+    pub bytes: u64,
+    /// Records of the log restored.
+    pub records: u64,
+}
+
+impl fmt::Display for RestoreReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let RestoreReport { number, seq, tables, bytes, records } = self;
+        write!(
+            f,
+            "backup {number}: sequence number {seq}, {tables} tables, {bytes} bytes, {records} records of the log"
+        )
+    }
+}
+
+/// Restores backup `number` of `dir`, or the newest backup, into `target` as an engine's directory.
+///
+/// `target` must be missing or empty, or hold only the remains of an interrupted restore. `dir` does not change, and `target` shares no
+/// files with it.
+///
+/// # Errors
+/// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `target`
+/// is not empty; [`Corruption`](crate::ErrorKind::Corruption) naming the file of the backup and the offset; an I/O error. After an error
+/// the files in `target` are removed as far as possible. An engine refuses to open the rest.
+///
+/// # Durability
+/// The directory survives a power loss once this function returns. After an earlier power loss the directory opens complete or is refused.
+pub fn restore(dir: impl AsRef<Path>, number: Option<u64>, target: impl AsRef<Path>) -> Result<RestoreReport> {
+    restore_in(&StdEnv, dir, number, target, None)
+}
+
+/// As [`restore`], from directory `dir` of `env` to directory `target` of it, with the `keys` of an encrypted backup. The new log and
+/// MANIFEST use the current key; tables keep theirs.
+///
+/// # Errors
+/// As [`restore`]; [`Key`](crate::ErrorKind::Key) if a key is missing or wrong.
+pub fn restore_in<E: Env>(
+    env: &E,
+    dir: impl AsRef<Path>,
+    number: Option<u64>,
+    target: impl AsRef<Path>,
+    keys: Option<&KeyRing>,
+) -> Result<RestoreReport> {
+    restore_dir(env, dir.as_ref(), number, target.as_ref(), keys)
+}
+
+#[inline(never)]
+fn restore_dir<E: Env>(
+    env: &E,
+    dir: &Path,
+    number: Option<u64>,
+    target: &Path,
+    keys: Option<&KeyRing>,
+) -> Result<RestoreReport> {
+    let (dir, target) = (env.disk().absolute(dir), env.disk().absolute(target));
+    let store = Store::new(env, &dir);
+    let newest = || match store.numbers()?.last() {
+        Some(number) => Ok(*number),
+        None => Err(Error::not_found(format_args!("there are no backups in {}", store.dir().display()))),
+    };
+    let number = number.map_or_else(newest, Ok)?;
+    let manifest = store.open(number, keys)?;
+    EngineDirBuilder::fill(env, &target, keys, |fresh| {
+        let mut report = RestoreReport { number, seq: manifest.seq, ..RestoreReport::default() };
+        for table in &manifest.tables {
+            restore_table(&store, table, fresh, keys)?;
+            report.tables += 1;
+            report.bytes += table.bytes;
+        }
+        for file in &manifest.values {
+            restore_values(&store, file, fresh, keys)?;
+            report.bytes += file.bytes;
+        }
+        if let Some(log) = &manifest.log {
+            restore_log(&store, number, &manifest, fresh, keys)?;
+            report.records = log.records;
+        }
+        fresh.finish(manifest.manifest_no, &manifest.state)?;
+        env.reached("lsm.restore");
+        Ok(report)
+    })
+}
+
+fn restore_table<E: Env>(
+    store: &Store<'_, E>,
+    table: &TableFile,
+    fresh: &EngineDirBuilder<'_, E>,
+    keys: Option<&KeyRing>,
+) -> Result<()> {
+    let (from, to) = (store.table_path(table), table_path(fresh.dir(), table.file_no));
+    let mut crc = Crc64::new();
+    let copied = copy(store.env, &from, &to, table.bytes, &mut |piece| crc.update(piece));
+    if copied.is_ok() && crc.value() == table.crc {
+        return Ok(());
+    }
+    // Find the offset of the damage.
+    verify_table(store, table, None, keys)?;
+    copied?;
+    Err(Error::corruption(&from, 0, "the table was read with another checksum than its backup says"))
+}
+
+fn restore_values<E: Env>(
+    store: &Store<'_, E>,
+    file: &TableFile,
+    fresh: &EngineDirBuilder<'_, E>,
+    keys: Option<&KeyRing>,
+) -> Result<()> {
+    let (from, to) = (store.value_path(file), value_path(fresh.dir(), file.file_no));
+    let mut crc = Crc64::new();
+    copy(store.env, &from, &to, file.bytes, &mut |piece| crc.update(piece))?;
+    if crc.value() == file.crc {
+        return Ok(());
+    }
+    // Find the offset of the damage.
+    verify_values(store, file, keys)?;
+    Err(Error::corruption(&from, 0, "the file of values was read with another checksum than its backup says"))
+}
+
+fn restore_log<E: Env>(
+    store: &Store<'_, E>,
+    number: u64,
+    manifest: &Manifest,
+    fresh: &EngineDirBuilder<'_, E>,
+    keys: Option<&KeyRing>,
+) -> Result<()> {
+    let Some(log) = &manifest.log else { return Ok(()) };
+    let path = store.log_path(number);
+    fresh.write_log(Options::default().wal_segment_bytes, |take| {
+        read_log(store, number, log, keys, &mut |offset, payload| {
+            let record = decode_record(payload).map_err(|what| Error::corruption(&path, offset, what))?;
+            take(Frame {
+                lsn: Lsn(offset),
+                end: Lsn(offset),
+                kind: FrameKind::Data,
+                count: u16::try_from(record.count).unwrap_or(u16::MAX),
+                first_id: record.first.0,
+                tag: 0,
+                ts: 0,
+                payload,
+            })
+        })
+    })
+}

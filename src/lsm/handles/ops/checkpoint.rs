@@ -1,0 +1,144 @@
+//! Checkpoints: a second directory that opens as an engine with the data that was committed, in every keyspace, at one moment.
+//!
+//! Runs on the caller's thread. Writers, flushes and compactions continue.
+//!
+//! 1. Take a `LiveFiles`: tables and the log behind them, up to one sequence number.
+//! 2. Link each table and file of values under its own number; these files never change. If the file system refuses links, copy the file
+//!    and sync the copy.
+//! 3. Copy the log records that are in no table into a new log.
+//! 4. Write the MANIFEST and complete the directory (`EngineDirBuilder`).
+//!
+//! Tables keep their keys. The new log and MANIFEST use the engine's current key.
+
+use super::dir_builder::EngineDirBuilder;
+use super::files::{Shared, link_or_copy};
+use super::live_files::LiveFiles;
+use crate::base::Result;
+use crate::base::key::SeqNum;
+use crate::env::{Disk, Env};
+use crate::lsm::core::state::Core;
+use crate::lsm::handles::db::Engine;
+use crate::lsm::parts::file_names::{table_path, value_path};
+use crate::planted;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+/// The result of [`Engine::checkpoint`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CheckpointReport {
+    /// The sequence number of the newest commit in the checkpoint.
+    pub seq: SeqNum,
+    /// Number of tables in the checkpoint.
+    pub tables: u64,
+    /// Number of files of values in the checkpoint.
+    pub values: u64,
+    /// Bytes of these tables and files.
+    pub bytes: u64,
+    /// Tables and files of values that were copied because the file system refused to link them.
+    pub copied: u64,
+    /// Log records that were copied because no table holds them yet.
+    pub records: u64,
+}
+
+impl fmt::Display for CheckpointReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let CheckpointReport { seq, tables, values, bytes, copied, records } = self;
+        write!(
+            f,
+            "sequence number {seq}, {tables} tables and {values} files of values ({copied} copied), {bytes} bytes, {records} records of the log"
+        )
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// Creates an engine in `dir` that holds all committed data. It may include some commits made during the call: the same prefix of the
+    /// commit order in all keyspaces.
+    ///
+    /// Tables are shared through hard links, so that a checkpoint takes hardly any space and time. Where the file system refuses links,
+    /// tables are copied. Commits that are in no table yet are copied from the log; call [`flush`](Engine::flush) before to keep that part
+    /// small. `dir` must be missing or empty. It may be opened as soon as this method returns.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// let db = aidb::DB::open(dir.path().join("db"), aidb::Options::default())?;
+    /// db.put("key", "then")?;
+    /// db.checkpoint(dir.path().join("then"))?;
+    /// db.put("key", "now")?;
+    /// let then = aidb::DB::open(dir.path().join("then"), aidb::Options::default())?;
+    /// assert_eq!(then.get("key")?.unwrap(), b"then");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `dir` is not empty, [`Locked`](crate::ErrorKind::Locked) if it is in use,
+    /// or an I/O error. After an error the files in `dir` are removed as far as possible, and an engine refuses to open the rest. The
+    /// source engine is unharmed, unless its own log could not be written.
+    ///
+    /// # Durability
+    /// The checkpoint survives a power loss once this method returns. After an earlier power loss the directory opens complete or is
+    /// refused.
+    pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<CheckpointReport> {
+        self.checkpoint_to(dir.as_ref())
+    }
+
+    #[inline(never)]
+    fn checkpoint_to(&self, dir: &Path) -> Result<CheckpointReport> {
+        let core = self.core();
+        core.check_running()?;
+        let dir = core.env.disk().absolute(dir);
+        let made = EngineDirBuilder::fill(&core.env, &dir, core.options.encryption.as_ref(), |fresh| {
+            core.fill_checkpoint(fresh)
+        });
+        // Compacted tables were kept until the links existed.
+        core.purge_obsolete();
+        made
+    }
+}
+
+impl<E: Env> Core<E> {
+    fn fill_checkpoint(&self, fresh: &EngineDirBuilder<'_, E>) -> Result<CheckpointReport> {
+        let live = self.live_files()?;
+        planted!(self.env, "checkpoint_current_first" => {
+            fresh.finish(live.next_file, &live.as_edit())?;
+            return self.link_tables(&live, fresh);
+        });
+        let mut report = self.link_tables(&live, fresh)?;
+        let has_records = live.has_records();
+        planted!(self.env, "checkpoint_without_log" => let has_records = false);
+        if has_records {
+            fresh.write_log(self.options.wal_segment_bytes, |take| {
+                live.records(&mut |frame| {
+                    report.records += 1;
+                    self.check_open()?;
+                    take(frame)
+                })
+            })?;
+        }
+        fresh.finish(live.next_file, &live.as_edit())?;
+        self.env.reached("lsm.checkpoint");
+        Ok(report)
+    }
+
+    fn link_tables(&self, live: &LiveFiles<E>, fresh: &EngineDirBuilder<'_, E>) -> Result<CheckpointReport> {
+        let mut report = CheckpointReport { seq: live.seq, ..CheckpointReport::default() };
+        let mut share = |from: &Path, to: PathBuf, bytes: u64| {
+            self.check_open()?;
+            if link_or_copy(&self.env, from, &to, bytes)? == Shared::Copied {
+                self.env.reached("lsm.checkpoint_copied");
+                report.copied += 1;
+            }
+            report.bytes += bytes;
+            Ok::<(), crate::Error>(())
+        };
+        for info in live.tables().map(|table| (table.path(), table.info())) {
+            share(info.0, table_path(fresh.dir(), info.1.file_no), info.1.file_bytes)?;
+        }
+        for file in live.values() {
+            share(file.path(), value_path(fresh.dir(), file.info().file_no), file.info().file_bytes)?;
+        }
+        report.tables = live.tables().count() as u64;
+        report.values = live.values().count() as u64;
+        Ok(report)
+    }
+}

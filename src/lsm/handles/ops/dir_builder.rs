@@ -1,0 +1,161 @@
+//! [`EngineDirBuilder`]: fills a new engine directory, for checkpoints and restores.
+//!
+//! 1. The directory must be empty or missing. Lock it and write `INCOMPLETE` durably. Every open refuses the directory until the last step,
+//!    whatever a crash leaves in it.
+//! 2. Write the tables and the log, each durably.
+//! 3. Write and sync the MANIFEST and the directory, and point `CURRENT` to it.
+//! 4. Remove `INCOMPLETE` durably.
+//!
+//! - The log of the new directory begins at 0, as in a new engine, wherever the source log began.
+
+use crate::base::{Error, Result};
+use crate::env::{DirEntry, Disk, Env, read_file, write_file_atomic};
+use crate::log::{Append, Frame, Log, LogOptions, Lsn};
+use crate::lsm::data::manifest::Manifest;
+use crate::lsm::data::manifest::format::VersionEdit;
+use crate::lsm::parts::crypt::KeyRing;
+use crate::lsm::parts::file_names::{CURRENT, FileType, INCOMPLETE, WAL_DIR, is_of_engine};
+use crate::planted;
+use std::io;
+use std::path::Path;
+
+/// Text of the file `INCOMPLETE`, for a user who finds it.
+const INCOMPLETE_TEXT: &[u8] = b"This directory was being filled by a checkpoint or restore that did not finish.\n";
+
+/// Name of the temporary file that an interrupted write of `INCOMPLETE` leaves.
+const INCOMPLETE_TEMPORARY: &str = "INCOMPLETE.tmp";
+
+/// Receives the frames of a log.
+pub(super) type TakeFrame<'a> = &'a mut dyn FnMut(Frame<'_>) -> Result<()>;
+
+/// A directory being filled.
+pub(super) struct EngineDirBuilder<'a, E: Env> {
+    env: &'a E,
+    dir: &'a Path,
+    keys: Option<&'a KeyRing>,
+    _lock: <E::Disk as Disk>::DirLock,
+}
+
+impl<'a, E: Env> EngineDirBuilder<'a, E> {
+    /// Calls `fill` to create an engine's directory in `dir`, and removes the new files if it fails. Log and MANIFEST are encrypted with
+    /// the current key of `keys`.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `dir` is not empty, [`Locked`](crate::ErrorKind::Locked) if it is in use;
+    /// errors of `fill`.
+    pub(super) fn fill<T>(
+        env: &'a E,
+        dir: &'a Path,
+        keys: Option<&'a KeyRing>,
+        fill: impl FnOnce(&EngineDirBuilder<'a, E>) -> Result<T>,
+    ) -> Result<T> {
+        let fresh = EngineDirBuilder::prepare(env, dir, keys)?;
+        let filled = fresh.mark_incomplete().and_then(|()| fill(&fresh));
+        if filled.is_err() {
+            fresh.discard();
+        }
+        filled
+    }
+
+    fn prepare(env: &'a E, dir: &'a Path, keys: Option<&'a KeyRing>) -> Result<EngineDirBuilder<'a, E>> {
+        let disk = env.disk();
+        disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
+        let lock = disk.lock_dir(dir).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
+            _ => Error::io("lock", dir, error),
+        })?;
+        let fresh = EngineDirBuilder { env, dir, keys, _lock: lock };
+        let list = || disk.list(dir).map_err(|error| Error::io("list", dir, error));
+        let mut entries = list()?;
+        if fresh.are_remains(&entries) {
+            fresh.discard();
+            entries = list()?;
+        }
+        let is_empty_log = |entry: &DirEntry| {
+            entry.name == WAL_DIR && disk.list(&dir.join(WAL_DIR)).is_ok_and(|listed| listed.is_empty())
+        };
+        let is_nothing =
+            |entry: &DirEntry| entry.name == "LOCK" || entry.name == INCOMPLETE_TEMPORARY || is_empty_log(entry);
+        match entries.iter().find(|entry| !is_nothing(entry) && !entry.belongs_to_volume()) {
+            None => Ok(fresh),
+            Some(entry) => {
+                let (dir, name) = (dir.display(), entry.name.display());
+                Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; name a new directory")))
+            }
+        }
+    }
+
+    /// Returns whether an interrupted checkpoint or restore has left all these `entries`.
+    fn are_remains(&self, entries: &[DirEntry]) -> bool {
+        entries.iter().any(|entry| entry.name == INCOMPLETE)
+            && entries
+                .iter()
+                .all(|entry| is_of_engine(&entry.name) || entry.name == "LOCK" || entry.belongs_to_volume())
+            && read_file(self.env.disk(), &self.dir.join(INCOMPLETE)).is_ok_and(|text| text == INCOMPLETE_TEXT)
+    }
+
+    fn mark_incomplete(&self) -> Result<()> {
+        planted!(self.env, "checkpoint_current_first" => return Ok(()));
+        let path = self.dir.join(INCOMPLETE);
+        write_file_atomic(self.env.disk(), &path, INCOMPLETE_TEXT).map_err(|error| Error::io("write", &path, error))
+    }
+
+    /// Returns the directory.
+    pub(super) fn dir(&self) -> &Path {
+        self.dir
+    }
+
+    /// Writes a log of the frames that `frames` passes on, with segments of `segment_bytes`.
+    pub(super) fn write_log(&self, segment_bytes: u64, frames: impl FnOnce(TakeFrame<'_>) -> Result<()>) -> Result<()> {
+        let options = LogOptions { segment_bytes, keys: self.keys.cloned(), ..LogOptions::default() };
+        let (log, _) = Log::open(self.env.clone(), &self.dir.join(WAL_DIR), options, &mut |_| Ok(()))?;
+        frames(&mut |frame| {
+            let Frame { kind, count, first_id, tag, payload, .. } = frame;
+            log.append(&Append { kind, count, first_id: Some(first_id), tag, parts: &[payload] }).map(|_| ())
+        })?;
+        log.sync_to(log.end())?;
+        // Make the mark durable too, so that recovery never mistakes damage of the last record for a torn one.
+        log.mark()?;
+        log.sync_to(log.end())?;
+        log.close()
+    }
+
+    /// Completes the directory: writes the MANIFEST of number `file_no` with the contents of `edit`, and removes `INCOMPLETE`.
+    pub(super) fn finish(&self, file_no: u64, edit: &VersionEdit) -> Result<()> {
+        assert_eq!(edit.wal_lsn, Some(Lsn(0)), "the log begins here");
+        drop(Manifest::create(self.env, self.dir, file_no, edit, self.keys)?);
+        let (disk, path) = (self.env.disk(), self.dir.join(INCOMPLETE));
+        match disk.remove(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", &path, error)),
+            _ => {}
+        }
+        disk.sync_dir(self.dir).map_err(|error| Error::io("sync directory", self.dir, error))
+    }
+
+    /// Removes the new files, as far as possible. `INCOMPLETE`, which marks the directory as unfinished, goes last.
+    fn discard(&self) {
+        let disk = self.env.disk();
+        // Remove `CURRENT` first: no engine opens without it, and it may have replaced `INCOMPLETE` already.
+        let gone = match disk.remove(&self.dir.join(CURRENT)) {
+            Ok(()) => disk.sync_dir(self.dir).is_ok(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        if !gone {
+            return;
+        }
+        let wal_dir = self.dir.join(WAL_DIR);
+        for entry in disk.list(&wal_dir).unwrap_or_default() {
+            let _ = disk.remove(&wal_dir.join(&entry.name));
+        }
+        let entries = disk.list(self.dir).unwrap_or_default();
+        let ours = |entry: &&DirEntry| !matches!(FileType::parse(&entry.name), FileType::Other | FileType::Incomplete);
+        for entry in entries.iter().filter(ours) {
+            let _ = disk.remove(&self.dir.join(&entry.name));
+        }
+        if disk.sync_dir(self.dir).is_ok() {
+            for name in [INCOMPLETE_TEMPORARY, INCOMPLETE] {
+                let _ = disk.remove(&self.dir.join(name));
+            }
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! [`LiveFiles`]: a readable snapshot of everything committed at one moment: the tables of every keyspace and the log behind them.
+//!
+//! Taken on the caller's thread while writers, flushes and compactions continue. Nothing is flushed, unless the engine has no log.
+//!
+//! - The versions hold the tables, so their files stay. Log segments are held open.
+//! - It is taken under the lock of the MANIFEST. Keyspaces, tables and log position therefore agree, and the log is not truncated
+//!   meanwhile.
+//! - No table holds a commit after [`LiveFiles::seq`], which is read after the versions. The log is read up to that number.
+
+use super::dir_builder::TakeFrame;
+use crate::base::key::SeqNum;
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::log::Lsn;
+use crate::log::tail::LogTail;
+use crate::lsm::core::state::{Core, whole};
+use crate::lsm::data::batch::frame::records_of;
+use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
+use crate::lsm::data::table::Table;
+use crate::lsm::data::values::ValueFile;
+use crate::lsm::parts::file_names::WAL_DIR;
+use crate::lsm::versions::tree::CommitPosition;
+use crate::lsm::versions::version::Version;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// All data committed at one moment.
+pub(super) struct LiveFiles<E: Env> {
+    /// The newest commit in the snapshot.
+    pub(super) seq: SeqNum,
+    /// All files of the engine have lower numbers.
+    pub(super) next_file: u64,
+    /// The log position before which all commits are in tables.
+    position: CommitPosition,
+    next_keyspace: u32,
+    /// The fields `clock` and `wall` of its MANIFEST.
+    clock: (Option<u64>, Option<u64>),
+    trees: Vec<TreeEdit>,
+    versions: Vec<Arc<Version<E>>>,
+    tail: LogTail<E>,
+    wal_dir: PathBuf,
+}
+
+impl<E: Env> Core<E> {
+    /// Takes a snapshot of all committed data.
+    ///
+    /// # Errors
+    /// The engine is closed or poisoned, or the log's buffer could not be written to the operating system.
+    pub(super) fn live_files(&self) -> Result<LiveFiles<E>> {
+        if !self.options.wal {
+            self.flush_and_wait(None)?;
+        }
+        let manifest = self.manifest.lock();
+        self.check_running()?;
+        let (seq, lsn) = manifest.position();
+        let position = CommitPosition { lsn, seq };
+        let (trees, versions, next_keyspace) = {
+            let state = self.state.lock();
+            let versions: Vec<_> = state.trees.values().map(|of| Arc::clone(&of.version)).collect();
+            (whole(&state.trees), versions, state.next_keyspace)
+        };
+        let seq = if self.options.wal { self.visible() } else { position.seq };
+        self.check_log_result(self.log.write_out())?;
+        let tail = self.log.tail(lsn)?;
+        let newest = versions.iter().flat_map(|version| version.tables()).map(|(_, table)| table.info().seq_max).max();
+        assert!(newest.is_none_or(|newest| newest <= seq), "tables hold {newest:?}, committed is {seq}");
+        assert!(position.seq <= seq, "the MANIFEST says {}, committed is {seq}", position.seq);
+        let next_file = self.next_file.load(Ordering::Relaxed);
+        let wal_dir = self.dir.join(WAL_DIR);
+        let clock = self.clock.to_record(&self.env);
+        Ok(LiveFiles { seq, next_file, position, next_keyspace, clock, trees, versions, tail, wal_dir })
+    }
+
+    /// As [`live_files`](Self::live_files) after a flush, without the commits that have followed it.
+    #[cfg(feature = "command")]
+    pub(super) fn flushed_files(&self) -> Result<LiveFiles<E>> {
+        if self.options.wal {
+            self.flush_and_wait(None)?;
+        }
+        self.live_files().map(|live| LiveFiles { seq: live.position.seq, ..live })
+    }
+}
+
+impl<E: Env> LiveFiles<E> {
+    /// Returns the tables.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table<E>>> {
+        self.versions.iter().flat_map(|version| version.tables()).map(|(_, table)| table)
+    }
+
+    /// Returns the files of values that the tables refer to.
+    pub(super) fn values(&self) -> impl Iterator<Item = &Arc<ValueFile<E>>> {
+        self.versions.iter().flat_map(|version| version.values().files())
+    }
+
+    /// Returns the MANIFEST of a directory with all these tables and a log of these records that begins at 0.
+    pub(super) fn as_edit(&self) -> VersionEdit {
+        let mut trees = self.trees.clone();
+        let tables = trees.iter_mut().flat_map(|tree| &mut tree.added);
+        tables.for_each(|(_, info)| info.is_cold = false);
+        VersionEdit {
+            next_file: Some(self.next_file + 1),
+            last_seq: Some(self.position.seq),
+            wal_lsn: Some(Lsn(0)),
+            next_keyspace: Some(self.next_keyspace),
+            clock: self.clock.0,
+            wall: self.clock.1,
+            settled: Some(self.seq),
+            trees,
+        }
+    }
+
+    /// Returns true if the log holds records that are in no table.
+    pub(super) fn has_records(&self) -> bool {
+        self.position.seq < self.seq
+    }
+
+    /// Calls `take` with the log records that are in no table, oldest first, each as a frame.
+    pub(super) fn records(&self, take: TakeFrame<'_>) -> Result<()> {
+        let mut last = self.position.seq;
+        self.tail.replay(&mut |frame| {
+            let corruption = |what: &str| Error::corruption(&self.wal_dir, frame.lsn.0, what);
+            for record in records_of(frame) {
+                let (frame, record) = record.map_err(corruption)?;
+                if frame.lsn < self.position.lsn || last >= self.seq {
+                    continue;
+                }
+                if record.first.0 != last.0 + 1 {
+                    let what = format!("log record {} follows sequence number {last}", record.first);
+                    return Err(corruption(&what));
+                }
+                last.0 += u64::from(record.count);
+                take(frame)?;
+            }
+            Ok(())
+        })?;
+        assert_eq!(last, self.seq, "the log holds what is committed, and a commit is one record");
+        Ok(())
+    }
+}

@@ -1,0 +1,547 @@
+//! [`ReadOnly`]: reads an engine's directory without its lock, while another process writes it or after that process died.
+//!
+//! Opening reads `CURRENT`, the MANIFEST, its tables and the log, in this order. It changes nothing: it takes no lock, writes no MANIFEST,
+//! removes no file, and neither repairs nor continues the log. The scanned state stays the same whatever the writer does, because its
+//! tables are open and its log records are in memory. [`ReadOnly::refresh`] reads the new end of the log into the same memtables, where
+//! earlier readers do not see it. It scans everything again after the MANIFEST has changed.
+//!
+//! **Invariant:** a view is a prefix of the commit order: whole batches, with all keyspaces at one sequence number. It contains every
+//! commit that had reached the operating system when the scan began, that is, commits acknowledged at
+//! [`Durability::Os`](crate::lsm::Durability::Os) or more.
+//!
+//! The writer removes a table or a log segment only after a newer MANIFEST is in force. It removes a MANIFEST only after it has switched
+//! `CURRENT`. The log mentions a keyspace, merge operator or ingest only after the MANIFEST does. So a scan that misses one of them is
+//! repeated, and its error counts as damage only if `CURRENT` and the MANIFEST stayed the same meanwhile.
+
+use crate::base::hash::hash64;
+use crate::base::key::SeqNum;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Disk, Env, Mutex, RwLock, StdEnv, read_file};
+use crate::log::Lsn;
+use crate::log::view::ReadOnlyChain;
+use crate::lsm::core::commit::CommitInfo;
+use crate::lsm::core::integrity::IntegrityReport;
+use crate::lsm::core::recovery::{Found, Known, ManifestContents, Replayed};
+use crate::lsm::core::stats::{KeyStatistics, Statistics, pinned_bytes, sum_levels, sum_values};
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::manifest::{is_unchanged, read_current};
+use crate::lsm::data::table::{Table, TableInfo};
+use crate::lsm::data::ttl::{Clock, ReadPoint};
+use crate::lsm::data::values::ValueFile;
+use crate::lsm::handles::db::Engine;
+use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::cold;
+use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::file_names::{WAL_DIR, manifest_name};
+use crate::lsm::parts::options::Options;
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
+use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::version::{ReplayedTree, SuperSource, SuperVersion};
+use crate::planted;
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::RangeBounds;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Attempts to scan a directory that changes during the scan.
+const ATTEMPTS: u32 = 20;
+/// First pause between two scans; doubled each time.
+const PAUSE_MIN: Duration = Duration::from_micros(100);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// A read-only view of an engine's directory. Cheap to clone. Clones share one state, and a refresh of one refreshes all.
+///
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+/// db.put("key", "old")?;
+/// let view = aidb::DB::open_read_only(dir.path(), aidb::Options::default())?;
+/// db.put("key", "new")?;
+/// assert_eq!(view.get("key")?.unwrap(), b"old");
+/// view.refresh()?;
+/// assert_eq!(view.get("key")?.unwrap(), b"new");
+/// assert_eq!(view.put("key", "mine").unwrap_err().kind(), &aidb::ErrorKind::ReadOnly);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct ReadOnly<E: Env = StdEnv> {
+    inner: Arc<Inner<E>>,
+    /// The keyspace that this view reads.
+    keyspace: u32,
+    /// Hides the commits after this one.
+    until: Option<SeqNum>,
+}
+
+struct Inner<E: Env> {
+    env: E,
+    dir: PathBuf,
+    options: Options,
+    cache: BlockCache,
+    counters: Counters,
+    seen: RwLock<E, Arc<Seen<E>>>,
+    /// Allows one scan at a time, so that an older result never replaces a newer one. Has the end of the last one, if that can be continued.
+    looking: Mutex<E, Option<ScanEnd<E>>>,
+}
+
+/// The state of a scan at the end of the log.
+struct ScanEnd<E: Env> {
+    /// The number of the MANIFEST, and the end of its edits.
+    manifest: (u64, u64),
+    replayed: Replayed,
+    chain: ReadOnlyChain<E>,
+    end: Lsn,
+}
+
+/// The result of a scan, and its end if it can be continued.
+type Scan<E> = (Seen<E>, Option<ScanEnd<E>>);
+
+/// The result of one scan.
+struct Seen<E: Env> {
+    trees: Arc<BTreeMap<u32, Arc<Tree<E>>>>,
+    /// The numbers of all keyspaces but the default one.
+    names: Arc<BTreeMap<String, u32>>,
+    at: ReadPoint,
+    clock: Arc<Clock>,
+    /// The encryption key id of each log segment.
+    log_keys: Vec<u32>,
+}
+
+impl<E: Env> Seen<E> {
+    /// Returns the memtables and tables of every keyspace.
+    fn all(&self) -> impl Iterator<Item = Arc<SuperVersion<E>>> {
+        self.trees.values().map(|tree| tree.current())
+    }
+
+    /// Returns the open tables by number.
+    fn tables(&self) -> BTreeMap<u64, Arc<Table<E>>> {
+        let mut tables = BTreeMap::new();
+        for current in self.all() {
+            tables.extend(current.version.tables().map(|(_, table)| (table.info().file_no, Arc::clone(table))));
+        }
+        tables
+    }
+
+    /// Returns the open files of values by number.
+    fn values(&self) -> BTreeMap<u64, Arc<ValueFile<E>>> {
+        let mut files = BTreeMap::new();
+        for current in self.all() {
+            files.extend(current.version.values().files().map(|file| (file.info().file_no, Arc::clone(file))));
+        }
+        files
+    }
+}
+
+impl<E: Env> Clone for ReadOnly<E> {
+    fn clone(&self) -> ReadOnly<E> {
+        ReadOnly { inner: Arc::clone(&self.inner), ..*self }
+    }
+}
+
+impl<E: Env> std::fmt::Debug for ReadOnly<E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReadOnly").field("path", &self.path()).field("keyspace", &self.keyspace).finish_non_exhaustive()
+    }
+}
+
+impl Engine<StdEnv> {
+    /// Opens the engine in directory `path` for reading, while another process may write it; see [`ReadOnly`].
+    ///
+    /// Only the options for reading apply: the block cache, the memtable size for records read from the log, the keys, and the merge
+    /// operator. The operator serves every keyspace whose merges were written for it.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if there is no engine or an option is out of range,
+    /// [`Corruption`](ErrorKind::Corruption) naming the file, [`Key`](ErrorKind::Key) if the engine is encrypted and a key is missing or
+    /// wrong, [`WouldBlock`](ErrorKind::WouldBlock) if the writer replaced its files faster than they could be opened, or an I/O error.
+    pub fn open_read_only(path: impl AsRef<Path>, options: Options) -> Result<ReadOnly> {
+        Engine::open_read_only_in(StdEnv, path, options)
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// As [`open_read_only`](Engine::open_read_only), in directory `path` of `env`.
+    ///
+    /// # Errors
+    /// As [`open_read_only`](Engine::open_read_only).
+    pub fn open_read_only_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<ReadOnly<E>> {
+        Self::open_dir_read_only(env, path.as_ref(), options)
+    }
+
+    #[inline(never)]
+    fn open_dir_read_only(env: E, path: &Path, options: Options) -> Result<ReadOnly<E>> {
+        options.validate()?;
+        let options = Options { create_if_missing: false, error_if_exists: false, ..options };
+        let cache = BlockCache::new(options.block_cache_bytes as u64);
+        let dir = env.disk().absolute(path);
+        let look = ScanContext { env: &env, dir: &dir, options: &options, cache: &cache, known: None };
+        let (seen, end) = look.settled()?;
+        let inner = Inner {
+            dir,
+            options,
+            cache,
+            counters: Counters::default(),
+            seen: RwLock::<E, _>::new(Arc::new(seen)),
+            looking: Mutex::<E, _>::new(end),
+            env,
+        };
+        inner.env.reached("lsm.read_only");
+        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None })
+    }
+}
+
+impl<E: Env> ReadOnly<E> {
+    /// Scans the directory again and returns the newest visible sequence number.
+    ///
+    /// Existing iterators and values do not change. After a power loss of the writer's machine the sequence number may be lower than
+    /// before, because unsynced commits are lost.
+    ///
+    /// # Errors
+    /// As [`Engine::open_read_only`]. The view then keeps its previous state.
+    #[inline(never)]
+    pub fn refresh(&self) -> Result<SeqNum> {
+        let Inner { env, dir, options, cache, .. } = &*self.inner;
+        let mut last_end = self.inner.looking.lock();
+        let known = self.seen();
+        let look = ScanContext { env, dir, options, cache, known: Some(&known) };
+        let (seen, end) =
+            last_end.take().and_then(|end| look.continued(&known, end)).map_or_else(|| look.settled(), Ok)?;
+        *last_end = end;
+        let seq = seen.at.seq;
+        let before = std::mem::replace(&mut *self.inner.seen.write(), Arc::new(seen));
+        drop(before);
+        Ok(seq)
+    }
+
+    /// Returns the view of a snapshot that was alive while all of these files were written.
+    #[cfg(feature = "command")]
+    pub(crate) fn as_of(&self, seq: SeqNum) -> ReadOnly<E> {
+        ReadOnly { until: Some(seq), ..self.clone() }
+    }
+
+    /// Returns when the value of `key` expires, in microseconds since 1970.
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
+        let (current, view) = self.current()?;
+        current.get(key, view.seq, &self.inner.counters)?.map_or(Ok(None), |found| current.expiry(key, found, &view))
+    }
+
+    fn seen(&self) -> Arc<Seen<E>> {
+        Arc::clone(&self.inner.seen.read())
+    }
+
+    /// Returns the memtables and tables of the keyspace, with the read point.
+    fn current(&self) -> Result<(Arc<SuperVersion<E>>, ReadView)> {
+        let seen = self.seen();
+        let at = ReadPoint { seq: self.until.unwrap_or(seen.at.seq), ..seen.at };
+        match seen.trees.get(&self.keyspace) {
+            Some(tree) => Ok((tree.current(), ReadView::at(at, tree.merger()))),
+            None => Err(Error::invalid_argument(format_args!("keyspace {} was dropped", self.keyspace))),
+        }
+    }
+
+    /// Returns a view of the keyspace `name` at the same moment. The two are refreshed together.
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if the keyspace did not exist at the last scan.
+    pub fn keyspace(&self, name: &str) -> Result<ReadOnly<E>> {
+        match self.seen().names.get(name) {
+            Some(id) => Ok(ReadOnly { keyspace: *id, ..self.clone() }),
+            None => {
+                let dir = self.path().display();
+                Err(Error::not_found(format_args!("there is no keyspace {name:?} in {dir}")))
+            }
+        }
+    }
+
+    /// Returns the names of all keyspaces but the default one, in the order of their creation.
+    pub fn keyspaces(&self) -> Vec<String> {
+        let seen = self.seen();
+        let named = seen.trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
+        named.map(|tree| tree.name.clone()).collect()
+    }
+
+    /// Returns the value of `key`.
+    ///
+    /// # Errors
+    /// Damage or an I/O error of a table that may hold the key; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace
+    /// was dropped before the last refresh.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        let (current, view) = self.current()?;
+        let key = key.as_ref();
+        match current.get(key, view.seq, &self.inner.counters)? {
+            None => Ok(None),
+            Some(found) => current.resolve(key, found, &view),
+        }
+    }
+
+    /// Returns the value of each of `keys`, in their order, all as of one moment; see [`Engine::multi_get`].
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), of any of the keys.
+    pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
+        let (current, view) = self.current()?;
+        current.get_many(&Vec::from_iter(keys), view.seq, &self.inner.counters, || view)
+    }
+
+    /// Returns true if `key` has a value.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        let (current, view) = self.current()?;
+        let key = key.as_ref();
+        match current.get(key, view.seq, &self.inner.counters)? {
+            None => Ok(false),
+            Some(found) => current.holds(key, found, &view),
+        }
+    }
+
+    #[inline(never)]
+    fn walk(&self, bounds: Bounds) -> DbIterator {
+        match self.current() {
+            Ok((current, view)) => DbIterator::new(Box::new(SuperSource(current)), view, bounds),
+            Err(error) => DbIterator::failed(error, bounds),
+        }
+    }
+
+    /// Iterates over all keys in order, from either end. An error comes as the last item.
+    pub fn iter(&self) -> DbIterator {
+        self.range::<[u8; 0]>(..)
+    }
+
+    /// Iterates over the keys in `range`.
+    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
+        self.walk(Bounds::from_range(&range))
+    }
+
+    /// Iterates over the keys from `low` up to but not including `high`.
+    pub fn scan(&self, low: impl AsRef<[u8]>, high: impl AsRef<[u8]>) -> DbIterator {
+        self.range(low.as_ref()..high.as_ref())
+    }
+
+    /// Iterates over the keys that begin with `prefix`.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
+        self.walk(Bounds::from_prefix(prefix.as_ref()))
+    }
+
+    /// Returns the newest visible sequence number.
+    pub fn visible_seq(&self) -> SeqNum {
+        self.seen().at.seq
+    }
+
+    /// Returns the directory.
+    pub fn path(&self) -> &Path {
+        &self.inner.dir
+    }
+
+    /// Returns the keyspace's tables, each with its level. Level 0 is sorted newest first, other levels by key.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped before the last refresh.
+    pub fn tables(&self) -> Result<Vec<(usize, TableInfo)>> {
+        Ok(self.current()?.0.version.infos())
+    }
+
+    /// Reads and checks every block of every table in all keyspaces. The log was checked when it was read.
+    #[inline(never)]
+    pub fn verify(&self) -> IntegrityReport {
+        let mut report = IntegrityReport::default();
+        for current in self.seen().all() {
+            current.version.verify(&mut report, &|| Ok(())).expect("nothing stops it");
+        }
+        report
+    }
+
+    /// Returns sizes of all keyspaces and counters of this view's reads. The writer's counters are not known here.
+    #[inline(never)]
+    pub fn statistics(&self) -> Statistics {
+        let (seen, cache, counters) = (self.seen(), &self.inner.cache, &self.inner.counters);
+        let trees: Vec<_> = seen.all().collect();
+        let (value_files, value_bytes, value_garbage_bytes) = sum_values(&trees);
+        let full = || trees.iter().flat_map(|current| &current.immutables);
+        let table_keys = trees.iter().flat_map(|current| current.version.key_ids());
+        Statistics {
+            keys: KeyStatistics::count(table_keys, seen.log_keys.iter().copied()),
+            levels: sum_levels(trees.iter().map(|current| current.version.level_statistics())),
+            keyspaces: trees.len() as u64 - 1,
+            visible_seq: seen.at.seq,
+            memtable_bytes: trees.iter().map(|current| current.memtable.bytes() as u64).sum(),
+            immutable_memtables: full().count() as u64,
+            immutable_memtable_bytes: full().map(|full| full.memtable.bytes() as u64).sum(),
+            cache_hits: cache.hits(),
+            cache_misses: cache.misses(),
+            cache_bytes: cache.bytes(),
+            cache_capacity_bytes: cache.capacity_bytes(),
+            pinned_bytes: pinned_bytes(&trees),
+            table_reads: cache.reads(),
+            table_read_bytes: cache.read_bytes(),
+            value_files,
+            value_bytes,
+            value_garbage_bytes,
+            filter_hits: counters.filter_hits(),
+            filter_misses: counters.filter_misses.get(),
+            ..Statistics::default()
+        }
+        .summed()
+    }
+}
+
+/// Writes, which always fail with [`ReadOnly`](ErrorKind::ReadOnly). Programs of the first release call them.
+#[doc(hidden)]
+impl<E: Env> ReadOnly<E> {
+    pub fn write(&self, _batch: WriteBatch) -> Result<CommitInfo> {
+        Err(Error::read_only())
+    }
+
+    pub fn put(&self, _key: impl AsRef<[u8]>, _value: impl AsRef<[u8]>) -> Result<()> {
+        Err(Error::read_only())
+    }
+
+    pub fn delete(&self, _key: impl AsRef<[u8]>) -> Result<()> {
+        Err(Error::read_only())
+    }
+}
+
+/// The inputs of a scan.
+struct ScanContext<'a, E: Env> {
+    env: &'a E,
+    dir: &'a Path,
+    options: &'a Options,
+    cache: &'a BlockCache,
+    /// Tables that a previous scan opened.
+    known: Option<&'a Seen<E>>,
+}
+
+impl<E: Env> ScanContext<'_, E> {
+    /// Continues the scan that has found `known`, if only the log has grown. Returns `None` if a whole scan has to decide.
+    fn continued(&self, known: &Seen<E>, last: ScanEnd<E>) -> Option<Scan<E>> {
+        let (ScanEnd { manifest, mut replayed, chain, end }, wal_dir) = (last, self.dir.join(WAL_DIR));
+        if !is_unchanged(self.env, self.dir, manifest) {
+            return None;
+        }
+        let beside_entries = |replayed: &Replayed| (replayed.ingested, replayed.switches, replayed.clock);
+        let before = beside_entries(&replayed);
+        let end = chain.replay_after(end, &mut |frame| replayed.apply(self.env, frame, self.options, &wal_dir)).ok()?;
+        let at = ReadPoint { seq: replayed.seen(), time: known.clock.now(self.env) };
+        let (trees, names, clock) = (Arc::clone(&known.trees), Arc::clone(&known.names), Arc::clone(&known.clock));
+        let seen = Seen { trees, names, at, clock, log_keys: chain.key_ids() };
+        (beside_entries(&replayed) == before).then(|| (seen, Some(ScanEnd { manifest, replayed, chain, end })))
+    }
+
+    /// Scans until the directory did not change during a scan.
+    fn settled(&self) -> Result<Scan<E>> {
+        let mut pause = PAUSE_MIN;
+        // The MANIFEST in force before the scan. It is read only after a scan whose failure a change would explain.
+        let mut before = None;
+        let (mut last, mut has_changed) = (None, false);
+        for _ in 0..ATTEMPTS {
+            let looked = self.once();
+            if let Ok((seen, false)) = looked {
+                return Ok(seen);
+            }
+            let after = self.in_force();
+            let is_same = before.as_ref() == Some(&after);
+            planted!(self.env, "read_only_looks_once" => let is_same = true);
+            has_changed |= before.is_some() && !is_same;
+            before = Some(after);
+            let error = match looked {
+                Ok((seen, _)) if is_same => return Ok(seen),
+                // The log contains an ingest that may be missing from the MANIFEST read before it.
+                Ok(_) => Error::invalid_argument("tables were ingested"),
+                // A log that is being opened for writing may lack a segment for a moment.
+                Err(error) if is_same && *error.kind() != ErrorKind::NotFound && !lacks_file(&error) => {
+                    return Err(error);
+                }
+                Err(error) => error,
+            };
+            self.env.reached("lsm.read_only_retry");
+            last = Some(error);
+            self.env.sleep(pause);
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+        if let Some(error) = last.take_if(|error| !has_changed && lacks_file(error)) {
+            return Err(error);
+        }
+        let (dir, last) = (self.dir.display(), last.map_or_else(String::new, |error| error.to_string()));
+        let what = format!("{dir} changed under each of {ATTEMPTS} looks, try again; the last one met: {last}");
+        Err(Error::wrap(ErrorKind::WouldBlock, io::Error::other(what)))
+    }
+
+    /// Returns the number of the MANIFEST in force and a hash of it. Edits fill space that was allocated before, so the length may not
+    /// change.
+    fn in_force(&self) -> Option<(u64, u64)> {
+        let number = read_current(self.env, self.dir).ok()?;
+        let bytes = read_file(self.env.disk(), &self.dir.join(manifest_name(number))).ok()?;
+        Some((number, hash64(&bytes, 0)))
+    }
+
+    /// Scans once. Also returns whether the log contains an ingest.
+    fn once(&self) -> Result<(Scan<E>, bool)> {
+        let mut found = Found::list(self.env, self.dir)?;
+        let mut durable = found.read_manifest(self.env, self.options)?;
+        if let Some(cold) = cold::find(self.env, self.dir, self.options.cold.as_ref(), durable.cold_tables())? {
+            found.list_cold(self.env, cold)?;
+        }
+        let (tables, files) = self.known.map(|known| (known.tables(), known.values())).unwrap_or_default();
+        let (table, values) = (|number| tables.get(&number).cloned(), |number| files.get(&number).cloned());
+        let known = Known { table: &table, values: &values };
+        let mut versions = BTreeMap::new();
+        for (keyspace, tree) in &durable.trees {
+            let version = found.open_tree(self.env, self.options, self.cache, tree, &known)?;
+            versions.insert(*keyspace, version);
+        }
+        planted!(self.env, "read_only_removes_orphans" => {
+            let live = durable.trees.values().flat_map(ReplayedTree::files).collect();
+            found.remove_orphans(self.env, &live, read_current(self.env, self.dir)?);
+        });
+        let mut replayed = Replayed::new(self.env, &durable);
+        let log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
+        let trees = replayed.join(self.env, std::mem::take(&mut durable.trees), versions, self.options);
+        let trees: BTreeMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
+        let named = trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
+        let names = Arc::new(named.map(|tree| (tree.name.clone(), tree.id)).collect());
+        // Time never goes backward between two scans.
+        let before = self.known.map(|known| &known.clock).filter(|clock| clock.is_used());
+        let clock = before.map_or_else(|| Arc::new(Clock::new(self.env, replayed.clock)), Arc::clone);
+        let at = ReadPoint { seq: replayed.seen(), time: clock.now(self.env) };
+        let log_keys = log.as_ref().map(|(chain, _)| chain.key_ids()).unwrap_or_default();
+        let (seen, has_ingest) =
+            (Seen { trees: Arc::new(trees), names, at, clock, log_keys }, replayed.ingested.is_some());
+        let end = log.zip(durable.file).filter(|_| !replayed.is_unsettled());
+        Ok(((seen, end.map(|((chain, end), manifest)| ScanEnd { manifest, replayed, chain, end })), has_ingest))
+    }
+}
+
+/// Replays the log of `dir` read-only, and returns it with its end; `None` if there is no log yet.
+pub(super) fn replay<E: Env>(
+    env: &E,
+    dir: &Path,
+    options: &Options,
+    durable: &ManifestContents,
+    replayed: &mut Replayed,
+) -> Result<Option<(ReadOnlyChain<E>, Lsn)>> {
+    planted!(env, "read_only_without_log" => return Ok(None));
+    let wal_dir = dir.join(WAL_DIR);
+    let listed = env.disk().list(&wal_dir);
+    // A checkpoint that was never opened for writing has no log.
+    if durable.position.lsn == Lsn(0) && listed.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        return Ok(None);
+    }
+    let chain = ReadOnlyChain::open(env.clone(), &wal_dir, options.encryption.clone())?;
+    let end = chain.replay(durable.position.lsn, &mut |frame| replayed.apply(env, frame, options, &wal_dir))?;
+    if end < durable.position.lsn {
+        let what = format_args!("the log ends at {end}, the manifest needs it from {}", durable.position.lsn);
+        return Err(Error::corruption(&wal_dir, end.0, what));
+    }
+    replayed.check_complete(&wal_dir, end)?;
+    Ok(Some((chain, end)))
+}
+
+/// Returns true if the error is a missing file.
+fn lacks_file(error: &Error) -> bool {
+    let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
+    source.is_some_and(|source| source.kind() == io::ErrorKind::NotFound)
+}

@@ -1,0 +1,70 @@
+//! [`Dirs`]: the engine's directory and its cold directory, both locked, and the set of tables in the cold one.
+
+use crate::base::{Error, Result};
+use crate::env::{DirEntry, Disk, Env};
+use crate::lsm::core::recovery::lock;
+use crate::lsm::parts::cold::{self, ColdStorage};
+use crate::lsm::parts::file_names::{FileType, table_path};
+use crate::lsm::parts::options::Options;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Where the files of an engine lie.
+pub(super) struct Dirs<'a, E: Env> {
+    pub(super) main: &'a Path,
+    cold: Option<ColdStorage>,
+    cold_tables: BTreeSet<u64>,
+    _locks: Vec<<E::Disk as Disk>::DirLock>,
+}
+
+impl<'a, E: Env> Dirs<'a, E> {
+    /// Locks `main` and its cold directory: the one in the options, or else the last one known.
+    pub(super) fn lock(env: &E, main: &'a Path, options: &Options) -> Result<Dirs<'a, E>> {
+        let mut locks = vec![lock(env, main, options)?];
+        let cold = cold::known(env, main, options.cold.as_ref())?;
+        let mut cold_tables = BTreeSet::new();
+        if let Some(ColdStorage { dir, .. }) = &cold {
+            let entries = env.disk().list(dir).map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => Error::invalid_argument(format_args!(
+                    "the cold directory {} of {main} is not there: mount its disk, or give the path where it is now. If it is lost, remove \
+                     {main}/COLD and run the repair again: it saves the rest",
+                    dir.display(),
+                    main = main.display()
+                )),
+                _ => Error::io("list", dir, error),
+            })?;
+            cold_tables.extend(entries.iter().filter_map(|entry| FileType::parse(&entry.name).table()));
+            locks.push(lock(env, dir, &Options { create_if_missing: false, ..options.clone() })?);
+        }
+        Ok(Dirs { main, cold, cold_tables, _locks: locks })
+    }
+
+    /// Returns both directories.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Path> {
+        [self.main].into_iter().chain(self.cold.iter().map(|cold| &*cold.dir))
+    }
+
+    /// Lists both directories.
+    pub(super) fn list(&self, env: &E) -> Result<Vec<DirEntry>> {
+        let list = |dir| env.disk().list(dir).map_err(|error| Error::io("list", dir, error));
+        Ok(self.all().map(list).collect::<Result<Vec<_>>>()?.concat())
+    }
+
+    pub(super) fn is_cold(&self, number: u64) -> bool {
+        self.cold_tables.contains(&number)
+    }
+
+    /// Returns the path of a table, in whichever directory it lies.
+    pub(super) fn table(&self, number: u64) -> PathBuf {
+        let cold = self.cold.as_ref().filter(|_| self.is_cold(number));
+        table_path(cold.map_or(self.main, |cold| &cold.dir), number)
+    }
+
+    /// Chooses the directory of the new table `number`: that of the other tables in its level.
+    pub(super) fn place(&mut self, number: u64, level: usize, levels: usize) {
+        if self.cold.as_ref().is_some_and(|cold| cold.has_level(level, levels)) {
+            self.cold_tables.insert(number);
+        }
+    }
+}

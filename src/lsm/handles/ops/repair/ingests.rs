@@ -1,0 +1,89 @@
+//! [`Ingests`]: whether an ingest installed a table that no MANIFEST names and whose entries have no sequence number.
+//!
+//! An ingest first writes its tables, then durably appends a log record that takes sequence numbers, and then names the tables in the
+//! MANIFEST. If no such record follows the moment at which the table was begun, the ingest never installed it. This conclusion is valid
+//! only if the log is complete since that moment.
+
+use super::report::RepairReport;
+use crate::base::key::SeqNum;
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env};
+use crate::log::salvage::salvage;
+use crate::lsm::data::batch::format::NOWHERE;
+use crate::lsm::data::batch::frame::records_of;
+use crate::lsm::parts::crypt::KeyRing;
+use crate::lsm::parts::file_names::WAL_DIR;
+use std::io;
+use std::path::Path;
+
+/// The ingest records of the log. Read on first use.
+pub(super) struct Ingests {
+    /// The keys of an encrypted log.
+    keys: Option<KeyRing>,
+    told: Option<Told>,
+}
+
+#[derive(Clone, Copy)]
+struct Told {
+    /// The first sequence number from which the log is complete; `None` if the log has gaps or is empty.
+    whole_from: Option<SeqNum>,
+    /// The last sequence number that an ingest has taken.
+    last: SeqNum,
+}
+
+impl Ingests {
+    pub(super) fn new(keys: Option<KeyRing>) -> Ingests {
+        Ingests { keys, told: None }
+    }
+
+    /// Returns false if the ingest of table `number` certainly never installed it. The table was begun when `after` was the last commit.
+    /// The report gets a note in both cases.
+    pub(super) fn counts<E: Env>(
+        &mut self,
+        env: &E,
+        dir: &Path,
+        number: u64,
+        after: SeqNum,
+        report: &mut RepairReport,
+    ) -> Result<bool> {
+        let told = match self.told {
+            Some(told) => told,
+            None => *self.told.insert(Told::by_log(env, &dir.join(WAL_DIR), self.keys.as_ref())?),
+        };
+        let never = told.last <= after && told.whole_from.is_some_and(|first| first.0 <= after.0 + 1);
+        report.notes.push(match never {
+            true => format!("{number:06}.sst is of an ingest that never ended: it is set aside"),
+            false => format!(
+                "{number:06}.sst was ingested, and nothing says whether that had ended: its entries are taken for data"
+            ),
+        });
+        Ok(!never)
+    }
+}
+
+impl Told {
+    fn by_log<E: Env>(env: &E, wal_dir: &Path, keys: Option<&KeyRing>) -> Result<Told> {
+        let (mut first, mut last, mut next, mut is_whole) = (None, SeqNum(0), None, true);
+        match env.disk().list(wal_dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Told { whole_from: None, last }),
+            listed => listed.map_err(|error| Error::io("list", wal_dir, error))?,
+        };
+        let gaps = salvage(env, wal_dir, keys, &mut |frame| {
+            for record in records_of(frame) {
+                let Ok((_, record)) = record else {
+                    is_whole = false;
+                    break;
+                };
+                first.get_or_insert(record.first);
+                is_whole &= next.is_none_or(|next| next == record.first.0);
+                let end = record.first.0 + u64::from(record.count);
+                next = Some(end);
+                if record.operations().any(|operation| operation.is_ok_and(|operation| operation.keyspace == NOWHERE)) {
+                    last = SeqNum(end - 1);
+                }
+            }
+            Ok(())
+        })?;
+        Ok(Told { whole_from: first.filter(|_| is_whole && gaps.is_empty()), last })
+    }
+}

@@ -1,0 +1,482 @@
+//! [`DamageScan`]: finds the damage of a directory and the data to save. Changes nothing.
+
+use super::dirs::Dirs;
+use super::ingests::Ingests;
+use super::report::{Lost, RepairReport};
+use super::state::State;
+use super::values::SavedValues;
+use crate::base::key::SeqNum;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Disk, Env, OpenMode, insist};
+use crate::log::Lsn;
+use crate::log::chain::SegmentChain;
+use crate::log::salvage::salvage;
+use crate::log::verify::verify;
+use crate::log::view::ReadOnlyChain;
+use crate::lsm::core::recovery::{ManifestContents, Replayed};
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::batch::frame::records_of;
+use crate::lsm::data::table::salvage::Salvage;
+use crate::lsm::data::table::{Table, TableInfo};
+use crate::lsm::data::ttl::Reading;
+use crate::lsm::handles::ops::read_only::replay;
+use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::file_names::{FileType, INCOMPLETE, LOST_DIR, WAL_DIR, parse_number};
+use crate::lsm::parts::options::Options;
+use crate::lsm::versions::tree::CommitPosition;
+use crate::lsm::versions::version::{ReplayedTree, Version};
+use crate::planted;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+/// A table to save.
+pub(super) struct Saved {
+    pub(super) number: u64,
+    /// Its level in the MANIFEST. Used only if the MANIFEST is exact.
+    pub(super) level: usize,
+    /// Its entry in the MANIFEST.
+    pub(super) info: Option<TableInfo>,
+    /// The sequence number of its entries, if they are stored without one.
+    pub(super) seq: SeqNum,
+    /// The table can stay unchanged.
+    pub(super) is_good: bool,
+}
+
+/// A keyspace to save.
+#[derive(Default)]
+pub(super) struct SavedTree {
+    pub(super) name: String,
+    pub(super) flushed: SeqNum,
+    pub(super) merge_operator: Option<String>,
+    pub(super) tables: Vec<Saved>,
+    /// Its tables must be merged, because their levels are unknown or break the rules.
+    pub(super) merge: bool,
+}
+
+impl SavedTree {
+    fn of(tree: &ReplayedTree, merge: bool) -> SavedTree {
+        let (name, merge_operator) = (tree.name.clone(), tree.merge_operator.clone());
+        SavedTree { name, merge_operator, merge, ..SavedTree::default() }
+    }
+}
+
+/// The result of scanning a directory.
+pub(super) struct DamageScan {
+    pub(super) trees: BTreeMap<u32, SavedTree>,
+    pub(super) next_keyspace: u32,
+    /// Keyspaces below this number that are not among the trees were dropped, according to the MANIFEST.
+    pub(super) known_below: u32,
+    /// The latest known clock time, by which values expire.
+    pub(super) clock: Option<Reading>,
+    /// The sequence number up to which the MANIFEST records the outcome of ingests.
+    pub(super) settled: Option<SeqNum>,
+    /// All files have lower numbers.
+    pub(super) next_file: u64,
+    pub(super) position: CommitPosition,
+    /// The highest sequence number in tables and MANIFEST.
+    pub(super) last_seq: SeqNum,
+    /// The log is complete and continues where the tables end.
+    pub(super) log_is_good: bool,
+    pub(super) current_is_bad: bool,
+    pub(super) exact: bool,
+    unfinished: bool,
+}
+
+const LACKS_ITS_END: &str = "the MANIFEST lacks its end: tables are there that came after it, and tables, log or an ingest that came \
+                             before them are not as it says";
+
+impl DamageScan {
+    /// Scans `dirs`.
+    pub(super) fn at<E: Env>(
+        env: &E,
+        dirs: &Dirs<'_, E>,
+        options: &Options,
+        report: &mut RepairReport,
+    ) -> Result<DamageScan> {
+        let (dir, entries) = (dirs.main, dirs.list(env)?);
+        let kinds: Vec<FileType> =
+            entries.iter().filter(|entry| !entry.is_dir).map(|entry| FileType::parse(&entry.name)).collect();
+        let has_log = entries.iter().any(|entry| entry.is_dir && entry.name == WAL_DIR);
+        if kinds.contains(&FileType::Incomplete) {
+            let dir = dir.display();
+            return Err(Error::invalid_argument(format_args!(
+                "{dir} was being filled by a checkpoint or restore that did not finish (it holds {INCOMPLETE}): there is nothing to \
+                 repair, do that again"
+            )));
+        }
+        if !has_log && kinds.iter().all(|kind| matches!(kind, FileType::Other | FileType::Cold)) {
+            return Err(Error::invalid_argument(format_args!("{} holds nothing of an engine", dir.display())));
+        }
+        let manifests: Vec<u64> = kinds.iter().filter_map(|kind| kind.manifest()).collect();
+        let mut state = State::read(env, dir, &manifests, options.encryption.as_ref(), report)?;
+        let tables: BTreeSet<u64> = kinds.iter().filter_map(|kind| kind.table()).collect();
+        planted!(env, "repair_counts_unfinished_manifest" => {
+            state.manifest = manifests.iter().copied().max().unwrap_or_default();
+        });
+        if state.exact && lacks_its_end(env, dir, options, &state, &tables) {
+            report.notes.push(LACKS_ITS_END.into());
+            state.exact = false;
+            planted!(env, "repair_trusts_damaged_manifest" => state.exact = true);
+        }
+        let set_aside: Vec<_> =
+            dirs.all().flat_map(|dir| env.disk().list(&dir.join(LOST_DIR)).unwrap_or_default()).collect();
+        let numbered = entries.iter().chain(&set_aside).filter_map(|entry| {
+            let copy = || parse_number(entry.name.to_str()?.strip_prefix("CURRENT-")?);
+            FileType::parse(&entry.name).number().or_else(copy)
+        });
+        let highest = numbered.max().unwrap_or(0);
+        let named = state.durable.as_ref().map_or(0, |durable| durable.next_file);
+        let known_below = state.durable.as_ref().map_or(DEFAULT_KEYSPACE + 1, |durable| durable.next_keyspace);
+        let mut look = DamageScan {
+            trees: BTreeMap::from([(DEFAULT_KEYSPACE, SavedTree::default())]),
+            next_keyspace: known_below,
+            known_below,
+            clock: state.durable.as_ref().and_then(|durable| durable.clock),
+            settled: state.durable.as_ref().and_then(|durable| durable.settled),
+            next_file: named.max(highest + 1),
+            position: state.durable.as_ref().map(|durable| durable.position).unwrap_or_default(),
+            last_seq: state.durable.as_ref().map(|durable| durable.position.seq).unwrap_or_default(),
+            log_is_good: false,
+            current_is_bad: state.current_is_bad,
+            exact: state.exact,
+            unfinished: kinds.contains(&FileType::Repairing),
+        };
+        let values = SavedValues::open(env, dir, options.encryption.as_ref())?;
+        values.describe(report);
+        match (&state.durable, state.exact) {
+            (Some(durable), true) => look.take_named(env, dirs, options, durable, &values, report)?,
+            _ => look.take_all(env, dirs, options, (&state, &tables), &values, report)?,
+        }
+        if let (Some(durable), true) = (state.durable, state.exact) {
+            look.log_is_good = look.check_log(env, dir, options, &durable)?;
+        }
+        if !look.log_is_good {
+            look.describe_log(env, dir, options, report)?;
+        }
+        Ok(look)
+    }
+
+    pub(super) fn needs_repair(&self) -> bool {
+        let bad = |tree: &SavedTree| tree.merge || tree.tables.iter().any(|table| !table.is_good);
+        self.unfinished || self.current_is_bad || !self.exact || !self.log_is_good || self.trees.values().any(bad)
+    }
+
+    /// Adds the tables that an exact MANIFEST names.
+    fn take_named<E: Env>(
+        &mut self,
+        env: &E,
+        dirs: &Dirs<'_, E>,
+        options: &Options,
+        durable: &ManifestContents,
+        values: &SavedValues<E>,
+        report: &mut RepairReport,
+    ) -> Result<()> {
+        for (keyspace, tree) in &durable.trees {
+            let mut saved = SavedTree { flushed: tree.flushed, ..SavedTree::of(tree, false) };
+            let deepest = tree.tables.values().map(|(level, _)| *level + 1).max().unwrap_or(0);
+            let mut levels: Vec<Vec<Arc<Table<E>>>> =
+                (0..deepest.max(options.levels_max)).map(|_| Vec::new()).collect();
+            for (number, (level, info)) in &tree.tables {
+                let path = dirs.table(*number);
+                let good = check_table(env, &path, *number, Some(info), options, report)?;
+                let has_values = info.values.is_empty() || values.check(env, &path, *number, report)?;
+                self.last_seq = self.last_seq.max(info.seq_max);
+                saved.tables.push(Saved {
+                    number: *number,
+                    level: *level,
+                    info: Some(info.clone()),
+                    seq: info.seq_max,
+                    is_good: good.is_some() && has_values,
+                });
+                levels[*level].extend(good);
+            }
+            if let Some((level, a, b)) = Version::sorted(env, levels).overlap(env) {
+                report.notes.push(format!(
+                    "tables {a:06} and {b:06} overlap in level {level}: the keyspace's tables are merged"
+                ));
+                saved.merge = true;
+            }
+            self.last_seq = self.last_seq.max(tree.flushed);
+            self.trees.insert(*keyspace, saved);
+        }
+        Ok(())
+    }
+
+    /// Adds the keyspaces that the readable part of the MANIFEST names, without their tables.
+    fn take_known_trees<E: Env>(
+        &mut self,
+        dirs: &Dirs<'_, E>,
+        state: &State,
+        tables: &BTreeSet<u64>,
+        report: &mut RepairReport,
+    ) {
+        for (keyspace, tree) in state.durable.iter().flat_map(|durable| &durable.trees) {
+            self.trees.insert(*keyspace, SavedTree::of(tree, true));
+            for (number, (_, info)) in tree.tables.iter().filter(|(number, _)| !tables.contains(*number)) {
+                let what = "the readable part of the MANIFEST names this table, and it is not there: it was compacted since, or is lost";
+                report.notes.push(format!("{}: {what}", dirs.table(*number).display()));
+                self.last_seq = self.last_seq.max(info.seq_max);
+            }
+        }
+    }
+
+    /// Adds every table that is not known to be removed.
+    fn take_all<E: Env>(
+        &mut self,
+        env: &E,
+        dirs: &Dirs<'_, E>,
+        options: &Options,
+        (state, tables): (&State, &BTreeSet<u64>),
+        values: &SavedValues<E>,
+        report: &mut RepairReport,
+    ) -> Result<()> {
+        report.notes.extend(told_at_first(state, options));
+        let mut ingests = Ingests::new(options.encryption.clone());
+        let mut nameless = Vec::new();
+        self.take_known_trees(dirs, state, tables, report);
+        for number in tables.iter().filter(|number| !state.removed.contains(number)) {
+            let named = state.durable.iter().flat_map(|durable| &durable.trees);
+            let of = named.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
+            planted!(env, "salvage_takes_named_tables_only" => if of.is_none() { continue });
+            let path = dirs.table(*number);
+            let good = check_table(env, &path, *number, None, options, report)?;
+            let mut salvage = Salvage::open(env, &path, *number, options.encryption.as_ref())?;
+            if salvage.properties().is_none() {
+                salvage.blocks(&mut |_, _| Ok(()))?;
+            }
+            self.last_seq = self.last_seq.max(salvage.footer().map_or(SeqNum(0), |footer| footer.seq_max));
+            let said = salvage.properties().and_then(|properties| properties.keyspace.clone());
+            let keyspace = of.or(said.as_ref().map(|(number, _)| *number)).unwrap_or(DEFAULT_KEYSPACE);
+            if keyspace < self.known_below && !self.trees.contains_key(&keyspace) {
+                report
+                    .notes
+                    .push(format!("{number:06}.sst is of keyspace {keyspace}, which was dropped: it is set aside"));
+                continue;
+            }
+            match salvage.properties() {
+                None => report
+                    .notes
+                    .push(format!("{number:06}.sst does not say its keyspace: its entries go to the default one")),
+                Some(_) if of.is_none() && said.is_none() => nameless.push(format!("{number:06}.sst")),
+                Some(_) => {}
+            }
+            let named = named_seq(state, *number);
+            let ingested = salvage.properties().and_then(|properties| properties.ingested_after);
+            if let Some(after) = ingested.filter(|_| named.is_none())
+                && !ingests.counts(env, dirs.main, *number, after, report)?
+            {
+                continue;
+            }
+            let seq = named.unwrap_or_else(|| ingested.map_or(SeqNum(0), |after| SeqNum(after.0 + 1)));
+            self.last_seq = self.last_seq.max(seq);
+            let info = salvage.info();
+            values.check(env, &path, *number, report)?;
+            let tree = self.tree(keyspace, said.map(|(_, name)| name));
+            tree.tables.push(Saved { number: *number, level: 0, info, seq, is_good: good.is_some() });
+        }
+        if !nameless.is_empty() && (self.trees.len() > 1 || self.known_below > DEFAULT_KEYSPACE + 1) {
+            let nameless = nameless.join(", ");
+            report.notes.push(format!(
+                "{nameless}: no keyspace is named, so the default one has their entries. Early versions named none in tables of any keyspace"
+            ));
+        }
+        self.trees.values_mut().for_each(|tree| tree.merge = true);
+        Ok(())
+    }
+
+    /// Returns a keyspace. If it is unknown, adds it under `name`, unless another keyspace has that name.
+    pub(super) fn tree(&mut self, keyspace: u32, name: Option<String>) -> &mut SavedTree {
+        if !self.trees.contains_key(&keyspace) {
+            let wanted = name.unwrap_or_else(|| format!("keyspace-{keyspace}"));
+            let is_taken = self.trees.values().any(|tree| tree.name == wanted);
+            let name = if is_taken { format!("keyspace-{keyspace}") } else { wanted };
+            self.next_keyspace = self.next_keyspace.max(keyspace + 1);
+            self.trees.insert(keyspace, SavedTree { name, merge: true, ..SavedTree::default() });
+        }
+        self.trees.get_mut(&keyspace).expect("made above")
+    }
+
+    /// Returns true if the log can be opened and continues where `durable` ends.
+    fn check_log<E: Env>(&self, env: &E, dir: &Path, options: &Options, durable: &ManifestContents) -> Result<bool> {
+        let wal_dir = dir.join(WAL_DIR);
+        let is_missing = env.disk().list(&wal_dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let is_clean = || insist(|| verify(env, &wal_dir, false)).is_ok_and(|report| report.is_clean());
+        if !is_missing && !is_clean() {
+            return Ok(false);
+        }
+        let whole = match insist(|| replay(env, dir, options, durable, &mut Replayed::new(env, durable))) {
+            // The log itself may be sound, so this is an error of the caller and no damage.
+            Err(error) if *error.kind() == ErrorKind::Key => return Err(error),
+            replayed => replayed.is_ok(),
+        };
+        Ok(whole && (!is_missing || durable.position.lsn == Lsn(0) && self.last_seq <= durable.position.seq))
+    }
+
+    /// Reports gaps of the log, and the commits that may therefore be missing from all tables.
+    fn describe_log<E: Env>(&self, env: &E, dir: &Path, options: &Options, report: &mut RepairReport) -> Result<()> {
+        let wal_dir = dir.join(WAL_DIR);
+        let listed = env.disk().list(&wal_dir);
+        let has_segments = listed.is_ok_and(|entries| {
+            entries.iter().any(|entry| Path::new(&entry.name).extension().is_some_and(|kind| kind == "log"))
+        });
+        if !has_segments {
+            let what = "has no segments: what no table holds is lost".to_owned();
+            report.lost.push(Lost { file: wal_dir, what, loses_entries: true, ..Lost::default() });
+            return Ok(());
+        }
+        let flushed = self.flushed();
+        let mut last = flushed;
+        let (mut lost, mut seqs) = (Vec::new(), Vec::new());
+        let gaps = salvage(env, &wal_dir, options.encryption.as_ref(), &mut |frame| {
+            for record in records_of(frame) {
+                match record {
+                    Ok((_, record)) => {
+                        if let Some(last) = last.filter(|last| last.0 + 1 < record.first.0) {
+                            seqs.push((SeqNum(last.0 + 1), SeqNum(record.first.0 - 1)));
+                        }
+                        let end = SeqNum(record.first.0 + u64::from(record.count) - 1);
+                        last = Some(last.map_or(end, |last| last.max(end)));
+                        report.log_records += 1;
+                    }
+                    Err(what) => lost.push(Lost {
+                        file: wal_dir.clone(),
+                        offset: frame.lsn.0,
+                        what: what.to_owned(),
+                        loses_entries: true,
+                        ..Lost::default()
+                    }),
+                }
+            }
+            Ok(())
+        })?;
+        // The end of the log is lost if tables hold later commits.
+        if let Some(last) = last.filter(|last| self.exact && *last < self.last_seq) {
+            seqs.push((SeqNum(last.0 + 1), self.last_seq));
+        }
+        report.lost.extend(lost);
+        report.lost_seqs.extend(seqs);
+        report.log_gaps.extend(gaps);
+        Ok(())
+    }
+
+    /// Returns the sequence number up to which all commits are in tables.
+    fn flushed(&self) -> Option<SeqNum> {
+        self.exact.then_some(self.position.seq)
+    }
+}
+
+/// Returns the notes for a directory without an exact MANIFEST.
+fn told_at_first(state: &State, options: &Options) -> Vec<String> {
+    if state.durable.is_some() {
+        let what = "the newest MANIFEST is damaged: all tables that its readable part does not call removed are merged by sequence \
+                    number. What had been deleted and compacted since may be back, and keyspaces dropped since";
+        return vec![what.into()];
+    }
+    let what = "no MANIFEST is readable: all tables are merged by sequence number. What had been deleted and compacted, while the \
+                old tables were still there, may be back, and so may keyspaces that had been dropped";
+    let operators = match &options.merge_operator {
+        Some(given) => format!(
+            "nothing says which operators merges were made for: they are taken to be for {:?}, which the repair was given",
+            given.name()
+        ),
+        None => "nothing says which operators merges were made for, and the repair was given none (RepairOptions::options.merge_operator): \
+                 what was merged is not readable"
+            .into(),
+    };
+    vec![what.into(), operators]
+}
+
+/// Returns true if a MANIFEST looks complete but lost its last edits. Some table must be newer than the MANIFEST and missing from it. In
+/// addition, a table that the MANIFEST names is missing, the log begins after its position, or the log continues behind an ingest that it
+/// lacks.
+fn lacks_its_end<E: Env>(env: &E, dir: &Path, options: &Options, state: &State, tables: &BTreeSet<u64>) -> bool {
+    let Some(durable) = &state.durable else { return false };
+    let named: BTreeSet<u64> = durable.trees.values().flat_map(|tree| tree.tables.keys().copied()).collect();
+    // A table that is older than this MANIFEST and not in it was obsolete. A newer MANIFEST left by an interrupted opening or repair was
+    // never in force and proves nothing.
+    let came_after =
+        |number: &u64| *number > state.manifest && !named.contains(number) && !state.removed.contains(number);
+    if !tables.iter().any(came_after) {
+        return false;
+    }
+    let open = || ReadOnlyChain::open(env.clone(), &dir.join(WAL_DIR), options.encryption.clone());
+    let first = insist(|| open().and_then(|log| log.first()));
+    let lacks_ingest = || {
+        let mut replayed = Replayed::new(env, durable);
+        match replay(env, dir, options, durable, &mut replayed) {
+            Err(error) if !replayed.lacks_ingest => Err(error),
+            _ => Ok(replayed.lacks_ingest),
+        }
+    };
+    !named.is_subset(tables)
+        || first.is_ok_and(|first| first.lsn > durable.position.lsn)
+        || insist(lacks_ingest).is_ok_and(|lacks| lacks)
+}
+
+/// Returns the newest sequence number of table `number`, according to the readable part of the MANIFEST.
+fn named_seq(state: &State, number: u64) -> Option<SeqNum> {
+    let trees = state.durable.iter().flat_map(|durable| durable.trees.values());
+    trees.filter_map(|tree| tree.tables.get(&number)).map(|(_, info)| info.seq_max).next()
+}
+
+/// Returns table `number` if it is intact and matches `info`. Reports any damage.
+fn check_table<E: Env>(
+    env: &E,
+    path: &Path,
+    number: u64,
+    info: Option<&TableInfo>,
+    options: &Options,
+    report: &mut RepairReport,
+) -> Result<Option<Arc<Table<E>>>> {
+    match env.disk().open(path, OpenMode::Read) {
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let what = "the table is missing".to_owned();
+            let keys =
+                info.map(|info| (Some(info.smallest.0.clone()), Some(info.largest.0.clone()))).unwrap_or_default();
+            let bytes = info.map_or(0, |info| info.file_bytes);
+            report.lost.push(Lost {
+                file: path.to_path_buf(),
+                bytes,
+                what,
+                keys,
+                loses_entries: true,
+                ..Lost::default()
+            });
+            return Ok(None);
+        }
+        // The state of the file is unknown here: too many open files, for example, is no damage.
+        Err(error) => return Err(Error::io("open", path, error)),
+    }
+    let keys = options.encryption.as_ref();
+    let check = || {
+        let table = match info {
+            Some(info) => Table::open_named(env, path, info, keys, BlockCache::new(0)),
+            None => Table::open(env, path, number, keys, BlockCache::new(0)),
+        }?;
+        table.verify().map(|_| table)
+    };
+    let error = match insist(check) {
+        Ok(table) if info.is_none_or(|info| table.info() == info) => return Ok(Some(Arc::new(table))),
+        Ok(_) => Error::corruption(path, 0, "the table's properties are not those in its manifest"),
+        Err(error) => error,
+    };
+    let mut salvage = Salvage::open(env, path, number, keys)?;
+    salvage.blocks(&mut |_, _| Ok(()))?;
+    let problems = salvage.problems().iter().map(|problem| Lost {
+        file: path.to_path_buf(),
+        offset: problem.offset,
+        bytes: problem.bytes,
+        what: problem.what.clone(),
+        loses_entries: problem.loses_entries,
+        keys: (problem.after.clone(), problem.before.clone()),
+    });
+    let before = report.lost.len();
+    report.lost.extend(problems);
+    if report.lost.len() == before {
+        report.lost.push(Lost { file: path.to_path_buf(), what: error.to_string(), ..Lost::default() });
+    }
+    Ok(None)
+}

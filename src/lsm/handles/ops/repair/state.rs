@@ -1,0 +1,160 @@
+//! [`State`]: the tables in force, according to the newest MANIFEST that is at least partly readable.
+//!
+//! - The state is exact if that MANIFEST is complete and no other can be newer. It is then the same as after opening.
+//! - Otherwise the state reflects the MANIFEST up to the first damage. Tables that it names may have been removed, and others added. Only
+//!   tables that it removed are known not to be in force.
+
+use super::report::{Lost, RepairReport};
+use crate::base::{ErrorKind, Result};
+use crate::env::{Env, insist, read_file};
+use crate::lsm::core::recovery::ManifestContents;
+use crate::lsm::data::manifest::decode;
+use crate::lsm::data::manifest::format::{Part, VersionEdit, decode_current, parts, salvaged_key_header};
+use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
+use crate::lsm::parts::file_names::{CURRENT, manifest_name};
+use crate::lsm::versions::version::Edits;
+use crate::planted;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// The contents of the MANIFESTs.
+#[derive(Default)]
+pub(super) struct State {
+    /// The state after the newest readable MANIFEST; `None` if no MANIFEST is readable.
+    pub(super) durable: Option<ManifestContents>,
+    pub(super) exact: bool,
+    /// The number of that MANIFEST.
+    pub(super) manifest: u64,
+    /// Tables that were removed, or belong to keyspaces that were dropped.
+    pub(super) removed: BTreeSet<u64>,
+    /// CURRENT must be rewritten.
+    pub(super) current_is_bad: bool,
+}
+
+impl State {
+    /// Reads CURRENT and the MANIFESTs numbered `manifests`.
+    pub(super) fn read<E: Env>(
+        env: &E,
+        dir: &Path,
+        manifests: &[u64],
+        keys: Option<&KeyRing>,
+        report: &mut RepairReport,
+    ) -> Result<State> {
+        let mut state = State::default();
+        let path = dir.join(CURRENT);
+        let bytes = insist(|| read_file(env.disk(), &path)).map_err(|error| error.to_string());
+        let current = bytes.and_then(|bytes| decode_current(&bytes).map_err(str::to_owned));
+        let named = match current {
+            Ok(number) => Some(number),
+            Err(what) => {
+                report.lost.push(Lost { file: path, what, ..Lost::default() });
+                state.current_is_bad = true;
+                None
+            }
+        };
+        if let Some(number) = named
+            && state.take_whole(env, dir, number, keys)?
+        {
+            return Ok(state);
+        }
+        let mut order: Vec<u64> = manifests.to_vec();
+        order.sort_unstable_by_key(|number| (Some(*number) != named, std::cmp::Reverse(*number)));
+        // A MANIFEST that is skipped may have been in force, so the next one may not be the newest.
+        let mut is_newest = named.is_none_or(|named| manifests.contains(&named));
+        if let Some(missing) = named.filter(|_| !is_newest) {
+            let what = "the manifest that CURRENT names is missing".to_owned();
+            report.lost.push(Lost { file: dir.join(manifest_name(missing)), what, ..Lost::default() });
+        }
+        for number in order {
+            if is_newest && state.take_whole(env, dir, number, keys)? {
+                return Ok(state);
+            }
+            if state.take_beginning(env, dir, number, keys, report)? {
+                break;
+            }
+            is_newest = false;
+        }
+        state.current_is_bad = true;
+        state.exact = false;
+        planted!(env, "repair_trusts_damaged_manifest" => state.exact = state.durable.is_some());
+        Ok(state)
+    }
+
+    /// Uses MANIFEST `number` if it is complete.
+    fn take_whole<E: Env>(&mut self, env: &E, dir: &Path, number: u64, keys: Option<&KeyRing>) -> Result<bool> {
+        let path = dir.join(manifest_name(number));
+        let Ok(bytes) = insist(|| read_file(env.disk(), &path)) else { return Ok(false) };
+        let edits = match decode(&bytes, number, keys, &path) {
+            Ok((edits, _)) => edits,
+            // The file itself may be sound, so this is an error of the caller and no damage.
+            Err(error) if *error.kind() == ErrorKind::Key => return Err(error),
+            Err(_) => return Ok(false),
+        };
+        let durable = Edits::replay(&edits).ok().and_then(|edits| ManifestContents::of(edits, number));
+        self.exact = durable.is_some();
+        self.removed = removed(env, &edits);
+        (self.manifest, self.durable) = (number, durable);
+        Ok(self.exact)
+    }
+
+    /// Uses MANIFEST `number` up to the first damage, if anything is readable.
+    fn take_beginning<E: Env>(
+        &mut self,
+        env: &E,
+        dir: &Path,
+        number: u64,
+        keys: Option<&KeyRing>,
+        report: &mut RepairReport,
+    ) -> Result<bool> {
+        let path = dir.join(manifest_name(number));
+        let bytes = match insist(|| read_file(env.disk(), &path)) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                report.lost.push(Lost { file: path, what: error.to_string(), ..Lost::default() });
+                return Ok(false);
+            }
+        };
+        let header = salvaged_key_header(&bytes, number);
+        let key = header.map(|header| FileKey::open(keys, FileKind::Manifest, number, header, &path)).transpose()?;
+        let parts = parts(&bytes, number, key.as_ref());
+        for part in &parts {
+            if let Part { offset, bytes, content: Err(what) } = part {
+                let what = (*what).to_owned();
+                report.lost.push(Lost { file: path.clone(), offset: *offset, bytes: *bytes, what, ..Lost::default() });
+            }
+        }
+        let mut edits: Vec<VersionEdit> =
+            parts.into_iter().filter(|part| part.offset > 0).map_while(|part| part.content.ok()).collect();
+        while !edits.is_empty() {
+            if let Some(durable) = Edits::replay(&edits).ok().and_then(|edits| ManifestContents::of(edits, number)) {
+                self.removed = removed(env, &edits);
+                (self.manifest, self.durable) = (number, Some(durable));
+                return Ok(true);
+            }
+            edits.pop();
+        }
+        Ok(false)
+    }
+}
+
+/// Returns the numbers of tables that the edits removed and did not add again.
+fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> BTreeSet<u64> {
+    let mut removed = BTreeSet::new();
+    let mut of: std::collections::BTreeMap<u32, BTreeSet<u64>> = std::collections::BTreeMap::new();
+    for tree in edits.iter().flat_map(|edit| &edit.trees) {
+        let there = of.entry(tree.keyspace).or_default();
+        for (_, number) in &tree.removed {
+            there.remove(number);
+            removed.insert(*number);
+        }
+        for (_, info) in &tree.added {
+            there.insert(info.file_no);
+            planted!(env, "salvage_forgets_moved_tables" => continue);
+            removed.remove(&info.file_no);
+        }
+        if tree.dropped {
+            removed.append(there);
+        }
+    }
+    removed
+}

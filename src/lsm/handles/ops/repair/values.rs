@@ -1,0 +1,115 @@
+//! [`SavedValues`]: the readable part of files of values, for checked tables and for rewritten ones.
+//!
+//! - A file with a valid header and footer stays. Unreadable values are dropped with their entries, and become garbage.
+//! - If the header or footer is damaged, the readable values go into the new tables, and the file moves to `lost/` with the others.
+
+use super::report::{Lost, RepairReport};
+use crate::base::key::{Tag, ValueKind};
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env, insist};
+use crate::lsm::data::table::TableInfo;
+use crate::lsm::data::table::salvage::Salvage;
+use crate::lsm::data::values::format::Reference;
+use crate::lsm::data::values::{ValueFile, ValueFileInfo, split_stored};
+use crate::lsm::parts::crypt::KeyRing;
+use crate::lsm::parts::file_names::{FileType, value_path};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// The files of values of a directory.
+pub(super) struct SavedValues<E: Env> {
+    dir: PathBuf,
+    keys: Option<KeyRing>,
+    /// Each file, with the error that prevents keeping it.
+    files: BTreeMap<u64, (ValueFile<E>, Option<Error>)>,
+}
+
+impl<E: Env> SavedValues<E> {
+    /// Opens the files of values in `dir`.
+    ///
+    /// # Errors
+    /// The directory cannot be listed, or a file cannot be opened. Damage is not an error.
+    pub(super) fn open(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<SavedValues<E>> {
+        let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
+        let mut files = BTreeMap::new();
+        for entry in entries.iter().filter(|entry| !entry.is_dir) {
+            if let FileType::Values(number) = FileType::parse(&entry.name) {
+                files.insert(number, ValueFile::open_damaged(env, &value_path(dir, number), number, keys)?);
+            }
+        }
+        Ok(SavedValues { dir: dir.to_path_buf(), keys: keys.cloned(), files })
+    }
+
+    /// Reports the files that cannot be kept.
+    pub(super) fn describe(&self, report: &mut RepairReport) {
+        for (file, damage) in self.files.values() {
+            if let Some(error) = damage {
+                let (file, what) = (file.path().to_path_buf(), error.to_string());
+                report.lost.push(Lost { file, what, ..Lost::default() });
+            }
+        }
+    }
+
+    /// Returns the entry in the form that a new table stores.
+    ///
+    /// # Errors
+    /// The value is not readable.
+    pub(super) fn keep<'a>(&self, key: &[u8], tag: Tag, stored: &'a [u8]) -> Result<(Tag, Cow<'a, [u8]>)> {
+        if !tag.kind().is_ref() {
+            return Ok((tag, Cow::Borrowed(stored)));
+        }
+        let corruption = |number: u64, what: &str| Error::corruption(&value_path(&self.dir, number), 0, what);
+        let (expiry, reference) = split_stored(tag, stored).map_err(|damage| corruption(0, damage))?;
+        let Reference { file_no, .. } = reference;
+        let (file, damage) = self.files.get(&file_no).ok_or_else(|| corruption(file_no, "the file is missing"))?;
+        let value = insist(|| file.get(reference, key, false))?;
+        if damage.is_none() {
+            return Ok((tag, Cow::Borrowed(stored)));
+        }
+        let kind = if expiry.is_empty() { ValueKind::Put } else { ValueKind::PutTtl };
+        Ok((Tag::new(tag.seq(), kind), Cow::Owned([expiry, &value].concat())))
+    }
+
+    /// Reads table `number` at `path` as far as possible, and reports unreadable values by their keys. Returns true if the table can stay
+    /// nevertheless.
+    pub(super) fn check(&self, env: &E, path: &Path, number: u64, report: &mut RepairReport) -> Result<bool> {
+        let mut is_good = true;
+        // A missing table was reported before.
+        let Ok(mut salvage) = Salvage::open(env, path, number, self.keys.as_ref()) else { return Ok(false) };
+        let mut key = Vec::new();
+        salvage.blocks(&mut |_, block| {
+            for at in 0..block.len() {
+                let Ok((tag, value)) = block.read(at, &mut key) else { return Ok(()) };
+                let stored = &block.bytes()[value];
+                match self.keep(&key, tag, stored) {
+                    Ok((kept, _)) => is_good &= kept == tag,
+                    Err(error) => {
+                        is_good = false;
+                        report.lost.push(self.lost(&key, tag, stored, &error));
+                    }
+                }
+            }
+            Ok(())
+        })?;
+        Ok(is_good)
+    }
+
+    fn lost(&self, key: &[u8], tag: Tag, stored: &[u8], error: &Error) -> Lost {
+        let reference = split_stored(tag, stored).ok().map(|(_, reference)| reference);
+        Lost {
+            file: value_path(&self.dir, reference.map_or(0, |reference| reference.file_no)),
+            offset: reference.map_or(0, |reference| reference.offset),
+            bytes: reference.map_or(0, |reference| reference.bytes),
+            what: format!("the value of a key: {error}"),
+            loses_entries: true,
+            keys: (Some(key.to_vec()), Some(key.to_vec())),
+        }
+    }
+
+    /// Returns the files that `tables` refer to.
+    pub(super) fn infos<'a>(&self, tables: impl Iterator<Item = &'a TableInfo>) -> Vec<ValueFileInfo> {
+        let used: BTreeSet<u64> = tables.flat_map(|table| &table.values).map(|used| used.file_no).collect();
+        used.iter().filter_map(|number| self.files.get(number)).map(|(file, _)| *file.info()).collect()
+    }
+}

@@ -1,0 +1,417 @@
+//! Writes the saved data and moves the replaced files.
+//!
+//! 1. Write `REPAIRING`, durably.
+//! 2. Write new tables, durably, under numbers that no file has or had.
+//! 3. Write a new MANIFEST, durably, and point CURRENT to it. From here on the directory is the repaired one.
+//! 4. Move all files that the MANIFEST does not name to `lost/`, including a replaced log. Then remove `REPAIRING`.
+
+use super::dirs::Dirs;
+use super::report::RepairReport;
+use super::scan::{DamageScan, Saved, SavedTree};
+use super::values::SavedValues;
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::{Error, Result};
+use crate::env::{DirEntry, Disk, Env, write_file_atomic};
+use crate::log::Lsn;
+use crate::log::salvage::salvage;
+use crate::lsm::core::compaction::picker::table_options;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::batch::format::{NOWHERE, Operation};
+use crate::lsm::data::batch::frame::records_of;
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::manifest::Manifest;
+use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
+use crate::lsm::data::memtable::AnyMemtable;
+use crate::lsm::data::ranges::{Fragments, RangeTombstones};
+use crate::lsm::data::table::salvage::Salvage;
+use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
+use crate::lsm::data::ttl::Reading;
+use crate::lsm::handles::ops::files::link_or_copy;
+use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::file_names::{CURRENT, FileType, LOST_DIR, REPAIRING, WAL_DIR, manifest_name};
+use crate::lsm::parts::options::Options;
+use crate::planted;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Text of the file `REPAIRING`, for a user who finds it.
+const REPAIRING_TEXT: &[u8] = b"A repair of this directory did not finish: run it again.\n";
+
+/// The log's operations of each keyspace, in memtables of the usual size, oldest first.
+type Operations = BTreeMap<u32, Vec<AnyMemtable>>;
+
+/// Entries in order, and their range tombstones.
+type Entries<'a> = (&'a mut dyn InternalIterator, Vec<Arc<RangeTombstones>>);
+
+/// New tables with their levels, as in a version edit.
+type Added = Vec<(usize, TableInfo)>;
+
+/// Writes the data that `look` found.
+pub(super) fn write<E: Env>(
+    env: &E,
+    dirs: Dirs<'_, E>,
+    options: &Options,
+    mut look: DamageScan,
+    report: &mut RepairReport,
+) -> Result<()> {
+    let dir = dirs.main;
+    let mark = dir.join(REPAIRING);
+    write_file_atomic(env.disk(), &mark, REPAIRING_TEXT).map_err(|error| Error::io("write", &mark, error))?;
+    let values = SavedValues::open(env, dir, options.encryption.as_ref())?;
+    let mut work = Work { env, dir, dirs, options, next_file: look.next_file, temporary: Vec::new(), values, report };
+    let mut operations = if look.log_is_good { Operations::new() } else { work.read_log(&mut look)? };
+    let (last_seq, log_is_good) = (look.last_seq, look.log_is_good);
+    // If the MANIFEST is lost, assume that merges were written for the given operator, and that values may expire.
+    let given = options.merge_operator.as_ref().filter(|_| !look.exact).map(|operator| operator.name().to_owned());
+    let clock = look.clock.or((!look.exact || !log_is_good).then_some(Reading::begin(0)));
+    let (clock, wall) = clock.map_or((None, None), Reading::fields);
+    let mut trees = Vec::new();
+    for (keyspace, tree) in &look.trees {
+        let operations = operations.remove(keyspace).unwrap_or_default();
+        let added = work.save_tree(*keyspace, tree, &operations)?;
+        trees.push(TreeEdit {
+            keyspace: *keyspace,
+            created: (*keyspace != DEFAULT_KEYSPACE).then(|| tree.name.clone()),
+            flushed: Some(if log_is_good { tree.flushed } else { last_seq }),
+            merge_operator: tree.merge_operator.clone().or_else(|| given.clone()),
+            values: work.values.infos(added.iter().map(|(_, info)| info)),
+            added,
+            ..TreeEdit::default()
+        });
+    }
+    let tables = trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| info.file_no);
+    let live = tables.chain(trees.iter().flat_map(|tree| &tree.values).map(|info| info.file_no)).collect();
+    let manifest_no = work.allocate();
+    let edit = VersionEdit {
+        next_file: Some(manifest_no + 1),
+        last_seq: Some(if log_is_good { look.position.seq } else { last_seq }),
+        wal_lsn: Some(if log_is_good { look.position.lsn } else { Lsn(0) }),
+        next_keyspace: Some(look.next_keyspace),
+        clock,
+        wall,
+        settled: if log_is_good { look.settled } else { Some(last_seq) },
+        trees,
+    };
+    work.dirs.all().try_for_each(|dir| work.sync_dir(dir))?;
+    work.keep_current(manifest_no)?;
+    planted!(env, "repair_moves_log_first" => if !log_is_good { work.set_log_aside(manifest_no)? });
+    drop(Manifest::create(env, dir, manifest_no, &edit, options.encryption.as_ref())?);
+    work.remove_temporary();
+    work.set_aside(&live, manifest_no)?;
+    if !log_is_good {
+        work.set_log_aside(manifest_no)?;
+    }
+    env.disk().remove(&mark).map_err(|error| Error::io("remove", &mark, error))?;
+    work.sync_dir(dir)
+}
+
+struct Work<'a, E: Env> {
+    env: &'a E,
+    dir: &'a Path,
+    dirs: Dirs<'a, E>,
+    options: &'a Options,
+    next_file: u64,
+    /// Intermediate tables, which are merged into others.
+    temporary: Vec<u64>,
+    values: SavedValues<E>,
+    report: &'a mut RepairReport,
+}
+
+impl<E: Env> Work<'_, E> {
+    fn allocate(&mut self) -> u64 {
+        self.next_file += 1;
+        self.next_file - 1
+    }
+
+    fn sync_dir(&self, dir: &Path) -> Result<()> {
+        self.env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
+    }
+
+    /// Reads the log records that are in no table, around the gaps.
+    fn read_log(&mut self, look: &mut DamageScan) -> Result<Operations> {
+        let mut operations = Operations::new();
+        let wal_dir = self.dir.join(WAL_DIR);
+        if self.env.disk().list(&wal_dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Ok(operations);
+        }
+        let (kind, bytes_max) = (self.options.memtable, self.options.memtable_bytes);
+        let mut last = SeqNum(0);
+        let mut keep = |seq: SeqNum, operation: Operation<'_>| {
+            let keyspace = operation.keyspace;
+            let is_dropped = keyspace < look.known_below && !look.trees.contains_key(&keyspace);
+            if is_dropped || keyspace == NOWHERE {
+                return;
+            }
+            let tree = look.tree(keyspace, None);
+            if !tree.merge && seq <= tree.flushed {
+                return;
+            }
+            let memtables = operations.entry(keyspace).or_default();
+            if memtables.last().is_none_or(|last: &AnyMemtable| last.bytes() >= bytes_max) {
+                memtables.push(AnyMemtable::new(self.env, kind, bytes_max));
+            }
+            let memtable = memtables.last().expect("pushed above");
+            memtable.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
+        };
+        salvage(self.env, &wal_dir, self.options.encryption.as_ref(), &mut |frame| {
+            // Damaged records were reported before.
+            for (_, record) in records_of(frame).map_while(std::result::Result::ok) {
+                if record.first <= last {
+                    continue;
+                }
+                last.0 = record.first.0 - 1;
+                for operation in record.operations().map_while(std::result::Result::ok) {
+                    last.0 += 1;
+                    keep(last, operation);
+                }
+            }
+            Ok(())
+        })?;
+        look.last_seq = look.last_seq.max(last);
+        Ok(operations)
+    }
+
+    /// Returns the new and kept tables with the readable data of a keyspace.
+    fn save_tree(&mut self, keyspace: u32, tree: &SavedTree, operations: &[AnyMemtable]) -> Result<Added> {
+        if tree.merge {
+            return self.merge(keyspace, tree, operations);
+        }
+        let mut added = Added::new();
+        for table in &tree.tables {
+            if table.is_good {
+                self.report.tables_kept += 1;
+                added.extend(table.info.clone().map(|info| (table.level, info)));
+            } else if let Some(info) = self.salvage_table(keyspace, tree, table)? {
+                self.wrote(&info);
+                added.push((table.level, info));
+            }
+        }
+        for memtable in operations {
+            let (mut iter, ranges) = (memtable.iter(), memtable.ranges());
+            let written = self.write_sorted(keyspace, tree, (&mut iter, ranges), 0, u64::MAX)?;
+            added.extend(written);
+        }
+        Ok(added)
+    }
+
+    fn wrote(&mut self, info: &TableInfo) {
+        self.report.tables_written += 1;
+        self.report.entries_written += info.entries;
+    }
+
+    fn builder(&mut self, keyspace: u32, tree: &SavedTree, level: usize) -> Result<TableBuilder<E>> {
+        let number = self.allocate();
+        self.dirs.place(number, level, self.options.levels_max);
+        let path = self.dirs.table(number);
+        let mut builder = TableBuilder::create(self.env, &path, number, table_options(self.options, level))?;
+        builder.set_keyspace(keyspace, &tree.name);
+        Ok(builder)
+    }
+
+    /// Writes the readable entries and range tombstones of a damaged table to a new one. Returns `None` if there are none.
+    fn salvage_table(&mut self, keyspace: u32, tree: &SavedTree, table: &Saved) -> Result<Option<TableInfo>> {
+        let path = self.dirs.table(table.number);
+        let mut salvage = match Salvage::open(self.env, &path, table.number, self.options.encryption.as_ref()) {
+            Ok(salvage) => salvage,
+            // The table is missing, which was reported before.
+            Err(_) if self.is_missing(&path)? => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let (mut builder, mut key) = (None, Vec::new());
+        salvage.blocks(&mut |_, block| {
+            for at in 0..block.len() {
+                let Ok((tag, value)) = block.read(at, &mut key) else { return Ok(()) };
+                // Lost values were reported before.
+                let Ok((tag, value)) = self.values.keep(&key, tag, &block.bytes()[value]) else { continue };
+                let builder = match &mut builder {
+                    Some(builder) => builder,
+                    none => none.insert(self.builder(keyspace, tree, table.level)?),
+                };
+                let tag = if tag.seq() == SeqNum(0) { Tag::new(table.seq, tag.kind()) } else { tag };
+                builder.add(&key, tag, &value)?;
+            }
+            Ok(())
+        })?;
+        if builder.is_none() && !salvage.ranges().is_empty() {
+            builder = Some(self.builder(keyspace, tree, table.level)?);
+        }
+        let finish = |mut builder: TableBuilder<E>| {
+            builder.add_ranges(salvage.ranges().to_vec());
+            self.finish(builder)
+        };
+        builder.map(finish).transpose()
+    }
+
+    /// Finishes a table and records its directory.
+    fn finish(&self, builder: TableBuilder<E>) -> Result<TableInfo> {
+        let info = builder.finish()?;
+        Ok(TableInfo { is_cold: self.dirs.is_cold(info.file_no), ..info })
+    }
+
+    fn is_missing(&self, path: &Path) -> Result<bool> {
+        let listed = self.dirs.list(self.env)?;
+        Ok(!listed.iter().any(|entry| path.file_name() == Some(&entry.name)))
+    }
+
+    /// Merges all data of a keyspace into tables of the last level.
+    fn merge(&mut self, keyspace: u32, tree: &SavedTree, operations: &[AnyMemtable]) -> Result<Added> {
+        let mut children: Vec<Box<dyn InternalIterator>> = operations.iter().map(AnyMemtable::iter).collect();
+        let mut ranges: Vec<_> = operations.iter().flat_map(AnyMemtable::ranges).collect();
+        for table in &tree.tables {
+            let mut number = Some(table.number).filter(|_| table.is_good);
+            if number.is_none() {
+                number = self.salvage_table(keyspace, tree, table)?.map(|info| info.file_no);
+                self.temporary.extend(number);
+            }
+            if let Some(number) = number {
+                let (path, keys) = (self.dirs.table(number), self.options.encryption.as_ref());
+                let opened = Table::open(self.env, &path, number, keys, BlockCache::new(0))?.with_seq(table.seq);
+                let table = Arc::new(opened);
+                ranges.extend(table.ranges().cloned());
+                children.push(Box::new(table.iter(false)));
+            }
+        }
+        let level = self.options.levels_max - 1;
+        let from: Entries<'_> = (&mut MergingIterator::new(children), ranges);
+        self.write_sorted(keyspace, tree, from, level, self.options.table_bytes)
+    }
+
+    /// Writes every entry once, with the newest range tombstones, to tables of about `table_bytes` whose key ranges are disjoint.
+    fn write_sorted(
+        &mut self,
+        keyspace: u32,
+        tree: &SavedTree,
+        (iter, ranges): Entries<'_>,
+        level: usize,
+        table_bytes: u64,
+    ) -> Result<Added> {
+        let mut added = Added::new();
+        let mut builder: Option<TableBuilder<E>> = None;
+        let mut left = Fragments::of_all(ranges.iter().map(|set| &**set));
+        iter.seek_to_first()?;
+        while iter.valid() {
+            let (key, tag, value) = (&iter.key().to_vec()[..], iter.tag(), iter.value().to_vec());
+            iter.next()?;
+            let is_combined = tag.kind().is_merge() && precedes_result(iter, key, tag)?;
+            let last = builder.as_ref().and_then(TableBuilder::last_key);
+            let (same_key, again) =
+                last.map_or((false, false), |(last, of)| (last == key, last == key && is_same(of, tag)));
+            let kept = if again || is_combined { None } else { self.values.keep(key, tag, &value).ok() };
+            if let Some((tag, value)) = kept {
+                let full = builder.take_if(|builder| !same_key && builder.estimated_bytes() >= table_bytes);
+                if let Some(mut full) = full {
+                    full.add_ranges(left.take_before(Some(key)).0);
+                    added.push((level, self.finish(full)?));
+                }
+                let into = match &mut builder {
+                    Some(builder) => builder,
+                    none => none.insert(self.builder(keyspace, tree, level)?),
+                };
+                into.add(key, tag, &value)?;
+            }
+        }
+        if builder.is_none() && !left.is_empty() {
+            builder = Some(self.builder(keyspace, tree, level)?);
+        }
+        if let Some(mut last) = builder {
+            last.add_ranges(left.take_before(None).0);
+            added.push((level, self.finish(last)?));
+        }
+        added.iter().for_each(|(_, info)| self.wrote(info));
+        Ok(added)
+    }
+
+    /// Saves a copy of CURRENT before it is replaced.
+    fn keep_current(&self, manifest_no: u64) -> Result<()> {
+        let (lost, path) = (self.lost_dir(self.dir)?, self.dir.join(CURRENT));
+        let listed = self.env.disk().list(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
+        if let Some(current) = listed.iter().find(|entry| entry.name == CURRENT) {
+            link_or_copy(self.env, &path, &lost.join(format!("{CURRENT}-{manifest_no:06}")), current.bytes)?;
+        }
+        self.sync_dir(&lost)
+    }
+
+    /// Returns the directory for replaced files.
+    fn lost_dir(&self, dir: &Path) -> Result<PathBuf> {
+        let lost = dir.join(LOST_DIR);
+        self.env.disk().create_dir_all(&lost).map_err(|error| Error::io("create directory", &lost, error))?;
+        self.sync_dir(dir)?;
+        Ok(lost)
+    }
+
+    /// Removes the repair's intermediate tables.
+    fn remove_temporary(&self) {
+        for number in &self.temporary {
+            // If this fails, the table moves to `lost/` with the others.
+            let _ = self.env.disk().remove(&self.dirs.table(*number));
+        }
+    }
+
+    /// Moves every table, file of values and MANIFEST that is not in force.
+    fn set_aside(&mut self, live: &BTreeSet<u64>, manifest_no: u64) -> Result<()> {
+        let dirs: Vec<PathBuf> = self.dirs.all().map(Path::to_path_buf).collect();
+        for dir in dirs {
+            let listed = self.env.disk().list(&dir).map_err(|error| Error::io("list", &dir, error))?;
+            let is_old = |entry: &&DirEntry| match FileType::parse(&entry.name) {
+                FileType::Table(number) | FileType::Values(number) => !live.contains(&number),
+                FileType::Manifest(_) => entry.name != manifest_name(manifest_no).as_str(),
+                _ => false,
+            };
+            let old: Vec<_> = listed.iter().filter(is_old).collect();
+            if old.is_empty() {
+                continue;
+            }
+            // Move each file within its directory, because a rename cannot cross disks.
+            let lost = self.lost_dir(&dir)?;
+            for entry in old {
+                self.set_one_aside(&dir.join(&entry.name), lost.join(&entry.name))?;
+            }
+            self.sync_dir(&lost)?;
+            self.sync_dir(&dir)?;
+        }
+        Ok(())
+    }
+
+    /// Moves the files of the log.
+    fn set_log_aside(&mut self, manifest_no: u64) -> Result<()> {
+        let wal_dir = self.dir.join(WAL_DIR);
+        let listed = match self.env.disk().list(&wal_dir) {
+            Ok(listed) if listed.is_empty() => return Ok(()),
+            Ok(listed) => listed,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) => return Err(Error::io("list", &wal_dir, error)),
+        };
+        let lost = self.lost_dir(self.dir)?.join(format!("{WAL_DIR}-{manifest_no:06}"));
+        self.env.disk().create_dir_all(&lost).map_err(|error| Error::io("create directory", &lost, error))?;
+        self.sync_dir(&self.dir.join(LOST_DIR))?;
+        for entry in listed.iter().filter(|entry| !entry.is_dir) {
+            self.set_one_aside(&wal_dir.join(&entry.name), lost.join(&entry.name))?;
+        }
+        self.sync_dir(&lost)?;
+        self.sync_dir(&wal_dir)
+    }
+
+    fn set_one_aside(&mut self, from: &Path, to: PathBuf) -> Result<()> {
+        self.env.disk().rename(from, &to).map_err(|error| Error::io("move", from, error))?;
+        self.report.moved.push(to);
+        Ok(())
+    }
+}
+
+/// Passes further copies of a merge operand, and returns whether its result follows. A compaction gives a result the sequence number of
+/// its last operand, which would count twice beside it.
+fn precedes_result(iter: &mut dyn InternalIterator, key: &[u8], operand: Tag) -> Result<bool> {
+    while iter.valid() && iter.key() == key && iter.tag() == operand {
+        iter.next()?;
+    }
+    Ok(iter.valid() && iter.key() == key && iter.tag().seq() == operand.seq() && !iter.tag().kind().is_merge())
+}
+
+/// Returns true if two entries of one key come from the same commit. The tags may differ, because a value can move from a table to a file
+/// of values or back.
+fn is_same(a: Tag, b: Tag) -> bool {
+    let is_value = |tag: Tag| tag.kind() != ValueKind::Delete && !tag.kind().is_merge();
+    a == b || (a.seq() == b.seq() && is_value(a) && is_value(b))
+}

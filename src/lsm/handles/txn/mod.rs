@@ -1,0 +1,803 @@
+//! [`Transaction`]: reads at one snapshot, and buffered writes that commit atomically.
+//!
+//! One thread uses a transaction at a time; its iterators may be on other threads. Before the commit the engine holds only the
+//! transaction's snapshot and locks, so dropping the transaction undoes it.
+//!
+//! | file | job |
+//! |---|---|
+//! | `write_set` | own writes by key, savepoints |
+//! | `write_view`, `own_hints` | own writes as iterators see them; the dead keys that these skip |
+//! | `retry` | closures that run again after a conflict; updates of one key |
+//!
+//! The commit checks a transaction with the types of `core::isolation`.
+//!
+//! **Isolation: serializable**, for both kinds of transactions and any mix of them. The commit compares all reads with the commits of
+//! others since then. Reads include keys that were not found, and key ranges that an iterator passed. If none of them was written, the
+//! transaction is equivalent to one that ran alone at the moment of its commit. Otherwise the commit fails with
+//! [`Conflict`](crate::ErrorKind::Conflict) and writes nothing. A transaction without writes and locks is equivalent to one at its snapshot
+//! and never conflicts. Neither does one without reads.
+//!
+//! A pessimistic transaction avoids conflicts by locking. It locks the keys that it writes, and those that it reads with
+//! [`get_for_update`](Transaction::get_for_update) and [`get_for_share`](Transaction::get_for_share), which return the newest committed
+//! value. No other pessimistic transaction can change such a key before this one ends, so these reads cause no conflict between the two.
+//! Other reads use the snapshot and are checked at the commit, as in an optimistic transaction. Optimistic transactions and plain writes
+//! ignore locks: they succeed, and the pessimistic transaction that has read their key conflicts. Locks do not cover ranges.
+//!
+//! Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981); for ranges FoundationDB's resolver.
+
+mod own_hints;
+mod retry;
+mod write_set;
+mod write_view;
+
+use super::db::Engine;
+use super::keyspace::Keyspace;
+use super::snapshot::Snapshot;
+use crate::base::key::{SeqNum, ValueKind};
+use crate::base::{Error, Result};
+use crate::env::{Env, Mutex, StdEnv};
+use crate::lsm::core::commit::CommitInfo;
+use crate::lsm::core::commit::{Batch, PendingCommit};
+use crate::lsm::core::isolation::held_locks::{HeldLocks, LOCK_BYTES};
+use crate::lsm::core::isolation::locks::Mode;
+use crate::lsm::core::isolation::read_set::{self, ReadSet, Recorded};
+use crate::lsm::core::isolation::recent_commits::Checking;
+use crate::lsm::core::isolation::validation::Validation;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::batch::format::Operation;
+use crate::lsm::data::internal_iterator::MergingIterator;
+use crate::lsm::data::ranges::{Covering, Edge, Layer, RangeTombstones, span_of};
+use crate::lsm::data::ttl;
+use crate::lsm::parts::options::Durability;
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::db_iter::{Bounds, DbIterator, OWN, ReadObserver, ReadView, Source};
+use crate::lsm::versions::skip_ranges::{SkipRangeReader, SkipRanges};
+use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::version::SuperVersion;
+use crate::planted;
+use own_hints::OwnHints;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::RangeBounds;
+use std::sync::Arc;
+use std::time::Duration;
+use write_set::WriteSet;
+use write_view::{OwnWrites, WriteView};
+
+/// Coverage marks of transactions, for simulations that run some.
+pub const TXN_MARKS: &[&str] = &[
+    "txn.commit",
+    "txn.conflict_group",
+    "txn.conflict_key",
+    "txn.conflict_range",
+    "txn.conflict_recent",
+    "txn.deadlock",
+    "txn.lock_timeout",
+    "txn.read_only",
+    "txn.upgrade",
+    "txn.wait",
+];
+
+/// Bugs of transactions that the simulator can switch on: name and effect.
+pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("txn_deadlock_unseen", "transactions that wait for each other do so until their time is out"),
+    ("txn_group_unchecked", "what a transaction has read is not compared with the batches before it in its group"),
+    ("txn_lock_not_taken", "a lock is given to whoever asks for it"),
+    ("txn_lock_released_early", "locks are given back before the commit is visible"),
+    ("txn_misses_unrecorded", "a key that was looked for and not found may be written by another"),
+    (
+        "txn_range_end_unrecorded",
+        "an iterator that has come to its end has not looked at the gap behind the last entry",
+    ),
+    ("txn_range_deletes_unchecked", "what others have deleted as a range does not count as written"),
+    ("txn_ranges_unchecked", "what an iterator has passed may be changed by another"),
+    (
+        "txn_rollback_keeps_lock",
+        "a lock taken after a savepoint is nobody's when the transaction returns to it, and never free",
+    ),
+    ("txn_recent_cut_unseen", "what no longer fits into the list of recent commits passes for never written"),
+    ("txn_second_check_skipped", "what was committed while a transaction checked its reads is not compared with them"),
+    ("txn_tables_unchecked", "what was flushed since the transaction began is not looked at"),
+    ("txn_upgrade_ignores_readers", "a shared lock becomes exclusive although others hold it shared"),
+    ("txn_validation_skipped", "a transaction commits whatever others have written since it began"),
+];
+
+/// Options of one transaction; see [`Engine::transaction`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TransactionOptions {
+    /// Lock keys that are written, or read for update or for share, so that other transactions wait instead of failing. The default, false,
+    /// suits rare conflicts.
+    pub pessimistic: bool,
+    /// Longest wait for one lock. Default 1 s; with zero, a busy lock fails at once.
+    pub lock_timeout: Duration,
+    /// Approximate memory limit for writes, locks and the record of reads. Default 256 MiB. In any case, one commit takes less than 2 GiB
+    /// of writes. Iterators read a second copy of the writes to their keyspace, which does not count.
+    pub bytes_max: usize,
+}
+
+impl Default for TransactionOptions {
+    fn default() -> TransactionOptions {
+        TransactionOptions { pessimistic: false, lock_timeout: Duration::from_secs(1), bytes_max: 256 << 20 }
+    }
+}
+
+/// A point in a transaction to which its writes can be rolled back; see [`Transaction::savepoint`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Savepoint {
+    number: u64,
+    operations: usize,
+    locks: usize,
+}
+
+/// Reads at one snapshot, and writes that commit together. Dropping the transaction undoes it. It keeps the engine open.
+///
+/// Reads see the engine at the beginning of the transaction, plus the transaction's own writes. An iterator sees the writes made before its
+/// creation.
+///
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+/// db.put("stock", "3")?;
+/// let mut buyer = db.transaction(aidb::TransactionOptions::default());
+/// let mut other = db.transaction(aidb::TransactionOptions::default());
+/// for transaction in [&mut buyer, &mut other] {
+///     let stock: u32 = std::str::from_utf8(&transaction.get("stock")?.unwrap())?.parse()?;
+///     transaction.put("stock", (stock - 1).to_string())?;
+/// }
+/// buyer.commit()?;
+/// let error = other.commit().unwrap_err(); // it has read what is no longer so
+/// assert_eq!(*error.kind(), aidb::ErrorKind::Conflict);
+/// assert_eq!(db.get("stock")?.unwrap(), b"2");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Transaction<E: Env = StdEnv> {
+    engine: Engine<E>,
+    snapshot: Snapshot<E>,
+    writes: WriteSet,
+    /// The dead stretches that its iterators have found, in each keyspace that it has written.
+    dead: BTreeMap<u32, Arc<SkipRanges<E>>>,
+    /// Number of its writes, which serves these stretches as sequence number.
+    changes: SeqNum,
+    reads: Arc<Mutex<E, ReadSet<E>>>,
+    /// Numbers of the savepoints that are still valid, in the order of their creation.
+    savepoints: Vec<u64>,
+    /// The transaction's locks; `None` if it is optimistic.
+    holdings: Option<HeldLocks<E>>,
+}
+
+impl<E: Env> Engine<E> {
+    /// Begins a transaction. It reads the engine's state at this moment.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// db.put("from", "100")?;
+    /// let mut transaction = db.transaction(aidb::TransactionOptions::default());
+    /// transaction.put("from", "90")?;
+    /// transaction.put("to", "10")?;
+    /// assert_eq!(transaction.get("to")?.unwrap(), b"10");
+    /// assert_eq!(db.get("to")?, None);
+    /// transaction.commit()?;
+    /// assert_eq!(db.get("to")?.unwrap(), b"10");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline(never)]
+    pub fn transaction(&self, options: TransactionOptions) -> Transaction<E> {
+        let TransactionOptions { pessimistic, lock_timeout, bytes_max } = options;
+        let engine = self.here().clone();
+        let snapshot = engine.snapshot();
+        let reads = Arc::new(Mutex::<E, _>::new(ReadSet::new(bytes_max)));
+        let holdings = pessimistic.then(|| HeldLocks::new(&engine.own().locks, lock_timeout));
+        let (writes, dead, savepoints) = (WriteSet::default(), BTreeMap::new(), Vec::new());
+        Transaction { engine, snapshot, writes, dead, changes: SeqNum(0), reads, savepoints, holdings }
+    }
+}
+
+impl<E: Env> Transaction<E> {
+    /// Returns the sequence number of the newest visible commit.
+    pub fn seq(&self) -> SeqNum {
+        self.snapshot.seq()
+    }
+
+    /// Returns the value of `key`: the transaction's own, or the one at its beginning. For a key that was read under a lock, returns the
+    /// newest committed value.
+    ///
+    /// # Errors
+    /// As [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the transaction would take more memory
+    /// than [`TransactionOptions::bytes_max`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.get_at(self.default_tree(), key.as_ref())
+    }
+
+    /// Returns the value of `key` in `keyspace`; see [`get`](Transaction::get).
+    ///
+    /// # Errors
+    /// As [`get`](Transaction::get), and if the keyspace was dropped or belongs to another engine.
+    pub fn get_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.get_at(self.tree_of(keyspace)?, key.as_ref())
+    }
+
+    /// Returns the value of each of `keys`, in their order, like a [`get`](Transaction::get) for each; see [`Engine::multi_get`].
+    ///
+    /// # Errors
+    /// As [`get`](Transaction::get), of any of the keys.
+    pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
+        self.get_many(self.default_tree(), &Vec::from_iter(keys))
+    }
+
+    /// Returns the value of each of `keys` in `keyspace`; see [`multi_get`](Transaction::multi_get).
+    ///
+    /// # Errors
+    /// As [`get_in`](Transaction::get_in), of any of the keys.
+    pub fn multi_get_in<K: AsRef<[u8]>>(
+        &self,
+        keyspace: &Keyspace<E>,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Value>>> {
+        self.get_many(self.tree_of(keyspace)?, &Vec::from_iter(keys))
+    }
+
+    /// Locks `key` exclusively, and returns its newest committed value or the transaction's own.
+    ///
+    /// In an optimistic transaction this is [`get`](Transaction::get).
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// # db.put("stock", "3")?;
+    /// let options = aidb::TransactionOptions { pessimistic: true, ..aidb::TransactionOptions::default() };
+    /// let mut buyer = db.transaction(options);
+    /// let stock: u32 = std::str::from_utf8(&buyer.get_for_update("stock")?.unwrap())?.parse()?;
+    /// buyer.put("stock", (stock - 1).to_string())?;
+    /// buyer.commit()?; // nobody else who locks it has had the stock in between
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`TimedOut`](crate::ErrorKind::TimedOut) if other transactions hold the lock for longer than [`TransactionOptions::lock_timeout`].
+    /// [`Deadlock`](crate::ErrorKind::Deadlock), at once, if they wait for locks of this transaction. Roll the transaction back then, at
+    /// least to a savepoint before its locks, so that the others can continue. After either error it keeps its locks. Otherwise as
+    /// [`get`](Transaction::get).
+    pub fn get_for_update(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.get_locked(&self.default_tree().clone(), key.as_ref(), Mode::Exclusive)
+    }
+
+    /// Locks `key` of `keyspace`; see [`get_for_update`](Transaction::get_for_update).
+    ///
+    /// # Errors
+    /// As [`get_for_update`](Transaction::get_for_update) and [`get_in`](Transaction::get_in).
+    pub fn get_for_update_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.get_locked(self.tree_of(keyspace)?, key.as_ref(), Mode::Exclusive)
+    }
+
+    /// Locks `key` in shared mode, and returns its newest committed value or the transaction's own. Other transactions may share the lock,
+    /// but no pessimistic one can change the key.
+    ///
+    /// In an optimistic transaction this is [`get`](Transaction::get). If two transactions share a lock and then write the key, they
+    /// deadlock. Read keys that you will write with [`get_for_update`](Transaction::get_for_update).
+    ///
+    /// # Errors
+    /// As [`get_for_update`](Transaction::get_for_update).
+    pub fn get_for_share(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.get_locked(&self.default_tree().clone(), key.as_ref(), Mode::Shared)
+    }
+
+    /// Locks `key` of `keyspace`; see [`get_for_share`](Transaction::get_for_share).
+    ///
+    /// # Errors
+    /// As [`get_for_update_in`](Transaction::get_for_update_in).
+    pub fn get_for_share_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.get_locked(self.tree_of(keyspace)?, key.as_ref(), Mode::Shared)
+    }
+
+    /// Returns true if `key` has a value.
+    ///
+    /// # Errors
+    /// As [`get`](Transaction::get).
+    pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        Ok(self.get(key)?.is_some())
+    }
+
+    /// Returns true if `key` has a value in `keyspace`.
+    ///
+    /// # Errors
+    /// As [`get_in`](Transaction::get_in).
+    pub fn contains_key_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<bool> {
+        Ok(self.get_in(keyspace, key)?.is_some())
+    }
+
+    /// Iterates over all keys in order, from either end; see [`Engine::iter`]. Only the keys and gaps that the iterator passes count as
+    /// read.
+    pub fn iter(&self) -> DbIterator {
+        self.range::<[u8; 0]>(..)
+    }
+
+    /// Iterates over the keys in `range`.
+    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
+        self.iter_at(Ok(self.default_tree()), Bounds::from_range(&range))
+    }
+
+    /// Iterates over the keys from `low` up to but not including `high`.
+    pub fn scan(&self, low: impl AsRef<[u8]>, high: impl AsRef<[u8]>) -> DbIterator {
+        self.range(low.as_ref()..high.as_ref())
+    }
+
+    /// Iterates over the keys that begin with `prefix`.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
+        self.iter_at(Ok(self.default_tree()), Bounds::from_prefix(prefix.as_ref()))
+    }
+
+    /// Iterates over all keys of `keyspace` in order; see [`iter`](Transaction::iter).
+    pub fn iter_in(&self, keyspace: &Keyspace<E>) -> DbIterator {
+        self.range_in::<[u8; 0]>(keyspace, ..)
+    }
+
+    /// Iterates over the keys of `keyspace` in `range`.
+    pub fn range_in<K: AsRef<[u8]>>(&self, keyspace: &Keyspace<E>, range: impl RangeBounds<K>) -> DbIterator {
+        self.iter_at(self.tree_of(keyspace), Bounds::from_range(&range))
+    }
+
+    /// Iterates over the keys of `keyspace` that begin with `prefix`.
+    pub fn prefix_in(&self, keyspace: &Keyspace<E>, prefix: impl AsRef<[u8]>) -> DbIterator {
+        self.iter_at(self.tree_of(keyspace), Bounds::from_prefix(prefix.as_ref()))
+    }
+
+    /// Sets `key` to `value`. Other readers see the write after the commit. A pessimistic transaction locks the key.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the key, the value or all writes together exceed a
+    /// [limit](crate::base::limits), or if the transaction would take more memory than [`TransactionOptions::bytes_max`]. In a pessimistic
+    /// transaction also as [`get_for_update`](Transaction::get_for_update). After an error the transaction is unchanged.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let (key, value) = (key.as_ref(), value.as_ref());
+        let operation = Operation { keyspace: DEFAULT_KEYSPACE, kind: ValueKind::Put, key, value };
+        self.write(&self.default_tree().clone(), operation)
+    }
+
+    /// Sets `key` to `value` in `keyspace`; see [`put`](Transaction::put).
+    ///
+    /// # Errors
+    /// As [`put`](Transaction::put), and if the keyspace was dropped or belongs to another engine.
+    pub fn put_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let (key, value) = (key.as_ref(), value.as_ref());
+        let operation = Operation { keyspace: keyspace.id(), kind: ValueKind::Put, key, value };
+        self.write(self.tree_of(keyspace)?, operation)
+    }
+
+    /// Removes `key`, whether it exists or not. Other readers see the removal after the commit.
+    ///
+    /// # Errors
+    /// As [`put`](Transaction::put).
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
+        let (key, value) = (key.as_ref(), &[][..]);
+        let operation = Operation { keyspace: DEFAULT_KEYSPACE, kind: ValueKind::Delete, key, value };
+        self.write(&self.default_tree().clone(), operation)
+    }
+
+    /// Removes `key` in `keyspace`; see [`delete`](Transaction::delete).
+    ///
+    /// # Errors
+    /// As [`put_in`](Transaction::put_in).
+    pub fn delete_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<()> {
+        let (key, value) = (key.as_ref(), &[][..]);
+        let operation = Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value };
+        self.write(self.tree_of(keyspace)?, operation)
+    }
+
+    /// Sets `key` to `value`, which expires `ttl` after the commit; see [`Engine::put_with_ttl`]. Before the commit it does not expire.
+    ///
+    /// # Errors
+    /// As [`put`](Transaction::put).
+    pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
+        let (keyspace, kind) = (DEFAULT_KEYSPACE, ValueKind::PutTtl);
+        let value = ttl::format::encode(ttl, value.as_ref());
+        let operation = Operation { keyspace, kind, key: key.as_ref(), value: &value };
+        self.write(&self.default_tree().clone(), operation)
+    }
+
+    /// Sets `key` to `value` in `keyspace`, with expiry; see [`put_with_ttl`](Transaction::put_with_ttl).
+    ///
+    /// # Errors
+    /// As [`put_in`](Transaction::put_in).
+    pub fn put_with_ttl_in(
+        &mut self,
+        keyspace: &Keyspace<E>,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<()> {
+        let value = ttl::format::encode(ttl, value.as_ref());
+        let operation =
+            Operation { keyspace: keyspace.id(), kind: ValueKind::PutTtl, key: key.as_ref(), value: &value };
+        self.write(self.tree_of(keyspace)?, operation)
+    }
+
+    /// Merges `operand` onto the value of `key`; see [`Engine::merge`].
+    ///
+    /// A merge reads nothing, and so never conflicts. The exception is a second merge onto a key whose two operands the operator does not
+    /// combine. Reading the key afterwards counts as a read of the committed value.
+    ///
+    /// # Errors
+    /// As [`put`](Transaction::put) and [`Engine::merge`]. If the transaction has written the key before, the operator runs at once, and the
+    /// merge fails if the operator does.
+    pub fn merge(&mut self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
+        self.merge_at(&self.default_tree().clone(), key.as_ref(), operand.as_ref())
+    }
+
+    /// Merges `operand` onto the value of `key` in `keyspace`; see [`merge`](Transaction::merge).
+    ///
+    /// # Errors
+    /// As [`merge`](Transaction::merge) and [`put_in`](Transaction::put_in).
+    pub fn merge_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
+        self.merge_at(self.tree_of(keyspace)?, key.as_ref(), operand.as_ref())
+    }
+
+    /// Removes every key in `range`; an empty range has no effect. Other readers see the removal after the commit. Later writes of this
+    /// transaction into the range are kept.
+    ///
+    /// A range delete reads nothing, and so never causes a conflict for this transaction. Other transactions that have read a key in the
+    /// range conflict if they commit later. Since locks do not cover ranges, it takes none and waits for none. A pessimistic transaction
+    /// that has locked and read a key in the range fails at its commit.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) as [`put`](Transaction::put).
+    pub fn delete_range<K: AsRef<[u8]>>(&mut self, range: impl RangeBounds<K>) -> Result<()> {
+        self.write_range(&self.default_tree().clone(), &range)
+    }
+
+    /// Removes every key of `keyspace` in `range`; see [`delete_range`](Transaction::delete_range).
+    ///
+    /// # Errors
+    /// As [`delete_range`](Transaction::delete_range), and if the keyspace was dropped or belongs to another engine.
+    pub fn delete_range_in<K: AsRef<[u8]>>(
+        &mut self,
+        keyspace: &Keyspace<E>,
+        range: impl RangeBounds<K>,
+    ) -> Result<()> {
+        self.write_range(self.tree_of(keyspace)?, &range)
+    }
+
+    /// Sets a savepoint, to which [`rollback_to`](Transaction::rollback_to) can return any number of times.
+    pub fn savepoint(&mut self) -> Savepoint {
+        let number = self.engine.own().locks.number();
+        self.savepoints.push(number);
+        let locks = self.holdings.as_ref().map_or(0, HeldLocks::len);
+        Savepoint { number, operations: self.writes.len(), locks }
+    }
+
+    /// Undoes the writes since `savepoint` and releases the locks taken since then. A lock that was shared before is shared again.
+    ///
+    /// Reads under a released lock no longer count. All other reads still count, because the program may have acted on them. Later
+    /// savepoints become invalid.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the savepoint is invalid or belongs to another transaction.
+    pub fn rollback_to(&mut self, savepoint: Savepoint) -> Result<()> {
+        let Some(at) = self.savepoints.iter().position(|number| *number == savepoint.number) else {
+            return Err(Error::invalid_argument("a savepoint that is gone, or of another transaction"));
+        };
+        self.savepoints.truncate(at + 1);
+        if self.writes.len() > savepoint.operations {
+            self.writes.truncate(savepoint.operations);
+            // Keys return that its deletes had hidden. Living iterators go on with the old stretches.
+            self.dead.values_mut().for_each(|dead| *dead = Arc::new(SkipRanges::new()));
+        }
+        if let Some(holdings) = &mut self.holdings {
+            holdings.truncate(savepoint.locks);
+        }
+        self.note_bytes();
+        Ok(())
+    }
+
+    /// Undoes the whole transaction, as dropping it does.
+    pub fn rollback(self) {
+        drop(self);
+    }
+
+    /// Commits with the durability of [`Options::durability`](crate::lsm::Options::durability).
+    ///
+    /// # Errors
+    /// As [`commit_with`](Transaction::commit_with).
+    pub fn commit(self) -> Result<CommitInfo> {
+        let durability = self.engine.own().options.durability;
+        self.commit_with(durability)
+    }
+
+    /// Makes the writes visible atomically, if no read of the transaction has changed since.
+    ///
+    /// A transaction without writes commits without writing to the log. If it has no locks either, it always succeeds, and its
+    /// [`CommitInfo`] is that of its snapshot. Locks are released once the writes are visible, before they are durable. A later commit of
+    /// another transaction never survives without them.
+    ///
+    /// # Errors
+    /// [`Conflict`](crate::ErrorKind::Conflict) names a key that the transaction has read, found or not, and that another writer has
+    /// changed since. Nothing was written, and running the transaction again may succeed. Otherwise as [`Engine::write_opt`], or an I/O
+    /// error of a table that the check reads.
+    ///
+    /// # Durability
+    /// As [`Engine::write_opt`].
+    #[inline(never)]
+    pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
+        let Transaction { engine, snapshot, writes, reads, holdings, .. } = self;
+        let core = engine.own();
+        let has_locked = holdings.as_ref().is_some_and(|holdings| holdings.reads().next().is_some());
+        if writes.len() == 0 && !has_locked {
+            core.check_open()?;
+            core.env.reached("txn.read_only");
+            return Ok(CommitInfo { seq: snapshot.seq(), lsn: core.log.end() });
+        }
+        let checking = Checking::begin(&core.checking);
+        // Iterators that are still alive may continue, but their further reads do not count.
+        let reads = std::mem::replace(&mut *reads.lock(), ReadSet::new(usize::MAX));
+        let check = match has_locked || !reads.is_empty() {
+            true => Some(Box::new(Validation::new(core, reads, snapshot.seq(), holdings.as_ref())?)),
+            false => None,
+        };
+        if writes.len() == 0 {
+            core.check_open()?;
+            let seq = check.map_or(snapshot.seq(), |check| check.since());
+            return Ok(CommitInfo { seq, lsn: core.log.end() });
+        }
+        let batch = writes.into_batch(&core.identity)?;
+        planted!(core.env, "txn_lock_released_early" => {
+            drop(holdings);
+            let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
+            drop((checking, snapshot));
+            return core.make_durable(info, durability).map(|()| info);
+        });
+        let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
+        drop((checking, holdings, snapshot));
+        core.make_durable(info, durability)?;
+        core.env.reached("txn.commit");
+        Ok(info)
+    }
+
+    fn default_tree(&self) -> &Arc<Tree<E>> {
+        &self.engine.own().tree
+    }
+
+    fn tree_of<'a>(&self, keyspace: &'a Keyspace<E>) -> Result<&'a Arc<Tree<E>>> {
+        if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
+            return Err(Error::invalid_argument("a transaction of one engine, asked for a keyspace of another"));
+        }
+        Ok(keyspace.tree())
+    }
+
+    /// Returns the value of `key` after the transaction's own writes. `below` reads the committed value if it is needed.
+    fn own_or(
+        &self,
+        tree: &Arc<Tree<E>>,
+        key: &[u8],
+        below: impl FnOnce() -> Result<Option<Value>>,
+    ) -> Result<Option<Value>> {
+        let below = || if self.writes.is_deleted(tree.id, key) { Ok(None) } else { below() };
+        let Some(own) = self.writes.get(tree.id, key) else { return below() };
+        let value = Value::copy_from_slice(own.value);
+        match own.kind {
+            ValueKind::Put => Ok(Some(value)),
+            ValueKind::Delete | ValueKind::RangeDelete => Ok(None),
+            // An uncommitted value does not expire.
+            ValueKind::PutTtl => Ok(Some(value.slice_from(ttl::format::EXPIRY_BYTES..))),
+            ValueKind::Merge => tree.given_merger().full(key, below()?.as_deref(), &[value]).map(Some),
+            ValueKind::PutRef | ValueKind::PutTtlRef | ValueKind::TimedMerge | ValueKind::Expired => {
+                unreachable!("only tables refer to values, and only a commit notes its time")
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn merge_at(&mut self, tree: &Arc<Tree<E>>, key: &[u8], operand: &[u8]) -> Result<()> {
+        self.lock(tree, key, Mode::Exclusive)?;
+        tree.check_merges()?;
+        let merger = tree.given_merger();
+        let (kind, value) = match self.writes.get(tree.id, key) {
+            None => (ValueKind::Merge, Value::copy_from_slice(operand)),
+            Some(own) => match own.kind {
+                ValueKind::Put => (ValueKind::Put, merger.full(key, Some(own.value), &[operand.into()])?),
+                ValueKind::PutTtl => {
+                    let (ttl, value) = own.value.split_at(ttl::format::EXPIRY_BYTES);
+                    let merged = merger.full(key, Some(value), &[operand.into()])?;
+                    (ValueKind::PutTtl, [ttl, &merged].concat().into())
+                }
+                ValueKind::Delete | ValueKind::RangeDelete => {
+                    (ValueKind::Put, merger.full(key, None, &[operand.into()])?)
+                }
+                ValueKind::Merge => match merger.partial(key, own.value, operand) {
+                    Some(both) => (ValueKind::Merge, both.into()),
+                    None => {
+                        let (base, expiry) = match self.writes.is_deleted(tree.id, key) {
+                            true => (None, None),
+                            false => self.get_expiring(tree, key)?,
+                        };
+                        let operands = [own.value.into(), operand.into()];
+                        let merged = merger.full(key, base.as_deref(), &operands)?;
+                        match expiry {
+                            Some(expiry) => (ValueKind::PutTtl, ttl::format::with_time(expiry, &merged).into()),
+                            None => (ValueKind::Put, merged),
+                        }
+                    }
+                },
+                ValueKind::PutRef | ValueKind::PutTtlRef | ValueKind::TimedMerge | ValueKind::Expired => {
+                    unreachable!("only tables refer to values, and only a commit notes its time")
+                }
+            },
+        };
+        self.write(tree, Operation { keyspace: tree.id, kind, key, value: &value })
+    }
+
+    #[inline(never)]
+    fn get_at(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
+        tree.check_there()?;
+        self.own_or(tree, key, || self.get_committed(tree, key))
+    }
+
+    /// Returns the committed value of `key`, and its expiry time if it has one.
+    fn get_expiring(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<(Option<Value>, Option<u64>)> {
+        let is_current = self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key));
+        let held = (!is_current).then_some(&self.snapshot);
+        // Read the expiry time first: the value may expire before the second read, and is then absent.
+        let expiry = self.engine.own().expiry_at(tree, key, held)?;
+        let value = self.get_committed(tree, key)?;
+        let expiry = expiry.filter(|_| value.is_some());
+        Ok((value, expiry))
+    }
+
+    fn get_committed(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
+        let core = self.engine.own();
+        if self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key)) {
+            return core.get_at(tree, key, None);
+        }
+        let value = core.get_at(tree, key, Some(&self.snapshot))?;
+        planted!(core.env, "txn_misses_unrecorded" => if value.is_none() { return Ok(None) });
+        self.reads.lock().cover(tree, key, Edge::Through(key))?;
+        Ok(value)
+    }
+
+    fn get_many<K: AsRef<[u8]>>(&self, tree: &Arc<Tree<E>>, keys: &[K]) -> Result<Vec<Option<Value>>> {
+        tree.check_there()?;
+        let core = self.engine.own();
+        // Look up keys together if the transaction has neither written them nor read them under a lock.
+        let is_plain = |key: &&[u8]| {
+            let has_written = self.writes.get(tree.id, key).is_some() || self.writes.is_deleted(tree.id, key);
+            !has_written && !self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key))
+        };
+        let plain: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).filter(is_plain).collect();
+        let committed = core.get_many(tree, &plain, Some(&self.snapshot))?;
+        let mut reads = self.reads.lock();
+        plain.iter().try_for_each(|key| reads.cover(tree, key, Edge::Through(key)))?;
+        drop(reads);
+        let mut committed = committed.into_iter();
+        let value = |key: &K| match is_plain(&key.as_ref()) {
+            true => Ok(committed.next().expect("there is one for each plain key")),
+            false => self.get_at(tree, key.as_ref()),
+        };
+        keys.iter().map(value).collect()
+    }
+
+    #[inline(never)]
+    fn get_locked(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<Option<Value>> {
+        if self.holdings.is_none() {
+            return self.get_at(tree, key);
+        }
+        self.lock(tree, key, mode)?;
+        let core = self.engine.own();
+        // Load this before reading the value, so that the check detects every later write.
+        let seq = core.visible();
+        let mut has_read = false;
+        let value = self.own_or(tree, key, || {
+            has_read = true;
+            core.get_at(tree, key, None)
+        })?;
+        if let Some(holdings) = self.holdings.as_mut().filter(|_| has_read) {
+            holdings.note_read(tree.id, key, seq);
+        }
+        Ok(value)
+    }
+
+    /// Locks `key`, if this is a pessimistic transaction.
+    fn lock(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<()> {
+        tree.check_there()?;
+        if self.holdings.is_none() {
+            return Ok(());
+        }
+        self.check_room(key.len() + LOCK_BYTES)?;
+        if let Some(holdings) = &mut self.holdings {
+            holdings.lock(tree, key, mode)?;
+        }
+        self.note_bytes();
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn iter_at(&self, tree: Result<&Arc<Tree<E>>>, bounds: Bounds) -> DbIterator {
+        let core = self.engine.own();
+        let there = tree.and_then(|tree| core.check_open().and_then(|()| tree.check_there()).map(|()| tree));
+        let tree = match there {
+            Ok(tree) => tree,
+            Err(error) => return DbIterator::failed(error, bounds),
+        };
+        let recorder: Arc<dyn ReadObserver> =
+            Arc::new(Recorded { reads: Arc::clone(&self.reads), tree: Arc::clone(tree) });
+        planted!(core.env, "txn_range_end_unrecorded" => let recorder = read_set::without_ends(recorder));
+        let merger = if self.writes.merges(tree.id) { tree.given_merger() } else { tree.merger() };
+        let (at, writes) = (self.snapshot.at(), self.writes.view(tree.id));
+        let mut notes = tree.notes(at.seq);
+        if let Some(writes) = writes.clone() {
+            let (shared, own) = (notes.map(|notes| notes.stretches), Arc::clone(&self.dead[&tree.id]));
+            let hints =
+                OwnHints { writes, has_ranges: self.writes.has_ranges(tree.id), shared, own, changes: self.changes };
+            notes = Some(SkipRangeReader { stretches: Arc::new(hints), sees: at.seq });
+        }
+        let view = ReadView { own: writes.is_some(), recorder: Some(recorder), notes, ..ReadView::at(at, merger) };
+        let tombstones = self.writes.tombstones(tree.id, &bounds).map(Arc::new);
+        let source =
+            MergedSource { current: self.snapshot.current(tree), writes: writes.unwrap_or_default(), tombstones };
+        source.current.version.count_scan(&bounds);
+        core.report_debt(tree, &source.current.version);
+        DbIterator::new(Box::new(source), view, bounds)
+    }
+
+    fn write_range<K: AsRef<[u8]>>(&mut self, tree: &Arc<Tree<E>>, range: &impl RangeBounds<K>) -> Result<()> {
+        tree.check_there()?;
+        let Some((key, value)) = span_of(range) else { return Ok(()) };
+        self.add(Operation { keyspace: tree.id, kind: ValueKind::RangeDelete, key: &key, value: &value })
+    }
+
+    #[inline(never)]
+    fn write(&mut self, tree: &Arc<Tree<E>>, operation: Operation<'_>) -> Result<()> {
+        self.lock(tree, operation.key, Mode::Exclusive)?;
+        self.add(operation)
+    }
+
+    fn add(&mut self, operation: Operation<'_>) -> Result<()> {
+        self.check_room(WriteSet::cost(&operation))?;
+        self.writes.push(&self.engine.own().identity, operation)?;
+        let dead = self.dead.entry(operation.keyspace).or_insert_with(|| Arc::new(SkipRanges::new()));
+        self.changes.0 += 1;
+        dead.announce(self.changes);
+        if dead.is_watched() {
+            dead.remove_key(operation.key, operation.kind);
+        }
+        self.note_bytes();
+        Ok(())
+    }
+
+    /// Fails if `more` bytes would exceed the memory limit.
+    fn check_room(&self, more: usize) -> Result<()> {
+        self.reads.lock().check(more)
+    }
+
+    /// Updates the memory of writes and locks.
+    fn note_bytes(&self) {
+        let bytes = self.writes.bytes() + self.holdings.as_ref().map_or(0, HeldLocks::bytes);
+        self.reads.lock().beside = bytes;
+    }
+}
+
+impl<E: Env> fmt::Debug for Transaction<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let operations = self.writes.len();
+        f.debug_struct("Transaction").field("seq", &self.seq()).field("operations", &operations).finish_non_exhaustive()
+    }
+}
+
+/// The data source of a transaction's iterator: its own writes, then memtables and tables.
+struct MergedSource<E: Env> {
+    current: Arc<SuperVersion<E>>,
+    writes: WriteView,
+    /// The transaction's range deletes.
+    tombstones: Option<Arc<RangeTombstones>>,
+}
+
+impl<E: Env> Source for MergedSource<E> {
+    fn open(&self, seq: SeqNum, bounds: &Bounds) -> Result<MergingIterator> {
+        let own = OwnWrites::new(self.writes.clone());
+        let mut first: Vec<Covering> = vec![(Box::new(own), Vec::new(), None)];
+        if let Some(tombstones) = &self.tombstones {
+            // Place the range deletes below the indexed writes, which are all newer.
+            let layer = Layer { sets: vec![Arc::clone(tombstones)], seq: OWN };
+            first.push((Box::new(MergingIterator::new(Vec::new())), vec![layer], None));
+        }
+        Ok(self.current.merged(seq, first, bounds))
+    }
+}

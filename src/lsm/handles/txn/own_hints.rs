@@ -1,0 +1,64 @@
+//! [`OwnHints`]: the [dead stretches](crate::lsm::versions::skip_ranges) for an iterator of a transaction that has writes.
+//!
+//! Such an iterator sees other keys than the readers of the keyspace. It records stretches for later iterators of the transaction, whose
+//! writes cut them. It shares those of the keyspace only between two of its own keys.
+//!
+//! **Invariant:** a stretch that goes to the keyspace, or comes from it, holds no key that the transaction has written.
+
+use super::write_view::WriteView;
+use crate::base::key::SeqNum;
+use crate::lsm::data::ranges::ends_behind;
+use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::versions::skip_ranges::{KeySpan, SkipHints};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Combines the stretches of a transaction with those of its keyspace; see the module.
+pub(super) struct OwnHints {
+    pub(super) writes: WriteView,
+    /// Range deletes of the transaction may hide keys that other readers see.
+    pub(super) has_ranges: bool,
+    pub(super) shared: Option<Arc<dyn SkipHints>>,
+    /// The stretches of the transaction, whose sequence numbers count its changes.
+    pub(super) own: Arc<dyn SkipHints>,
+    /// The changes that the iterator sees.
+    pub(super) changes: SeqNum,
+}
+
+impl OwnHints {
+    /// Returns the first own key from `low` on, if it is below `high`.
+    fn first_key(&self, low: &[u8], high: &[u8]) -> Option<&[u8]> {
+        self.writes.key_from(Bound::Included(low)).filter(|key| ends_behind(high, key))
+    }
+
+    /// Returns the key after the last own key below `high`, or `low` if that is further. An empty `high` is the end of all keys.
+    fn after_last_key(&self, low: Vec<u8>, high: &[u8]) -> Vec<u8> {
+        let to = if high.is_empty() { Bound::Unbounded } else { Bound::Excluded(high) };
+        self.writes.key_up_to(to).filter(|key| **key >= *low).map_or(low, |key| [key, b"\0"].concat())
+    }
+}
+
+impl SkipHints for OwnHints {
+    fn around(&self, key: &[u8], at: ReadPoint, sees: SeqNum) -> Option<KeySpan> {
+        self.own.around(key, ReadPoint { seq: self.changes, ..at }, self.changes).or_else(|| {
+            let (low, high) = self.shared.as_ref()?.around(key, at, sees)?;
+            let high = match self.first_key(key, &high) {
+                Some(own) if own == key => return None,
+                Some(own) => own.to_vec(),
+                None => high,
+            };
+            Some((self.after_last_key(low, &high), high))
+        })
+    }
+
+    fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum) {
+        let (low, high) = span.clone();
+        self.own.passed(span, ReadPoint { seq: self.changes, ..at }, self.changes);
+        let Some(shared) = self.shared.as_ref().filter(|_| !self.has_ranges) else { return };
+        // Later scans come from one of the two ends.
+        if let Some(own) = self.first_key(&low, &high).filter(|own| **own > *low) {
+            shared.passed((low.clone(), own.to_vec()), at, sees);
+        }
+        shared.passed((self.after_last_key(low, &high), high), at, sees);
+    }
+}

@@ -1,0 +1,195 @@
+//! Transactions that run again after a conflict: closures ([`Engine::transact`]) and atomic updates of one key.
+//!
+//! Called on the threads of users. Between two attempts a thread sleeps for a random, growing time, so that the same transactions do not
+//! conflict again.
+
+use super::{Transaction, TransactionOptions};
+use crate::base::{ErrorKind, Result};
+use crate::env::Env;
+use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::keyspace::Keyspace;
+use crate::lsm::parts::value::Value;
+use std::time::Duration;
+
+/// Most attempts of [`Engine::transact`].
+const ATTEMPTS_MAX: u32 = 20;
+/// The longest pause after the first attempt. It doubles with each further attempt, up to `PAUSE_MAX`.
+const PAUSE_MIN: Duration = Duration::from_micros(100);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// Sleeps after the conflict of attempt `attempt`, counted from 1.
+fn pause<E: Env>(env: &E, attempt: u32) {
+    let longest = PAUSE_MIN.saturating_mul(1 << (attempt - 1).min(16)).min(PAUSE_MAX);
+    env.sleep(Duration::from_nanos(env.rand_u64() % (1 + longest.as_nanos() as u64)));
+}
+
+impl<E: Env> Engine<E> {
+    /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20 times in total.
+    ///
+    /// Because `body` may run several times, it should change nothing but the transaction. If it fails, nothing is written.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// db.put("stock", "3")?;
+    /// let left = db.transact(aidb::TransactionOptions::default(), |transaction| {
+    ///     let stock = transaction.get("stock")?.expect("it was put");
+    ///     let left = String::from_utf8_lossy(&stock).parse::<u32>().expect("a number") - 1;
+    ///     transaction.put("stock", left.to_string())?;
+    ///     transaction.put("order/1", "")?;
+    ///     Ok(left)
+    /// })?;
+    /// assert_eq!((left, db.get("stock")?.unwrap().as_slice()), (2, &b"2"[..]));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// An error of `body` is returned at once, except a [`Deadlock`](ErrorKind::Deadlock), which counts as a conflict. After the last
+    /// attempt its conflict is returned. Otherwise as [`Transaction::commit`].
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::Options::durability).
+    pub fn transact<T>(
+        &self,
+        options: TransactionOptions,
+        mut body: impl FnMut(&mut Transaction<E>) -> Result<T>,
+    ) -> Result<T> {
+        let mut attempt = 1;
+        loop {
+            let mut transaction = self.transaction(options);
+            let (conflict, done) = match body(&mut transaction) {
+                Ok(done) => (ErrorKind::Conflict, transaction.commit().map(|_| done)),
+                Err(error) => {
+                    // Other transactions wait for its locks.
+                    drop(transaction);
+                    (ErrorKind::Deadlock, Err(error))
+                }
+            };
+            match done {
+                Err(error) if *error.kind() == conflict && attempt < ATTEMPTS_MAX => pause(self.env(), attempt),
+                done => return done,
+            }
+            attempt += 1;
+        }
+    }
+
+    /// Replaces the value of `key` with the result of `update`, atomically with respect to all other writes. Returns the previous value.
+    ///
+    /// `update` receives `None` if the key does not exist, and deletes the key by returning `None`. It runs again if another write of the
+    /// key came first, so it should have no side effects. The new value does not expire.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// let add_one = |value: Option<&[u8]>| {
+    ///     let visits = value.map_or(0, |value| u64::from_be_bytes(value.try_into().expect("8 bytes")));
+    ///     Some((visits + 1).to_be_bytes())
+    /// };
+    /// assert_eq!(db.fetch_update("visits", add_one)?, None);
+    /// assert_eq!(db.fetch_update("visits", add_one)?.unwrap(), 1u64.to_be_bytes());
+    /// assert_eq!(db.get("visits")?.unwrap(), 2u64.to_be_bytes());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Engine::get`] and [`Engine::write_opt`]; the key is as before.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::Options::durability).
+    pub fn fetch_update<V: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut update: impl FnMut(Option<&[u8]>) -> Option<V>,
+    ) -> Result<Option<Value>> {
+        self.replace(None, key.as_ref(), |value| Some(update(value))).map(|(before, _)| before)
+    }
+
+    /// Sets `key` to `new` if its value is `expected`, atomically with respect to all other writes. Returns true if it was.
+    ///
+    /// `None` stands for a missing key: as `expected` it only creates the key, as `new` it deletes the key. The new value does not expire.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// assert!(db.compare_and_set("owner", None, Some(b"ada"))?);
+    /// assert!(!db.compare_and_set("owner", None, Some(b"bob"))?);
+    /// assert!(db.compare_and_set("owner", Some(b"ada"), None)?);
+    /// assert_eq!(db.get("owner")?, None);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Engine::get`] and [`Engine::write_opt`]; the key is as before.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written, and the value it found may
+    /// not be durable yet.
+    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
+        self.replace(None, key.as_ref(), |value| (value == expected).then_some(new)).map(|(_, is_set)| is_set)
+    }
+
+    /// Replaces the value of `key` with the result of `decide`, unless that is `None`. Tries again after a conflict. Returns the previous
+    /// value, and true if it was replaced.
+    ///
+    /// Every conflict means that another write of the key succeeded, so there is always progress.
+    fn replace<V: AsRef<[u8]>>(
+        &self,
+        keyspace: Option<&Keyspace<E>>,
+        key: &[u8],
+        mut decide: impl FnMut(Option<&[u8]>) -> Option<Option<V>>,
+    ) -> Result<(Option<Value>, bool)> {
+        let mut attempt = 1;
+        loop {
+            let mut transaction = self.transaction(TransactionOptions::default());
+            let before = match keyspace {
+                None => transaction.get(key)?,
+                Some(keyspace) => transaction.get_in(keyspace, key)?,
+            };
+            let Some(new) = decide(before.as_deref()) else { return Ok((before, false)) };
+            match (new, keyspace) {
+                (Some(new), None) => transaction.put(key, new)?,
+                (Some(new), Some(keyspace)) => transaction.put_in(keyspace, key, new)?,
+                (None, _) if before.is_none() => {}
+                (None, None) => transaction.delete(key)?,
+                (None, Some(keyspace)) => transaction.delete_in(keyspace, key)?,
+            }
+            match transaction.commit() {
+                Err(error) if *error.kind() == ErrorKind::Conflict => pause(self.env(), attempt),
+                committed => return committed.map(|_| (before, true)),
+            }
+            attempt = attempt.saturating_add(1);
+        }
+    }
+}
+
+impl<E: Env> Keyspace<E> {
+    /// Replaces the value of `key` with the result of `update` and returns the previous value; see [`Engine::fetch_update`].
+    ///
+    /// # Errors
+    /// As [`Engine::fetch_update`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.
+    ///
+    /// # Durability
+    /// As [`Keyspace::put`].
+    pub fn fetch_update<V: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut update: impl FnMut(Option<&[u8]>) -> Option<V>,
+    ) -> Result<Option<Value>> {
+        self.core().check_process()?;
+        let replaced = self.engine().replace(Some(self), key.as_ref(), |value| Some(update(value)));
+        replaced.map(|(before, _)| before)
+    }
+
+    /// Sets `key` to `new` if its value is `expected`, and returns true if it was; see [`Engine::compare_and_set`].
+    ///
+    /// # Errors
+    /// As [`Engine::compare_and_set`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.
+    ///
+    /// # Durability
+    /// As [`Engine::compare_and_set`].
+    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
+        self.core().check_process()?;
+        let decide = |value: Option<&[u8]>| (value == expected).then_some(new);
+        self.engine().replace(Some(self), key.as_ref(), decide).map(|(_, is_set)| is_set)
+    }
+}

@@ -1,0 +1,318 @@
+//! [`WriteSet`]: the writes of a transaction, in call order and indexed by key.
+//!
+//! One transaction owns it. An iterator gets a [`WriteView`] of the state at its creation. From the first iterator of a keyspace on, each
+//! change of its index is repeated in that view.
+//!
+//! - The operations are in a batch, in the format of the log. The index maps each key to its last operation.
+//! - A range delete removes the keys that it covers from the index. An indexed operation is therefore newer than every range delete of the
+//!   transaction, and each range delete is newer than all committed data.
+//! - The history records the position of each operation and the ones that it replaced. Undoing operations from the end restores each
+//!   earlier state.
+
+use super::write_view::WriteView;
+use crate::base::Result;
+use crate::base::key::ValueKind;
+use crate::lsm::core::isolation::read_set::{Joined, Ranges};
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::batch::format::Operation;
+use crate::lsm::data::ranges::{Edge, RangeTombstones, Tombstone};
+use crate::lsm::versions::db_iter::{Bounds, OWN};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
+
+/// Approximate memory of an entry of index and history besides its key.
+const ENTRY_BYTES: usize = 96;
+
+/// The operations of a transaction, indexed by key.
+#[derive(Debug, Default)]
+pub(super) struct WriteSet {
+    batch: WriteBatch,
+    /// By keyspace and key, the offset of the last operation in the batch.
+    index: BTreeMap<u32, BTreeMap<Vec<u8>, usize>>,
+    /// The keyspaces of the index, each with its view once an iterator has needed it.
+    views: BTreeMap<u32, OnceLock<WriteView>>,
+    deleted: BTreeMap<u32, Deleted>,
+    history: Vec<Step>,
+    bytes: usize,
+    /// True if the batch may contain operations that are not in the index, or name keyspaces without writes.
+    untidy: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Step {
+    at: usize,
+    replaced: Replaced,
+}
+
+/// The index entries that an operation replaced.
+#[derive(Clone, Debug)]
+enum Replaced {
+    /// The offset of the previous operation on the key, if there was one.
+    Key(Option<usize>),
+    /// The offsets of the previous operations in the range, and the deleted ranges that were merged with this one.
+    Range(Vec<(Vec<u8>, usize)>, Joined),
+}
+
+/// The range deletes of a keyspace: their offsets, and the union of their ranges.
+#[derive(Clone, Debug, Default)]
+struct Deleted {
+    at: Vec<usize>,
+    ranges: Ranges,
+}
+
+impl WriteSet {
+    /// Adds an operation on a keyspace of `engine`.
+    ///
+    /// # Errors
+    /// The operation exceeds a limit. Nothing was added.
+    pub(super) fn push(&mut self, engine: &Arc<()>, operation: Operation<'_>) -> Result<()> {
+        let at = self.batch.try_push(engine, operation)?;
+        let keys = self.index.entry(operation.keyspace).or_default();
+        let replaced = if operation.kind == ValueKind::RangeDelete {
+            let deleted = self.deleted.entry(operation.keyspace).or_default();
+            deleted.at.push(at);
+            let joined = deleted.ranges.join(operation.key, Edge::of_end(operation.value));
+            let range = (Bound::Included(operation.key.to_vec()), above(operation.value));
+            let covered = keys.extract_if(range, |_, _| true);
+            Replaced::Range(covered.collect(), joined)
+        } else {
+            Replaced::Key(match keys.get_mut(operation.key) {
+                Some(last) => Some(std::mem::replace(last, at)),
+                None => keys.insert(operation.key.to_vec(), at),
+            })
+        };
+        match (self.views.entry(operation.keyspace).or_default().get_mut(), &replaced) {
+            (Some(view), Replaced::Key(_)) => view.insert(operation),
+            (Some(view), Replaced::Range(covered, _)) => covered.iter().for_each(|(key, _)| view.remove(key)),
+            (None, _) => {}
+        }
+        self.untidy |= !matches!(&replaced, Replaced::Key(None))
+            && !matches!(&replaced, Replaced::Range(none, _) if none.is_empty());
+        self.bytes += WriteSet::cost(&operation);
+        self.history.push(Step { at, replaced });
+        Ok(())
+    }
+
+    /// Returns true if a range delete covers `key`, which must have no later operation.
+    pub(super) fn is_deleted(&self, keyspace: u32, key: &[u8]) -> bool {
+        self.deleted.get(&keyspace).is_some_and(|deleted| deleted.ranges.contains(key))
+    }
+
+    /// Returns the last operation on each key of `keyspace`, which later changes leave as it is; `None` if the keyspace never had a write.
+    pub(super) fn view(&self, keyspace: u32) -> Option<WriteView> {
+        let build = || {
+            let mut view = WriteView::default();
+            self.index[&keyspace].values().for_each(|at| view.insert(self.batch.operation_at(*at)));
+            view
+        };
+        Some(self.views.get(&keyspace)?.get_or_init(build).clone())
+    }
+
+    /// Returns true if `keyspace` has range deletes.
+    pub(super) fn has_ranges(&self, keyspace: u32) -> bool {
+        self.deleted.get(&keyspace).is_some_and(|deleted| !deleted.at.is_empty())
+    }
+
+    /// Returns the range deletes of a keyspace that may meet `bounds`, as tombstones that are newer than all committed data.
+    pub(super) fn tombstones(&self, keyspace: u32, bounds: &Bounds) -> Option<RangeTombstones> {
+        let ranges = self.deleted.get(&keyspace)?.ranges.meeting(bounds.low(), bounds.edge());
+        let tombstone = |(low, edge): (&[u8], Edge<'_>)| {
+            let end = match edge {
+                Edge::Below(end) => end,
+                Edge::Through(_) | Edge::End => &[],
+            };
+            Tombstone { begin: low.into(), end: end.into(), seq: OWN }
+        };
+        let all: Vec<Tombstone> = ranges.map(tombstone).collect();
+        (!all.is_empty()).then(|| RangeTombstones::new(all))
+    }
+
+    /// Returns the approximate memory of `operation`.
+    pub(super) fn cost(operation: &Operation<'_>) -> usize {
+        2 * operation.key.len() + operation.value.len() + ENTRY_BYTES
+    }
+
+    /// Returns the last operation on `key`.
+    pub(super) fn get(&self, keyspace: u32, key: &[u8]) -> Option<Operation<'_>> {
+        let at = self.index.get(&keyspace)?.get(key)?;
+        Some(self.batch.operation_at(*at))
+    }
+
+    /// Returns true if `keyspace` may have merges.
+    pub(super) fn merges(&self, keyspace: u32) -> bool {
+        self.batch.merged().contains(&keyspace)
+    }
+
+    /// Returns the number of operations, including replaced ones.
+    pub(super) fn len(&self) -> usize {
+        self.history.len()
+    }
+
+    /// Undoes all but the first `len` operations.
+    pub(super) fn truncate(&mut self, len: usize) {
+        assert!(len <= self.history.len(), "there were never {len} operations");
+        while self.history.len() > len {
+            let Some(Step { at, replaced }) = self.history.pop() else { return };
+            let operation = self.batch.operation_at(at);
+            self.bytes -= WriteSet::cost(&operation);
+            let keys = self.index.get_mut(&operation.keyspace).expect("the operation was indexed");
+            match (self.views.get_mut(&operation.keyspace).and_then(OnceLock::get_mut), &replaced) {
+                (Some(view), Replaced::Key(Some(before))) => view.insert(self.batch.operation_at(*before)),
+                (Some(view), Replaced::Key(None)) => view.remove(operation.key),
+                (Some(view), Replaced::Range(covered, _)) => {
+                    covered.iter().for_each(|(_, at)| view.insert(self.batch.operation_at(*at)));
+                }
+                (None, _) => {}
+            }
+            match replaced {
+                Replaced::Key(Some(before)) => {
+                    *keys.get_mut(operation.key).expect("the operation was indexed") = before;
+                }
+                Replaced::Key(None) => {
+                    keys.remove(operation.key);
+                }
+                Replaced::Range(covered, joined) => {
+                    keys.extend(covered);
+                    let deleted = self.deleted.get_mut(&operation.keyspace).expect("the operation was noted");
+                    deleted.at.pop();
+                    deleted.ranges.part(operation.key, joined);
+                }
+            }
+            self.batch.pop_at(at);
+            self.untidy = true;
+        }
+    }
+
+    /// Returns the approximate memory of the writes.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns a batch for `engine` with the range deletes, followed by the last operation of each key.
+    pub(super) fn into_batch(self, engine: &Arc<()>) -> Result<WriteBatch> {
+        if !self.untidy {
+            return Ok(self.batch);
+        }
+        let mut last = WriteBatch::with_capacity(self.batch.bytes());
+        let ranges = self.deleted.values().flat_map(|deleted| &deleted.at);
+        for at in ranges.chain(self.index.values().flat_map(BTreeMap::values)) {
+            last.try_push(engine, self.batch.operation_at(*at))?;
+        }
+        Ok(last)
+    }
+}
+
+/// Returns the upper bound of a range that ends before `end`. An empty `end` means no upper bound.
+fn above(end: &[u8]) -> Bound<Vec<u8>> {
+    if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.to_vec()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::key::Tag;
+    use crate::lsm::data::internal_iterator::testing::{VecIterator, steps, walk};
+    use crate::lsm::handles::txn::write_view::OwnWrites;
+    use proptest::prelude::*;
+
+    fn operation<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Operation<'a> {
+        let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
+        Operation { keyspace: 0, kind, key, value: value.unwrap_or_default() }
+    }
+
+    type Raw = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
+    fn written(raw: &Raw) -> WriteSet {
+        let (mut writes, engine) = (WriteSet::default(), Arc::default());
+        for (key, value) in raw {
+            writes.push(&engine, operation(key, value.as_deref())).unwrap();
+        }
+        writes
+    }
+
+    fn model(raw: &Raw) -> BTreeMap<Vec<u8>, Option<Vec<u8>>> {
+        raw.iter().cloned().collect()
+    }
+
+    fn raw() -> impl Strategy<Value = Raw> {
+        let key = prop::collection::vec(0u8..3, 0..3);
+        let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..3));
+        prop::collection::vec((key, value), 0..30)
+    }
+
+    #[test]
+    fn taking_out_many_range_deletes_takes_steps_in_proportion() {
+        const COUNT: usize = 2000;
+        // Three patterns: disjoint ranges, each range over all previous ones, and ranges that join two others.
+        let shapes: [fn(usize) -> (usize, usize); 3] = [
+            |at| (3 * at, 3 * at + 1),
+            |at| (0, at + 1),
+            |at| if at < COUNT / 2 { (2 * at, 2 * at + 1) } else { (2 * at - COUNT + 1, 2 * at - COUNT + 2) },
+        ];
+        for shape in shapes {
+            let (mut writes, engine) = (WriteSet::default(), Arc::default());
+            for at in 0..COUNT {
+                let (begin, end) = shape(at);
+                let (begin, end) = (format!("{begin:06}"), format!("{end:06}"));
+                let (key, value) = (begin.as_bytes(), end.as_bytes());
+                writes.push(&engine, Operation { keyspace: 0, kind: ValueKind::RangeDelete, key, value }).unwrap();
+            }
+            // A rollback restores the merged ranges one by one, so count them as its steps.
+            let steps = writes.history.iter().map(|step| match &step.replaced {
+                Replaced::Range(covered, joined) => 1 + covered.len() + joined.len(),
+                Replaced::Key(_) => 1,
+            });
+            let steps: usize = steps.sum();
+            assert!(steps <= 3 * COUNT, "{steps} steps for {COUNT} range deletes");
+            writes.truncate(1);
+            assert!(writes.is_deleted(0, format!("{:06}", shape(0).0).as_bytes()));
+            assert_eq!((writes.tombstones(0, &Bounds::default()).unwrap().all().len(), writes.len()), (1, 1));
+            assert!(!writes.is_deleted(0, format!("{:06}", shape(COUNT - 1).1 - 1).as_bytes()));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn taking_out_again_gives_back_what_was(raw in raw(), keep in 0usize..30) {
+            let keep = keep.min(raw.len());
+            let mut writes = written(&raw);
+            writes.truncate(keep);
+            let kept = raw[..keep].to_vec();
+            let wanted = model(&kept);
+            for (key, _) in &raw {
+                let found = writes.get(0, key).map(|op| (op.kind == ValueKind::Put).then(|| op.value.to_vec()));
+                prop_assert_eq!(found.as_ref(), wanted.get(key));
+            }
+            prop_assert_eq!(writes.bytes(), written(&kept).bytes());
+            let batch = writes.into_batch(&Arc::default()).unwrap();
+            let committed: BTreeMap<_, _> =
+                batch.iter().map(|op| (op.key.to_vec(), (op.kind == ValueKind::Put).then(|| op.value.to_vec()))).collect();
+            prop_assert_eq!(batch.len(), committed.len(), "each key is committed once");
+            prop_assert_eq!(committed, wanted);
+        }
+
+        #[test]
+        fn a_view_shows_the_writes_of_its_moment(raw in raw(), keep in 0usize..30, steps in steps()) {
+            let (mut writes, engine, mut views) = (WriteSet::default(), Arc::default(), Vec::new());
+            let mut look = |writes: &WriteSet, len: usize| views.push((writes.view(0).unwrap_or_default(), len));
+            for (at, (key, value)) in raw.iter().enumerate() {
+                writes.push(&engine, operation(key, value.as_deref())).unwrap();
+                if at % 7 == 3 {
+                    look(&writes, at + 1);
+                }
+            }
+            writes.push(&engine, Operation { keyspace: 0, kind: ValueKind::RangeDelete, key: &[], value: &[] }).unwrap();
+            look(&writes, 0);
+            writes.truncate(keep.min(raw.len()));
+            look(&writes, writes.len());
+            for (view, len) in views {
+                let entries = model(&raw[..len].to_vec()).into_iter().map(|(key, value)| {
+                    let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
+                    (key, Tag::new(OWN, kind), value.unwrap_or_default())
+                });
+                walk(&mut OwnWrites::new(view), &mut VecIterator::new(entries.collect()), &steps);
+            }
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! Hot and cold storage: the tables of the last levels lie in a second directory, on a larger and slower disk.
+//!
+//! [`ColdStorage`] holds the user's options. This module determines which cold directory belongs to which engine. It runs when an engine is
+//! opened, on the caller's thread.
+//!
+//! - The level of a table determines where it is written, and the MANIFEST records where it lies. After a change of options, tables stay in
+//!   place until they are rewritten.
+//! - Each directory of a pair has a file `COLD` that names the other. Both hold the same random number. The file in the engine's directory
+//!   is written first, so a crash can only leave an empty cold directory without an owner.
+//! - **Invariant:** a cold directory belongs to one engine, and this is verified before anything changes. If one `COLD` is damaged, the
+//!   other one decides. A directory without `COLD` is accepted if it is empty. It is also accepted if the MANIFEST names tables in it,
+//!   which are then checked one by one.
+//! - The random number identifies a directory that was moved. It also identifies a copy of the engine's directory, which is refused while
+//!   the original exists.
+
+pub mod format;
+
+use super::file_names::{COLD, CURRENT, FileType};
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env, StdEnv, read_file, write_file_atomic};
+use format::Mark;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A second directory for the tables of the last levels, on a disk that is larger and slower than the engine's own.
+///
+/// The last level holds nine tenths of a large tree, and its data is read least. Compactions write tables there. Memtables, the log, the
+/// MANIFEST and higher levels stay in the engine's directory. After a change of these options, tables move as they are rewritten;
+/// [`Engine::force_compaction`](crate::lsm::Engine::force_compaction) moves them at once.
+///
+/// - **To move the directory:** close the engine, move the directory with all its files, and open the engine with the new path.
+/// - **To stop using it:** open the engine with `levels: 0` and call [`force_compaction`](crate::lsm::Engine::force_compaction). From then on
+///   leave [`Options::cold`](crate::lsm::Options::cold) out.
+///
+/// Checkpoints and backups hold all tables in one directory.
+///
+/// ```
+/// # let scratch = tempfile::tempdir()?;
+/// # let (fast, large) = (scratch.path().join("fast"), scratch.path().join("large"));
+/// use aidb::{ColdStorage, DB, Options};
+///
+/// let db = DB::open(&fast, Options { cold: Some(ColdStorage::at(&large)), ..Options::default() })?;
+/// db.put("key", "value")?;
+/// db.force_compaction()?;
+/// assert_eq!(db.statistics().cold_bytes(), db.statistics().table_bytes());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ColdStorage {
+    /// The directory, an absolute path in UTF-8, because the engine's directory stores it for tools. It is created if it is missing,
+    /// belongs to one engine, and holds nothing else.
+    pub dir: PathBuf,
+    /// Number of levels written there, from the last one up. 0 to one less than [`Options::levels_max`](crate::lsm::Options::levels_max),
+    /// default 1. With 0 the directory is still read, and its tables move back as they are rewritten.
+    pub levels: usize,
+}
+
+impl ColdStorage {
+    /// Returns the default options, which store the last level in `dir`.
+    pub fn at(dir: impl Into<PathBuf>) -> ColdStorage {
+        ColdStorage { dir: dir.into(), levels: 1 }
+    }
+
+    /// Returns the cold storage with which the engine in directory `path` was last opened, for tools that know only this path. Returns
+    /// `None` if it never had a cold directory.
+    ///
+    /// # Errors
+    /// [`Corruption`](crate::ErrorKind::Corruption) if the file `COLD` is damaged, or an I/O error.
+    pub fn of(path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
+        ColdStorage::of_in(&StdEnv, path)
+    }
+
+    /// As [`of`](Self::of), in directory `path` of `env`.
+    ///
+    /// # Errors
+    /// As [`of`](Self::of).
+    pub fn of_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
+        match Said::read(env, path.as_ref())? {
+            Said::Nothing => Ok(None),
+            Said::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
+            Said::Damage(what) => {
+                let what = format_args!("{what}; opening the engine with Options::cold writes it again");
+                Err(Error::corruption(&path.as_ref().join(COLD), 0, what))
+            }
+        }
+    }
+
+    /// Checks every field against its range.
+    pub(in crate::lsm) fn validate(&self, levels_max: usize) -> Result<()> {
+        let (dir, levels) = (self.dir.display(), self.levels);
+        if !self.dir.is_absolute() || self.dir.to_str().is_none() {
+            return Err(Error::invalid_argument(format_args!(
+                "Options::cold.dir is {dir}, must be an absolute path in UTF-8"
+            )));
+        }
+        if levels >= levels_max {
+            let most = levels_max - 1;
+            return Err(Error::invalid_argument(format_args!("Options::cold.levels is {levels}, must be 0 to {most}")));
+        }
+        Ok(())
+    }
+
+    /// Returns true if tables of `level` are written there, in a tree with this number of `levels`.
+    pub(in crate::lsm) fn has_level(&self, level: usize, levels: usize) -> bool {
+        level > 0 && level + self.levels >= levels
+    }
+}
+
+/// The state of the file `COLD` in a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Said {
+    /// The file is missing.
+    Nothing,
+    /// The file is damaged, as described.
+    Damage(&'static str),
+    Mark(Mark),
+}
+
+impl Said {
+    fn read<E: Env>(env: &E, dir: &Path) -> Result<Said> {
+        let path = dir.join(COLD);
+        match read_file(env.disk(), &path) {
+            Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(Said::Damage, Said::Mark)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Said::Nothing),
+            Err(error) => Err(Error::io("read", &path, error)),
+        }
+    }
+
+    fn mark(self) -> Option<Mark> {
+        if let Said::Mark(mark) = self { Some(mark) } else { None }
+    }
+}
+
+/// An engine's directory and its cold directory, which is verified and locked.
+pub(in crate::lsm) struct Pair<E: Env> {
+    /// The correct contents of each file `COLD` that is missing or differs.
+    marks: Vec<(PathBuf, Mark)>,
+    pub(in crate::lsm) lock: <E::Disk as Disk>::DirLock,
+}
+
+impl<E: Env> Pair<E> {
+    /// Locks the cold directory from the options for the engine in `dir`, whose MANIFEST names `named` cold tables.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a required cold directory is missing, or belongs to another engine:
+    /// nothing has changed. [`Locked`](crate::ErrorKind::Locked), or an I/O error.
+    pub(in crate::lsm) fn lock(
+        env: &E,
+        dir: &Path,
+        cold: Option<&ColdStorage>,
+        named: usize,
+    ) -> Result<Option<Pair<E>>> {
+        let Some(cold) = cold else {
+            return if named == 0 { Ok(None) } else { Err(missing(env, dir, None, named)) };
+        };
+        if cold.dir == dir {
+            return Err(Error::invalid_argument(
+                "Options::cold.dir is the engine's own directory, must be another one",
+            ));
+        }
+        if named == 0 {
+            let made = env.disk().create_dir_all(&cold.dir);
+            made.map_err(|error| Error::io("create the cold directory", &cold.dir, error))?;
+        } else if !is_in_use(env, &cold.dir)? {
+            // The disk may not be mounted. Creating the directory would hide that.
+            return Err(missing(env, dir, Some(&cold.dir), named));
+        }
+        let lock = env.disk().lock_dir(&cold.dir).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => Error::locked_by(&cold.dir, &error),
+            _ => Error::io("lock", &cold.dir, error),
+        })?;
+        let (own, theirs) = (Said::read(env, dir)?, Said::read(env, &cold.dir)?);
+        check(env, dir, &own, &cold.dir, &theirs, named)?;
+        let (own, theirs) = (own.mark(), theirs.mark());
+        let known = own.as_ref().or(theirs.as_ref()).map(|mark| mark.pair);
+        let pair = known.unwrap_or_else(|| env.rand_u64());
+        let mark = |other: &Path| Mark { pair, levels: cold.levels, other: other.to_path_buf() };
+        let wanted = [(dir, mark(&cold.dir), own), (&cold.dir, mark(dir), theirs)];
+        let differs = wanted.into_iter().filter(|(_, mark, there)| there.as_ref() != Some(mark));
+        Ok(Some(Pair { marks: differs.map(|(at, mark, _)| (at.to_path_buf(), mark)).collect(), lock }))
+    }
+
+    /// Writes both files `COLD`, durably. Must be called before a table is written to the cold directory.
+    pub(in crate::lsm) fn settle(&self, env: &E) -> Result<()> {
+        self.marks.iter().try_for_each(|(dir, mark)| {
+            let path = dir.join(COLD);
+            let written = write_file_atomic(env.disk(), &path, mark.encode().as_bytes());
+            written.map_err(|error| Error::io("write", &path, error))
+        })
+    }
+}
+
+/// Returns the cold storage of the engine in `dir`: the given one, or else the one with which it was last opened.
+pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStorage>) -> Result<Option<ColdStorage>> {
+    let Some(cold) = given.cloned().map_or_else(|| ColdStorage::of_in(env, dir), |given| Ok(Some(given)))? else {
+        return Ok(None);
+    };
+    match (Said::read(env, dir)?, Said::read(env, &cold.dir)?) {
+        (Said::Mark(own), Said::Mark(theirs)) if own.pair != theirs.pair => Err(foreign(&cold.dir, &theirs)),
+        _ => Ok(Some(cold)),
+    }
+}
+
+/// Returns the cold directory of the engine in `dir` for a read-only user. The MANIFEST names `named` tables in it.
+pub(in crate::lsm) fn find<E: Env>(
+    env: &E,
+    dir: &Path,
+    given: Option<&ColdStorage>,
+    named: usize,
+) -> Result<Option<PathBuf>> {
+    if named == 0 {
+        return Ok(None);
+    }
+    match known(env, dir, given)? {
+        Some(cold) if is_in_use(env, &cold.dir)? => Ok(Some(cold.dir)),
+        cold => Err(missing(env, dir, cold.as_ref().map(|cold| &*cold.dir), named)),
+    }
+}
+
+/// Returns false if `dir` is missing, or holds neither a table nor a file `COLD`.
+fn is_in_use<E: Env>(env: &E, dir: &Path) -> Result<bool> {
+    match env.disk().list(dir) {
+        Ok(entries) => Ok(entries
+            .iter()
+            .map(|entry| FileType::parse(&entry.name))
+            .any(|kind| kind == FileType::Cold || kind.table().is_some())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Error::io("list", dir, error)),
+    }
+}
+
+/// Checks with the files `COLD` that the locked directory `cold` belongs to the engine in `dir`.
+fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, named: usize) -> Result<()> {
+    let is_known = match (own, theirs) {
+        (Said::Mark(own), Said::Mark(theirs)) if own.pair == theirs.pair => true,
+        (Said::Damage(_), Said::Mark(theirs)) if theirs.other == dir => true,
+        (Said::Mark(own), Said::Damage(_)) if own.other == cold => true,
+        (Said::Nothing, Said::Mark(theirs)) if theirs.other == dir => named > 0,
+        (_, Said::Mark(theirs)) => return Err(foreign(cold, theirs)),
+        _ => named > 0,
+    };
+    if let Said::Mark(theirs) = theirs
+        && theirs.other != dir
+        && has_original(env, theirs)
+    {
+        let (original, dir, cold) = (theirs.other.display(), dir.display(), cold.display());
+        return Err(Error::invalid_argument(format_args!(
+            "{dir} is a copy of {original}, whose cold directory {cold} is: it cannot serve both. Make a checkpoint to have a copy, or remove \
+             {original} if it is not needed any more"
+        )));
+    }
+    if is_known {
+        return Ok(());
+    }
+    let damage = [(dir, own), (cold, theirs)].into_iter().find_map(|(dir, said)| match said {
+        Said::Damage(what) => Some(Error::corruption(&dir.join(COLD), 0, what)),
+        _ => None,
+    });
+    let entries = env.disk().list(cold).map_err(|error| Error::io("list", cold, error))?;
+    let is_engines = |kind: FileType| !matches!(kind, FileType::Other | FileType::ColdTemporary | FileType::Cold);
+    match entries.iter().find(|entry| is_engines(FileType::parse(&entry.name))) {
+        None => Ok(()),
+        Some(_) if damage.is_some() => damage.map_or(Ok(()), Err),
+        Some(entry) => {
+            let (cold, name, dir) = (cold.display(), entry.name.display(), dir.display());
+            Err(Error::invalid_argument(format_args!(
+                "the cold directory {cold} holds {name}, which the engine in {dir} knows nothing of: name an empty directory"
+            )))
+        }
+    }
+}
+
+/// Returns true if the directory that `mark` names still holds an engine other than the one being opened. The latter's directory is locked.
+fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
+    let there = Said::read(env, &mark.other).ok().and_then(Said::mark);
+    let is_paired = there.is_some_and(|there| there.pair == mark.pair);
+    is_paired && read_file(env.disk(), &mark.other.join(CURRENT)).is_ok() && env.disk().lock_dir(&mark.other).is_ok()
+}
+
+/// Returns the error for a directory `cold` that belongs to another engine.
+fn foreign(cold: &Path, theirs: &Mark) -> Error {
+    let (cold, other) = (cold.display(), theirs.other.display());
+    Error::invalid_argument(format_args!(
+        "the cold directory {cold} belongs to another engine, last in {other}: name this one's, or an empty directory. If that engine is \
+         gone, so may be what is in {cold}"
+    ))
+}
+
+/// Returns the error for `named` tables in a cold directory that is not `given`.
+fn missing<E: Env>(env: &E, dir: &Path, given: Option<&Path>, named: usize) -> Error {
+    let own = Said::read(env, dir).ok().and_then(Said::mark);
+    let dir = dir.display();
+    let last = own.map_or("a directory that is not known any more".into(), |own| own.other.display().to_string());
+    match given {
+        None => Error::invalid_argument(format_args!(
+            "{named} tables of {dir} lie in its cold directory, {last}: give it as Options::cold. With levels 0 and a forced compaction they \
+             come back"
+        )),
+        Some(given) => Error::invalid_argument(format_args!(
+            "{named} tables of {dir} lie in its cold directory, and {} holds none: mount its disk, or give as Options::cold where it is \
+             now. It was last at {last}",
+            given.display()
+        )),
+    }
+}

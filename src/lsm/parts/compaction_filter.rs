@@ -1,0 +1,97 @@
+//! [`CompactionFilter`]: user code that inspects values during compaction, and removes or changes them.
+
+use super::merge::sheltered;
+use crate::base::key::SeqNum;
+use crate::base::limits::VALUE_BYTES_MAX;
+use std::fmt;
+use std::sync::Arc;
+
+/// The decision about a compacted value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Keep the value.
+    Keep,
+    /// Delete the key.
+    Remove,
+    /// Replace the value and keep its expiry. A replacement over 1 GiB counts as [`Keep`](Verdict::Keep).
+    Change(Vec<u8>),
+}
+
+/// Inspects values during compaction, and keeps, removes or changes them.
+///
+/// A filter sees a value only when it is compacted, so readers may see the value for a long time before. A value in the last level is
+/// filtered again only by [`force_compaction`](crate::lsm::Engine::force_compaction). The filter does not see operands of merges, expired
+/// values, or values that are visible to a snapshot or transaction from before the compaction. A snapshot taken during the compaction still
+/// sees the original values, because it keeps the replaced tables and memtables. A decision is final. For a history to be replayed, it must
+/// depend on the arguments alone.
+///
+/// Called on background threads, without any lock. A panic in the filter is caught and counts as [`Verdict::Keep`]. The filter may read its
+/// engine, and may read and write other engines. Writes to its own engine are refused, because a write may have to wait for this
+/// compaction.
+///
+/// ```
+/// use aidb::lsm::{CompactionFilter, Verdict};
+///
+/// struct DropsEmpty;
+///
+/// impl CompactionFilter for DropsEmpty {
+///     fn name(&self) -> &str {
+///         "example.drops_empty"
+///     }
+///     fn filter(&self, _level: usize, _key: &[u8], value: &[u8]) -> Verdict {
+///         if value.is_empty() { Verdict::Remove } else { Verdict::Keep }
+///     }
+/// }
+///
+/// # let dir = tempfile::tempdir()?;
+/// let compaction_filter = Some(std::sync::Arc::new(DropsEmpty) as std::sync::Arc<dyn CompactionFilter>);
+/// let db = aidb::DB::open(dir.path(), aidb::Options { compaction_filter, ..aidb::Options::default() })?;
+/// db.put("a", "")?;
+/// db.force_compaction()?;
+/// assert_eq!(db.get("a")?, None);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub trait CompactionFilter: Send + Sync + 'static {
+    /// Returns the filter's name, for messages and for comparing options.
+    fn name(&self) -> &str;
+
+    /// Decides about `value` of `key`, which the compaction writes to `level`.
+    fn filter(&self, level: usize, key: &[u8], value: &[u8]) -> Verdict;
+}
+
+impl fmt::Debug for dyn CompactionFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Filters with the same name are equal.
+impl PartialEq for dyn CompactionFilter {
+    fn eq(&self, other: &dyn CompactionFilter) -> bool {
+        self.name() == other.name()
+    }
+}
+
+impl Eq for dyn CompactionFilter {}
+
+/// The filter of one compaction.
+#[derive(Clone)]
+pub(in crate::lsm) struct Filtering {
+    pub(in crate::lsm) filter: Arc<dyn CompactionFilter>,
+    /// The level that the compaction writes to.
+    pub(in crate::lsm) level: usize,
+    /// Entries up to this sequence number are visible to snapshots, and are not filtered.
+    pub(in crate::lsm) after: SeqNum,
+}
+
+impl Filtering {
+    /// Returns the filter's decision about a value with `more` bytes before it.
+    pub(in crate::lsm) fn judge(&self, key: &[u8], value: &[u8], more: usize) -> Verdict {
+        let verdict = sheltered(self.filter.name(), || Some(self.filter.filter(self.level, key, value)));
+        match verdict {
+            Some(Verdict::Change(value)) if value.len() + more > VALUE_BYTES_MAX => Verdict::Keep,
+            Some(verdict) => verdict,
+            None => Verdict::Keep,
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! [`Counters`]: the events of an engine since it was opened. Writers, readers and background threads add to them without a lock.
+
+use super::options::LEVELS_MAX;
+use super::striped::StripedCounter;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A counter that many threads add to.
+#[derive(Debug, Default)]
+pub(in crate::lsm) struct Counter(AtomicU64);
+
+impl Counter {
+    #[inline]
+    pub(in crate::lsm) fn add(&self, count: u64) {
+        self.0.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// As [`add`](Self::add), for a counter that only the commit leader changes; it needs no locked instruction.
+    #[inline]
+    pub(in crate::lsm) fn add_alone(&self, count: u64) {
+        self.0.store(self.get() + count, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(in crate::lsm) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Counters of the rewrites into one level.
+#[derive(Debug, Default)]
+pub(in crate::lsm) struct LevelCounters {
+    pub(in crate::lsm) rewrites: Counter,
+    pub(in crate::lsm) bytes_in: Counter,
+    pub(in crate::lsm) bytes_read: Counter,
+    pub(in crate::lsm) bytes_written: Counter,
+}
+
+impl LevelCounters {
+    /// Counts a flush or compaction that read `read` bytes, of which `bytes_in` came from above, and wrote `written` bytes of tables.
+    pub(in crate::lsm) fn rewritten(&self, bytes_in: u64, read: u64, written: u64) {
+        self.rewrites.add(1);
+        self.bytes_in.add(bytes_in);
+        self.bytes_read.add(read);
+        self.bytes_written.add(written);
+    }
+}
+
+/// The counters of a running engine.
+#[derive(Debug, Default)]
+pub(in crate::lsm) struct Counters {
+    pub(in crate::lsm) write_groups: Counter,
+    pub(in crate::lsm) write_batches: Counter,
+    pub(in crate::lsm) write_operations: Counter,
+    pub(in crate::lsm) write_bytes: Counter,
+    pub(in crate::lsm) stall_delays: Counter,
+    pub(in crate::lsm) stall_delay_nanos: Counter,
+    pub(in crate::lsm) stall_stops: Counter,
+    pub(in crate::lsm) stall_stop_nanos: Counter,
+    pub(in crate::lsm) flushes: Counter,
+    pub(in crate::lsm) flush_bytes: Counter,
+    pub(in crate::lsm) compactions: Counter,
+    pub(in crate::lsm) compaction_moves: Counter,
+    pub(in crate::lsm) compaction_drops: Counter,
+    pub(in crate::lsm) compaction_bytes_read: Counter,
+    pub(in crate::lsm) compaction_bytes_written: Counter,
+    pub(in crate::lsm) compaction_entries_dropped: Counter,
+    pub(in crate::lsm) background_errors: Counter,
+    /// In level 0, and in the other levels.
+    pub(in crate::lsm) filter_hits_on_top: StripedCounter,
+    pub(in crate::lsm) filter_hits_below: StripedCounter,
+    pub(in crate::lsm) filter_misses: Counter,
+    pub(in crate::lsm) files_deleted: Counter,
+    /// By output level.
+    pub(in crate::lsm) levels: [LevelCounters; LEVELS_MAX],
+}
+
+impl Counters {
+    pub(in crate::lsm) fn filter_hits(&self) -> u64 {
+        self.filter_hits_on_top.get() + self.filter_hits_below.get()
+    }
+}
+
+/// One level of the tree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LevelStatistics {
+    /// Number of tables.
+    pub files: u64,
+    /// Bytes of the tables.
+    pub bytes: u64,
+    /// Bytes of the tables in the [cold directory](crate::ColdStorage).
+    pub cold_bytes: u64,
+    /// Entries of the tables, tombstones and hidden versions included.
+    pub entries: u64,
+    /// Tombstones of the tables.
+    pub tombstones: u64,
+    /// Range tombstones of the tables: pieces of a range, each with a sequence number.
+    pub range_tombstones: u64,
+    /// Flushes (for level 0) or compactions that rewrote tables into this level, since the engine was opened.
+    pub rewrites: u64,
+    /// Bytes that these took from above: from memtables, in their size as tables, or from upper levels.
+    pub bytes_in: u64,
+    /// Bytes that these read, including those of this level.
+    pub bytes_read: u64,
+    /// Bytes that these wrote.
+    pub bytes_written: u64,
+}
+
+impl LevelStatistics {
+    /// Returns the number of bytes written to the level for each byte that came from above; 0 if none did.
+    pub fn write_amplification(&self) -> f64 {
+        ratio(self.bytes_written, self.bytes_in)
+    }
+}
+
+/// Returns `part` over `whole`, or 0 if `whole` is 0.
+pub(in crate::lsm) fn ratio(part: u64, whole: u64) -> f64 {
+    if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
+}

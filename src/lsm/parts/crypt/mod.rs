@@ -1,0 +1,211 @@
+//! Encryption of the engine's own files: [`FileKey`] is the key of one file, derived from the caller's [`KeyRing`].
+//!
+//! Readers and writers of every file with keys, values or names use it: tables, files of values, the MANIFEST, and logs of backups. The
+//! write-ahead log encrypts its frames itself (`log::crypt`), with the same key ring.
+//!
+//! A new kind of file needs a row in [`FileKind`]. It calls [`FileKey::create`] on creation and [`FileKey::open`] before reading, and
+//! stores the [`KeyHeader`] in the clear. It seals each piece with [`FileKey::seal`] under the piece's offset.
+//!
+//! ```text
+//! key | check = HKDF-SHA256(ikm = master key, salt = 16 random bytes, info = kind of file | file number)
+//! piece         AES-256-GCM, nonce 00000000 | offset in the file (8 bytes), associated data: defined by the piece's format
+//! ```
+//!
+//! **Why no nonce is used twice with one key.** Kind and number identify a file within its directory, because numbers are never reused. Two
+//! directories may use the same numbers, for example after a checkpoint or a restored backup is opened as an engine. The random salt of
+//! each file distinguishes these, also after a repair. For one key the nonce is the offset, and files are written once, front to back. A
+//! table or MANIFEST is abandoned after a failed write or sync. Links and copies of a file have the same bytes. A piece therefore stores
+//! only its tag, which replaces its checksum.
+//!
+//! **Protected:** keys, values, operands, range tombstones and names of keyspaces cannot be read. No piece can be changed, moved to another
+//! place, or taken from another file unnoticed. The MANIFEST records the key of each table, so a plain table cannot replace an encrypted
+//! one.
+//!
+//! **Not protected:** sizes, counts, sequence numbers and times are readable in footers and in manifests of backups. Compressed sizes
+//! reveal how similar values are. An attacker with write access can replace the whole directory with an older state, or with a plain
+//! database, since an engine with keys opens plain databases too.
+//!
+//! **Rotation:** a file keeps its key. New files use the current key of the ring, or none. `force_compaction` rewrites every table with
+//! another key. Afterwards the old key is needed only for backups and `lost/`.
+//!
+//! **Invariant:** with a current key no byte of a key or value reaches the disk in the clear, and no two files have the same salt. The
+//! simulator checks both in every file on its disk.
+//!
+//! Sources: RFC 5869; NIST SP 800-38D section 8.2.1; RocksDB `EncryptedEnv`, which has neither tags nor a key for each file.
+
+pub mod format;
+
+pub use crate::log::KeyRing;
+pub use format::{KEY_HEADER_BYTES, KeyHeader};
+
+use crate::base::Result;
+use crate::env::Env;
+use crate::log::crypt::{KeyScope, Purpose, SegmentKey, current_key, find_key};
+use crate::planted;
+use std::path::Path;
+
+/// Bytes of the tag behind each sealed piece.
+pub const TAG_BYTES: usize = 16;
+
+/// Kinds of files, which never share a key. Append-only, because the names are part of the key derivation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileKind {
+    /// A table.
+    Table,
+    /// A MANIFEST, in an engine's directory or in the manifest of a backup.
+    Manifest,
+    /// The log of a backup.
+    BackupLog,
+    /// A file of values.
+    Values,
+}
+
+impl FileKind {
+    fn purpose(self) -> Purpose {
+        Purpose::Other(match self {
+            FileKind::Table => "aidb lsm table",
+            FileKind::Manifest => "aidb lsm manifest",
+            FileKind::BackupLog => "aidb lsm backup log",
+            FileKind::Values => "aidb lsm values",
+        })
+    }
+}
+
+/// The key of one file. It is overwritten when dropped; [`Debug`](std::fmt::Debug) shows the number of its master key.
+pub struct FileKey {
+    key: SegmentKey,
+    header: KeyHeader,
+}
+
+impl std::fmt::Debug for FileKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FileKey").field("key_id", &self.header.key_id).finish_non_exhaustive()
+    }
+}
+
+fn scope(kind: FileKind, file_no: u64, key_id: u32, salt: [u8; 16]) -> KeyScope {
+    KeyScope { purpose: kind.purpose(), key_id, log_id: [0; 16], segment_no: file_no, epoch: 0, salt }
+}
+
+fn new_salt<E: Env>(env: &E) -> [u8; 16] {
+    planted!(env, "encryption_salt_reused" => return [0; 16]);
+    crate::log::random_bytes(env)
+}
+
+impl FileKey {
+    /// Creates the key of a new file from the current key of the ring. Returns `None` if the file stays plain.
+    pub fn create<E: Env>(env: &E, keys: Option<&KeyRing>, kind: FileKind, file_no: u64) -> Option<FileKey> {
+        let ring = keys?;
+        let salt = new_salt(env);
+        let key = current_key(ring, &scope(kind, file_no, ring.current(), salt))?;
+        let header = KeyHeader { key_id: ring.current(), check: key.check(), salt };
+        Some(FileKey { key, header })
+    }
+
+    /// Returns the key of file `file_no` at `path`, which holds `header`.
+    ///
+    /// # Errors
+    /// [`Key`](crate::ErrorKind::Key), naming the file and the number of the key, if `keys` lack this key or have another one under its
+    /// number.
+    pub fn open(
+        keys: Option<&KeyRing>,
+        kind: FileKind,
+        file_no: u64,
+        header: KeyHeader,
+        path: &Path,
+    ) -> Result<FileKey> {
+        let scope = scope(kind, file_no, header.key_id, header.salt);
+        let key = find_key(keys, &scope, &header.check, path)?;
+        Ok(FileKey { key: key.expect("a key header names a key"), header })
+    }
+
+    /// Returns the header that the file stores in the clear.
+    pub fn header(&self) -> &KeyHeader {
+        &self.header
+    }
+
+    /// Encrypts `piece`, which lies at `offset`, in place, and returns its tag, which also covers `associated`.
+    ///
+    /// The caller must never seal anything else for this offset of the file.
+    pub fn seal(&self, offset: u64, associated: &[u8], piece: &mut [u8]) -> [u8; TAG_BYTES] {
+        self.key.seal(offset, associated, piece)
+    }
+
+    /// Decrypts `piece` in place if `tag` matches `piece` and `associated` at `offset`. Otherwise returns false, and the contents of
+    /// `piece` are unusable.
+    #[must_use]
+    pub fn unseal(&self, offset: u64, associated: &[u8], piece: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
+        self.key.open(offset, associated, piece, tag)
+    }
+
+    /// Decrypts `piece` without checking its tag, for a planted bug.
+    pub(in crate::lsm) fn unseal_unchecked(&self, offset: u64, piece: &mut [u8]) {
+        // In counter mode, encryption and decryption are the same.
+        self.key.seal(offset, &[], piece);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ErrorKind;
+    use crate::env::StdEnv;
+
+    fn ring(current: u32) -> KeyRing {
+        KeyRing::new(current, [(1, [1; 32]), (2, [2; 32])]).unwrap()
+    }
+
+    #[test]
+    fn pieces_open_only_where_they_were_sealed() {
+        let path = Path::new("db/000007.sst");
+        let key = FileKey::create(&StdEnv, Some(&ring(2)), FileKind::Table, 7).unwrap();
+        let mut sealed = b"secret".to_vec();
+        let tag = key.seal(4096, b"end", &mut sealed);
+        assert_ne!(sealed, b"secret");
+        let open = |kind, file_no, header, offset, associated: &[u8]| {
+            let key = FileKey::open(Some(&ring(1)), kind, file_no, header, path).ok()?;
+            let mut piece = sealed.clone();
+            key.unseal(offset, associated, &mut piece, &tag).then_some(piece)
+        };
+        let header = *key.header();
+        assert_eq!(open(FileKind::Table, 7, header, 4096, b"end").unwrap(), b"secret");
+        assert_eq!(open(FileKind::Table, 7, header, 4097, b"end"), None);
+        assert_eq!(open(FileKind::Table, 7, header, 4096, b"END"), None);
+        assert_eq!(open(FileKind::Table, 8, header, 4096, b"end"), None);
+        assert_eq!(open(FileKind::Manifest, 7, header, 4096, b"end"), None);
+        key.unseal_unchecked(4096, &mut sealed);
+        assert_eq!(sealed, b"secret");
+    }
+
+    #[test]
+    fn each_file_has_a_key_of_its_own_even_under_one_number() {
+        let seal = || {
+            let key = FileKey::create(&StdEnv, Some(&ring(1)), FileKind::Table, 7).unwrap();
+            let mut piece = [0; 32];
+            key.seal(0, &[], &mut piece);
+            piece
+        };
+        assert_ne!(seal(), seal());
+        assert!(FileKey::create(&StdEnv, None, FileKind::Table, 7).is_none());
+        assert!(
+            FileKey::create(&StdEnv, Some(&ring(0)), FileKind::Table, 7).is_none(),
+            "0 is the way back to plain files"
+        );
+    }
+
+    #[test]
+    fn a_missing_or_wrong_key_is_named_with_the_file() {
+        let path = Path::new("db/MANIFEST-000007");
+        let key = FileKey::create(&StdEnv, Some(&ring(2)), FileKind::Manifest, 7).unwrap();
+        let other = KeyRing::new(2, [(2, [3; 32])]).unwrap();
+        let without = KeyRing::new(1, [(1, [1; 32])]).unwrap();
+        for (keys, expected) in
+            [(None, "no keys were given"), (Some(&without), "not in the key ring"), (Some(&other), "is not the key")]
+        {
+            let error = FileKey::open(keys, FileKind::Manifest, 7, *key.header(), path).unwrap_err();
+            let text = error.to_string();
+            assert_eq!(error.kind(), &ErrorKind::Key);
+            assert!(text.contains("db/MANIFEST-000007: encryption key 2") && text.contains(expected), "{text}");
+        }
+    }
+}

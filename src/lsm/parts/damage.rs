@@ -1,0 +1,94 @@
+//! Damage in an open engine: each table and value file has a [`DamageMark`], which the first read that meets damage sets.
+//!
+//! Readers, compactions and the scrub set marks, on any thread and without a lock. The first one is logged, with the way out.
+
+use super::cache::BlockCache;
+use crate::base::{Error, Result};
+use crate::env::insist;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// The way out of damage of which no copy exists.
+pub const WAY_OUT: &str =
+    "restore a backup, or stop the program and run `aidb repair`, which keeps all that can be read";
+const WAY_OUT_BY_COPY: &str = "the repair takes a healthy copy from another server";
+
+/// The marks of all files of an engine.
+#[derive(Default)]
+pub(in crate::lsm) struct DamageCount {
+    marks: AtomicUsize,
+    has_copies: AtomicBool,
+    /// A failed read counts as damage, since the scrub's thread clears the mark if the device recovers.
+    pub(in crate::lsm) is_watched: AtomicBool,
+}
+
+impl DamageCount {
+    pub(in crate::lsm) fn is_zero(&self) -> bool {
+        self.marks.load(Ordering::Acquire) == 0
+    }
+
+    pub(in crate::lsm) fn set_has_copies(&self, has_copies: bool) {
+        self.has_copies.store(has_copies, Ordering::Relaxed);
+    }
+
+    /// Returns whether there is damage that a copy will replace.
+    pub(in crate::lsm) fn awaits_copy(&self) -> bool {
+        !self.is_zero() && self.has_copies.load(Ordering::Relaxed)
+    }
+}
+
+/// The known damage of one file.
+pub(in crate::lsm) struct DamageMark {
+    count: Arc<DamageCount>,
+    is_set: AtomicBool,
+    first: OnceLock<Error>,
+}
+
+impl DamageMark {
+    pub(in crate::lsm) fn new(cache: &BlockCache) -> DamageMark {
+        DamageMark { count: cache.damage().clone(), is_set: AtomicBool::new(false), first: OnceLock::new() }
+    }
+
+    /// Runs a read of the file, and [notes](Self::note) its error. A device may fail for a moment, so it gets further attempts.
+    #[inline]
+    pub(in crate::lsm) fn read<T>(&self, mut read: impl FnMut() -> Result<T>) -> Result<T> {
+        match read() {
+            Err(error) if error.is_corruption() => Err(self.note(error)),
+            Err(_) if self.count.is_watched.load(Ordering::Relaxed) => insist(read).map_err(|error| self.note(error)),
+            read => read,
+        }
+    }
+
+    /// Sets the mark if `error` is damage, and returns it with the way out.
+    #[cold]
+    pub(in crate::lsm) fn note(&self, error: Error) -> Error {
+        if error.damaged_file().is_none() {
+            return error;
+        }
+        let has_copies = self.count.has_copies.load(Ordering::Relaxed);
+        let told = error.with_way_out(if has_copies { WAY_OUT_BY_COPY } else { WAY_OUT }, has_copies);
+        self.first.get_or_init(|| error);
+        if !self.is_set.swap(true, Ordering::AcqRel) {
+            self.count.marks.fetch_add(1, Ordering::AcqRel);
+            tracing::error!("{told}");
+        }
+        told
+    }
+
+    pub(in crate::lsm) fn get(&self) -> Option<&Error> {
+        self.is_set.load(Ordering::Acquire).then(|| self.first.get())?
+    }
+
+    /// Returns whether it was set.
+    pub(in crate::lsm) fn clear(&self) -> bool {
+        let was_set = self.is_set.swap(false, Ordering::AcqRel);
+        self.count.marks.fetch_sub(was_set.into(), Ordering::AcqRel);
+        was_set
+    }
+}
+
+impl Drop for DamageMark {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

@@ -1,0 +1,380 @@
+//! [`Event`]: flushes, compactions and other background work, reported to a [`Listener`] of the user. [`Events`] is the engine's side.
+//!
+//! Events are reported on any thread and under any lock of the engine, which only adds them to a queue. A separate thread takes them out
+//! one by one and calls the listener. An engine without a listener does not have this thread.
+//!
+//! - The queue's lock is taken last and held briefly. The listener is called without any lock, so it may block, use the engine, and close
+//!   it.
+//! - **Invariant:** reported events have happened, in this order. Each begun flush, compaction or stall is followed by its end, unless the
+//!   process ends.
+//! - At most [`WAITING_MAX`] events wait. If the listener is too slow, further events are counted and dropped.
+//!
+//! Source: RocksDB `EventListener`, which is called on the working threads; Pebble `EventListener`.
+
+use super::merge::sheltered;
+use crate::base::Error;
+use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Most events that wait for the listener.
+const WAITING_MAX: usize = 4096;
+
+/// The reason for a compaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum CompactionReason {
+    /// A level exceeds its size, or level 0 has too many tables.
+    Full,
+    /// There are several sorted runs of similar size, or too many runs; only in the [tiered](crate::lsm::CompactionStyle::Tiered) style.
+    Runs,
+    /// Readers can see nothing in the tables, so they are dropped without being read.
+    Spent,
+    /// Much of a table is tombstones or expired values.
+    Dirty,
+    /// There are no writes, and the compaction frees space.
+    Idle,
+    /// The user requested it, by [`force_compaction`](crate::lsm::Engine::force_compaction) or [`compact_range`](crate::lsm::Engine::compact_range).
+    Asked,
+    /// Many small tables are neighbours in a level.
+    Small,
+    /// Scans and gets have passed many runs of level 0.
+    Reads,
+}
+
+/// An event of an engine; see [`Listener`]. Sizes are those of files.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Event {
+    /// A full memtable is being written to a table.
+    #[non_exhaustive]
+    FlushBegun {
+        /// Number of the job, which its end event repeats; no other flush or compaction has it.
+        job: u64,
+        /// Empty for the default keyspace.
+        keyspace: String,
+        /// Entries of the memtable.
+        entries: u64,
+    },
+    /// A flush has ended.
+    #[non_exhaustive]
+    FlushEnded {
+        /// As in [`FlushBegun`](Event::FlushBegun).
+        job: u64,
+        /// Bytes of the new table; 0 if no entry had to be kept, or after an error.
+        bytes_written: u64,
+        /// Duration of the flush.
+        duration: Duration,
+        /// The failure, if there was one. The flush is repeated, unless the engine was closed or [poisoned](Event::Poisoned).
+        error: Option<Error>,
+    },
+    /// Tables are being compacted.
+    #[non_exhaustive]
+    CompactionBegun {
+        /// Number of the job, which its end event repeats; no other flush or compaction has it.
+        job: u64,
+        /// Empty for the default keyspace.
+        keyspace: String,
+        /// The reason.
+        reason: CompactionReason,
+        /// The levels of the input tables, ascending.
+        levels: Vec<usize>,
+        /// The level of the output tables.
+        output_level: usize,
+        /// Number of input tables.
+        tables: usize,
+        /// Bytes of the input tables.
+        bytes: u64,
+    },
+    /// A compaction has ended.
+    #[non_exhaustive]
+    CompactionEnded {
+        /// As in [`CompactionBegun`](Event::CompactionBegun).
+        job: u64,
+        /// Bytes of the tables that were read; 0 if they were only moved or dropped, or after an error.
+        bytes_read: u64,
+        /// Bytes of the new tables.
+        bytes_written: u64,
+        /// Duration of the compaction.
+        duration: Duration,
+        /// The failure, if there was one.
+        error: Option<Error>,
+    },
+    /// A table became part of the engine.
+    #[non_exhaustive]
+    TableCreated {
+        /// The number in its file name.
+        number: u64,
+        /// The level of the table.
+        level: usize,
+        /// Its length.
+        bytes: u64,
+    },
+    /// The file of a replaced table without readers was removed.
+    #[non_exhaustive]
+    TableDeleted {
+        /// The number in its file name.
+        number: u64,
+    },
+    /// Writes wait, because flushes or compactions cannot keep up.
+    StallBegun,
+    /// Writes continue, or fail.
+    #[non_exhaustive]
+    StallEnded {
+        /// Duration of the wait.
+        duration: Duration,
+    },
+    /// Background work failed and will be repeated.
+    #[non_exhaustive]
+    BackgroundError {
+        /// The failure.
+        error: Error,
+    },
+    /// The log or MANIFEST could not be written. The engine refuses writes until it is opened again.
+    #[non_exhaustive]
+    Poisoned {
+        /// The error that writes return.
+        error: Error,
+    },
+    /// The listener was too slow, and events were dropped at this point.
+    #[non_exhaustive]
+    Missed {
+        /// Number of dropped events.
+        events: u64,
+    },
+    /// The engine was closed; this is the last event.
+    Closed,
+}
+
+/// Receives the events of an engine: [`Options::listener`](crate::lsm::Options::listener).
+///
+/// Every function of an [`&Event`](Event) is a listener. It is called on a separate thread, with one event after the other in the order in
+/// which they happened. The last one is [`Event::Closed`]. The engine does not wait for the listener, even when it is closed, and holds no
+/// lock during the call, so the listener may use the engine. A panic of the listener is caught, and the next event follows as usual. If
+/// 4,096 events wait, further ones are dropped until the listener has caught up, and [`Event::Missed`] replaces them.
+///
+/// ```
+/// use aidb::lsm::Event;
+/// use std::sync::{Arc, mpsc};
+///
+/// # let dir = tempfile::tempdir()?;
+/// let (tell, told) = mpsc::channel();
+/// let listener = move |event: &Event| drop(tell.send(event.clone()));
+/// let db = aidb::DB::open(dir.path(), aidb::Options { listener: Some(Arc::new(listener)), ..aidb::Options::default() })?;
+/// db.put("key", "value")?;
+/// db.flush()?;
+/// db.close()?;
+///
+/// let flushed = told.iter().find_map(|event| match event {
+///     Event::FlushEnded { bytes_written, .. } => Some(bytes_written),
+///     _ => None,
+/// });
+/// assert!(flushed.unwrap() > 0);
+/// assert!(told.iter().any(|event| matches!(event, Event::Closed)));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub trait Listener: Send + Sync + 'static {
+    /// Called with the next `event`.
+    fn told(&self, event: &Event);
+}
+
+impl<F: Fn(&Event) + Send + Sync + 'static> Listener for F {
+    fn told(&self, event: &Event) {
+        self(event);
+    }
+}
+
+impl fmt::Debug for dyn Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Listener")
+    }
+}
+
+/// A listener is equal only to itself.
+impl PartialEq for dyn Listener {
+    fn eq(&self, other: &dyn Listener) -> bool {
+        std::ptr::addr_eq(self, other)
+    }
+}
+
+impl Eq for dyn Listener {}
+
+/// Passes events to the listener, if there is one.
+pub(in crate::lsm) struct Events<E: Env> {
+    waiting: Option<Arc<Waiting<E>>>,
+    jobs: AtomicU64,
+}
+
+/// The events that wait for the listener.
+struct Waiting<E: Env> {
+    queue: Mutex<E, Queue>,
+    /// The queue has another event, or has ended.
+    more: Condvar<E>,
+}
+
+#[derive(Default)]
+struct Queue {
+    events: VecDeque<Event>,
+    /// Events dropped after the last one of `events`.
+    missed: u64,
+    /// No further event will be added.
+    ended: bool,
+}
+
+impl Queue {
+    fn push(&mut self, event: Event) {
+        if self.ended {
+            return;
+        }
+        if self.events.len() >= WAITING_MAX {
+            self.missed += 1;
+            return;
+        }
+        let missed = self.take_missed();
+        self.events.extend(missed);
+        self.events.push_back(event);
+    }
+
+    fn pop(&mut self) -> Option<Event> {
+        self.events.pop_front().or_else(|| self.take_missed())
+    }
+
+    fn take_missed(&mut self) -> Option<Event> {
+        let events = std::mem::take(&mut self.missed);
+        (events > 0).then_some(Event::Missed { events })
+    }
+}
+
+impl<E: Env> Events<E> {
+    /// Starts the thread that calls `listener`.
+    ///
+    /// # Errors
+    /// The operating system cannot start another thread.
+    pub(in crate::lsm) fn start(env: &E, listener: Option<Arc<dyn Listener>>) -> std::io::Result<Events<E>> {
+        let start = |listener: Arc<dyn Listener>| {
+            let (queue, more) = (Mutex::<E, _>::new(Queue::default()), Condvar::<E>::default());
+            let waiting = Arc::new(Waiting { queue, more });
+            let told = Arc::clone(&waiting);
+            // No join: the thread ends after the last event.
+            env.spawn("aidb-events", move || told.run(&*listener)).map(|_| waiting)
+        };
+        Ok(Events { waiting: listener.map(start).transpose()?, jobs: AtomicU64::new(1) })
+    }
+
+    /// Reports the event that `event` returns.
+    #[inline]
+    pub(in crate::lsm) fn tell(&self, event: impl FnOnce() -> Event) {
+        if let Some(waiting) = &self.waiting {
+            waiting.queue.lock().push(event());
+            waiting.more.notify_all();
+        }
+    }
+
+    /// Returns the number of the next flush or compaction.
+    pub(in crate::lsm) fn next_job(&self) -> u64 {
+        self.jobs.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Reports the close, which is the last event.
+    pub(in crate::lsm) fn close(&self) {
+        self.end(Some(Event::Closed));
+    }
+
+    /// Ends the thread once all events, and then `last`, are reported.
+    fn end(&self, last: Option<Event>) {
+        if let Some(waiting) = &self.waiting {
+            let mut queue = waiting.queue.lock();
+            let missed = queue.take_missed();
+            queue.events.extend(missed.into_iter().chain(last));
+            queue.ended = true;
+            drop(queue);
+            waiting.more.notify_all();
+        }
+    }
+}
+
+impl<E: Env> Drop for Events<E> {
+    fn drop(&mut self) {
+        self.end(None);
+    }
+}
+
+impl<E: Env> Waiting<E> {
+    fn run(&self, listener: &dyn Listener) {
+        while let Some(event) = self.next() {
+            sheltered("listener", || {
+                listener.told(&event);
+                Some(())
+            });
+        }
+    }
+
+    fn next(&self) -> Option<Event> {
+        let mut queue = self.queue.lock();
+        loop {
+            match queue.pop() {
+                None if !queue.ended => self.more.wait(&mut queue),
+                next => return next,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_types, reason = "tests of real threads")]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+    use std::sync::mpsc::{Receiver, channel};
+
+    /// Returns events whose listener panics at every second one, and the events that it received.
+    fn panicking() -> (Events<StdEnv>, Receiver<Event>) {
+        let (tell, told) = channel();
+        let listener = move |event: &Event| {
+            tell.send(event.clone()).unwrap();
+            assert!(!matches!(event, Event::TableDeleted { number } if number % 2 == 1), "a bug of the user's");
+        };
+        (Events::start(&StdEnv, Some(Arc::new(listener))).unwrap(), told)
+    }
+
+    fn number(event: Event) -> Option<u64> {
+        if let Event::TableDeleted { number } = event { Some(number) } else { None }
+    }
+
+    #[test]
+    fn a_listener_that_panics_is_told_what_comes_next() {
+        let (events, told) = panicking();
+        (0..6).for_each(|number| events.tell(|| Event::TableDeleted { number }));
+        events.close();
+        events.tell(|| Event::StallBegun);
+        let told: Vec<_> = told.iter().map(number).collect();
+        assert_eq!(
+            told,
+            [Some(0), Some(1), Some(2), Some(3), Some(4), Some(5), None],
+            "the last tells that it was closed"
+        );
+    }
+
+    #[test]
+    fn events_end_with_the_engine_that_was_not_closed() {
+        let (events, told) = panicking();
+        events.tell(|| Event::TableDeleted { number: 8 });
+        drop(events);
+        assert_eq!(told.iter().map(number).collect::<Vec<_>>(), [Some(8)]);
+    }
+
+    #[test]
+    fn what_a_slow_listener_misses_is_counted_where_it_is_missing() {
+        let mut queue = Queue::default();
+        let too_many = WAITING_MAX as u64 + 3;
+        (0..too_many).for_each(|number| queue.push(Event::TableDeleted { number }));
+        assert_eq!(queue.pop().and_then(number), Some(0));
+        queue.push(Event::StallBegun);
+        let rest: Vec<Event> = std::iter::from_fn(|| queue.pop()).collect();
+        let [.., last, Event::Missed { events: 3 }, Event::StallBegun] = &rest[..] else { panic!("{rest:?}") };
+        assert_eq!(number(last.clone()), Some(WAITING_MAX as u64 - 1));
+    }
+}

@@ -1,0 +1,142 @@
+//! Names in an engine's directory, and their kinds.
+//!
+//! `LOCK` (held while open), `CURRENT` (names the MANIFEST), `MANIFEST-NNNNNN`, `NNNNNN.sst` (tables), `NNNNNN.val` (value files), `wal/`
+//! (the log), `COLD` (names the second directory of the engine's tables, see `cold`), `INCOMPLETE` (while a checkpoint or restore fills the
+//! directory), `REPAIRING` (while a repair changes it), `lost/` (files set aside by repairs), `RESERVE` (space for a full device, see
+//! `reserve`). Numbers have at least six digits, come from one counter and are never reused. Files with any other name are left alone.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+/// The directory of the log.
+pub(in crate::lsm) const WAL_DIR: &str = "wal";
+/// The pointer to the MANIFEST.
+pub(in crate::lsm) const CURRENT: &str = "CURRENT";
+/// Left by an interrupted switch of [`CURRENT`].
+const CURRENT_TEMPORARY: &str = "CURRENT.tmp";
+
+/// Marks a directory that is being filled and must not be opened.
+pub(crate) const INCOMPLETE: &str = "INCOMPLETE";
+
+/// Marks a directory with an unfinished repair. It must not be opened before a repair has completed.
+pub(in crate::lsm) const REPAIRING: &str = "REPAIRING";
+/// The directory for files that repairs set aside.
+pub(in crate::lsm) const LOST_DIR: &str = "lost";
+
+/// Space for recovering from a full device, see `reserve`.
+pub(in crate::lsm) const RESERVE: &str = "RESERVE";
+
+/// The progress of the scrub, see `scrub`.
+pub(in crate::lsm) const SCRUB: &str = "SCRUB";
+/// An engine with a cold directory has this file in both directories; each names the other directory.
+pub(in crate::lsm) const COLD: &str = "COLD";
+/// Left by an interrupted replacement of [`COLD`].
+pub(in crate::lsm) const COLD_TEMPORARY: &str = "COLD.tmp";
+
+/// The kind of a file, by its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::lsm) enum FileType {
+    Current,
+    CurrentTemporary,
+    Cold,
+    ColdTemporary,
+    Incomplete,
+    Repairing,
+    Manifest(u64),
+    Table(u64),
+    Values(u64),
+    /// The lock, the log, the reserve, or an unknown file.
+    Other,
+}
+
+/// Returns whether an engine has a file or directory of this name.
+pub(crate) fn is_of_engine(name: &OsStr) -> bool {
+    !matches!(FileType::parse(name), FileType::Other) || [WAL_DIR, RESERVE, SCRUB].iter().any(|own| name == *own)
+}
+
+impl FileType {
+    pub(in crate::lsm) fn parse(name: &OsStr) -> FileType {
+        let Some(name) = name.to_str() else { return FileType::Other };
+        if name == CURRENT {
+            FileType::Current
+        } else if name == CURRENT_TEMPORARY {
+            FileType::CurrentTemporary
+        } else if name == COLD {
+            FileType::Cold
+        } else if name == COLD_TEMPORARY {
+            FileType::ColdTemporary
+        } else if name == INCOMPLETE {
+            FileType::Incomplete
+        } else if name == REPAIRING {
+            FileType::Repairing
+        } else if let Some(number) = name.strip_prefix("MANIFEST-").and_then(parse_number) {
+            FileType::Manifest(number)
+        } else if let Some(number) = name.strip_suffix(".sst").and_then(parse_number) {
+            FileType::Table(number)
+        } else if let Some(number) = name.strip_suffix(".val").and_then(parse_number) {
+            FileType::Values(number)
+        } else {
+            FileType::Other
+        }
+    }
+
+    /// Returns the number of a table.
+    pub(in crate::lsm) fn table(self) -> Option<u64> {
+        if let FileType::Table(number) = self { Some(number) } else { None }
+    }
+
+    /// Returns the number of a MANIFEST.
+    pub(in crate::lsm) fn manifest(self) -> Option<u64> {
+        if let FileType::Manifest(number) = self { Some(number) } else { None }
+    }
+
+    /// Returns the number in the name.
+    pub(in crate::lsm) fn number(self) -> Option<u64> {
+        match self {
+            FileType::Manifest(number) | FileType::Table(number) | FileType::Values(number) => Some(number),
+            _ => None,
+        }
+    }
+}
+
+/// Parses the numbers that [`manifest_name`] and [`table_path`] print, and nothing else.
+pub(in crate::lsm) fn parse_number(digits: &str) -> Option<u64> {
+    let number = digits.parse().ok()?;
+    (format!("{number:06}") == digits && number < u64::MAX).then_some(number)
+}
+
+/// Returns the name of MANIFEST `number`.
+pub(in crate::lsm) fn manifest_name(number: u64) -> String {
+    format!("MANIFEST-{number:06}")
+}
+
+/// Returns the path of table `number`.
+pub(in crate::lsm) fn table_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:06}.sst"))
+}
+
+/// Returns the path of value file `number`.
+pub(in crate::lsm) fn value_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:06}.val"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_names_parse_and_others_are_left_alone() {
+        let parse = |name: &str| FileType::parse(OsStr::new(name));
+        assert_eq!(parse("000007.sst"), FileType::Table(7));
+        assert_eq!(parse("000007.val"), FileType::Values(7));
+        assert_eq!(parse("1234567.sst"), FileType::Table(1_234_567));
+        assert_eq!(parse(&manifest_name(12)), FileType::Manifest(12));
+        assert_eq!(parse("CURRENT"), FileType::Current);
+        assert_eq!(parse("CURRENT.tmp"), FileType::CurrentTemporary);
+        assert_eq!((parse("COLD"), parse("COLD.tmp")), (FileType::Cold, FileType::ColdTemporary));
+        assert_eq!(parse(INCOMPLETE), FileType::Incomplete);
+        for name in ["7.sst", "+00007.sst", "000007.sst.bak", "MANIFEST-", "LOCK", "wal", "0000007.sst", ""] {
+            assert_eq!(parse(name), FileType::Other, "{name}");
+        }
+    }
+}

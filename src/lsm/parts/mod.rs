@@ -1,0 +1,29 @@
+//! The parts of the engine that know nothing of its entries: names, encryption, the cache, options, marks of damage.
+//!
+//! | module | content |
+//! |---|---|
+//! | `options`, `merge`, `compaction_filter`, `events` | the settings of users, and their code that the engine calls |
+//! | `file_names`, `file_writer`, `crypt` | names of files, their buffer, their encryption |
+//! | `cold`, `reserve`, `set_aside` | a second directory; space for a full device; files that wait for a repair |
+//! | `cache`, `value` | blocks in memory, and the values that reads return |
+//! | `damage` | the marks that reads leave on damaged files |
+//! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | counters, latencies, a cell for readers, the pace of writers |
+
+pub mod cache;
+pub mod cold;
+pub(super) mod compaction_filter;
+pub(super) mod counters;
+pub mod crypt;
+pub(super) mod damage;
+pub(super) mod events;
+pub(crate) mod file_names;
+pub(super) mod file_writer;
+pub mod merge;
+pub mod options;
+pub(super) mod reserve;
+pub mod set_aside;
+pub(super) mod striped;
+pub(super) mod swap_cell;
+pub(super) mod timings;
+pub mod value;
+pub(super) mod write_throttle;

@@ -1,0 +1,151 @@
+//! [`Reserve`]: space for recovering from a full device.
+//!
+//! When the disk is full, users delete data. A delete frees space only after three writes: to the log, to a table, and to the MANIFEST that
+//! names the table. Each of them needs some space. So the directory has the file `RESERVE`, which contains only zeros.
+//!
+//! - [`lend`](Reserve::lend) shortens it for a write to the log or MANIFEST that found no space. The write is repeated at once.
+//! - [`give`](Reserve::give) turns it into the file of a table, which overwrites it. So concurrent writers cannot take this space while the
+//!   table is written. This part is never lent.
+//! - [`fill`](Reserve::fill) restores its length, once the engine is open, after each flush that lacked space, and when space is freed.
+//!
+//! Each open writes a new MANIFEST before it removes the old one. So the reserve [grows](Reserve::cover) with a large MANIFEST.
+//!
+//! **Limits:** another program that fills the device may take the lent space first, and the write is then refused. On a file system that
+//! never writes in place, a table that overwrites the reserve may also lack space. Failures here only cost the reserve.
+
+use super::file_names::RESERVE;
+use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, write_zeros};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Full length of the file beside a small MANIFEST.
+const BYTES_MAX: u64 = 64 << 10;
+/// The part of it for a table.
+const TABLE_BYTES: u64 = 32 << 10;
+/// The usual block of a file system.
+const BLOCK_BYTES: u64 = 4 << 10;
+/// Bytes of a small loan.
+pub(in crate::lsm) const LOAN_BYTES: u64 = 8 << 10;
+/// The longest MANIFEST for which small loans are enough.
+const SMALL_MANIFEST_BYTES: u64 = 16 << 10;
+
+/// The file, and its length.
+pub(in crate::lsm) struct Reserve<E: Env> {
+    env: E,
+    path: PathBuf,
+    bytes: Mutex<E, u64>,
+    /// The full length.
+    bytes_max: AtomicU64,
+}
+
+impl<E: Env> Reserve<E> {
+    /// Opens the reserve of `dir` with its current length.
+    pub(in crate::lsm) fn open(env: &E, dir: &Path) -> Reserve<E> {
+        let path = dir.join(RESERVE);
+        let bytes = env.disk().open(&path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
+        Reserve { env: env.clone(), path, bytes: Mutex::<E, _>::new(bytes), bytes_max: AtomicU64::new(BYTES_MAX) }
+    }
+
+    /// Sets the full length so that a MANIFEST of `manifest_bytes` can be replaced. Returns true unless it was and stays a small one.
+    pub(in crate::lsm) fn cover(&self, manifest_bytes: u64) -> bool {
+        let more = if manifest_bytes > SMALL_MANIFEST_BYTES { manifest_bytes.next_power_of_two() } else { 0 };
+        self.bytes_max.swap(BYTES_MAX + more, Ordering::Relaxed) > BYTES_MAX || more > 0
+    }
+
+    /// Restores the full length, or as much as there is space for.
+    pub(in crate::lsm) fn fill(&self) {
+        let mut bytes = self.bytes.lock();
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        if *bytes != bytes_max {
+            *bytes = self.try_fill(bytes_max).unwrap_or(0);
+        }
+    }
+
+    fn try_fill(&self, bytes_max: u64) -> io::Result<u64> {
+        let file = match self.env.disk().open(&self.path, OpenMode::ReadWrite) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.env.disk().open(&self.path, OpenMode::CreateNew)?
+            }
+            opened => opened?,
+        };
+        // After a failure a part of the zeros may exist.
+        let _ = match file.len()? {
+            bytes if bytes > bytes_max => file.truncate(bytes_max),
+            // A file system may refuse a long write altogether, although a part of it would fit.
+            bytes => write_zeros(&file, bytes, bytes_max).or_else(|_| {
+                let mut blocks = (file.len()?..bytes_max).step_by(BLOCK_BYTES as usize);
+                blocks.try_for_each(|from| write_zeros(&file, from, bytes_max.min(from + BLOCK_BYTES)))
+            }),
+        };
+        file.len()
+    }
+
+    /// Frees some space on the device; returns false if no more can be lent. Up to `wanted` bytes come from the part for a large MANIFEST.
+    pub(in crate::lsm) fn lend(&self, wanted: u64) -> bool {
+        let mut bytes = self.bytes.lock();
+        let left = bytes.saturating_sub(wanted.min(bytes.saturating_sub(BYTES_MAX)).max(LOAN_BYTES));
+        if left < TABLE_BYTES {
+            return false;
+        }
+        let shortened = self.env.disk().open(&self.path, OpenMode::ReadWrite).and_then(|file| file.truncate(left));
+        if shortened.is_ok() {
+            self.env.reached("lsm.reserve_lent");
+            *bytes = left;
+        }
+        shortened.is_ok()
+    }
+
+    /// Returns true if a table of `table_bytes` would leave the part for another one, and a loan.
+    pub(in crate::lsm) fn can_spare(&self, table_bytes: u64) -> bool {
+        *self.bytes.lock() >= table_bytes + TABLE_BYTES + LOAN_BYTES
+    }
+
+    /// Renames the reserve to the file at `path`, which must not exist. Returns false if there is no reserve.
+    pub(in crate::lsm) fn give(&self, path: &Path) -> bool {
+        let mut bytes = self.bytes.lock();
+        let is_given = *bytes > 0 && self.env.disk().rename(&self.path, path).is_ok();
+        if is_given {
+            self.env.reached("lsm.reserve_given");
+            *bytes = 0;
+        }
+        is_given
+    }
+
+    /// Turns the file of a failed table into the reserve, if there is none.
+    pub(in crate::lsm) fn take_back(&self, path: &Path) {
+        let mut bytes = self.bytes.lock();
+        if *bytes == 0 && self.env.disk().rename(path, &self.path).is_ok() {
+            *bytes = self.try_fill(self.bytes_max.load(Ordering::Relaxed)).unwrap_or(0);
+            // Ignore the result: nothing reads the file.
+            let _ =
+                self.env.disk().open(&self.path, OpenMode::ReadWrite).and_then(|file| write_zeros(&file, 0, *bytes));
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "tests of real files")]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+    use tempfile::TempDir;
+
+    #[test]
+    fn it_is_lent_in_parts_given_whole_and_filled_again() {
+        let dir = TempDir::new().unwrap();
+        let bytes = |name: &str| std::fs::metadata(dir.path().join(name)).map_or(0, |file| file.len());
+        let reserve = Reserve::open(&StdEnv, dir.path());
+        assert!(!reserve.lend(LOAN_BYTES));
+        reserve.fill();
+        assert_eq!(bytes(RESERVE), BYTES_MAX);
+        let lent = (0..100).take_while(|_| reserve.lend(LOAN_BYTES)).count() as u64;
+        assert_eq!((lent, bytes(RESERVE)), ((BYTES_MAX - TABLE_BYTES) / LOAN_BYTES, TABLE_BYTES));
+        assert!(reserve.give(&dir.path().join("table")));
+        assert_eq!((bytes("table"), bytes(RESERVE)), (TABLE_BYTES, 0));
+        assert!(!reserve.lend(LOAN_BYTES) && !reserve.give(&dir.path().join("other")));
+        reserve.fill();
+        assert_eq!(bytes(RESERVE), BYTES_MAX);
+        assert_eq!(*Reserve::open(&StdEnv, dir.path()).bytes.lock(), BYTES_MAX);
+    }
+}

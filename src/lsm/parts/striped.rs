@@ -1,0 +1,25 @@
+//! [`StripedCounter`]: a counter for events of every read. Threads add to different cache lines, so that they do not slow each other down.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const STRIPES: usize = 16;
+
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct Stripe(AtomicU64);
+
+/// A sum with one part for each [shard hint](crate::env::Env::lane).
+#[derive(Debug, Default)]
+pub(in crate::lsm) struct StripedCounter([Stripe; STRIPES]);
+
+impl StripedCounter {
+    /// Adds `count` to the part of `lane`, and returns that part as it was before.
+    #[inline]
+    pub(in crate::lsm) fn add(&self, lane: usize, count: u64) -> u64 {
+        self.0[lane % STRIPES].0.fetch_add(count, Ordering::Relaxed)
+    }
+
+    pub(in crate::lsm) fn get(&self) -> u64 {
+        self.0.iter().map(|stripe| stripe.0.load(Ordering::Relaxed)).sum()
+    }
+}

@@ -1,0 +1,214 @@
+//! Durations of operations: `Timings` while the engine runs, [`Latencies`] for the user.
+//!
+//! Recorded by readers, writers and background threads. All flushes, compactions and stalls are timed, but only one in 64 gets and one in
+//! 16 commits. The others cost an addition to a rarely shared counter, and read no clock. The log times its own syncs.
+
+use crate::base::exposition::Exposition;
+use crate::env::{Env, Mono, Mutex};
+use crate::log::Distribution;
+use hdrhistogram::Histogram;
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// One get in this many is timed.
+const GETS_A_SAMPLE: u64 = 64;
+/// One commit in this many is timed.
+const COMMITS_A_SAMPLE: u64 = 16;
+/// Number of parts of a counter that many threads add to.
+const SHARDS: usize = 16;
+
+/// A part in its own cache line.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct Shard(AtomicU64);
+
+/// A counter that many threads add to concurrently, each to the part of its [shard hint](Env::lane).
+#[derive(Debug, Default)]
+pub(super) struct ShardedCounter([Shard; SHARDS]);
+
+impl ShardedCounter {
+    /// Adds one, and returns the previous value of the part.
+    #[inline]
+    fn count<E: Env>(&self, env: &E) -> u64 {
+        self.0[env.lane() % SHARDS].0.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn sum(&self) -> u64 {
+        self.0.iter().map(|shard| shard.0.load(Ordering::Relaxed)).sum()
+    }
+}
+
+/// The kinds of timed operations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::lsm) enum Timed {
+    Get,
+    Commit,
+    Flush,
+    Compaction,
+    Stall,
+}
+
+const KINDS: usize = 5;
+
+/// Longer durations count as this one: an hour, in nanoseconds.
+const NANOS_MAX: u64 = 3_600_000_000_000;
+
+/// The durations of one kind, with two digits: some 18 KiB, allocated at once.
+struct Durations {
+    nanos: Histogram<u32>,
+    sum: u128,
+}
+
+/// All recorded durations.
+pub(in crate::lsm) struct Timings<E: Env> {
+    gets: ShardedCounter,
+    commits: ShardedCounter,
+    kinds: [Mutex<E, Durations>; KINDS],
+}
+
+impl<E: Env> Timings<E> {
+    pub(in crate::lsm) fn new() -> Timings<E> {
+        let nanos = || Histogram::new_with_max(NANOS_MAX, 2).unwrap_or_else(|_| unreachable!("two digits are allowed"));
+        let kinds = std::array::from_fn(|_| Mutex::<E, _>::new(Durations { nanos: nanos(), sum: 0 }));
+        Timings { gets: ShardedCounter::default(), commits: ShardedCounter::default(), kinds }
+    }
+
+    /// Counts a get; returns its start time if it should be timed.
+    #[inline]
+    pub(in crate::lsm) fn begin_get(&self, env: &E) -> Option<Mono> {
+        self.gets.count(env).is_multiple_of(GETS_A_SAMPLE).then(|| env.now())
+    }
+
+    /// Counts a commit; returns its start time if it should be timed.
+    #[inline]
+    pub(in crate::lsm) fn begin_commit(&self, env: &E) -> Option<Mono> {
+        self.commits.count(env).is_multiple_of(COMMITS_A_SAMPLE).then(|| env.now())
+    }
+
+    /// Records an operation that began at `begun` and ends now, if it is timed.
+    #[inline]
+    pub(in crate::lsm) fn end(&self, env: &E, what: Timed, begun: Option<Mono>) {
+        if let Some(begun) = begun {
+            self.note(what, env.now().since(begun));
+        }
+    }
+
+    #[cold]
+    pub(in crate::lsm) fn note(&self, what: Timed, time: Duration) {
+        let mut durations = self.kinds[what as usize].lock();
+        durations.sum += time.as_nanos();
+        durations.nanos.saturating_record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+    }
+
+    /// Returns the number of gets.
+    pub(in crate::lsm) fn gets(&self) -> u64 {
+        self.gets.sum()
+    }
+
+    /// Returns the recorded durations, and `sync`, which comes from the log.
+    pub(in crate::lsm) fn latencies(&self, sync: Distribution) -> Latencies {
+        let of = |what: Timed| {
+            let durations = self.kinds[what as usize].lock();
+            Distribution::of(&durations.nanos, durations.sum)
+        };
+        Latencies {
+            get: of(Timed::Get),
+            commit: of(Timed::Commit),
+            sync,
+            flush: of(Timed::Flush),
+            compaction: of(Timed::Compaction),
+            stall: of(Timed::Stall),
+        }
+    }
+}
+
+/// Durations of operations, in nanoseconds.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Latencies {
+    /// One in 64 gets of single keys.
+    pub get: Distribution,
+    /// One in 16 commits, from the call to its return. This includes waiting for other writers and, if requested, for the sync.
+    pub commit: Distribution,
+    /// Syncs of the log; one serves all commits that wait for it.
+    pub sync: Distribution,
+    /// Flushes whose keyspace was not dropped meanwhile.
+    pub flush: Distribution,
+    /// Compactions that rewrote tables.
+    pub compaction: Distribution,
+    /// Commit groups that were slowed down or stopped.
+    pub stall: Distribution,
+}
+
+/// The percentiles in reports.
+const SHOWN: [f64; 4] = [50.0, 95.0, 99.0, 99.9];
+
+impl Latencies {
+    fn all(&self) -> [(&'static str, &'static str, &Distribution); 6] {
+        [
+            ("get", "Time of a get, one in 64.", &self.get),
+            ("commit", "Time of a commit, one in 16.", &self.commit),
+            ("sync", "Time of a sync of the log.", &self.sync),
+            ("flush", "Time of a flush.", &self.flush),
+            ("compaction", "Time of a compaction.", &self.compaction),
+            ("stall", "Time that a commit group was held back.", &self.stall),
+        ]
+    }
+
+    /// Adds a summary of each kind, in seconds.
+    pub(in crate::lsm) fn show(&self, text: &mut Exposition) {
+        for (name, help, of) in self.all() {
+            let quantiles = SHOWN.map(|percentile| (percentile / 100.0, of.percentile(percentile) as f64 / 1e9));
+            text.summary(&format!("{name}_seconds"), help, &quantiles, of.sum() as f64 / 1e9, of.count());
+        }
+    }
+}
+
+/// Prints a table of the kinds with at least one value, in microseconds.
+impl fmt::Display for Latencies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let timed = self.all().into_iter().filter(|(.., of)| of.count() > 0);
+        for (at, (name, _, of)) in timed.enumerate() {
+            if at == 0 {
+                writeln!(f, "microseconds    timed      mean       p50       p95       p99     p99.9       max")?;
+            }
+            write!(f, "{name:<12} {:>8} {:>9.1}", of.count(), of.mean() / 1e3)?;
+            for value in SHOWN.map(|percentile| of.percentile(percentile)).into_iter().chain([of.max()]) {
+                write!(f, " {:>9.1}", value as f64 / 1e3)?;
+            }
+            writeln!(f)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::exposition::parsed;
+    use crate::env::StdEnv;
+
+    #[test]
+    fn one_get_in_so_many_is_timed_and_all_are_counted() {
+        let timings = Timings::<StdEnv>::new();
+        let timed = (0..3 * GETS_A_SAMPLE).filter(|_| timings.begin_get(&StdEnv).is_some()).count();
+        assert_eq!((timed, timings.gets()), (3, 3 * GETS_A_SAMPLE));
+    }
+
+    #[test]
+    fn latencies_are_shown_as_a_table_and_as_summaries() {
+        let timings = Timings::<StdEnv>::new();
+        (1..=100).for_each(|millis| timings.note(Timed::Flush, Duration::from_millis(millis)));
+        let latencies = timings.latencies(Distribution::default());
+        assert_eq!((latencies.flush.count(), latencies.flush.sum(), latencies.get.count()), (100, 5_050_000_000, 0));
+        let median = latencies.flush.percentile(50.0) as f64;
+        assert!((median - 50e6).abs() <= 1e6, "two digits: {median}");
+        let table = latencies.to_string();
+        assert!(table.lines().count() == 2 && table.contains("flush"), "{table}");
+        let mut text = Exposition::new("x");
+        latencies.show(&mut text);
+        let values = parsed(&text.into_text());
+        assert_eq!((values["x_flush_seconds_count"], values["x_flush_seconds_sum"]), (100.0, 5.05));
+    }
+}

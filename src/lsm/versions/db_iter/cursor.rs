@@ -1,0 +1,701 @@
+//! [`Cursor`]: iterates over the user-visible entries, and lends them without a copy.
+//!
+//! A cursor reads internal entries, which are sorted by key, then newest version first. In forward direction, the first version at or below
+//! its sequence number is the visible one. The other versions are skipped, with a seek if there are many. In backward direction, versions
+//! come oldest first. The cursor collects the newest visible version of a key and stops before that key. If there are many versions, it
+//! seeks the newest one and then seeks before the key. When it turns forward again, it first has to skip the current key.
+//!
+//! If the newest visible version is a merge operand, the cursor collects all operands down to the base version, and buffers key and merged
+//! value. In forward direction the internal cursor is then behind that operand. An expiring value is buffered too.
+//!
+//! If many keys in a row are dead, the cursor seeks past ranges in which an earlier cursor found only dead keys. It also records such
+//! ranges for later cursors ([`dead`](crate::lsm::versions::skip_ranges)).
+//!
+//! A separated value is read only if the caller asks for it. A cursor that reads only keys opens no file of values.
+//!
+//! Source: LevelDB `db/db_iter.cc`.
+
+use super::{Bounds, ReadView};
+use crate::base::key::{SeqNum, Tag, ValueKind, same};
+use crate::base::{Error, Result};
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::ranges::Edge;
+use crate::lsm::data::ttl::{self, Operand, ReadPoint, forget_expired};
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::skip_ranges::{KeySpan, TombstoneRun};
+use std::cell::OnceCell;
+
+/// Number of versions of one key that are skipped one by one before a seek.
+pub(super) const SKIPS_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Direction {
+    /// The internal cursor is on the current entry.
+    Forward,
+    /// The internal cursor is before all versions of the current key, which is buffered.
+    Backward,
+    /// The internal cursor is on or behind the newest version of the current key, which is buffered.
+    Merged,
+}
+
+/// A run of versions that are too new for the reader.
+#[derive(Default)]
+struct Newer {
+    count: usize,
+    key: Vec<u8>,
+}
+
+impl Newer {
+    /// Counts a version of `key`. Returns true if the run contains many versions of it. `self.key` then holds the key.
+    fn is_many(&mut self, key: &[u8]) -> bool {
+        self.count += 1;
+        if self.count == SKIPS_MAX {
+            self.key.clear();
+            self.key.extend_from_slice(key);
+        }
+        if self.count <= SKIPS_MAX {
+            return false;
+        }
+        self.count = 0;
+        same(key, &self.key)
+    }
+}
+
+/// The versions below the operands of a key, as a backward movement has found them.
+#[derive(Default)]
+struct Below {
+    /// True if there is a value to merge onto.
+    is_value: bool,
+    /// The expiry time of the previous version, if it has expired. Operands from before that time have expired too.
+    expired: Option<u64>,
+}
+
+/// Moves freely over user-visible entries, and lends them without a copy; see `DbIterator::into_cursor`.
+pub struct Cursor {
+    iter: MergingIterator,
+    view: ReadView,
+    bounds: Bounds,
+    direction: Direction,
+    valid: bool,
+    /// In forward direction a scratch buffer: the key whose other versions are skipped. Otherwise the current key.
+    key: Vec<u8>,
+    /// The current value or the reference to it. Unused in forward direction.
+    value: Value,
+    /// True if the current entry has a reference instead of its value.
+    is_ref: bool,
+    /// The separated value, once it has been read.
+    loaded: OnceCell<Value>,
+    /// Scratch buffer for the operands of a merge.
+    operands: Vec<Operand>,
+    /// The expiry time of the value that the last merge made in forward direction.
+    merged_expiry: Option<u64>,
+    /// The key at which the current movement began, if movements are recorded.
+    origin: Vec<u8>,
+    passing: TombstoneRun,
+    failed: Option<Error>,
+}
+
+impl Cursor {
+    pub(in crate::lsm) fn new(iter: MergingIterator, view: ReadView, bounds: Bounds) -> Cursor {
+        let (key, origin, value, operands) = (Vec::new(), Vec::new(), Value::default(), Vec::new());
+        let (direction, loaded) = (Direction::Forward, OnceCell::new());
+        let (valid, is_ref, failed, passing) = (false, false, None, TombstoneRun::default());
+        Cursor {
+            iter,
+            view,
+            bounds,
+            direction,
+            valid,
+            key,
+            value,
+            is_ref,
+            loaded,
+            operands,
+            merged_expiry: None,
+            origin,
+            passing,
+            failed,
+        }
+    }
+
+    /// Returns true if the cursor is on an entry.
+    pub fn valid(&self) -> bool {
+        self.valid
+    }
+
+    /// Returns the current key.
+    ///
+    /// # Panics
+    /// If the cursor is not valid.
+    pub fn key(&self) -> &[u8] {
+        assert!(self.valid, "key of a cursor that stands on no entry");
+        match self.direction {
+            Direction::Forward => self.iter.key(),
+            Direction::Backward | Direction::Merged => &self.key,
+        }
+    }
+
+    /// Returns the current value. A separated value is read on the first call.
+    ///
+    /// # Errors
+    /// Damage or an I/O error of a file of values. The cursor does not move.
+    ///
+    /// # Panics
+    /// If the cursor is not valid.
+    #[inline]
+    pub fn value(&self) -> Result<&[u8]> {
+        assert!(self.valid, "value of a cursor that stands on no entry");
+        match self.is_ref {
+            true => self.load().map(|value| &value[..]),
+            false => Ok(self.stored_value()),
+        }
+    }
+
+    /// Returns the stored value of the current entry, which may be a reference.
+    #[inline]
+    fn stored_value(&self) -> &[u8] {
+        match self.direction {
+            Direction::Forward => self.iter.value(),
+            Direction::Backward | Direction::Merged => &self.value,
+        }
+    }
+
+    #[cold]
+    fn load(&self) -> Result<&Value> {
+        if let Some(value) = self.loaded.get() {
+            return Ok(value);
+        }
+        let value = self.iter.load(self.key(), self.stored_value())?;
+        Ok(self.loaded.get_or_init(|| value))
+    }
+
+    /// Returns the current value as an owned one, which may outlive the cursor.
+    ///
+    /// # Errors
+    /// As [`value`](Self::value).
+    ///
+    /// # Panics
+    /// If the cursor is not valid.
+    pub fn value_owned(&self) -> Result<Value> {
+        assert!(self.valid, "value of a cursor that stands on no entry");
+        match self.direction {
+            _ if self.is_ref => self.load().cloned(),
+            Direction::Forward => Ok(self.iter.value_owned()),
+            Direction::Backward | Direction::Merged => Ok(self.value.clone()),
+        }
+    }
+
+    /// Moves to the first entry.
+    ///
+    /// # Errors
+    /// Damage or an I/O error of a table; every later call repeats it.
+    pub fn seek_to_first(&mut self) -> Result<()> {
+        self.seek(&[])
+    }
+
+    /// Moves to the last entry.
+    ///
+    /// # Errors
+    /// As [`seek_to_first`](Cursor::seek_to_first).
+    pub fn seek_to_last(&mut self) -> Result<()> {
+        self.guard(|cursor| {
+            match cursor.bounds.high.take() {
+                // Every version of `high` sorts after its seek tag with the largest sequence number.
+                Some(high) => {
+                    let sought = cursor.seek_before(&high);
+                    cursor.bounds.high = Some(high);
+                    sought?;
+                }
+                None => cursor.iter.seek_to_last()?,
+            }
+            cursor.find_backward()?;
+            cursor.record_backward(cursor.bounds.edge())
+        })
+    }
+
+    /// Moves to the first entry at or after `key`.
+    ///
+    /// # Errors
+    /// As [`seek_to_first`](Cursor::seek_to_first).
+    pub fn seek(&mut self, key: &[u8]) -> Result<()> {
+        self.guard(|cursor| {
+            let tag = cursor.view.newest();
+            if cursor.iter.is_covered() {
+                cursor.passing.begin(key.max(&cursor.bounds.low));
+            }
+            if !cursor.leap_covered(false)? {
+                cursor.iter.seek(key.max(&cursor.bounds.low), tag)?;
+                cursor.find_forward(false)?;
+            }
+            cursor.record_forward(key.max(&cursor.bounds.low))
+        })
+    }
+
+    /// Moves to the last entry at or before `key`.
+    ///
+    /// # Errors
+    /// As [`seek_to_first`](Cursor::seek_to_first).
+    pub fn seek_for_prev(&mut self, key: &[u8]) -> Result<()> {
+        if !self.bounds.contains_below_high(key) {
+            return self.seek_to_last();
+        }
+        self.guard(|cursor| {
+            // The oldest possible version of `key` sorts last among its versions.
+            cursor.iter.seek_for_prev(key, Tag::new(SeqNum(0), ValueKind::Delete))?;
+            cursor.find_backward()?;
+            cursor.record_backward(Edge::Through(key))
+        })
+    }
+
+    /// Moves to the next entry.
+    ///
+    /// # Errors
+    /// As [`seek_to_first`](Cursor::seek_to_first).
+    #[expect(clippy::should_implement_trait, reason = "a cursor lends its entry, which Iterator cannot")]
+    pub fn next(&mut self) -> Result<()> {
+        if !self.valid {
+            return self.failed.clone().map_or(Ok(()), Err);
+        }
+        self.guard(|cursor| {
+            cursor.note_origin();
+            if cursor.direction == Direction::Forward {
+                cursor.key.clear();
+                cursor.key.extend_from_slice(cursor.iter.key());
+                if cursor.iter.is_covered() {
+                    cursor.passing.begin_behind(&cursor.key);
+                }
+                if cursor.leap_covered(true)? {
+                    return cursor.record_forward(&cursor.origin);
+                }
+                cursor.iter.next()?;
+            } else if cursor.direction == Direction::Merged {
+                // The next movement skips the remaining versions of the key, so the internal cursor need not move here.
+            } else if cursor.iter.valid() && cursor.iter.key() >= cursor.bounds.low.as_slice() {
+                cursor.iter.next()?;
+            } else {
+                // No entry within the bounds precedes the current one. Entries outside the bounds may be omitted, so seek.
+                let tag = cursor.view.newest();
+                cursor.iter.seek(&cursor.bounds.low, tag)?;
+            }
+            cursor.find_forward(true)?;
+            cursor.record_forward(&cursor.origin)
+        })
+    }
+
+    /// Moves to the previous entry.
+    ///
+    /// # Errors
+    /// As [`seek_to_first`](Cursor::seek_to_first).
+    pub fn prev(&mut self) -> Result<()> {
+        if !self.valid {
+            return self.failed.clone().map_or(Ok(()), Err);
+        }
+        self.guard(|cursor| {
+            cursor.note_origin();
+            if cursor.direction == Direction::Forward {
+                cursor.key.clear();
+                cursor.key.extend_from_slice(cursor.iter.key());
+                cursor.iter.prev()?;
+                if cursor.iter.valid() && cursor.iter.key() == cursor.key.as_slice() {
+                    // The reader does not see these newer versions. There may be many, so seek.
+                    cursor.seek_before_key()?;
+                }
+            } else if cursor.direction == Direction::Merged {
+                cursor.seek_before_key()?;
+            }
+            cursor.find_backward()?;
+            cursor.record_backward(Edge::Through(&cursor.origin))
+        })
+    }
+
+    /// Saves the current key if movements are recorded.
+    fn note_origin(&mut self) {
+        if self.view.recorder.is_none() {
+            return;
+        }
+        let mut origin = std::mem::take(&mut self.origin);
+        origin.clear();
+        origin.extend_from_slice(self.key());
+        self.origin = origin;
+    }
+
+    /// Records a movement from `from` to the current entry, or to the end.
+    fn record_forward(&self, from: &[u8]) -> Result<()> {
+        let Some(recorder) = &self.view.recorder else { return Ok(()) };
+        recorder.passed(from, if self.valid { Edge::Through(self.key()) } else { self.bounds.edge() })
+    }
+
+    /// Records a movement back from `from` to the current entry, or to the beginning.
+    fn record_backward(&self, from: Edge<'_>) -> Result<()> {
+        let Some(recorder) = &self.view.recorder else { return Ok(()) };
+        recorder.passed(if self.valid { self.key() } else { &self.bounds.low }, from)
+    }
+
+    /// Runs one movement. After an error the cursor stays invalid.
+    fn guard(&mut self, movement: impl FnOnce(&mut Cursor) -> Result<()>) -> Result<()> {
+        if let Some(error) = &self.failed {
+            return Err(error.clone());
+        }
+        if self.is_ref {
+            (self.is_ref, self.loaded) = (false, OnceCell::new());
+        }
+        let moved = movement(self);
+        if let Err(error) = &moved {
+            self.valid = false;
+            self.failed = Some(error.clone());
+        }
+        moved
+    }
+
+    /// Moves the internal cursor to the last version of the last key before `key`.
+    fn seek_before(&mut self, key: &[u8]) -> Result<()> {
+        let newest = Tag::seek(SeqNum::MAX);
+        self.iter.seek_for_prev(key, newest)?;
+        assert!(!self.iter.valid() || self.iter.key() < key, "no version of a key sorts before its seek tag");
+        Ok(())
+    }
+
+    /// Moves the internal cursor to the last version of the last key before `self.key`.
+    fn seek_before_key(&mut self) -> Result<()> {
+        let key = std::mem::take(&mut self.key);
+        let sought = self.seek_before(&key);
+        self.key = key;
+        sought
+    }
+
+    /// Returns the recorded dead range that contains `self.key`, in which this reader sees no entry. Called after several dead keys in a
+    /// row.
+    #[cold]
+    fn known_dead(&mut self, is_forward: bool) -> Option<KeySpan> {
+        let span = self.stretch_around(&self.key)?;
+        self.passing.leapt(&span, is_forward);
+        Some(span)
+    }
+
+    /// Returns the recorded dead range that contains `key`, in which this reader sees no entry.
+    fn stretch_around(&self, key: &[u8]) -> Option<KeySpan> {
+        let notes = self.view.notes.as_ref()?;
+        notes.stretches.around(key, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees)
+    }
+
+    /// Skips a recorded dead range at the beginning of the current run of dead keys, and [finds](Self::find_forward) the entry behind it.
+    /// This is needed with range tombstones, because the sources then skip covered keys themselves. Returns false if the cursor has not
+    /// moved.
+    #[inline]
+    fn leap_covered(&mut self, skip: bool) -> Result<bool> {
+        if !self.iter.is_covered() {
+            return Ok(false);
+        }
+        self.iter.take_passed_covered();
+        let Some(span) = self.stretch_around(self.passing.first()) else { return Ok(false) };
+        self.passing.leapt(&span, true);
+        if span.1.is_empty() {
+            // The sources cannot be moved behind their ends: outside the bounds they omit entries in one direction only.
+            self.valid = false;
+            self.note_passed_forward();
+        } else {
+            self.iter.seek(&span.1, self.view.newest())?;
+            self.find_forward(skip)?;
+        }
+        Ok(true)
+    }
+
+    /// Records `span`, in which this reader saw no entry, for later readers.
+    #[cold]
+    fn leave_note(&self, span: KeySpan) {
+        if let Some(notes) = &self.view.notes {
+            notes.stretches.passed(span, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees);
+        }
+    }
+
+    /// Moves forward to the first visible entry. With `skip`, ignores versions of `self.key`.
+    fn find_forward(&mut self, skip: bool) -> Result<()> {
+        self.pass_forward(skip)?;
+        self.note_passed_forward();
+        Ok(())
+    }
+
+    /// Records the run of dead keys that a forward movement has passed, if it was long.
+    #[inline]
+    fn note_passed_forward(&mut self) {
+        if self.iter.is_covered() {
+            self.passing.add(self.iter.take_passed_covered());
+        }
+        if let Some(low) = self.passing.end() {
+            let high = if self.valid { self.key().to_vec() } else { self.bounds.high.clone().unwrap_or_default() };
+            self.leave_note((low, high));
+        }
+    }
+
+    fn pass_forward(&mut self, mut skip: bool) -> Result<()> {
+        self.direction = Direction::Forward;
+        self.valid = false;
+        let (mut skips, mut newer) = (0, Newer::default());
+        while self.iter.valid() {
+            let (key, tag) = (self.iter.key(), self.iter.tag());
+            if skip && same(key, &self.key) {
+                skips += 1;
+                if skips > SKIPS_MAX {
+                    skips = 0;
+                    self.iter.seek(&self.key, Tag::new(SeqNum(0), ValueKind::Delete))?;
+                    // Only an entry with sequence number 0 can still belong to this key.
+                    while self.iter.valid() && self.iter.key() == self.key.as_slice() {
+                        self.iter.next()?;
+                    }
+                    continue;
+                }
+            } else if !self.bounds.contains_below_high(key) {
+                return Ok(());
+            } else if !self.view.shows(tag) {
+                // This version is too new for the reader. An older, visible one may follow.
+                if newer.is_many(key) {
+                    self.iter.seek(&newer.key, Tag::seek(self.view.seq))?;
+                    continue;
+                }
+            } else if tag.kind() == ValueKind::Put {
+                self.valid = true;
+                return Ok(());
+            } else if tag.kind() == ValueKind::PutRef {
+                (self.valid, self.is_ref) = (true, true);
+                return Ok(());
+            } else if tag.kind().is_merge() {
+                if self.merge_forward()? {
+                    return Ok(());
+                }
+                (skip, skips) = (true, 0);
+                continue;
+            } else if tag.kind() != ValueKind::Delete && self.keep_alive() {
+                return Ok(());
+            } else {
+                let key = self.iter.key();
+                self.key.clear();
+                self.key.extend_from_slice(key);
+                (skip, skips) = (true, 0);
+                if self.passing.is_time(&self.key, true)
+                    && let Some((_, high)) = self.known_dead(true)
+                {
+                    if high.is_empty() {
+                        return Ok(());
+                    }
+                    self.iter.seek(&high, self.view.newest())?;
+                    continue;
+                }
+            }
+            self.iter.next()?;
+        }
+        Ok(())
+    }
+
+    /// Merges the versions of the current key, whose newest visible version is an operand. Returns false if all operands have expired with
+    /// the value below them. The iterator is then at that value.
+    #[cold]
+    fn merge_forward(&mut self) -> Result<bool> {
+        self.key.clear();
+        self.key.extend_from_slice(self.iter.key());
+        self.operands.clear();
+        let (mut base, mut expiry) = (None, None);
+        while self.iter.valid() && self.iter.key() == self.key.as_slice() {
+            let tag = self.iter.tag();
+            if !self.view.shows(tag) {
+                // This version lies between the transaction's own operand and the commits that it sees. Skip it.
+            } else if tag.kind().is_merge() {
+                self.operands.push(Operand::of(tag, self.iter.value_owned()));
+            } else {
+                (base, expiry) = (self.base()?, self.expiry());
+                break;
+            }
+            self.iter.next()?;
+        }
+        self.operands.reverse();
+        match expiry {
+            Some(expired) if base.is_none() => {
+                forget_expired(&mut self.operands, expired);
+                if self.operands.is_empty() {
+                    return Ok(false);
+                }
+                self.merged_expiry = None;
+            }
+            _ => self.merged_expiry = expiry.filter(|at| self.operands.iter().all(|operand| operand.goes_with(*at))),
+        }
+        self.direction = Direction::Merged;
+        self.merge(base)?;
+        Ok(true)
+    }
+
+    /// Returns the expiry time of the current entry, if it has one.
+    fn expiry(&self) -> Option<u64> {
+        match self.iter.tag().kind() {
+            ValueKind::PutTtl | ValueKind::PutTtlRef | ValueKind::Expired => {
+                ttl::format::decode(self.iter.value()).map(|(expiry, _)| expiry)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the expiry time of the current value, which is the result of a merge. Returns `None` if operands outlive the base.
+    pub(in crate::lsm) fn merged_expiry(&self) -> Option<u64> {
+        self.merged_expiry.filter(|_| self.valid)
+    }
+
+    /// Buffers key and value of the current entry, which may expire. Returns false if it has expired.
+    #[cold]
+    fn keep_alive(&mut self) -> bool {
+        let Some(value) = self.stored() else { return false };
+        (self.direction, self.value, self.valid) = (Direction::Merged, value, true);
+        self.is_ref = self.iter.tag().kind().is_ref();
+        self.key.clear();
+        self.key.extend_from_slice(self.iter.key());
+        true
+    }
+
+    /// Returns the value of the current entry, which is the base of a merge.
+    fn base(&self) -> Result<Option<Value>> {
+        match self.stored() {
+            Some(reference) if self.iter.tag().kind().is_ref() => self.iter.load(&self.key, &reference).map(Some),
+            value => Ok(value),
+        }
+    }
+
+    /// Returns the value of the current entry, or the reference to it.
+    fn stored(&self) -> Option<Value> {
+        match self.iter.tag().kind() {
+            ValueKind::Put | ValueKind::PutRef => Some(self.iter.value_owned()),
+            ValueKind::PutTtl | ValueKind::PutTtlRef => ttl::alive(&self.iter.value_owned(), self.view.time),
+            _ => None,
+        }
+    }
+
+    /// Merges the collected operands onto `base`, and buffers the result.
+    #[cold]
+    fn merge(&mut self, base: Option<Value>) -> Result<()> {
+        let operands: Vec<Value> = self.operands.drain(..).map(|operand| operand.value).collect();
+        self.value = self.view.merger.full(&self.key, base.as_deref(), &operands)?;
+        self.valid = true;
+        Ok(())
+    }
+
+    /// Buffers the value of `self.key`, which has many versions, and moves to the entry before that key. Returns [`Put`](ValueKind::Put) if
+    /// the key has a value, and [`Delete`](ValueKind::Delete) otherwise.
+    #[cold]
+    fn ask_newest(&mut self) -> Result<ValueKind> {
+        self.iter.seek(&self.key, self.view.newest())?;
+        if !self.view.shows(self.iter.tag()) {
+            self.iter.seek(&self.key, Tag::seek(self.view.seq))?;
+        }
+        assert!(self.iter.key() == self.key.as_slice(), "visible versions of the key were passed a moment ago");
+        let kind = self.iter.tag().kind();
+        let has_value = if kind.is_merge() {
+            let has_value = self.merge_forward()?;
+            (self.direction, self.valid, self.is_ref) = (Direction::Backward, false, false);
+            has_value
+        } else {
+            let value = self.stored();
+            let has_value = value.is_some();
+            (self.value, self.is_ref) = (value.unwrap_or_default(), has_value && kind.is_ref());
+            has_value
+        };
+        self.seek_before_key()?;
+        Ok(if has_value { ValueKind::Put } else { ValueKind::Delete })
+    }
+
+    /// Moves backward to the last key with a visible value, buffers it, and moves to the entry before that key.
+    fn find_backward(&mut self) -> Result<()> {
+        self.pass_backward()?;
+        if let Some(high) = self.passing.end() {
+            let low = if self.valid { [self.key(), b"\0"].concat() } else { self.bounds.low.clone() };
+            self.leave_note((low, high));
+        }
+        Ok(())
+    }
+
+    fn pass_backward(&mut self) -> Result<()> {
+        self.direction = Direction::Backward;
+        self.valid = false;
+        // The kind of the newest version so far, and the versions below the collected operands.
+        let (mut found, mut below) = (None, Below::default());
+        let (mut versions, mut newer) = (0, Newer::default());
+        while self.iter.valid() {
+            if found.is_some() && self.iter.key() != self.key.as_slice() {
+                if found != Some(ValueKind::Delete) {
+                    break;
+                }
+                found = None;
+                if self.passing.is_time(&self.key, false)
+                    && let Some((low, _)) = self.known_dead(false)
+                {
+                    self.seek_before(&low)?;
+                    continue;
+                }
+            }
+            let (key, tag) = (self.iter.key(), self.iter.tag());
+            if key < self.bounds.low.as_slice() {
+                break;
+            }
+            if self.view.shows(tag) {
+                if found.is_none() {
+                    self.key.clear();
+                    self.key.extend_from_slice(key);
+                    (versions, below) = (0, Below::default());
+                }
+                versions += 1;
+                if versions > SKIPS_MAX {
+                    found = Some(self.ask_newest()?);
+                    continue;
+                }
+                found = Some(self.add_version(found, &mut below));
+            } else if newer.is_many(key) {
+                if found.is_some() {
+                    found = Some(self.ask_newest()?);
+                    continue;
+                }
+                if !self.view.own {
+                    self.seek_before(&newer.key)?;
+                    continue;
+                }
+            }
+            self.iter.prev()?;
+        }
+        if found == Some(ValueKind::Merge) {
+            return self.merge_backward(below.is_value);
+        }
+        self.valid = found == Some(ValueKind::Put);
+        Ok(())
+    }
+
+    /// Adds the current visible version to the older ones of its key, whose combined kind is `found`. Returns the new combined kind: a put, a
+    /// delete or a merge.
+    fn add_version(&mut self, found: Option<ValueKind>, below: &mut Below) -> ValueKind {
+        let tag = self.iter.tag();
+        if tag.kind().is_merge() {
+            let operand = Operand::of(tag, self.iter.value_owned());
+            if found != Some(ValueKind::Merge) {
+                if below.expired.is_some_and(|expired| operand.goes_with(expired)) {
+                    return ValueKind::Delete;
+                }
+                self.operands.clear();
+                below.is_value = found == Some(ValueKind::Put);
+            }
+            self.operands.push(operand);
+            return ValueKind::Merge;
+        }
+        let value = self.stored();
+        let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
+        self.is_ref = value.is_some() && tag.kind().is_ref();
+        below.expired = if value.is_none() { self.expiry() } else { None };
+        self.value = value.unwrap_or_default();
+        kind
+    }
+
+    /// Merges the collected operands, onto the buffered value if `is_base` is set.
+    #[cold]
+    fn merge_backward(&mut self, is_base: bool) -> Result<()> {
+        let mut base = is_base.then(|| std::mem::take(&mut self.value));
+        if std::mem::take(&mut self.is_ref) {
+            base = base.map(|reference| self.iter.load(&self.key, &reference)).transpose()?;
+        }
+        self.merge(base)
+    }
+}
+
+#[cfg(test)]
+mod tests;

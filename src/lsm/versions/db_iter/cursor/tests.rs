@@ -1,0 +1,246 @@
+//! Tests of cursors over memtables, which count the moves of the internal cursor.
+
+use super::*;
+use crate::env::StdEnv;
+use crate::lsm::data::internal_iterator::testing::Counting;
+use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
+use crate::lsm::data::ranges::{Layer, uncovered};
+use crate::lsm::parts::merge::{Append, Merger};
+use crate::lsm::versions::skip_ranges::{SkipRangeReader, SkipRanges};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// A memtable that counts the moves of its cursors.
+struct Counted {
+    memtable: AnyMemtable,
+    moves: Arc<AtomicUsize>,
+    dead: Arc<SkipRanges<StdEnv>>,
+    seq: u64,
+}
+
+impl Counted {
+    fn new() -> Counted {
+        let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
+        Counted { memtable, moves: Arc::default(), dead: Arc::new(SkipRanges::new()), seq: 0 }
+    }
+
+    fn write(&mut self, key: u32, kind: ValueKind) {
+        self.seq += 1;
+        self.dead.announce(SeqNum(self.seq));
+        let value = if kind == ValueKind::Delete { String::new() } else { self.seq.to_string() };
+        self.memtable.insert(&key.to_be_bytes(), Tag::new(SeqNum(self.seq), kind), value.as_bytes());
+        if self.dead.is_watched() {
+            self.dead.remove_key(&key.to_be_bytes(), kind);
+        }
+    }
+
+    fn cursor(&self, seq: u64) -> Cursor {
+        self.cursor_within(seq, Bounds::default())
+    }
+
+    fn cursor_within(&self, seq: u64, bounds: Bounds) -> Cursor {
+        let iter = Counting(self.memtable.iter(), Arc::clone(&self.moves));
+        let merger = Merger { operator: Some(Arc::new(Append::new("+"))), name: None };
+        let notes = Some(SkipRangeReader { stretches: Arc::clone(&self.dead) as _, sees: SeqNum(seq) });
+        let view = ReadView { notes, ..ReadView::at(ReadPoint { seq: SeqNum(seq), time: 0 }, merger) };
+        let layer = |set| Layer { sets: vec![set], seq: SeqNum(seq) };
+        let layers = self.memtable.ranges().into_iter().map(layer).collect();
+        let sources =
+            uncovered(vec![(Box::new(iter), layers, self.memtable.rewritten())], bounds.limits().into(), false);
+        Cursor::new(MergingIterator::new(sources), view, bounds)
+    }
+
+    fn moves(&self) -> usize {
+        self.moves.swap(0, Ordering::Relaxed)
+    }
+}
+
+/// Each round adds a job to one of many queues, and takes the first one of that queue.
+#[test]
+fn any_number_of_queues_skip_their_tombstones() {
+    const QUEUES: u32 = 40;
+    let mut queues = Counted::new();
+    for job in 0..300 * QUEUES {
+        let (queue, key) = (job % QUEUES, (job % QUEUES) << 16 | job);
+        queues.write(key, ValueKind::Put);
+        let mut cursor = queues.cursor_within(queues.seq, Bounds::from_prefix(&(queue as u16).to_be_bytes()));
+        cursor.seek_to_first().unwrap();
+        assert_eq!(cursor.key(), key.to_be_bytes());
+        let moves = queues.moves();
+        assert!(moves < 100, "{moves} moves for job {job}");
+        queues.write(key, ValueKind::Delete);
+    }
+}
+
+/// Urgent jobs come in among the tombstones, and cut their stretch into ever more pieces.
+#[test]
+fn pieces_of_a_stretch_are_joined_again() {
+    let mut queue = Counted::new();
+    (0..2000).for_each(|job| queue.write(2 * job, ValueKind::Delete));
+    queue.write(5000, ValueKind::Put);
+    for job in 0..1000 {
+        let key = job * 7919 % 2000 * 2 + 1;
+        queue.write(key, ValueKind::Put);
+        queue.write(key, ValueKind::Delete);
+        queue.cursor(queue.seq).seek_to_first().unwrap();
+    }
+    let moves = queue.moves();
+    assert!(moves < 2000 + 1000 * 50, "{moves} moves");
+}
+
+#[test]
+fn who_takes_one_end_again_and_again_does_not_pass_what_is_gone() {
+    const COUNT: u32 = 5000;
+    for from_front in [true, false] {
+        let mut queue = Counted::new();
+        (0..COUNT).for_each(|key| queue.write(key, ValueKind::Put));
+        for taken in 0..COUNT {
+            let mut cursor = queue.cursor(queue.seq);
+            if from_front { cursor.seek_to_first() } else { cursor.seek_to_last() }.unwrap();
+            let first = if from_front { taken } else { COUNT - 1 - taken };
+            assert_eq!(cursor.key(), first.to_be_bytes());
+            let moves = queue.moves();
+            assert!(moves < 100, "{moves} moves after {taken} were taken");
+            queue.write(first, ValueKind::Delete);
+        }
+        let mut cursor = queue.cursor(queue.seq);
+        cursor.seek_to_first().unwrap();
+        assert!(!cursor.valid());
+        queue.write(COUNT / 2, ValueKind::Put);
+        for seek in [Cursor::seek_to_first, Cursor::seek_to_last] {
+            let mut cursor = queue.cursor(queue.seq);
+            seek(&mut cursor).unwrap();
+            assert_eq!(cursor.key(), (COUNT / 2).to_be_bytes());
+        }
+        let mut before = queue.cursor(u64::from(COUNT));
+        before.seek_to_first().unwrap();
+        assert_eq!(before.key(), 0u32.to_be_bytes(), "an older reader sees what was there");
+    }
+}
+
+#[test]
+fn who_takes_the_first_range_again_and_again_does_not_pass_what_is_gone() {
+    const COUNT: u32 = 2000;
+    let mut ranges = Counted::new();
+    (0..4 * COUNT).for_each(|key| ranges.write(key, ValueKind::Put));
+    for taken in 0..COUNT {
+        let mut cursor = ranges.cursor(ranges.seq);
+        cursor.seek_to_first().unwrap();
+        assert_eq!(cursor.key(), (4 * taken).to_be_bytes());
+        let moves = ranges.moves();
+        assert!(moves < 200, "{moves} moves after {taken} were taken");
+        ranges.seq += 1;
+        let (tag, end) = (Tag::new(SeqNum(ranges.seq), ValueKind::RangeDelete), (4 * taken + 4).to_be_bytes());
+        ranges.memtable.insert(&(4 * taken).to_be_bytes(), tag, &end);
+    }
+}
+
+#[test]
+fn what_was_passed_in_one_direction_is_no_news_in_the_other() {
+    let mut counted = Counted::new();
+    (0..300).for_each(|key| counted.write(key, ValueKind::Put));
+    counted.seq += 1;
+    let (tag, end) = (Tag::new(SeqNum(counted.seq), ValueKind::RangeDelete), 250u32.to_be_bytes());
+    counted.memtable.insert(&50u32.to_be_bytes(), tag, &end);
+    (260..300).step_by(2).for_each(|key| counted.write(key, ValueKind::Delete));
+    let left: Vec<u32> = (0..50).chain(250..260).chain((261..300).step_by(2)).collect();
+    for _ in 0..3 {
+        let mut cursor = counted.cursor(counted.seq);
+        cursor.seek(&0u32.to_be_bytes()).unwrap();
+        for (at, key) in left.iter().enumerate() {
+            assert_eq!(cursor.key(), key.to_be_bytes());
+            // Move one step back and forward again.
+            cursor.prev().unwrap();
+            match at.checked_sub(1) {
+                Some(before) => {
+                    assert_eq!(cursor.key(), left[before].to_be_bytes());
+                    cursor.next().unwrap();
+                }
+                None => cursor.seek_to_first().unwrap(),
+            }
+            assert_eq!(cursor.key(), key.to_be_bytes());
+            cursor.next().unwrap();
+        }
+        assert!(!cursor.valid());
+    }
+}
+
+#[test]
+fn backward_the_many_versions_of_a_key_are_passed_by_seeking() {
+    let mut counted = Counted::new();
+    counted.write(1, ValueKind::Put);
+    (0..1000).for_each(|_| counted.write(2, ValueKind::Put));
+    counted.write(3, ValueKind::Put);
+    let mut cursor = counted.cursor(1002);
+    cursor.seek_to_last().unwrap();
+    let mut keys = Vec::new();
+    while cursor.valid() {
+        keys.push((cursor.key()[3], cursor.value().unwrap().to_vec()));
+        cursor.prev().unwrap();
+    }
+    assert_eq!(keys, [(3, b"1002".to_vec()), (2, b"1001".to_vec()), (1, b"1".to_vec())]);
+    let moves = counted.moves();
+    assert!(moves < 40, "{moves} moves");
+    // The same for versions that are newer than the reader.
+    let mut cursor = counted.cursor(20);
+    cursor.seek(&2u32.to_be_bytes()).unwrap();
+    assert_eq!(cursor.value().unwrap(), b"20");
+    cursor.prev().unwrap();
+    assert_eq!(cursor.key(), 1u32.to_be_bytes());
+    cursor.next().unwrap();
+    assert_eq!(cursor.value().unwrap(), b"20");
+    cursor.next().unwrap();
+    assert!(!cursor.valid(), "the last key is newer than this reader");
+    cursor.seek_to_last().unwrap();
+    assert_eq!(cursor.value().unwrap(), b"20");
+    let moves = counted.moves();
+    assert!(moves < 120, "{moves} moves");
+}
+
+#[test]
+fn many_versions_decide_alike_in_both_directions() {
+    use ValueKind::{Delete, Merge, Put};
+    for last in [&[Put][..], &[Delete], &[Merge], &[Merge, Merge], &[Delete, Merge], &[Put, Merge, Merge]] {
+        let mut counted = Counted::new();
+        counted.write(1, Put);
+        (0..20).for_each(|_| counted.write(2, Put));
+        last.iter().for_each(|kind| counted.write(2, *kind));
+        counted.write(3, Put);
+        let walk = |first: fn(&mut Cursor) -> Result<()>, step: fn(&mut Cursor) -> Result<()>| {
+            let mut cursor = counted.cursor(counted.seq);
+            first(&mut cursor).unwrap();
+            let mut found = Vec::new();
+            while cursor.valid() {
+                found.push((cursor.key().to_vec(), cursor.value().unwrap().to_vec()));
+                step(&mut cursor).unwrap();
+            }
+            found
+        };
+        let forward = walk(Cursor::seek_to_first, Cursor::next);
+        let mut backward = walk(Cursor::seek_to_last, Cursor::prev);
+        backward.reverse();
+        assert_eq!(forward, backward, "{last:?}");
+        assert_eq!(forward.len(), if last == [Delete] { 2 } else { 3 });
+    }
+}
+
+#[test]
+fn who_turns_at_the_first_entry_of_a_part_stays_within_it() {
+    let mut counted = Counted::new();
+    let range = |counted: &mut Counted, low: u32, high: u32| {
+        counted.seq += 1;
+        let tag = Tag::new(SeqNum(counted.seq), ValueKind::RangeDelete);
+        counted.memtable.insert(&low.to_be_bytes(), tag, &high.to_be_bytes());
+    };
+    range(&mut counted, 0, 6);
+    counted.write(0, ValueKind::Put);
+    counted.write(1, ValueKind::Put);
+    range(&mut counted, 1, 2);
+    counted.write(9, ValueKind::Put);
+    let bounds = Bounds::from_range(&(2u32.to_be_bytes()..10u32.to_be_bytes()));
+    let mut cursor = counted.cursor_within(counted.seq, bounds);
+    cursor.seek_to_last().unwrap();
+    assert_eq!(cursor.key(), 9u32.to_be_bytes());
+    cursor.next().unwrap();
+    assert!(!cursor.valid(), "it stands on {:?}", cursor.key());
+}

@@ -1,0 +1,14 @@
+//! The data of a keyspace at one moment, and the ways to read it.
+//!
+//! | module | content |
+//! |---|---|
+//! | `version` | the tables and memtables in use |
+//! | `tree` | the changing state of one keyspace |
+//! | `read_debt` | the work that readers have wasted on a version |
+//! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
+
+pub mod db_iter;
+pub(super) mod read_debt;
+pub(super) mod skip_ranges;
+pub(super) mod tree;
+pub(super) mod version;

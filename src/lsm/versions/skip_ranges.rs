@@ -1,0 +1,392 @@
+//! [`SkipRanges`]: key ranges without live keys. Scans record them, and later scans skip them.
+//!
+//! Consider a queue: a client takes the first key, deletes it, and looks for the next one. Each search would pass all earlier tombstones
+//! until a compaction drops them. So when a cursor has passed many dead keys in a row, it records their range as a dead stretch. No key in
+//! it has a value, whether its tombstones are in memtables or tables.
+//!
+//! - **Invariant:** a reader that skips a stretch could not see a value of any of its keys.
+//! - A stretch is *watched* from the moment it is recorded: when the commit leader writes a value to a key in it, it removes that key from
+//!   the stretch before any reader sees the value. Values committed during the scan may be older than the watch. So the stretch becomes
+//!   *known*, and usable, only when a scan that sees everything from before the watch has passed it. Often the first scan already does.
+//! - Leader and scan synchronise as follows. The leader announces the sequence number up to which it writes, then checks whether any
+//!   stretch is watched. A scan first marks a stretch as watched, then reads the announced number. So one of them always sees the other.
+//! - Expired values are dead only for later points in time. So a stretch is known for readers from a certain sequence number and time on.
+//!
+//! The stretches of a keyspace have no fixed limit, because each queue in it needs one. Their number follows the work of scans: a stretch
+//! takes [`NOTE_AFTER`] steps to record, and pays for [`SPLITS_PER_NOTE`] splits by writes. A stretch is removed if no reader used it while a
+//! whole memtable was written.
+
+use crate::base::key::{SeqNum, ValueKind};
+use crate::env::{Env, RwLock};
+use crate::lsm::data::ranges::ends_behind;
+use crate::lsm::data::ttl::ReadPoint;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Number of dead keys in a row after which a cursor looks for a known stretch, repeatedly.
+const ASK_AFTER: usize = 4;
+/// Minimum number of dead keys in a row for a stretch.
+const NOTE_AFTER: usize = 32;
+/// Number of stretches in one row from which a cursor records them as one.
+const JOIN_AFTER: usize = 4;
+/// Each recorded stretch allows this many splits. Without one, a write keeps only the part before its key.
+const SPLITS_PER_NOTE: usize = 16;
+
+/// A key range: from `low` up to, but not including, `high`, or to the end if `high` is empty.
+pub(in crate::lsm) type KeySpan = (Vec<u8>, Vec<u8>);
+
+/// The dead stretches of a keyspace.
+pub(in crate::lsm) struct SkipRanges<E: Env> {
+    /// Highest sequence number of values that were written, or are being written.
+    written: AtomicU64,
+    is_watched: AtomicBool,
+    all: RwLock<E, Watched>,
+}
+
+#[derive(Default)]
+struct Watched {
+    /// Each with the first reader that saw no value in it, and saw everything from before the watch.
+    known: Stretches<ReadPoint>,
+    /// Each with the sequence number after which no value was written to it.
+    awaited: Stretches<SeqNum>,
+    splits_left: usize,
+}
+
+/// Stretches that share no key, by their first key.
+struct Stretches<T>(BTreeMap<Vec<u8>, Stretch<T>>);
+
+struct Stretch<T> {
+    high: Vec<u8>,
+    since: T,
+    is_used: AtomicBool,
+}
+
+impl<T> Default for Stretches<T> {
+    fn default() -> Stretches<T> {
+        Stretches(BTreeMap::new())
+    }
+}
+
+impl<T: Copy> Stretches<T> {
+    /// Returns the stretch that holds `key`, with its first key.
+    fn around(&self, key: &[u8]) -> Option<(&Vec<u8>, &Stretch<T>)> {
+        let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        before.filter(|(_, one)| ends_behind(&one.high, key))
+    }
+
+    /// Lists the stretches that begin in `span`.
+    fn beginning_in<'a>(&'a self, (low, high): &'a KeySpan) -> impl Iterator<Item = (&'a Vec<u8>, &'a Stretch<T>)> {
+        let from = self.0.range::<[u8], _>((Bound::Included(&low[..]), Bound::Unbounded));
+        from.take_while(|(first, _)| ends_behind(high, first))
+    }
+
+    /// Removes the keys of `span`. Returns true if that has split a stretch; unless it `may_split`, the later part is dropped.
+    fn remove(&mut self, span: &KeySpan, may_split: bool) -> bool {
+        let (low, high) = span;
+        let before = self.around(low).filter(|(first, _)| *first < low);
+        let met: Vec<_> = before.into_iter().chain(self.beginning_in(span)).map(|(first, _)| first.clone()).collect();
+        let mut has_split = false;
+        for first in met {
+            let one = self.0.remove(&first).expect("it was just found");
+            let is_used = one.is_used.into_inner();
+            let part = |high| Stretch { high, since: one.since, is_used: AtomicBool::new(is_used) };
+            let has_front = first < *low;
+            if !high.is_empty() && ends_behind(&one.high, high) && (may_split || !has_front) {
+                self.0.insert(high.clone(), part(one.high));
+                has_split = has_front;
+            }
+            if has_front {
+                self.0.insert(first, part(low.clone()));
+            }
+        }
+        has_split
+    }
+
+    /// Adds a stretch in place of the parts of others in `span`.
+    fn insert(&mut self, span: KeySpan, since: T) {
+        self.remove(&span, true);
+        self.0.insert(span.0, Stretch { high: span.1, since, is_used: AtomicBool::new(true) });
+    }
+
+    fn forget_unused(&mut self) {
+        self.0.retain(|_, one| one.is_used.swap(false, Ordering::Relaxed));
+    }
+}
+
+impl<E: Env> SkipRanges<E> {
+    pub(in crate::lsm) fn new() -> SkipRanges<E> {
+        let all = RwLock::<E, _>::new(Watched::default());
+        SkipRanges { written: AtomicU64::new(0), is_watched: AtomicBool::new(false), all }
+    }
+
+    /// Announces that values with sequence numbers up to `seq` will be written. The leader calls it before
+    /// [`is_watched`](Self::is_watched).
+    pub(in crate::lsm) fn announce(&self, seq: SeqNum) {
+        self.written.store(seq.0, Ordering::SeqCst);
+    }
+
+    /// Returns true if the leader must call [`remove_key`](Self::remove_key) for written values.
+    #[inline]
+    pub(in crate::lsm) fn is_watched(&self) -> bool {
+        self.is_watched.load(Ordering::SeqCst)
+    }
+
+    /// Removes `key` from its stretch if it gets a value. The leader calls it before any reader sees the write.
+    #[cold]
+    pub(in crate::lsm) fn remove_key(&self, key: &[u8], kind: ValueKind) {
+        let holds = |all: &Watched| all.known.around(key).is_some() || all.awaited.around(key).is_some();
+        if matches!(kind, ValueKind::Delete | ValueKind::RangeDelete) || !holds(&self.all.read()) {
+            return;
+        }
+        let (all, span) = (&mut *self.all.write(), (key.to_vec(), [key, b"\0"].concat()));
+        let may_split = all.splits_left > 0;
+        all.splits_left -= usize::from(all.known.remove(&span, may_split) | all.awaited.remove(&span, may_split));
+    }
+
+    /// Removes all stretches, because values are written in another way, or are too many to check each.
+    pub(in crate::lsm) fn forget(&self) {
+        self.change(|all| *all = Watched::default());
+    }
+
+    /// Removes the stretches that no reader has used since the last call.
+    pub(in crate::lsm) fn forget_unused(&self) {
+        self.change(|all| {
+            all.known.forget_unused();
+            all.awaited.forget_unused();
+            all.splits_left /= 2;
+        });
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Watched)) {
+        if self.is_watched() {
+            let mut all = self.all.write();
+            change(&mut all);
+            self.is_watched.store(!all.known.0.is_empty() || !all.awaited.0.is_empty(), Ordering::SeqCst);
+        }
+    }
+}
+
+/// The interface for cursors, independent of the environment.
+pub(in crate::lsm) trait SkipHints: Send + Sync {
+    /// Returns the known stretch around `key` for a reader at `at` that sees all commits up to `sees`.
+    fn around(&self, key: &[u8], at: ReadPoint, sees: SeqNum) -> Option<KeySpan>;
+    /// Records that such a reader has seen no value in `span`.
+    fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum);
+}
+
+impl<E: Env> SkipHints for SkipRanges<E> {
+    fn around(&self, key: &[u8], at: ReadPoint, sees: SeqNum) -> Option<KeySpan> {
+        if !self.is_watched() {
+            return None;
+        }
+        let all = self.all.read();
+        let (low, found) =
+            all.known.around(key).filter(|(_, one)| one.since.seq <= sees && one.since.time <= at.time)?;
+        found.is_used.store(true, Ordering::Relaxed);
+        Some((low.clone(), found.high.clone()))
+    }
+
+    fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum) {
+        if !ends_behind(&span.1, &span.0) {
+            return;
+        }
+        let all = &mut *self.all.write();
+        let is_within = |high: &Vec<u8>| span.1.is_empty() || (!high.is_empty() && *high <= span.1);
+        let awaited = all.awaited.beginning_in(&span).filter(|(_, one)| is_within(&one.high));
+        let awaited: Vec<_> = awaited.map(|(low, one)| ((low.clone(), one.high.clone()), one.since)).collect();
+        let is_awaited = awaited.iter().any(|(_, watched_from)| *watched_from > sees);
+        for (seen, _) in awaited.into_iter().filter(|(_, watched_from)| *watched_from <= sees) {
+            all.awaited.0.remove(&seen.0);
+            all.known.insert(seen, at);
+        }
+        if is_awaited {
+            return;
+        }
+        self.is_watched.store(true, Ordering::SeqCst);
+        all.splits_left = all.splits_left.saturating_add(SPLITS_PER_NOTE);
+        match SeqNum(self.written.load(Ordering::SeqCst)) {
+            watched_from if watched_from <= sees => all.known.insert(span, at),
+            watched_from => all.awaited.insert(span, watched_from),
+        }
+    }
+}
+
+/// A reader's access to the stretches.
+#[derive(Clone)]
+pub(in crate::lsm) struct SkipRangeReader {
+    pub(in crate::lsm) stretches: Arc<dyn SkipHints>,
+    /// The reader sees all commits up to this one, and perhaps some later ones.
+    pub(in crate::lsm) sees: SeqNum,
+}
+
+/// The dead keys that a cursor has passed in a row.
+#[derive(Default)]
+pub(super) struct TombstoneRun {
+    /// Start of the row: its first key, or, in a backward scan, the key after it.
+    first: Vec<u8>,
+    is_row: bool,
+    /// Number of keys passed one by one since the last stretch.
+    count: usize,
+    /// Number of stretches that were skipped.
+    leaps: usize,
+}
+
+impl TombstoneRun {
+    /// Begins a row at `key`, where the cursor starts to look for the next entry.
+    pub(in crate::lsm) fn begin(&mut self, key: &[u8]) {
+        (self.is_row, self.count, self.leaps) = (true, 0, 0);
+        self.first.clear();
+        self.first.extend_from_slice(key);
+    }
+
+    /// Begins a row directly after `key`.
+    pub(super) fn begin_behind(&mut self, key: &[u8]) {
+        self.begin(key);
+        self.first.push(0);
+    }
+
+    /// Returns the start of the row.
+    pub(in crate::lsm) fn first(&self) -> &[u8] {
+        &self.first
+    }
+
+    /// Adds `more` passed entries that no reader can see.
+    pub(in crate::lsm) fn add(&mut self, more: usize) {
+        self.count += more;
+    }
+
+    /// Adds the dead key `key`; returns true if the cursor should look for a stretch around it.
+    #[inline]
+    pub(super) fn is_time(&mut self, key: &[u8], is_forward: bool) -> bool {
+        if !self.is_row {
+            self.is_row = true;
+            self.first.clear();
+            self.first.extend_from_slice(key);
+            if !is_forward {
+                self.first.push(0);
+            }
+        }
+        self.count += 1;
+        self.count.is_multiple_of(ASK_AFTER)
+    }
+
+    /// Records that the stretch `low` to `high` was skipped.
+    pub(in crate::lsm) fn leapt(&mut self, (low, high): &KeySpan, is_forward: bool) {
+        let (end, is_further) = match is_forward {
+            true => (low, *low < self.first),
+            false => (high, !self.first.is_empty() && ends_behind(high, &self.first)),
+        };
+        if is_further {
+            self.first.clone_from(end);
+        }
+        // The keys before the stretch count too, or a row that grows at its start would never be recorded again.
+        self.leaps += if self.count >= NOTE_AFTER { JOIN_AFTER } else { 1 };
+        self.count = 0;
+    }
+
+    /// Ends the row, and returns its start if it is long enough for a stretch.
+    #[inline]
+    pub(in crate::lsm) fn end(&mut self) -> Option<Vec<u8>> {
+        let is_long = (std::mem::take(&mut self.count) >= NOTE_AFTER) | (std::mem::take(&mut self.leaps) >= JOIN_AFTER);
+        (std::mem::take(&mut self.is_row) && is_long).then(|| std::mem::take(&mut self.first))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+
+    fn at(seq: u64, time: u64) -> ReadPoint {
+        ReadPoint { seq: SeqNum(seq), time }
+    }
+
+    fn span(low: &str, high: &str) -> KeySpan {
+        (low.into(), high.into())
+    }
+
+    /// Looks for a stretch as a reader that sees everything up to its own sequence number.
+    fn around(dead: &SkipRanges<StdEnv>, key: &str, seq: u64) -> Option<KeySpan> {
+        dead.around(key.as_bytes(), at(seq, 0), SeqNum(seq))
+    }
+
+    fn write(dead: &SkipRanges<StdEnv>, key: &str, seq: u64, kind: ValueKind) {
+        dead.announce(SeqNum(seq));
+        if dead.is_watched() {
+            dead.remove_key(key.as_bytes(), kind);
+        }
+    }
+
+    #[test]
+    fn a_value_is_cut_out_and_a_tombstone_is_not() {
+        let dead = SkipRanges::<StdEnv>::new();
+        dead.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        write(&dead, "c", 6, ValueKind::Delete);
+        assert_eq!(around(&dead, "c", 6), Some(span("b", "f")));
+        assert_eq!(around(&dead, "c", 4), None, "who came before may see something");
+        assert_eq!((around(&dead, "a", 6), around(&dead, "f", 6)), (None, None));
+        write(&dead, "c", 7, ValueKind::Merge);
+        assert_eq!(around(&dead, "c", 7), None);
+        assert_eq!((around(&dead, "b", 7), around(&dead, "d", 7)), (Some(span("b", "c")), Some(span("c\0", "f"))));
+        write(&dead, "b", 8, ValueKind::Put);
+        assert_eq!(around(&dead, "b", 8), None);
+        assert_eq!(around(&dead, "b1", 8), Some(span("b\0", "c")));
+    }
+
+    #[test]
+    fn what_was_written_during_the_scan_is_waited_for() {
+        let dead = SkipRanges::<StdEnv>::new();
+        // Written before the stretch is recorded, and visible only to readers from 6 on.
+        write(&dead, "c", 6, ValueKind::Put);
+        dead.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        assert_eq!(around(&dead, "c", 6), None);
+        // Passed by a reader that sees the write, because the key was deleted meanwhile.
+        write(&dead, "c", 7, ValueKind::Delete);
+        dead.passed(span("b", "f"), at(7, 0), SeqNum(5));
+        assert_eq!(around(&dead, "c", 7), None, "nobody who saw all of it has passed");
+        dead.passed(span("a", "f"), at(7, 0), SeqNum(7));
+        assert_eq!(around(&dead, "c", 7), Some(span("a", "f")));
+    }
+
+    #[test]
+    fn what_has_expired_is_dead_for_later_times() {
+        let dead = SkipRanges::<StdEnv>::new();
+        dead.passed(span("", ""), at(5, 50), SeqNum(5));
+        assert_eq!(dead.around(b"a", at(5, 49), SeqNum(5)), None);
+        assert_eq!(dead.around(b"a", at(5, 50), SeqNum(5)), Some(span("", "")));
+    }
+
+    #[test]
+    fn what_nobody_uses_is_forgotten() {
+        let dead = SkipRanges::<StdEnv>::new();
+        dead.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        dead.forget_unused();
+        assert!(around(&dead, "c", 5).is_some());
+        dead.forget_unused();
+        assert!(dead.is_watched());
+        dead.forget_unused();
+        assert!(!dead.is_watched() && around(&dead, "c", 5).is_none());
+    }
+
+    #[test]
+    fn stretches_follow_scans_and_not_writes() {
+        let dead = SkipRanges::<StdEnv>::new();
+        let lows: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
+        lows.iter().for_each(|low| dead.passed(span(low, &format!("{low}x")), at(5, 0), SeqNum(5)));
+        assert!(lows.iter().all(|low| around(&dead, low, 5).is_some()));
+        (0..10_000).for_each(|number| write(&dead, &format!("007/{number:05}"), 6, ValueKind::Put));
+        assert_eq!(dead.all.read().known.0.len(), 100 + 100 * SPLITS_PER_NOTE);
+    }
+
+    #[test]
+    fn a_new_stretch_replaces_the_parts_that_it_overlaps() {
+        let dead = SkipRanges::<StdEnv>::new();
+        for (seq, (low, high)) in (5..).zip([("a", "c"), ("d", "e"), ("f", ""), ("b", "g")]) {
+            dead.passed(span(low, high), at(seq, 0), SeqNum(seq));
+        }
+        let found = ["a", "d", "z"].map(|key| around(&dead, key, 9).unwrap());
+        assert_eq!(found, [span("a", "b"), span("b", "g"), span("g", "")]);
+    }
+}

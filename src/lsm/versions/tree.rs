@@ -1,0 +1,300 @@
+//! [`Tree`]: the memtables and tables of one keyspace. [`CommitPosition`]: the point from which the log holds entries that the tables lack.
+//!
+//! Each keyspace is a separate tree, not a prefix in a shared one. So it has its own memtable size, compression and filter, and dropping it
+//! is one edit of the MANIFEST. Log, sequence numbers, file numbers, cache and threads are shared. There is one log with growing positions,
+//! not a file for each memtable. So a memtable is switched without touching a file, and a batch over several trees is one record.
+//!
+//! A tree is read without a lock through its super-version and changes under the engine's state lock ([`TreeState`]).
+//!
+//! - The number of a tree is never reused, so operations of a dropped keyspace in the log can be recognised.
+//! - Entries of a tree with a sequence number up to `TreeState::flushed` are in its tables, all others in its memtables.
+//! - The log is kept from the smallest [`CommitPosition`] at which a memtable of any tree begins.
+
+use super::skip_ranges::{SkipRangeReader, SkipRanges};
+use super::version::{SuperVersion, Version};
+use crate::base::key::SeqNum;
+use crate::base::{Error, Result};
+use crate::env::{Env, RwLock};
+use crate::log::Lsn;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
+use crate::lsm::parts::merge::{MergeOperator, Merger};
+use crate::lsm::parts::options::{KeyspaceOptions, Options};
+use crate::lsm::parts::swap_cell::{SwapCell, SwapGuard};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// A position in the order of commits: the log from `lsn` on holds everything after `seq`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::lsm) struct CommitPosition {
+    pub(in crate::lsm) lsn: Lsn,
+    pub(in crate::lsm) seq: SeqNum,
+}
+
+/// The state shared by readers and writers of one keyspace.
+pub(in crate::lsm) struct Tree<E: Env> {
+    pub(in crate::lsm) id: u32,
+    /// Empty for the default keyspace.
+    pub(in crate::lsm) name: String,
+    options: RwLock<E, Arc<Options>>,
+    super_version: SwapCell<E, SuperVersion<E>>,
+    dropped: AtomicBool,
+    /// Number of ingests that readers may see.
+    ingests: AtomicU64,
+    /// Key ranges in which scans have found nothing.
+    pub(in crate::lsm) dead: Arc<SkipRanges<E>>,
+    /// The name of the keyspace's merge operator; set, durably, before the first merge.
+    merged_by: OnceLock<Arc<str>>,
+}
+
+impl<E: Env> Tree<E> {
+    /// Makes a tree and its state from the result of opening.
+    pub(in crate::lsm) fn open(id: u32, name: String, options: Options, found: RecoveredTree<E>) -> TreeState<E> {
+        let RecoveredTree { version, flushed, merge_operator, memtable, immutables } = found;
+        let version = Arc::new(version);
+        let super_version = SuperVersion {
+            memtable: memtable.entries.clone(),
+            immutables: immutables.iter().rev().map(Arc::clone).collect(),
+            version: Arc::clone(&version),
+        };
+        let tree = Arc::new(Tree {
+            id,
+            name,
+            options: RwLock::<E, _>::new(Arc::new(options)),
+            super_version: SwapCell::new(super_version),
+            dropped: AtomicBool::new(false),
+            ingests: AtomicU64::new(0),
+            dead: Arc::new(SkipRanges::new()),
+            merged_by: merge_operator.map_or_else(OnceLock::new, |name| OnceLock::from(Arc::from(name))),
+        });
+        TreeState { tree, memtable, immutables, version, flushed }
+    }
+
+    /// Returns the current super-version, for longer use.
+    pub(in crate::lsm) fn current(&self) -> Arc<SuperVersion<E>> {
+        self.super_version.load_full()
+    }
+
+    /// Returns access to the dead stretches, for a reader that sees everything up to `sees`.
+    pub(in crate::lsm) fn notes(&self, sees: SeqNum) -> Option<SkipRangeReader> {
+        // After a filter removed an entry, an older snapshot still sees it, but other readers with the same sequence number do not.
+        let is_filtered = self.options.read().compaction_filter.is_some();
+        (!is_filtered).then(|| SkipRangeReader { stretches: Arc::clone(&self.dead) as _, sees })
+    }
+
+    /// Borrows the current super-version, for a get.
+    #[inline]
+    pub(in crate::lsm) fn load(&self, env: &E) -> SwapGuard<'_, E, SuperVersion<E>> {
+        self.super_version.load(env)
+    }
+
+    /// Returns the number of ingests that readers may see.
+    #[inline]
+    pub(in crate::lsm) fn ingests(&self) -> u64 {
+        self.ingests.load(Ordering::Acquire)
+    }
+
+    /// Called when the super-version has the tables of an ingest, before readers see its sequence number.
+    pub(in crate::lsm) fn has_ingested(&self) {
+        self.ingests.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Releases earlier super-versions without readers; returns false if one may still have readers.
+    pub(in crate::lsm) fn release_old(&self) -> bool {
+        self.super_version.catch_up()
+    }
+
+    /// Returns the engine's options with the keyspace's overrides.
+    pub(in crate::lsm) fn options(&self) -> Arc<Options> {
+        Arc::clone(&self.options.read())
+    }
+
+    /// Sets other options for data written from now on.
+    pub(in crate::lsm) fn configure(&self, base: &Options, own: &KeyspaceOptions) {
+        *self.options.write() = Arc::new(own.over(base));
+    }
+
+    /// Returns the name of the keyspace's merge operator; `None` if it never had a merge.
+    pub(in crate::lsm) fn merged_by(&self) -> Option<&Arc<str>> {
+        self.merged_by.get()
+    }
+
+    /// Called once the MANIFEST has the name.
+    pub(in crate::lsm) fn set_merged_by(&self, name: &str) {
+        let known = self.merged_by.get_or_init(|| name.into());
+        assert_eq!(&**known, name, "merges of one keyspace are made for one operator");
+    }
+
+    /// Returns the merger for committed operands.
+    #[inline]
+    pub(in crate::lsm) fn merger(&self) -> Merger {
+        match self.merged_by.get() {
+            None => Merger::default(),
+            Some(name) => self.merger_named(name),
+        }
+    }
+
+    #[cold]
+    fn merger_named(&self, name: &Arc<str>) -> Merger {
+        let operator = self.options().merge_operator.clone().filter(|operator| operator.name() == &**name);
+        Merger { operator, name: Some(Arc::clone(name)) }
+    }
+
+    /// Returns the merger for operands that are not committed yet.
+    pub(in crate::lsm) fn given_merger(&self) -> Merger {
+        let operator = self.options().merge_operator.clone();
+        let name = operator.as_ref().map(|operator| Arc::from(operator.name()));
+        Merger { operator, name }
+    }
+
+    /// Fails if `operator` is not the keyspace's merge operator.
+    pub(in crate::lsm) fn check_operator(&self, operator: Option<&dyn MergeOperator>) -> Result<()> {
+        match (self.merged_by(), operator.map(MergeOperator::name)) {
+            (Some(known), Some(given)) if **known != *given => Err(Error::invalid_argument(format_args!(
+                "{} holds merges of operator {known:?}, and operator {given:?} was given; {}",
+                self.shown(),
+                "set Options::merge_operator or KeyspaceOptions::merge_operator to the former"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the keyspace cannot merge, because it has no operator, or another one than before.
+    pub(in crate::lsm) fn check_merges(&self) -> Result<()> {
+        let options = self.options();
+        if options.merge_operator.is_none() {
+            return Err(Error::invalid_argument(format_args!(
+                "a merge in {}, which has no merge operator: set Options::merge_operator or \
+                 KeyspaceOptions::merge_operator",
+                self.shown()
+            )));
+        }
+        self.check_operator(options.merge_operator.as_deref())
+    }
+
+    /// Returns its name for messages.
+    fn shown(&self) -> String {
+        match self.id {
+            DEFAULT_KEYSPACE => "the default keyspace".into(),
+            _ => format!("keyspace {:?}", self.name),
+        }
+    }
+
+    /// Fails if the keyspace was dropped.
+    #[inline]
+    pub(in crate::lsm) fn check_there(&self) -> Result<()> {
+        if self.dropped.load(Ordering::Acquire) { Err(self.gone()) } else { Ok(()) }
+    }
+
+    pub(in crate::lsm) fn is_dropped(&self) -> bool {
+        self.dropped.load(Ordering::Acquire)
+    }
+
+    /// Called with the engine's manifest lock, after the MANIFEST records the drop.
+    pub(in crate::lsm) fn set_dropped(&self) {
+        self.dropped.store(true, Ordering::Release);
+    }
+
+    /// Releases tables that only the super-version of a dropped keyspace holds.
+    pub(in crate::lsm) fn forget(&self, env: &E) {
+        let nothing = SuperVersion {
+            memtable: AnyMemtable::new(env, MemtableKind::SkipList, 1),
+            immutables: Vec::new(),
+            version: Arc::new(Version::empty(self.options().levels_max)),
+        };
+        self.super_version.store(nothing);
+    }
+
+    #[cold]
+    fn gone(&self) -> Error {
+        Error::invalid_argument(format_args!("keyspace {:?} was dropped", self.name))
+    }
+}
+
+/// The state of a tree found by opening.
+pub(in crate::lsm) struct RecoveredTree<E: Env> {
+    pub(in crate::lsm) version: Version<E>,
+    pub(in crate::lsm) flushed: SeqNum,
+    /// The name of its merge operator.
+    pub(in crate::lsm) merge_operator: Option<String>,
+    pub(in crate::lsm) memtable: ActiveMemtable,
+    pub(in crate::lsm) immutables: VecDeque<Arc<ImmutableMemtable>>,
+}
+
+/// The state of a tree that the state lock protects.
+pub(in crate::lsm) struct TreeState<E: Env> {
+    pub(in crate::lsm) tree: Arc<Tree<E>>,
+    /// The active memtable.
+    pub(in crate::lsm) memtable: ActiveMemtable,
+    /// Full memtables, oldest first.
+    pub(in crate::lsm) immutables: VecDeque<Arc<ImmutableMemtable>>,
+    pub(in crate::lsm) version: Arc<Version<E>>,
+    /// The tables hold every entry of the tree up to this one.
+    pub(in crate::lsm) flushed: SeqNum,
+}
+
+impl<E: Env> TreeState<E> {
+    /// Publishes the current memtables and tables to readers.
+    pub(in crate::lsm) fn publish(&self) {
+        self.tree.super_version.store(SuperVersion {
+            memtable: self.memtable.entries.clone(),
+            immutables: self.immutables.iter().rev().map(Arc::clone).collect(),
+            version: Arc::clone(&self.version),
+        });
+    }
+
+    /// Returns the start of the oldest memtable; `None` if all are empty.
+    pub(in crate::lsm) fn begin(&self) -> Option<CommitPosition> {
+        self.immutables.front().map(|full| full.begin).or_else(|| self.memtable.begin())
+    }
+
+    /// As [`begin`](Self::begin), once `full` and all older memtables are in tables.
+    pub(in crate::lsm) fn begin_after(&self, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
+        let flushed = self.immutables.iter().position(|one| Arc::ptr_eq(one, full)).map_or(0, |at| at + 1);
+        self.immutables.get(flushed).map(|next| next.begin).or_else(|| self.memtable.begin())
+    }
+}
+
+/// An active memtable.
+#[derive(Clone)]
+pub(in crate::lsm) struct ActiveMemtable {
+    pub(in crate::lsm) entries: AnyMemtable,
+    begin: Arc<OnceLock<CommitPosition>>,
+}
+
+impl ActiveMemtable {
+    pub(in crate::lsm) fn new<E: Env>(env: &E, kind: MemtableKind, bytes: usize) -> ActiveMemtable {
+        ActiveMemtable::of(AnyMemtable::new(env, kind, bytes))
+    }
+
+    pub(in crate::lsm) fn of(entries: AnyMemtable) -> ActiveMemtable {
+        ActiveMemtable { entries, begin: Arc::default() }
+    }
+
+    /// Sets the log position of the first entry, before that entry is inserted.
+    pub(in crate::lsm) fn begin_at(&self, position: CommitPosition) {
+        self.begin.get_or_init(|| position);
+    }
+
+    /// Returns the log position of the first entry; `None` while there is none.
+    pub(in crate::lsm) fn begin(&self) -> Option<CommitPosition> {
+        self.begin.get().copied()
+    }
+
+    /// Makes it a full memtable; its entries are before `end`.
+    pub(in crate::lsm) fn into_full(self, end: CommitPosition) -> ImmutableMemtable {
+        let begin = self.begin().expect("an empty memtable is never full");
+        assert!(begin <= end && !self.entries.is_empty(), "a memtable from {begin:?} to {end:?}");
+        ImmutableMemtable { memtable: self.entries, begin, end }
+    }
+}
+
+/// A full memtable that waits for its flush.
+pub(in crate::lsm) struct ImmutableMemtable {
+    pub(in crate::lsm) memtable: AnyMemtable,
+    /// Log position of its first entry.
+    pub(in crate::lsm) begin: CommitPosition,
+    /// Its entries, and older ones of its tree, are before this position; later entries of its tree are at or after it.
+    pub(in crate::lsm) end: CommitPosition,
+}

@@ -1,0 +1,726 @@
+//! [`Version`]: an immutable set of tables by level. [`SuperVersion`]: a version with the memtables, which is everything that a reader
+//! needs.
+//!
+//! Made by flush and compaction under the engine's state lock, and read by all threads without a lock through an `Arc`.
+//!
+//! - Level 0: newest first. Of two tables with overlapping keys, all entries of one are newer.
+//! - Its *runs* are ascending and disjoint, like a level each. A key's versions in one run are newer than those in the next. So a read
+//!   searches one table of each run, however many tables there are.
+//! - Every other level: ascending and disjoint in user keys, so at most one of its tables has a key.
+//! - For one key, versions in an upper level are newer than those in a lower one.
+//!
+//! The first two rules are asserted whenever a version is made.
+
+use super::db_iter::{Bounds, Cursor, ReadView, Source};
+use super::tree::ImmutableMemtable;
+use crate::base::Result;
+use crate::base::hash::hash64;
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::Env;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
+use crate::lsm::data::memtable::AnyMemtable;
+use crate::lsm::data::ranges::{Covering, Edge, Layer, Limits, RangeTombstones, ends_behind, uncovered};
+use crate::lsm::data::table::{Table, TableInfo, TableIterator};
+use crate::lsm::data::ttl;
+use crate::lsm::data::values::{ValueFile, ValueFileInfo, ValueFiles, ValueLoader};
+use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::counters::LevelStatistics;
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::read_debt::{PRICE_MIN, ReadDebt};
+use crate::planted;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Tables that are ascending and disjoint. A cursor over them holds one more reference to the slice, whatever its length.
+pub(in crate::lsm) type Sorted<E> = Arc<[Arc<Table<E>>]>;
+
+/// The tables of an engine at one point in time.
+pub(in crate::lsm) struct Version<E: Env> {
+    levels: Vec<Vec<Arc<Table<E>>>>,
+    /// The tables in the order of reads: the runs of level 0, newest first, then each other level with tables.
+    sorted: Vec<Sorted<E>>,
+    /// Number of runs.
+    runs: usize,
+    /// A table has range tombstones.
+    has_ranges: bool,
+    /// The files with the values that the tables refer to.
+    values: Arc<ValueFiles<E>>,
+    debt: ReadDebt,
+}
+
+impl<E: Env> Version<E> {
+    /// Returns the version after removing and adding tables. The new files `values` may have values of the added tables.
+    pub(in crate::lsm) fn apply(
+        &self,
+        env: &E,
+        removed: &[(usize, u64)],
+        added: &[(usize, Arc<Table<E>>)],
+        values: &[Arc<ValueFile<E>>],
+    ) -> Version<E> {
+        let mut levels = self.levels.clone();
+        let mut gone = Vec::with_capacity(removed.len());
+        for (level, file_no) in removed {
+            let at = levels[*level].iter().position(|table| table.info().file_no == *file_no);
+            let at = at.unwrap_or_else(|| panic!("table {file_no} is not in level {level}"));
+            gone.push(levels[*level].remove(at));
+        }
+        for (level, table) in added {
+            levels[*level].push(Arc::clone(table));
+        }
+        let (old, new) = (gone.iter().map(|table| table.info()), added.iter().map(|(_, table)| table.info()));
+        let values = self.values.apply(env, old, new, values);
+        let values = values.unwrap_or_else(|(file_no, what)| panic!("file of values {file_no}: {what}"));
+        let version = Version { values: Arc::new(values), ..Version::sorted(env, levels) };
+        if let Some((level, a, b)) = version.overlap(env) {
+            panic!("tables {a} and {b} overlap in level {level}");
+        }
+        version
+    }
+
+    /// Returns the version without tables.
+    pub(in crate::lsm) fn empty(levels: usize) -> Version<E> {
+        let levels = (0..levels).map(|_| Vec::new()).collect();
+        Version {
+            levels,
+            sorted: Vec::new(),
+            runs: 0,
+            has_ranges: false,
+            values: Arc::default(),
+            debt: ReadDebt::default(),
+        }
+    }
+
+    /// Makes a version of tables in any order, without the values they refer to. The caller checks for [`overlap`](Version::overlap).
+    pub(in crate::lsm) fn sorted(env: &E, mut levels: Vec<Vec<Arc<Table<E>>>>) -> Version<E> {
+        let (top, below) = levels.split_first_mut().expect("there are levels");
+        top.sort_by_key(|table| std::cmp::Reverse(table.info().seq_max));
+        planted!(env, "l0_newest_order_wrong" => top.reverse());
+        for level in below {
+            level.sort_by(|a, b| a.info().low().cmp(b.info().low()));
+        }
+        let has_ranges = levels.iter().flatten().any(|table| table.ranges().is_some());
+        let mut sorted: Vec<Sorted<E>> = runs_of(&levels[0]).into_iter().map(Arc::from).collect();
+        let runs = sorted.len();
+        sorted.extend(levels[1..].iter().filter(|level| !level.is_empty()).map(|level| Arc::from(&level[..])));
+        let price = price_of_top(&sorted, runs).map_or(0, |price| price.max(env.limit("lsm.read_price", PRICE_MIN)));
+        Version { levels, sorted, runs, has_ranges, values: Arc::default(), debt: ReadDebt::new(price) }
+    }
+
+    /// Adds the files that have its tables' values; `files` may include others.
+    ///
+    /// # Errors
+    /// The number of a file that lacks a value which tables refer to, and the problem.
+    pub(in crate::lsm) fn with_values(
+        self,
+        env: &E,
+        files: &[Arc<ValueFile<E>>],
+    ) -> Result<Version<E>, (u64, &'static str)> {
+        let tables = self.tables().map(|(_, table)| table.info());
+        let values = ValueFiles::default().apply(env, std::iter::empty(), tables, files)?;
+        Ok(Version { values: Arc::new(values), ..self })
+    }
+
+    /// Returns the files with its tables' values.
+    pub(in crate::lsm) fn values(&self) -> &Arc<ValueFiles<E>> {
+        &self.values
+    }
+
+    /// Returns two tables that violate the rules of their level.
+    pub(in crate::lsm) fn overlap(&self, env: &E) -> Option<(usize, u64, u64)> {
+        let top = &self.levels[0][..];
+        planted!(env, "l0_newest_order_wrong" => let top = &top[..0]);
+        let top = top.iter().enumerate().flat_map(|(at, newer)| top[at + 1..].iter().map(move |older| [newer, older]));
+        let mixed = |[newer, older]: &[&Arc<Table<E>>; 2]| {
+            newer.info().seq_min <= older.info().seq_max && newer.info().meets(older.info())
+        };
+        let top = top.filter(mixed).map(|pair| (0, pair)).next();
+        let below = self.levels.iter().enumerate().skip(1).find_map(|(number, level)| {
+            let pair = level.windows(2).find(|pair| pair[0].info().reaches(pair[1].info().low()))?;
+            Some((number, [&pair[0], &pair[1]]))
+        });
+        top.or(below).map(|(level, pair)| (level, pair[0].info().file_no, pair[1].info().file_no))
+    }
+
+    pub(in crate::lsm) fn levels(&self) -> &[Vec<Arc<Table<E>>>] {
+        &self.levels
+    }
+
+    /// Returns the runs of level 0, newest first.
+    pub(in crate::lsm) fn runs(&self) -> &[Sorted<E>] {
+        &self.sorted[..self.runs]
+    }
+
+    /// Returns all tables in the order of reads: if two have the same key, the first one is newer.
+    pub(in crate::lsm) fn sorted_tables(&self) -> &[Sorted<E>] {
+        &self.sorted
+    }
+
+    /// Returns true if a table has range tombstones.
+    pub(in crate::lsm) fn has_ranges(&self) -> bool {
+        self.has_ranges
+    }
+
+    pub(in crate::lsm) fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
+        self.levels.iter().enumerate().flat_map(|(number, level)| level.iter().map(move |table| (number, table)))
+    }
+
+    /// Returns the tables of `level` with keys from `low` to `edge`, or with range tombstones that cover some of them.
+    pub(in crate::lsm) fn overlapping(&self, level: usize, low: &[u8], edge: Edge<'_>) -> &[Arc<Table<E>>] {
+        assert!(level >= 1, "level 0 is not sorted by key");
+        overlapping(&self.levels[level], low, edge)
+    }
+
+    /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it.
+    pub(in crate::lsm) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
+        let hash = hash64(key, 0);
+        for (at, table) in self.covering(key).filter(|(_, table)| table.info().seq_min <= seq) {
+            let passes = table.may_contain_hash(hash);
+            let found = if passes { table.get_hashed(key, hash, seq)? } else { None };
+            if found.is_none() {
+                let misses = Misses { in_filter: u64::from(!passes), in_block: u64::from(passes) };
+                self.count_misses(at, table.lane(), misses, counters);
+            }
+            if let Some(found) = under(table.cover(key, seq), found) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts lookups that found nothing in the [sorted tables](Self::sorted_tables) `at`, by a thread with the shard hint `lane`.
+    #[inline]
+    pub(in crate::lsm) fn count_misses(&self, at: usize, lane: usize, misses: Misses, counters: &Counters) {
+        if misses.in_block > 0 {
+            counters.filter_misses.add(misses.in_block);
+        }
+        if at < self.runs {
+            self.debt.charge_probes(counters.filter_hits_on_top.add(lane, misses.in_filter), misses.in_filter);
+            self.debt.charge_seeks(misses.in_block);
+        } else {
+            counters.filter_hits_below.add(lane, misses.in_filter);
+        }
+    }
+
+    /// Charges a scan within `bounds` for the seeks that a compaction of level 0 would save.
+    pub(in crate::lsm) fn count_scan(&self, bounds: &Bounds) {
+        if self.debt.is_kept() {
+            let is_met = |sorted: &&Sorted<E>| !overlapping(sorted, bounds.low(), bounds.edge()).is_empty();
+            let met = self.sorted.iter().take(self.runs + 1).filter(is_met).count();
+            self.debt.charge_seeks(met.saturating_sub(1) as u64);
+        }
+    }
+
+    /// Returns the work that readers have wasted on level 0.
+    #[inline]
+    pub(in crate::lsm) fn debt(&self) -> &ReadDebt {
+        &self.debt
+    }
+
+    /// Lists the tables whose range contains `key`, newest first, each with its index among the sorted tables.
+    #[inline]
+    fn covering(&self, key: &[u8]) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
+        let reaching = |sorted: &[Arc<Table<E>>]| sorted.partition_point(|table| !table.info().reaches(key));
+        let tables =
+            self.sorted.iter().enumerate().filter_map(move |(at, sorted)| Some((at, sorted.get(reaching(sorted))?)));
+        tables.filter(move |(_, table)| table.info().covers(key))
+    }
+
+    /// Counts the tables of each level.
+    pub(in crate::lsm) fn level_statistics(&self) -> Vec<LevelStatistics> {
+        let level = |tables: &Vec<Arc<Table<E>>>| {
+            let mut level = LevelStatistics { files: tables.len() as u64, ..LevelStatistics::default() };
+            for info in tables.iter().map(|table| table.info()) {
+                level.bytes += info.file_bytes;
+                level.cold_bytes += if info.is_cold { info.file_bytes } else { 0 };
+                level.entries += info.entries;
+                level.tombstones += info.tombstones;
+                level.range_tombstones += info.ranges.as_ref().map_or(0, |ranges| ranges.count);
+            }
+            level
+        };
+        self.levels.iter().map(level).collect()
+    }
+
+    /// Returns the number of the encryption key of each table and value file, 0 for none.
+    pub(in crate::lsm) fn key_ids(&self) -> impl Iterator<Item = u32> {
+        let tables = self.tables().map(|(_, table)| table.info().key_id);
+        tables.chain(self.values.files().map(|file| file.key_id()))
+    }
+
+    /// Returns the tables in the form of an edit.
+    pub(in crate::lsm) fn infos(&self) -> Vec<(usize, TableInfo)> {
+        self.tables().map(|(level, table)| (level, table.info().clone())).collect()
+    }
+}
+
+/// Returns those of `tables`, ascending and disjoint, with keys from `low` to `edge`, or with range tombstones that cover some of them.
+pub(in crate::lsm) fn overlapping<'a, E: Env>(
+    tables: &'a [Arc<Table<E>>],
+    low: &[u8],
+    edge: Edge<'_>,
+) -> &'a [Arc<Table<E>>] {
+    let from = tables.partition_point(|table| !table.info().reaches(low));
+    let count = tables[from..].partition_point(|table| edge.holds(table.info().low()));
+    &tables[from..from + count]
+}
+
+/// Sorts the tables of level 0, given newest first, into runs. Each table goes into the run directly above the newest run that it overlaps.
+fn runs_of<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
+    let mut oldest_first: Vec<Vec<Arc<Table<E>>>> = Vec::new();
+    for table in newest_first.iter().rev() {
+        let info = table.info();
+        let meets = |run: &Vec<Arc<Table<E>>>| !overlapping(run, info.low(), info.high()).is_empty();
+        let at = oldest_first.iter().rposition(meets).map_or(0, |older| older + 1);
+        if at == oldest_first.len() {
+            oldest_first.push(Vec::new());
+        }
+        let run = &mut oldest_first[at];
+        run.insert(run.partition_point(|other| other.info().low() < info.low()), Arc::clone(table));
+    }
+    oldest_first.reverse();
+    oldest_first
+}
+
+/// Returns the bytes that a compaction of the first `runs` of `sorted` rewrites; `None` if it would merge nothing.
+fn price_of_top<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
+    let top = || sorted[..runs].iter().flat_map(|run| run.iter());
+    let next = sorted.get(runs).into_iter().flat_map(|level| level.iter());
+    let below = next.filter(|table| top().any(|above| above.info().meets(table.info())));
+    let bytes = |table: &Arc<Table<E>>| table.info().file_bytes;
+    let below: u64 = below.map(bytes).sum();
+    (runs > 1 || below > 0).then(|| below + top().map(bytes).sum::<u64>())
+}
+
+/// Lookups that found nothing in a table, by the place where they ended.
+pub(in crate::lsm) struct Misses {
+    pub(in crate::lsm) in_filter: u64,
+    pub(in crate::lsm) in_block: u64,
+}
+
+/// Returns the entry by which one source decides about a key. This is the source's newest entry, or the range tombstone `cover`, if there
+/// is one. A range tombstone hides that entry and everything in older sources.
+#[inline]
+pub(in crate::lsm) fn under(cover: SeqNum, found: Option<(Tag, Value)>) -> Option<(Tag, Value)> {
+    if cover == SeqNum(0) {
+        return found;
+    }
+    found
+        .filter(|(tag, _)| tag.seq() > cover)
+        .or_else(|| Some((Tag::new(cover, ValueKind::RangeDelete), Value::default())))
+}
+
+/// Returns the entry by which a memtable decides about `key`.
+#[inline]
+pub(in crate::lsm) fn lookup_in_memory(memtable: &AnyMemtable, key: &[u8], seq: SeqNum) -> Option<(Tag, Value)> {
+    let cover = memtable.cover(key, seq);
+    under(cover, memtable.get(key, seq).map(|(tag, value)| (tag, Value::copy_from_slice(value))))
+}
+
+/// Tables by file number, with their level.
+pub(in crate::lsm) type TableMap = BTreeMap<u64, (usize, TableInfo)>;
+
+/// The result of a sequence of edits.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::lsm) struct Edits {
+    /// The last value of each number.
+    pub(in crate::lsm) scalars: VersionEdit,
+    /// The existing keyspaces.
+    pub(in crate::lsm) trees: BTreeMap<u32, ReplayedTree>,
+}
+
+/// The result of edits for one keyspace.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::lsm) struct ReplayedTree {
+    pub(in crate::lsm) name: String,
+    pub(in crate::lsm) flushed: SeqNum,
+    /// The name of its merge operator.
+    pub(in crate::lsm) merge_operator: Option<String>,
+    pub(in crate::lsm) tables: TableMap,
+    /// The value files that tables refer to, by number.
+    pub(in crate::lsm) values: BTreeMap<u64, ValueFileInfo>,
+}
+
+impl Edits {
+    /// Applies edits in order; the error describes the invalid one.
+    pub(in crate::lsm) fn replay(edits: &[VersionEdit]) -> Result<Edits, &'static str> {
+        let mut replayed = Edits::default();
+        replayed.trees.insert(DEFAULT_KEYSPACE, ReplayedTree::default());
+        let mut names = BTreeSet::from([String::new()]);
+        for edit in edits {
+            let scalars = &mut replayed.scalars;
+            scalars.next_file = edit.next_file.or(scalars.next_file);
+            scalars.last_seq = edit.last_seq.or(scalars.last_seq);
+            scalars.wal_lsn = edit.wal_lsn.or(scalars.wal_lsn);
+            scalars.next_keyspace = edit.next_keyspace.or(scalars.next_keyspace);
+            if edit.clock >= scalars.clock {
+                (scalars.clock, scalars.wall) = (edit.clock, edit.wall);
+            }
+            scalars.settled = edit.settled.or(scalars.settled);
+            edit.trees.iter().try_for_each(|tree| replayed.apply(tree, &mut names))?;
+        }
+        replayed.trees.values_mut().try_for_each(ReplayedTree::keep_used)?;
+        let next = replayed.scalars.next_keyspace.unwrap_or(DEFAULT_KEYSPACE + 1);
+        if replayed.trees.keys().any(|keyspace| *keyspace >= next) {
+            return Err("a keyspace has a number that is yet to be given");
+        }
+        Ok(replayed)
+    }
+
+    /// Applies one edit. `names` are those of the existing keyspaces.
+    fn apply(&mut self, edit: &TreeEdit, names: &mut BTreeSet<String>) -> Result<(), &'static str> {
+        if let Some(name) = &edit.created {
+            let tree = ReplayedTree { name: name.clone(), ..ReplayedTree::default() };
+            if !names.insert(name.clone()) || self.trees.insert(edit.keyspace, tree).is_some() {
+                return Err("version edit creates a keyspace twice");
+            }
+        }
+        let tree = self.trees.get_mut(&edit.keyspace).ok_or("version edit of a keyspace that is not there")?;
+        for (level, file_no) in &edit.removed {
+            match tree.tables.remove(file_no) {
+                Some((at, _)) if at == *level => {}
+                _ => return Err("version edit removes a table that is not there"),
+            }
+        }
+        for (level, info) in &edit.added {
+            if tree.tables.insert(info.file_no, (*level, info.clone())).is_some() {
+                return Err("version edit adds a table twice");
+            }
+        }
+        for file in &edit.values {
+            if tree.values.insert(file.file_no, *file).is_some() {
+                return Err("version edit adds a file of values twice");
+            }
+        }
+        tree.flushed = edit.flushed.unwrap_or(tree.flushed);
+        if let Some(name) = &edit.merge_operator
+            && tree.merge_operator.get_or_insert_with(|| name.clone()) != name
+        {
+            return Err("version edit with another merge operator");
+        }
+        if edit.dropped {
+            if edit.keyspace == DEFAULT_KEYSPACE {
+                return Err("version edit drops the default keyspace");
+            }
+            names.remove(&tree.name);
+            self.trees.remove(&edit.keyspace);
+        }
+        Ok(())
+    }
+}
+
+impl ReplayedTree {
+    /// Returns the number of each of its files, and whether that is in the cold directory.
+    pub(in crate::lsm) fn files(&self) -> impl Iterator<Item = (u64, bool)> {
+        let tables = self.tables.iter().map(|(number, (_, info))| (*number, info.is_cold));
+        tables.chain(self.values.keys().map(|number| (*number, false)))
+    }
+
+    /// Removes the value files that no table refers to.
+    fn keep_used(&mut self) -> Result<(), &'static str> {
+        let uses = self.tables.values().flat_map(|(_, table)| &table.values);
+        let used: BTreeSet<u64> = uses.map(|used| used.file_no).collect();
+        self.values.retain(|file_no, _| used.contains(file_no));
+        match used.len() == self.values.len() {
+            true => Ok(()),
+            false => Err("a table refers to a file of values that no version edit adds"),
+        }
+    }
+}
+
+/// All sources of a reader, newest first.
+pub(in crate::lsm) struct SuperVersion<E: Env> {
+    pub(in crate::lsm) memtable: AnyMemtable,
+    /// Newest first.
+    pub(in crate::lsm) immutables: Vec<Arc<ImmutableMemtable>>,
+    pub(in crate::lsm) version: Arc<Version<E>>,
+}
+
+impl<E: Env> SuperVersion<E> {
+    /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it. The first source with either of them
+    /// decides.
+    pub(in crate::lsm) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
+        for memtable in self.memtables() {
+            let found = lookup_in_memory(memtable, key, seq);
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        self.version.get(key, seq, counters)
+    }
+
+    /// Starts to read the first block that a lookup of `key` needs. Returns false while the lookup would wait for it.
+    pub(in crate::lsm) fn prefetch(&self, key: &[u8]) -> bool {
+        let first = || self.version.covering(key).find_map(|(_, table)| Some((table, table.block_of(key)?)));
+        self.is_in_memory(key, &[]) || first().is_none_or(|(table, block)| table.prefetch(block))
+    }
+
+    /// Starts to load the parts of all filters for `key` into the processor's cache.
+    #[cfg(feature = "command")]
+    pub(in crate::lsm) fn warm(&self, key: &[u8]) {
+        self.memtables().for_each(|memtable| memtable.expect(key));
+        let hash = hash64(key, 0);
+        for sorted in &self.version.sorted {
+            // The last table needs no comparison, and most runs have only one.
+            let at = sorted[..sorted.len() - 1].partition_point(|table| !table.info().reaches(key));
+            sorted[at].warm_filter(hash);
+        }
+    }
+
+    /// Returns the memtables, newest first.
+    pub(in crate::lsm) fn memtables(&self) -> impl Iterator<Item = &AnyMemtable> {
+        std::iter::once(&self.memtable).chain(self.immutables.iter().map(|full| &full.memtable))
+    }
+
+    /// Returns the value of `key` for a reader with `view`; `found` is the newest entry that it sees.
+    #[cold]
+    pub(in crate::lsm) fn resolve(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<Option<Value>> {
+        let (tag, value) = found;
+        match tag.kind() {
+            ValueKind::Put => return Ok(Some(value)),
+            ValueKind::PutTtl => return Ok(ttl::alive(&value, view.time)),
+            ValueKind::PutRef => return self.version.values.load(key, &value).map(Some),
+            ValueKind::PutTtlRef => {
+                let reference = ttl::alive(&value, view.time);
+                return reference.map(|reference| self.version.values.load(key, &reference)).transpose();
+            }
+            ValueKind::Merge | ValueKind::TimedMerge => {}
+            ValueKind::Delete | ValueKind::RangeDelete | ValueKind::Expired => return Ok(None),
+        }
+        let cursor = self.cursor_at(key, view)?;
+        if cursor.valid() { cursor.value_owned().map(Some) } else { Ok(None) }
+    }
+
+    /// Returns a cursor on `key`, which is not valid if the key has no value.
+    fn cursor_at(&self, key: &[u8], view: &ReadView) -> Result<Cursor> {
+        let bounds = Bounds::of_key(key);
+        let mut cursor = Cursor::new(self.merged(view.seq, Vec::new(), &bounds), view.clone(), bounds);
+        cursor.seek(key)?;
+        Ok(cursor)
+    }
+
+    /// Returns the expiry time of the value of `key`, if it has one; `found` is the newest entry that a reader with `view` sees.
+    pub(in crate::lsm) fn expiry(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<Option<u64>> {
+        let (tag, value) = found;
+        match tag.kind() {
+            ValueKind::PutTtl | ValueKind::PutTtlRef => Ok(ttl::format::decode(&value).map(|(expiry, _)| expiry)),
+            ValueKind::Merge | ValueKind::TimedMerge => Ok(self.cursor_at(key, view)?.merged_expiry()),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns true if a reader with `view` sees a value of `key`; `found` is the newest entry that it sees. Reads no value file.
+    pub(in crate::lsm) fn holds(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<bool> {
+        match found.0.kind() {
+            ValueKind::Put | ValueKind::PutRef => Ok(true),
+            ValueKind::PutTtl | ValueKind::PutTtlRef => Ok(!ttl::has_expired(&found.1, view.time)),
+            ValueKind::Merge | ValueKind::TimedMerge => Ok(self.resolve(key, found, view)?.is_some()),
+            ValueKind::Delete | ValueKind::RangeDelete | ValueKind::Expired => Ok(false),
+        }
+    }
+
+    /// Returns the cursors of [`cursors`](Self::cursors) merged into one, which follows references to values.
+    pub(in crate::lsm) fn merged(&self, seq: SeqNum, first: Vec<Covering>, bounds: &Bounds) -> MergingIterator {
+        let values = Arc::clone(&self.version.values) as Arc<dyn ValueLoader>;
+        MergingIterator::new(self.cursors(seq, first, bounds.limits())).with_values(values)
+    }
+}
+
+impl<E: Env> SuperVersion<E> {
+    /// Returns true if a memtable has entries.
+    pub(in crate::lsm) fn has_memtables(&self) -> bool {
+        !self.immutables.is_empty() || !self.memtable.is_empty()
+    }
+
+    /// Returns true if a memtable other than those in `but` has an entry of `key`.
+    pub(in crate::lsm) fn is_in_memory(&self, key: &[u8], but: &[Arc<ImmutableMemtable>]) -> bool {
+        let is_meant = |memtable: &&AnyMemtable| !but.iter().any(|other| other.memtable.is(memtable));
+        self.memtables().filter(is_meant).any(|memtable| lookup_in_memory(memtable, key, SeqNum::MAX).is_some())
+    }
+
+    /// Returns true if a memtable has an entry within `bounds`, or a range tombstone over some of these keys.
+    pub(in crate::lsm) fn memtables_meet(&self, bounds: &Bounds) -> Result<bool> {
+        for memtable in self.memtables() {
+            let mut iter = memtable.iter();
+            iter.seek(bounds.low(), Tag::seek(SeqNum::MAX))?;
+            let covers = |set: &Arc<RangeTombstones>| set.newest_between(bounds.low(), bounds.edge()) > SeqNum(0);
+            if memtable.ranges().iter().any(covers) {
+                return Ok(true);
+            }
+            if iter.valid() && bounds.contains_below_high(iter.key()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Keeps a super-version for an iterator that reads it.
+pub(in crate::lsm) struct SuperSource<E: Env>(pub(in crate::lsm) Arc<SuperVersion<E>>);
+
+impl<E: Env> Source for SuperSource<E> {
+    fn open(&self, seq: SeqNum, bounds: &Bounds) -> Result<MergingIterator> {
+        Ok(self.0.merged(seq, Vec::new(), bounds))
+    }
+}
+
+impl<E: Env> SuperVersion<E> {
+    /// Returns cursors over all sources within `limits`, newest first. They omit entries that range tombstones hide from a reader at `seq`.
+    /// The sources `first` come before them, each with its own range tombstones.
+    fn cursors(&self, seq: SeqNum, first: Vec<Covering>, limits: Limits) -> Vec<Box<dyn InternalIterator>> {
+        let SuperVersion { memtable, immutables, version } = self;
+        let (mut sources, limits) = (first, Arc::new(limits));
+        // An empty memtable can be omitted, because later entries have sequence numbers that the reader does not see.
+        let memtables = std::iter::once(memtable).chain(immutables.iter().map(|full| &full.memtable));
+        for memtable in memtables.filter(|memtable| !memtable.is_empty()) {
+            let layer = |set| Layer { sets: vec![set], seq };
+            sources.push((memtable.iter(), memtable.ranges().into_iter().map(layer).collect(), memtable.rewritten()));
+        }
+        let layer = |tables: &[Arc<Table<E>>]| {
+            let sets: Vec<_> = match version.has_ranges {
+                true => tables.iter().filter_map(|table| table.ranges()).cloned().collect(),
+                false => Vec::new(),
+            };
+            if sets.is_empty() { Vec::new() } else { vec![Layer { sets, seq }] }
+        };
+        for sorted in &version.sorted {
+            let cursor: Box<dyn InternalIterator> = match &sorted[..] {
+                [table] => Box::new(table.iter(true).within(Some(Arc::clone(&limits)))),
+                _ => Box::new(LevelIterator {
+                    limits: Some(Arc::clone(&limits)),
+                    ..LevelIterator::new(Arc::clone(sorted), true)
+                }),
+            };
+            sources.push((cursor, layer(sorted), None));
+        }
+        uncovered(sources, limits, memtable.shows_covered_backward())
+    }
+}
+
+/// Iterates over ascending, disjoint tables, with a cursor on one at a time.
+pub(in crate::lsm) struct LevelIterator<E: Env> {
+    tables: Sorted<E>,
+    fill_cache: bool,
+    /// The cursor may omit entries outside of them.
+    limits: Option<Arc<Limits>>,
+    at: usize,
+    current: Option<TableIterator<E>>,
+}
+
+impl<E: Env> LevelIterator<E> {
+    pub(in crate::lsm) fn new(tables: impl Into<Sorted<E>>, fill_cache: bool) -> LevelIterator<E> {
+        LevelIterator { tables: tables.into(), fill_cache, limits: None, at: 0, current: None }
+    }
+
+    /// Opens a cursor on table `at` without a position, or none past either end.
+    fn enter(&mut self, at: usize) -> Option<&mut TableIterator<E>> {
+        if self.current.is_none() || self.at != at {
+            self.current = self.tables.get(at).map(|table| table.iter(self.fill_cache).within(self.limits.clone()));
+        }
+        self.at = at;
+        self.current.as_mut()
+    }
+
+    fn skip_forward(&mut self) -> Result<()> {
+        while self.current.as_ref().is_some_and(|current| !current.valid()) {
+            let last = &self.tables[self.at].info().largest.0;
+            if self.limits.as_ref().is_some_and(|limits| !ends_behind(&limits.high, last)) {
+                self.current = None;
+            } else if let Some(next) = self.enter(self.at + 1) {
+                next.seek_to_first()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn skip_backward(&mut self) -> Result<()> {
+        while self.current.as_ref().is_some_and(|current| !current.valid()) {
+            let first = &self.tables[self.at].info().smallest.0;
+            match self.at.checked_sub(1).filter(|_| self.limits.as_ref().is_none_or(|limits| limits.low < *first)) {
+                Some(at) => self.enter(at).expect("there is a table before").seek_to_last()?,
+                None => self.current = None,
+            }
+        }
+        Ok(())
+    }
+
+    fn positioned(&self) -> &TableIterator<E> {
+        self.current.as_ref().expect("the cursor stands on an entry")
+    }
+}
+
+impl<E: Env> InternalIterator for LevelIterator<E> {
+    fn valid(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.valid())
+    }
+
+    fn seek_to_first(&mut self) -> Result<()> {
+        match self.enter(0) {
+            Some(table) => table.seek_to_first()?,
+            None => return Ok(()),
+        }
+        self.skip_forward()
+    }
+
+    fn seek_to_last(&mut self) -> Result<()> {
+        match self.tables.len().checked_sub(1) {
+            Some(last) => self.enter(last).expect("the last table is there").seek_to_last()?,
+            None => return Ok(()),
+        }
+        self.skip_backward()
+    }
+
+    fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        let at = self.tables.partition_point(|table| table.info().largest.0.as_slice() < key);
+        match self.enter(at) {
+            Some(table) => table.seek(key, tag)?,
+            None => return Ok(()),
+        }
+        self.skip_forward()
+    }
+
+    fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        let after = self.tables.partition_point(|table| table.info().smallest.0.as_slice() <= key);
+        match after.checked_sub(1) {
+            Some(at) => self.enter(at).expect("the table is there").seek_for_prev(key, tag)?,
+            None => {
+                self.current = None;
+                return Ok(());
+            }
+        }
+        self.skip_backward()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        match &mut self.current {
+            Some(current) => current.next()?,
+            None => return Ok(()),
+        }
+        self.skip_forward()
+    }
+
+    fn prev(&mut self) -> Result<()> {
+        match &mut self.current {
+            Some(current) => current.prev()?,
+            None => return Ok(()),
+        }
+        self.skip_backward()
+    }
+
+    fn key(&self) -> &[u8] {
+        self.positioned().key()
+    }
+
+    fn tag(&self) -> Tag {
+        self.positioned().tag()
+    }
+
+    fn value(&self) -> &[u8] {
+        self.positioned().value()
+    }
+
+    fn value_owned(&self) -> Value {
+        self.positioned().value_owned()
+    }
+}
