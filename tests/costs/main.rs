@@ -2,4 +2,6 @@
 #![allow(clippy::disallowed_methods, reason = "tests of the real world")]
 
 mod allocations;
+#[cfg(feature = "json")]
+mod cost_table;
 mod scaling;

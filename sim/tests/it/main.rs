@@ -12,6 +12,7 @@ mod cold_scenarios;
 mod compaction_scenarios;
 mod copies_scenarios;
 mod corpus;
+mod cost_table;
 mod encryption_scenarios;
 mod engine;
 mod filter_scenarios;

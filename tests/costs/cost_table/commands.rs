@@ -1,0 +1,274 @@
+//! The rows of the data commands: each line of a [`Workload`], at each of its sizes, on disk and in memory.
+//!
+//! Requests run in this process, each in a batch of its own, with a fixed time and seed. The rows that read come first, and find their
+//! data in a table of the engine. Each row that writes begins with a new copy of the key, so that it depends on no other row.
+
+use super::sheet::Sheet;
+use super::workloads::{self, Workload};
+use super::{COLUMNS, Meter, figures_path, scattered};
+use aidb::command::registry::Registry;
+use aidb::command::{COMMANDS, Context, Databases, EngineStore, MemoryStore, Plan, Store, find_command};
+use aidb::env::StdEnv;
+use aidb::resp::{Encoder, Protocol};
+use aidb::{DB, Durability, Options};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The measured steps of a row.
+const STEPS: usize = 4;
+/// The cache of records admits one of this many misses.
+const READS_UNTIL_CACHED: usize = 4;
+/// A collection counts as edited after this many steps of [`Workload::edit`].
+const EDITS: usize = 64;
+
+type Request = Vec<Vec<u8>>;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Storage {
+    Disk,
+    Memory,
+    /// A planted slowdown.
+    DiskWithoutCache,
+}
+
+/// Databases with the keys `key` and `twin` of one workload and size.
+pub(super) struct Bench {
+    workload: &'static Workload,
+    size: usize,
+    databases: Databases<StdEnv>,
+    engine: Option<DB>,
+    plan: Plan,
+    out: Encoder,
+    seed: u64,
+}
+
+impl Bench {
+    pub(super) fn new(storage: Storage, workload: &'static Workload, size: usize, edits: usize) -> Bench {
+        // The server separates values of this size too.
+        let separated_value_bytes_min = Some(16_448);
+        let options =
+            Options { durability: Durability::Os, separated_value_bytes_min, scrub_every: None, ..Options::default() };
+        let engine = (storage != Storage::Memory).then(|| DB::open_in_memory(options).unwrap());
+        let store: Arc<dyn Store> = match engine.clone() {
+            Some(engine) if storage == Storage::Disk => Arc::new(EngineStore::with_cache(engine)),
+            Some(engine) => Arc::new(EngineStore::new(engine)),
+            None => Arc::new(MemoryStore::<StdEnv>::new().in_place()),
+        };
+        let databases = Databases::open(store, 2).unwrap();
+        let out = Encoder::new(Protocol::Resp2);
+        let mut bench = Bench { workload, size, databases, engine, plan: Plan::new(), out, seed: 0 };
+
+        bench.run_line(workload.create, 0);
+        if !workload.grow.is_empty() {
+            for step in 0..size {
+                bench.run_line(workload.grow, step);
+            }
+        }
+        for step in 0..edits {
+            bench.run_line(workload.edit, STEPS + 1 + step);
+        }
+        bench.run_line("COPY key twin", 0);
+
+        // No compaction is left that could run beside a row.
+        if let Some(engine) = &bench.engine {
+            engine.flush().unwrap();
+            engine.force_compaction().unwrap();
+        }
+        bench
+    }
+
+    /// Runs requests, none of which may fail.
+    pub(super) fn run(&mut self, requests: &[Vec<&[u8]>]) {
+        for args in requests {
+            let name = || String::from_utf8_lossy(args[0]);
+            let (run, spec) = find_command(args).unwrap_or_else(|| panic!("{} is no valid request", name()));
+            self.seed += 1;
+            self.plan.clear();
+            self.plan.add(spec, args);
+            self.out.clear(4 << 20);
+
+            let mut batch = self.databases.begin(&mut self.plan, Context { now_ms: 1000, seed: self.seed });
+            let _ = batch.execute(0, run, spec, args, &mut self.out);
+            batch.commit().unwrap();
+            assert!(!self.out.bytes().starts_with(b"-"), "{}: {}", name(), String::from_utf8_lossy(self.out.bytes()));
+        }
+    }
+
+    fn run_line(&mut self, line: &str, step: usize) {
+        let requests = self.requests(line, step);
+        self.run(&borrowed(&requests));
+    }
+
+    /// Returns the bytes of the bulk string at the end of the reply to `line`.
+    fn last_bulk(&mut self, line: &str) -> Vec<u8> {
+        self.run_line(line, 0);
+        let reply = self.out.bytes();
+        let length_at = reply.iter().position(|&byte| byte == b'$').unwrap();
+        let length_bytes = reply[length_at..].iter().position(|&byte| byte == b'\n').unwrap() + 1;
+        reply[length_at + length_bytes..reply.len() - 2].to_vec()
+    }
+
+    /// Returns the requests of one step of `line`; [`workloads`] lists the placeholders.
+    pub(super) fn requests(&mut self, line: &str, step: usize) -> Vec<Request> {
+        let mut requests = Vec::new();
+        for text in line.split("; ") {
+            let mut request = Request::new();
+            for word in text.split(' ') {
+                match word {
+                    "<all>" => request.extend((self.workload.all)(self.size).into_iter().map(String::into_bytes)),
+                    "<dump>" => request.push(self.last_bulk("DUMP twin")),
+                    "<chunk>" => request.push(self.last_bulk("BF.SCANDUMP twin 0")),
+                    _ => request.push(self.filled_in(word, step, request.len()).into_bytes()),
+                }
+            }
+            requests.push(request);
+        }
+        requests
+    }
+
+    fn filled_in(&self, word: &str, step: usize, position: usize) -> String {
+        let Some((before, rest)) = word.split_once('<') else { return word.to_owned() };
+        let (placeholder, after) = rest.split_once('>').expect("a placeholder ends");
+        let text = match placeholder {
+            "member" => (self.workload.member)(scattered(step * 16 + position) % self.size),
+            "new" => (self.workload.member)(10_000 + step),
+            "value" => format!("value:{:014}", scattered(step + 1_000_000)),
+            "rank" => (scattered(step) % self.size).to_string(),
+            "step" => (step + 1).to_string(),
+            "later" => (1_000_000 + step).to_string(),
+            "size" => self.size.to_string(),
+            _ => panic!("there is no placeholder <{placeholder}>"),
+        };
+        format!("{before}{text}{after}")
+    }
+
+    /// Brings the keys into the state in which every row begins.
+    pub(super) fn prepare(&mut self, line: &str, writes: bool) {
+        if writes {
+            self.run_line("DEL other; COPY twin key REPLACE", 0);
+        }
+        if self.engine.is_some() {
+            for key in ["key", "twin"] {
+                self.run_line(&format!("EXISTS{}", format!(" {key}").repeat(READS_UNTIL_CACHED)), 0);
+            }
+        }
+        if !writes {
+            self.run_line(line, STEPS);
+        }
+        self.seed = 0;
+    }
+
+    /// Returns the figures of `steps` steps of a line.
+    fn measure(&mut self, line: &str, writes: bool, steps: usize) -> Vec<f64> {
+        let steps: Vec<Vec<Request>> = (0..steps).map(|step| self.requests(line, step)).collect();
+        self.prepare(line, writes);
+
+        let mut meter = Meter::new(self.engine.clone());
+        for requests in &steps {
+            let requests = borrowed(requests);
+            meter.step(|| self.run(&requests));
+        }
+        meter.figures()
+    }
+}
+
+pub(super) fn borrowed(requests: &[Request]) -> Vec<Vec<&[u8]>> {
+    requests.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect()
+}
+
+/// Measures every line of a workload at one size.
+fn measure(storage: Storage, workload: &'static Workload, size: usize, edits: usize) -> Sheet {
+    let mut bench = Bench::new(storage, workload, size, edits);
+    let mut sheet = Sheet::new(COLUMNS);
+    for (lines, writes) in [(workload.reads, false), (workload.writes, true)] {
+        for line in lines {
+            sheet.add(line.to_string(), &bench.measure(line, writes, STEPS));
+        }
+    }
+    sheet
+}
+
+/// Defines a test and a file for each size of each workload, on each storage. Sizes after `edited` are also measured after edits.
+macro_rules! sheets {
+    ($($workload:ident: $($name:ident = $size:literal $($edited:ident)?),+;)+) => {
+        const WORKLOADS: &[&Workload] = &[$(&workloads::$workload),+];
+
+        $($(mod $name {
+            use super::*;
+
+            #[test]
+            fn disk() {
+                hold(Storage::Disk, stringify!($name), &workloads::$workload, $size, 0);
+            }
+
+            #[test]
+            fn memory() {
+                hold(Storage::Memory, stringify!($name), &workloads::$workload, $size, 0);
+            }
+
+            $(#[test]
+            fn $edited() {
+                hold(Storage::Disk, stringify!($name), &workloads::$workload, $size, EDITS);
+            })?
+        })+)+
+    };
+}
+
+fn hold(storage: Storage, name: &str, workload: &'static Workload, size: usize, edits: usize) {
+    let folder = match storage {
+        Storage::Memory => "memory",
+        _ if edits > 0 => "edited",
+        _ => "disk",
+    };
+    measure(storage, workload, size, edits).hold(&figures_path(&format!("{folder}/{name}")));
+}
+
+// The sizes lie on both sides of the limits: 1 KiB, 64 items, 128 or 512 members and 16 KiB for collections; 16 KiB and 512 KiB for strings.
+sheets! {
+    HASH: hash_10 = 10, hash_60 = 60, hash_120 = 120 edited, hash_400 = 400 edited, hash_500 = 500, hash_600 = 600;
+    SET: set_10 = 10, set_120 = 120 edited, set_200 = 200;
+    INTEGERS: integers_10 = 10, integers_120 = 120, integers_500 = 500 edited, integers_600 = 600;
+    SORTED_SET: zset_10 = 10, zset_60 = 60, zset_120 = 120 edited, zset_600 = 600;
+    GEO: geo_10 = 10, geo_200 = 200;
+    LIST: list_10 = 10, list_60 = 60, list_120 = 120, list_1200 = 1200;
+    STREAM: stream_10 = 10, stream_300 = 300;
+    STRING: string_16 = 16, string_1000 = 1000, string_10000 = 10_000, string_20000 = 20_000, string_100000 = 100_000,
+        string_600000 = 600_000;
+    COUNTER: counter = 1;
+    SKETCH: sketch_10 = 10, sketch_2000 = 2000;
+    JSON: json_10 = 10, json_100 = 100, json_400 = 400;
+    BLOOM: bloom_100 = 100, bloom_100000 = 100_000;
+    KEYSPACE: keyspace_10 = 10, keyspace_300 = 300;
+}
+
+#[test]
+fn every_data_command_has_a_row() {
+    // The first two are accepted only from a master, and have no effect. The third is a test itself.
+    let mut covered = BTreeSet::from(["xcfgset", "xidmprecord", "pfselftest"]);
+    let registry = Registry::new(COMMANDS);
+    for workload in WORKLOADS {
+        for request in workload.reads.iter().chain(workload.writes).flat_map(|line| line.split("; ")) {
+            let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+            let command = registry.get(words[0]).expect("a data command");
+            let subcommand = words.get(1).and_then(|word| command.subcommand(word));
+            covered.insert(subcommand.unwrap_or(command).name);
+        }
+    }
+
+    let mut missing = Vec::new();
+    for command in registry.all() {
+        let callable =
+            if command.subcommands.is_empty() { std::slice::from_ref(command) } else { &command.subcommands };
+        let names = callable.iter().map(|command| command.name);
+        missing.extend(names.filter(|name| !covered.contains(name) && !name.ends_with("|help")));
+    }
+    assert!(missing.is_empty(), "add lines for {missing:?} to tests/costs/cost_table/workloads.rs");
+}
+
+#[test]
+fn a_planted_slowdown_names_its_row() {
+    let sound = measure(Storage::Disk, &workloads::COUNTER, 1, 0).rewritten("");
+    let differences = measure(Storage::DiskWithoutCache, &workloads::COUNTER, 1, 0).differences(&sound);
+
+    assert!(differences.iter().any(|line| line == "DEARER  GET key: gets 0 -> 1"), "{differences:#?}");
+}

@@ -1,0 +1,100 @@
+//! The instructions of requests, counted by callgrind. A linear search shows in no other column.
+//!
+//! The test starts its own program again under callgrind, which writes a file after each call of [`counted`]. Figures are percent of a
+//! `GET` in memory, so that they depend little on the processor and the compiler. They hold for the profile of `cargo test`.
+
+use super::commands::{Bench, Storage, borrowed};
+use super::figures_path;
+use super::sheet::{Column, Sheet};
+use super::workloads::{self, Workload};
+use std::process::Command;
+
+const COLUMNS: &[Column] = &[Column { name: "% of GET", factor: 1.15, allowance: 10.0 }];
+/// The variable that gives the inner program the path of callgrind's files, without their numbers.
+const DUMPS: &str = "AIDB_CALLGRIND_FILES";
+const STEPS: usize = 2;
+
+/// The sizes are the largest ones that are packed, and a split one for sorted sets.
+const MEASURED: &[(&str, &Workload, usize)] = &[
+    ("counter", &workloads::COUNTER, 1),
+    ("hash", &workloads::HASH, 400),
+    ("set", &workloads::SET, 120),
+    ("integers", &workloads::INTEGERS, 500),
+    ("zset", &workloads::SORTED_SET, 120),
+    ("zset", &workloads::SORTED_SET, 300),
+    ("list", &workloads::LIST, 120),
+];
+
+#[inline(never)]
+fn counted(bench: &mut Bench, requests: &[Vec<&[u8]>]) {
+    bench.run(requests);
+}
+
+/// Reads the files of callgrind in their order.
+struct Dumps {
+    stem: String,
+    read: usize,
+}
+
+impl Dumps {
+    /// Returns the instructions of the cheapest step of a line.
+    fn count(&mut self, bench: &mut Bench, line: &str, writes: bool) -> f64 {
+        let steps: Vec<_> = (0..STEPS).map(|step| bench.requests(line, step)).collect();
+        bench.prepare(line, writes);
+
+        let mut least = f64::MAX;
+        for requests in &steps {
+            counted(bench, &borrowed(requests));
+
+            self.read += 1;
+            let path = format!("{}.{}", self.stem, self.read);
+            let dump = std::fs::read_to_string(&path).expect("callgrind has written a file");
+            std::fs::remove_file(path).unwrap();
+            let summary = dump.lines().find_map(|line| line.strip_prefix("summary: ")).expect("a summary");
+            least = least.min(summary.parse().unwrap());
+        }
+        least
+    }
+}
+
+fn measure(stem: String) -> Sheet {
+    let mut dumps = Dumps { stem, read: 0 };
+    let unit = dumps.count(&mut Bench::new(Storage::Memory, &workloads::COUNTER, 1, 0), "GET key", false);
+
+    let mut sheet = Sheet::new(COLUMNS);
+    for (storage, place) in [(Storage::Memory, "memory"), (Storage::Disk, "disk")] {
+        for &(name, workload, size) in MEASURED {
+            let mut bench = Bench::new(storage, workload, size, 0);
+            for (lines, writes) in [(workload.reads, false), (workload.writes, true)] {
+                for line in lines {
+                    let percent = 100.0 * dumps.count(&mut bench, line, writes) / unit;
+                    sheet.add(format!("{place} {name} {size}: {line}"), &[percent.round()]);
+                }
+            }
+        }
+    }
+    sheet
+}
+
+#[test]
+#[ignore = "needs valgrind: run `.ci/run instructions`"]
+fn instructions() {
+    if let Ok(stem) = std::env::var(DUMPS) {
+        measure(stem).hold(&figures_path("instructions"));
+        return;
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let stem = dir.path().join("count");
+    let function = format!("{}::counted", module_path!());
+    let status = Command::new("valgrind")
+        .args(["--quiet", "--tool=callgrind", "--dump-line=no"])
+        .args([format!("--toggle-collect={function}"), format!("--dump-after={function}")])
+        .arg(format!("--callgrind-out-file={}", stem.display()))
+        .arg(std::env::current_exe().unwrap())
+        .args(["--ignored", "--exact", "cost_table::instructions::instructions"])
+        .env(DUMPS, &stem)
+        .status()
+        .expect("valgrind is installed");
+    assert!(status.success(), "the instructions differ, as printed above");
+}

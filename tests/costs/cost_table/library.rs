@@ -1,0 +1,99 @@
+//! The rows of the library that need no clock. Those of trees and of `Replicated` are in `sim/tests/it/cost_table.rs`.
+
+use super::sheet::Sheet;
+use super::{COLUMNS, Meter, figures_path, scattered};
+use aidb::aof::{Aof, AofConfig, FlushStrategy};
+use aidb::env::StdEnv;
+use aidb::{DB, Durability, Options, TransactionOptions, WriteBatch};
+
+const KEYS: usize = 2000;
+const STEPS: usize = 32;
+const VALUE: [u8; 100] = [7; 100];
+
+fn key(number: usize) -> [u8; 8] {
+    (number as u64).to_be_bytes()
+}
+
+/// Returns an engine whose even keys lie in one table.
+fn filled() -> DB {
+    let db =
+        DB::open_in_memory(Options { durability: Durability::Os, scrub_every: None, ..Options::default() }).unwrap();
+    let mut batch = WriteBatch::new();
+    for number in 0..KEYS {
+        batch.put(key(2 * number), VALUE);
+    }
+    db.write(batch).unwrap();
+    db.flush().unwrap();
+    db.force_compaction().unwrap();
+    db
+}
+
+/// Adds a row whose steps get the number of a key that exists.
+fn add_row(sheet: &mut Sheet, name: &str, step: impl Fn(&DB, usize)) {
+    let db = filled();
+    let mut meter = Meter::new(Some(db.clone()));
+    for at in 0..STEPS {
+        let number = 2 * (scattered(at) % (KEYS - 100));
+        meter.step(|| step(&db, number));
+    }
+    sheet.add(name.to_owned(), &meter.figures());
+}
+
+fn transfer(db: &DB, number: usize, pessimistic: bool) {
+    let mut transaction = db.transaction(TransactionOptions { pessimistic, ..TransactionOptions::default() });
+    for account in [number, number + 2] {
+        let balance = transaction.get_for_update(key(account)).unwrap().unwrap();
+        transaction.put(key(account), balance).unwrap();
+    }
+    transaction.commit().unwrap();
+}
+
+#[test]
+fn engine() {
+    let mut sheet = Sheet::new(COLUMNS);
+    add_row(&mut sheet, "put", |db, number| db.put(key(number), VALUE).unwrap());
+    add_row(&mut sheet, "delete", |db, number| db.delete(key(number)).unwrap());
+    add_row(&mut sheet, "batch of 10 puts", |db, number| {
+        let mut batch = WriteBatch::new();
+        for at in 0..10 {
+            batch.put(key(number + at), VALUE);
+        }
+        db.write(batch).unwrap();
+    });
+    add_row(&mut sheet, "get", |db, number| assert!(db.get(key(number)).unwrap().is_some()));
+    add_row(&mut sheet, "get of an absent key", |db, number| assert!(db.get(key(number + 1)).unwrap().is_none()));
+    add_row(&mut sheet, "multi_get of 10 keys", |db, number| {
+        db.multi_get((0..10).map(|at| key(number + 20 * at))).unwrap();
+    });
+    add_row(&mut sheet, "scan of 100 entries", |db, number| assert_eq!(db.range(key(number)..).take(100).count(), 100));
+    add_row(&mut sheet, "last entry of a range", |db, number| assert!(db.range(..=key(number)).next_back().is_some()));
+    add_row(&mut sheet, "optimistic transaction on 2 keys", |db, number| transfer(db, number, false));
+    add_row(&mut sheet, "pessimistic transaction on 2 keys", |db, number| transfer(db, number, true));
+    sheet.hold(&figures_path("library/engine"));
+}
+
+/// The column `written` has the growth of the log.
+#[test]
+fn record_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = AofConfig::builder().flush_strategy(FlushStrategy::Async).build().unwrap();
+    let (log, _) = Aof::open(StdEnv, dir.path(), config).unwrap();
+
+    let mut sheet = Sheet::new(COLUMNS);
+    for (name, records) in [("append", &[VALUE][..]), ("append of 10 records", &[VALUE; 10])] {
+        let mut meter = Meter::new(None);
+        let mut written = u64::MAX;
+        for _ in 0..STEPS {
+            meter.step(|| {
+                let ticket = log.append_batch(records).unwrap();
+                written = written.min(ticket.end().0 - ticket.lsn().0);
+            });
+        }
+
+        let mut figures = meter.figures();
+        figures[COLUMNS.iter().position(|column| column.name == "written").unwrap()] = written as f64;
+        sheet.add(name.to_owned(), &figures);
+    }
+    log.close().unwrap();
+    sheet.hold(&figures_path("library/record_log"));
+}

@@ -1,0 +1,98 @@
+//! The table of costs: counts for every data command and for the library, compared with the files in `tests/costs/figures`.
+//!
+//! No figure is a time, so the machine may be busy. `docs/testing/costs.md` explains the columns, and how to rewrite the files.
+
+mod commands;
+mod instructions;
+mod library;
+mod sheet;
+mod workloads;
+
+use aidb::DB;
+use sheet::{Column, Sheet};
+use std::path::{Path, PathBuf};
+
+const COLUMNS: &[Column] = &[
+    Column { name: "allocations", factor: 1.05, allowance: 0.5 },
+    Column { name: "allocated", factor: 1.10, allowance: 128.0 },
+    Column { name: "gets", factor: 1.05, allowance: 0.3 },
+    Column { name: "operations", factor: 1.05, allowance: 0.2 },
+    Column { name: "written", factor: 1.05, allowance: 8.0 },
+    Column { name: "blocks", factor: 1.20, allowance: 0.5 },
+];
+
+fn figures_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/costs/figures/{name}.txt"))
+}
+
+/// Returns a number that looks random, and is the same in every run.
+fn scattered(number: usize) -> usize {
+    ((number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize
+}
+
+/// Adds up the cost of the steps of one row.
+///
+/// Allocations are those of the cheapest step, since the growth of a buffer or a memtable falls on any step. The counts of the engine are
+/// means.
+struct Meter {
+    engine: Option<DB>,
+    steps: u64,
+    allocations: u64,
+    allocated_bytes: u64,
+    engine_counts: [u64; 4],
+}
+
+impl Meter {
+    fn new(engine: Option<DB>) -> Meter {
+        let engine_counts = engine_counts(engine.as_ref());
+        Meter { engine, steps: 0, allocations: u64::MAX, allocated_bytes: u64::MAX, engine_counts }
+    }
+
+    fn step(&mut self, work: impl FnOnce()) {
+        let allocated = allocation_counter::measure(work);
+        self.steps += 1;
+        self.allocations = self.allocations.min(allocated.count_total);
+        self.allocated_bytes = self.allocated_bytes.min(allocated.bytes_total);
+    }
+
+    /// Returns a figure for each of the [`COLUMNS`].
+    fn figures(&self) -> Vec<f64> {
+        let mut figures = vec![self.allocations as f64, self.allocated_bytes as f64];
+        for (now, before) in engine_counts(self.engine.as_ref()).into_iter().zip(self.engine_counts) {
+            figures.push((now - before) as f64 / self.steps as f64);
+        }
+        figures
+    }
+}
+
+fn engine_counts(engine: Option<&DB>) -> [u64; 4] {
+    let Some(all) = engine.map(DB::statistics) else { return [0; 4] };
+    [all.gets, all.write_operations, all.write_bytes, all.cache_hits + all.cache_misses]
+}
+
+fn sheet_of(rows: &[(&str, f64)]) -> Sheet {
+    let mut sheet = Sheet::new(&COLUMNS[..1]);
+    for (name, allocations) in rows {
+        sheet.add(name.to_string(), &[*allocations]);
+    }
+    sheet
+}
+
+#[test]
+fn every_kind_of_difference_is_named() {
+    let committed = sheet_of(&[("same", 100.0), ("more", 100.0), ("less", 100.0), ("old", 1.0)]).rewritten("");
+    let measured = sheet_of(&[("same", 104.0), ("more", 107.0), ("less", 90.0), ("young", 1.0)]);
+
+    let expected =
+        ["DEARER  more: allocations 100 -> 107", "cheaper less: allocations 100 -> 90", "new     young", "gone    old"];
+    assert_eq!(measured.differences(&committed), expected);
+    assert!(measured.differences(&measured.rewritten(&committed)).is_empty());
+}
+
+#[test]
+fn small_steps_add_up_in_spite_of_rewrites() {
+    let first = sheet_of(&[("row", 100.0)]).rewritten("");
+    let second = sheet_of(&[("row", 104.0)]).rewritten(&first);
+
+    assert_eq!(sheet_of(&[("row", 108.0)]).differences(&second), ["DEARER  row: allocations 100 -> 108"]);
+}
