@@ -24,6 +24,8 @@ mod types;
 
 pub use db::{Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Message, Plan};
 pub use model::failure::Failure;
+#[doc(hidden)]
+pub use model::module_settings;
 pub use model::{eviction, format, glob, limits, long_double, number, slot};
 pub use store::{EngineStore, MemoryStore, Store};
 pub use transfer::replay::Replayer;

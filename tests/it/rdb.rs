@@ -178,6 +178,30 @@ fn the_tool_brings_files_into_data_on_disk_and_back() {
 }
 
 #[test]
+fn an_import_fails_unless_it_may_leave_out_what_it_cannot_apply() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = dir.path().join("appendonlydir");
+    let commands: [&[&str]; 3] = [&["SET", "a", "1"], &["TS.ADD", "t", "1", "1"], &["LPUSH", "a", "1"]];
+    std::fs::create_dir(&log).expect("a free name");
+    std::fs::write(log.join("a.manifest"), "file a.1.incr.aof seq 1 type i\n").expect("a manifest");
+    std::fs::write(log.join("a.1.incr.aof"), commands.map(request).concat()).expect("a log");
+    let data = dir.path().join("data");
+    let import = |flags: &[&str]| {
+        let mut words = vec!["import".as_ref(), log.as_os_str(), "--data-dir".as_ref(), data.as_os_str()];
+        words.extend(flags.iter().map(OsStr::new));
+        aidb(&words)
+    };
+
+    let (code, said) = import(&[]);
+    assert!(code == Some(1) && said.contains("leave-out-types TSDB-TYPE"), "{said}");
+    let (code, said) = import(&["--leave-out-types", "TSDB-TYPE"]);
+    assert!(code == Some(1) && said.contains("'lpush' does not fit the data"), "{said}");
+    let (code, said) = import(&["--leave-out-types", "TSDB-TYPE", "--skip-failed"]);
+    assert!(code == Some(0) && said.contains("1 commands imported"), "{said}");
+    assert!(said.contains("1 commands of the type TSDB-TYPE") && said.contains("1 commands that do not fit"), "{said}");
+}
+
+#[test]
 fn a_refused_import_takes_no_space() {
     let scratch = tempfile::tempdir().expect("a directory");
     let [file, disk] = ["cut.rdb", "disk"].map(|name| scratch.path().join(name));

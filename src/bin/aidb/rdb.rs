@@ -8,6 +8,7 @@ use crate::output::tell;
 use aidb::cluster;
 use aidb::command::db::DatabaseSnapshot;
 use aidb::command::dump::{self, Saved};
+use aidb::command::module_settings::{BloomDefaults, ForeignTypes, LeftOut, ModuleSettings};
 use aidb::command::{Context, Databases, EngineStore, Replayer};
 use aidb::env::{Disk, Env, StdEnv};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
@@ -20,7 +21,8 @@ use std::sync::Arc;
 pub(crate) const IMPORT_HELP: &str = "Examples:
   aidb import dump.rdb --data-dir data     then `aikv --dir data` serves it
   aidb import dump.rdb --data-dir data --replace
-  aidb import appendonlydir --data-dir data";
+  aidb import appendonlydir --data-dir data
+  aidb import dump.rdb --data-dir data --leave-out-types TSDB-TYPE,vectorset";
 
 pub(crate) const EXPORT_HELP: &str = "Examples:
   aidb export dump.rdb --data-dir data     then `redis-server --dbfilename dump.rdb` loads it
@@ -75,8 +77,59 @@ pub(crate) struct Import {
     /// Replaces all existing keys with those of the RDB file. Without it, existing keys are an error.
     #[arg(long)]
     replace: bool,
+    /// Skips the keys and commands of these types, which the server lacks. TYPE at the source gives their names.
+    #[arg(long, value_name = "TYPES")]
+    leave_out_types: Option<ForeignTypes>,
+    /// Skips commands of an AOF that do not fit the data, as Redis does. Without it, such a command is an error.
+    #[arg(long)]
+    skip_failed: bool,
+    /// The source's setting of this name, for Bloom filters that commands of an AOF create.
+    #[arg(long, value_name = "RATE", default_value_t = BloomDefaults::USUAL.error_rate, value_parser = error_rate)]
+    bf_error_rate: f64,
+    /// The source's setting of this name.
+    #[arg(long, value_name = "ITEMS", default_value_t = BloomDefaults::USUAL.capacity, value_parser = clap::value_parser!(u64).range(1..=1 << 30))]
+    bf_initial_size: u64,
+    /// The source's setting of this name.
+    #[arg(long, value_name = "FACTOR", default_value_t = BloomDefaults::USUAL.expansion, value_parser = clap::value_parser!(u32).range(0..=1 << 15))]
+    bf_expansion_factor: u32,
     #[command(flatten)]
     data: Data,
+}
+
+fn error_rate(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|rate| *rate > 0.0 && *rate < 1.0).ok_or("expected is a number above 0 and below 1")
+}
+
+impl Import {
+    /// Opens or creates the databases, with the settings of the import.
+    fn open(&self) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
+        let (store, databases) = self.data.open(true)?;
+        let settings = databases.module_settings();
+        settings.leave_out(self.leave_out_types.unwrap_or_default());
+        settings.set_bloom_defaults(BloomDefaults {
+            error_rate: self.bf_error_rate,
+            capacity: self.bf_initial_size,
+            expansion: self.bf_expansion_factor,
+        });
+        Ok((store, databases))
+    }
+}
+
+/// Prints how the imported data of modules differs from the source.
+fn report_modules(settings: &ModuleSettings) -> Result<(), String> {
+    for LeftOut { name, keys, commands } in settings.left_out() {
+        say(&format!("left out: {keys} keys and {commands} commands of the type {name}"))?;
+    }
+    if settings.index_commands() > 0 {
+        say(&format!("left out: {} commands that define search indexes", settings.index_commands()))?;
+    }
+    if settings.guessed_filters() > 0 {
+        say(&format!(
+            "the log lacks the parameters of {} Bloom filters: they follow --bf-error-rate, --bf-initial-size and --bf-expansion-factor",
+            settings.guessed_filters()
+        ))?;
+    }
+    Ok(())
 }
 
 /// The arguments of `aidb export`.
@@ -95,15 +148,16 @@ pub(crate) struct Export {
 }
 
 /// Loads an append-only directory of Redis into an empty data directory, completely or not at all.
-fn import_log(dir: &Path, data: &Data) -> Result<(), String> {
-    let dir = StdEnv.disk().absolute(dir);
+fn import_log(options: &Import) -> Result<(), String> {
+    let data = &options.data;
+    let dir = StdEnv.disk().absolute(&options.file);
     let entries = StdEnv.disk().list(&dir).map_err(|error| format!("cannot list {}: {error}", dir.display()))?;
     let names = entries.iter().filter_map(|entry| entry.name.to_str()?.strip_suffix(".manifest"));
     let file_name = names.max().ok_or_else(|| format!("{} has no manifest of an append-only file", dir.display()))?;
     let dir_name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let data_dir = dir.parent().unwrap_or(&dir).to_path_buf();
     let paths = LogPaths { data_dir, dir_name, file_name: file_name.to_owned() };
-    let (store, databases) = data.open(true)?;
+    let (store, databases) = options.open()?;
     let count = || (0..databases.count()).map(|db| databases.size(db).0).sum::<u64>();
     if count() > 0 {
         return Err(format!(
@@ -113,6 +167,7 @@ fn import_log(dir: &Path, data: &Data) -> Result<(), String> {
         ));
     }
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
+    replayer.set_strict(!options.skip_failed);
     let loaded = Files::find(&StdEnv, &paths).and_then(|files| files.load(&StdEnv, &paths, true, &mut replayer));
     let loaded = loaded.map_err(|error| match replayer.command(&[b"FLUSHALL"]) {
         Ok(()) => error.to_string(),
@@ -122,19 +177,26 @@ fn import_log(dir: &Path, data: &Data) -> Result<(), String> {
     let torn = loaded.torn.map_or(String::new(), |(file, at)| {
         format!("; {} ends within a command, at offset {at}, which is left out", file.display())
     });
-    say(&format!("{}: {} commands imported{torn}", data.data_dir.display(), loaded.commands))
+    let settings = databases.module_settings();
+    let failed = replayer.failed_commands();
+    let left_out = settings.index_commands() + settings.left_out().map(|counts| counts.commands).sum::<u64>();
+    say(&format!("{}: {} commands imported{torn}", data.data_dir.display(), loaded.commands - failed - left_out))?;
+    if failed > 0 {
+        say(&format!("left out: {failed} commands that do not fit the data"))?;
+    }
+    report_modules(settings)
 }
 
 /// Loads a file of Redis into the server's data, completely or not at all.
 pub(crate) fn import(options: &Import) -> Result<(), String> {
-    let Import { file, data, replace } = options;
+    let Import { file, data, replace, .. } = options;
     if file.is_dir() {
-        return import_log(file, data);
+        return import_log(options);
     }
     if !file.is_file() {
         return Err(format!("{}: there is no such file", file.display()));
     }
-    let (store, databases) = data.open(true)?;
+    let (store, databases) = options.open()?;
     let keys: u64 = (0..databases.count()).map(|db| databases.size(db).0).sum();
     if keys > 0 && !replace {
         let dir = data.data_dir.display();
@@ -156,7 +218,8 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     bar.finish_and_clear();
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
     let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
-    say(&format!("{}: {} keys imported{expired}", data.data_dir.display(), loaded.keys))
+    say(&format!("{}: {} keys imported{expired}", data.data_dir.display(), loaded.keys))?;
+    report_modules(databases.module_settings())
 }
 
 /// Writes the data of the server to an RDB file.

@@ -10,6 +10,7 @@
 //! | `ids` | u64: ids of collections have numbers below it, and it is raised before one beyond is given out |
 //! | `copy`, epoch u32, id u64 | the key for which these elements are being copied; no record refers to them yet |
 //! | `feature`, its name | empty: the store has data in a form that only programs with this feature read |
+//! | `redis8` | the id of a replication stream, 20 bytes: its snapshot was written by Redis 8 or later |
 //! | `function`, name of a library | version u8 = 1, text of the library |
 //!
 //! **Version 1** of the layout ended with a list of dead epochs, whose keys were still to be removed. Opening the databases deletes the
@@ -22,6 +23,8 @@ use crate::command::model::format::Zone;
 pub const LAYOUT_KEY: &[u8] = b"\x00layout";
 /// Store key of the upper bound of ids.
 pub const IDS_KEY: &[u8] = b"\x00ids";
+/// Store key of the id of a stream that comes from Redis 8 or later.
+pub(super) const REDIS_8_KEY: &[u8] = b"\x00redis8";
 const COPY_PREFIX: &[u8] = b"\x00copy";
 const LAYOUT_VERSION: u8 = 2;
 const LAYOUT_VERSION_WITH_DEAD: u8 = 1;

@@ -87,6 +87,7 @@ use self::upkeep::last_use::LastUses;
 use crate::base::{ErrorKind, Result};
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
+use crate::command::model::module_settings::ModuleSettings;
 use crate::command::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
 use crate::command::store::{ElementTrees, Position, Store};
 use crate::env::{Env, Mutex, RwLock};
@@ -187,6 +188,7 @@ struct Leftovers<E: Env> {
 pub struct Common {
     stats: Stats,
     limits: Limits,
+    module_settings: ModuleSettings,
     refuses_writes: AtomicBool,
     /// Whether too few replicas follow closely.
     lacks_replicas: AtomicBool,
@@ -449,6 +451,12 @@ impl<E: Env> Databases<E> {
     /// Returns the limits for small collections. They can be read and changed at any time.
     pub fn limits(&self) -> &Limits {
         &self.common.limits
+    }
+
+    /// Returns the settings for data of Redis modules. They can be read and changed at any time.
+    #[doc(hidden)]
+    pub fn module_settings(&self) -> &ModuleSettings {
+        &self.common.module_settings
     }
 
     /// Sets whether [`Plan::changes`] includes new and missed keys.

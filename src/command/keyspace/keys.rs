@@ -100,7 +100,14 @@ fn kind(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (from, to) = (args[1], args[2]);
     if ctx.header(from)?.is_none() {
-        return Err(Failure::NO_KEY);
+        if !ctx.may_lack_keys() {
+            return Err(Failure::NO_KEY);
+        }
+        if !only_absent {
+            replace_by_left_out(ctx, to)?;
+        }
+        out.ok();
+        return Ok(());
     }
     let same = from == to;
     if only_absent && (same || ctx.header(to)?.is_some()) {
@@ -116,6 +123,14 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
         out.integer(1)
     } else {
         out.ok()
+    }
+    Ok(())
+}
+
+/// Deletes a key that a master or a log has replaced by a value of a type that is left out.
+fn replace_by_left_out(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+    if ctx.delete(key)? {
+        ctx.instead(&[b"DEL", key]);
     }
     Ok(())
 }
@@ -148,6 +163,8 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if copies {
         ctx.copy(from, to, to_db)?;
         in_db(ctx, to_db, |ctx| ctx.note(to, Class::Generic, "copy_to"));
+    } else if replace && ctx.may_lack_keys() {
+        in_db(ctx, to_db, |ctx| replace_by_left_out(ctx, to))?;
     }
     out.integer(i64::from(copies));
     Ok(())

@@ -8,6 +8,7 @@ pub mod format;
 pub mod glob;
 pub mod limits;
 pub mod long_double;
+pub mod module_settings;
 pub mod number;
 pub(super) mod propagation;
 pub mod slot;

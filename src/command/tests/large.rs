@@ -143,3 +143,43 @@ fn a_scan_passes_few_tombstones_in_one_call() {
         assert_eq!(pages.len(), ADDED.div_ceil(320), "{scan}");
     }
 }
+
+#[test]
+fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
+    use crate::command::testing::Counted;
+
+    /// Changes one element a thousand times, and undoes the later half.
+    const REPEAT: CommandFn = |ctx, _, out| {
+        let raw = ctx.element_key(1);
+        let mut middle = None;
+        for round in 0..1000_u32 {
+            if round == 500 {
+                middle = Some(ctx.mark());
+            }
+            ctx.element(&raw)?;
+            ctx.put_element(&raw, format!("{round:1000}").into_bytes());
+        }
+        ctx.undo_to(middle.expect("the loop has passed it"));
+        out.bulk(ctx.element(&raw)?.unwrap_or_default().trim_ascii());
+        Ok(())
+    };
+    let in_place = Counted { databases: memory().databases, ..Counted::new() };
+    for mut client in [Counted::new(), in_place] {
+        client.databases.set_collected_bytes_max(20_000);
+        assert_eq!(client.run_as(REPEAT, &split("SET k v")).0, b"$3\r\n499\r\n");
+    }
+}
+
+#[test]
+fn the_undo_of_a_command_counts_against_its_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = &mut engine(&dir);
+    client.databases.set_collected_bytes_max(100_000);
+    // The second command replaces 50 pieces that only its batch has.
+    let fill = format!("SETRANGE k 0 {}", "x".repeat(50 << 12));
+    let change = (0..50).fold("BITFIELD k".to_owned(), |line, piece| line + &format!(" SET u8 #{} 1", piece << 12));
+    let replies = client.batch(&[split(&fill), split(&change)]);
+    assert!(replies[1].starts_with(b"-OOM"), "{}", replies[1].escape_ascii());
+    assert_eq!(ask(client, "GETRANGE k 0 0"), "$1\r\nx\r\n");
+    assert!(ask(client, &change).starts_with("*50"));
+}

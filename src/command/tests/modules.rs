@@ -8,6 +8,8 @@ use crate::command::transfer::dump;
 use crate::persistence::rdb::end_payload;
 use crate::persistence::rdb::module::{Field, ModuleId};
 
+mod migration;
+
 fn flat(reply: &Reply) -> String {
     match reply {
         Reply::Line(line) => line.clone(),
@@ -136,6 +138,17 @@ fn an_add_costs_the_same_in_a_megabyte_and_in_a_gigabyte() {
         let (_, cost) = client.words("BF.ADD k a");
         assert!(cost.gets <= 11 && cost.walks == 0 && cost.bytes <= 8 * 600, "{cost:?}");
     }
+}
+
+#[test]
+fn a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = engine(&dir);
+    client.databases.set_collected_bytes_max(100_000);
+    client.expect("BF.RESERVE small 0.001 5000 => +OK\nBF.RESERVE large 0.001 5000000 => +OK");
+    assert_eq!(client.reply(&numbered("BF.MADD small", 1000, "#")).into_array().len(), 1000);
+    assert!(flat(&client.reply(&numbered("BF.MADD large", 1000, "#"))).starts_with("-OOM"));
+    client.expect("BF.CARD small => :1000\nBF.CARD large => :0\nBF.MEXISTS small 0 999 1000 => (:1 :1 :0)");
 }
 
 /// Creates small and large values of both types.

@@ -3,7 +3,8 @@
 //! One thread calls it at startup, before the first client connects. Nothing expires during a load, since the log itself removes expired
 //! keys. Keys that have expired since are removed at their next access. So each command finds the same data as when it was logged.
 //!
-//! A command that this server does not know, or cannot parse, ends the load.
+//! A command that this server does not know, or cannot parse, ends the load. A command that does not fit the data has no effect, as in
+//! Redis. It ends an import, whose user still has the source and has to learn that the copy differs.
 
 use super::dump;
 use crate::base::Result;
@@ -33,6 +34,10 @@ pub struct Replayer<'d, E: Env> {
     annotated: AnnotatedPosition,
     /// Whether the current batch has other commands than `SELECT`.
     has_data: bool,
+    /// Whether a command that does not fit the data ends the load.
+    is_strict: bool,
+    /// The number of such commands.
+    failed: u64,
 }
 
 impl<'d, E: Env> Replayer<'d, E> {
@@ -42,7 +47,31 @@ impl<'d, E: Env> Replayer<'d, E> {
         databases.begin_uses(now_ms);
         let (commands, replies) = (Registry::new(COMMANDS), Encoder::new(Protocol::Resp2));
         let annotated = AnnotatedPosition::default();
-        Replayer { env, databases, commands, plan: Plan::new(), replies, db: 0, now_ms, annotated, has_data: false }
+        Replayer {
+            env,
+            databases,
+            commands,
+            plan: Plan::new(),
+            replies,
+            db: 0,
+            now_ms,
+            annotated,
+            has_data: false,
+            is_strict: false,
+            failed: 0,
+        }
+    }
+
+    /// Sets whether a command that does not fit the data ends the load. By default it only has no effect.
+    #[doc(hidden)]
+    pub fn set_strict(&mut self, is_strict: bool) {
+        self.is_strict = is_strict;
+    }
+
+    /// Returns the number of commands that had no effect, because they did not fit the data.
+    #[doc(hidden)]
+    pub fn failed_commands(&self) -> u64 {
+        self.failed
     }
 
     /// Returns the annotations of the loaded log about a replication stream.
@@ -68,12 +97,17 @@ fn find<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<&'c Reg
     command.called(args).map_err(|error| String::from_utf8_lossy(&error).into_owned())
 }
 
-/// Judges the error `reply` of a logged command. Redis loads a log in which a command does not fit the data, so that is only a warning.
-fn failed(name: &str, reply: &[u8]) -> Result<(), String> {
+/// Judges the error `reply` of a logged command. Returns `Ok` if the load goes on.
+fn judge_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), String> {
     let reply = String::from_utf8_lossy(reply);
     let error = reply.trim_start_matches('-').trim_end();
     if !Failure::depends_on_data(error) {
         return Err(format!("'{name}' cannot be applied: {error}"));
+    }
+    if is_strict {
+        return Err(format!(
+            "'{name}' does not fit the data: {error}; `aidb import --skip-failed` leaves out such commands"
+        ));
     }
     tracing::warn!("'{name}' in the command log does not fit the data, and has no effect: {error}");
     Ok(())
@@ -81,7 +115,11 @@ fn failed(name: &str, reply: &[u8]) -> Result<(), String> {
 
 impl<E: Env> Replay for Replayer<'_, E> {
     fn snapshot(&mut self, path: &Path) -> Result<u64> {
-        dump::load_front(&self.env, self.databases, path, NEVER)
+        let base = dump::load_base(&self.env, self.databases, path, NEVER)?;
+        if base.is_from_redis_8 {
+            self.plan.replay_redis_8();
+        }
+        Ok(base.end)
     }
 
     fn remark(&mut self, line: &[u8]) {
@@ -100,7 +138,11 @@ impl<E: Env> Replay for Replayer<'_, E> {
         if args[0].eq_ignore_ascii_case(b"function") {
             return self.function(args);
         }
-        let named = find(&self.commands, args)?;
+        let named = match find(&self.commands, args) {
+            Ok(named) => named,
+            Err(_) if self.databases.module_settings().skips(args)? => return Ok(()),
+            Err(unknown) => return Err(unknown),
+        };
         let lasting = propagation::request(named.name, args, self.now_ms);
         let lasting: Option<Vec<&[u8]>> = lasting.as_ref().map(|args| args.iter().map(|arg| &arg[..]).collect());
         let args = lasting.as_deref().unwrap_or(args);
@@ -113,7 +155,8 @@ impl<E: Env> Replay for Replayer<'_, E> {
             batch.admit_logged();
             let came = batch.execute(self.db, command.run, command, args, &mut self.replies);
             if self.replies.bytes().starts_with(b"-") {
-                return failed(command.name, self.replies.bytes());
+                self.failed += 1;
+                return judge_failure(command.name, self.replies.bytes(), self.is_strict);
             }
             if came != Executed::Unlocked {
                 return batch.commit().map(drop).map_err(|failure| failure.error().to_string());

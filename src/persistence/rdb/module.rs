@@ -23,6 +23,13 @@ const VERSION_BITS: u64 = 10;
 pub struct ModuleId(pub(super) u64);
 
 impl ModuleId {
+    /// Stands for the arrays of Redis 8. They belong to no module, but readers get them as keys of one, without fields.
+    pub(crate) const ARRAY: ModuleId = ModuleId::new(b"array----", 0);
+
+    pub(crate) fn without_version(self) -> ModuleId {
+        ModuleId(self.0 >> VERSION_BITS << VERSION_BITS)
+    }
+
     /// Returns the id of a type. It panics unless the name has only letters, digits, `-` and `_`.
     pub const fn new(name: &[u8; 9], version: u64) -> ModuleId {
         let (mut id, mut at) = (0, 0);
@@ -58,7 +65,16 @@ pub struct ModuleHead<'h> {
 impl ModuleHead<'_> {
     /// Returns the error of a reader that lacks the type.
     pub(crate) fn refusal(&self) -> PieceError {
-        PieceError::Wrong(super::read::unreadable(self.key, &format!("a value of the {}", self.id)))
+        PieceError::Wrong(self.unreadable())
+    }
+
+    /// Returns the text of that error.
+    pub(crate) fn unreadable(&self) -> String {
+        let what = match self.id {
+            ModuleId::ARRAY => "an array of Redis 8".to_owned(),
+            id => format!("a value of the {id}"),
+        };
+        super::read::unreadable(self.key, &what)
     }
 }
 

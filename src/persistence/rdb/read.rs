@@ -190,6 +190,14 @@ fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn 
         module::read(input, &mut |field| content.module_field(field))?;
         return input.explain(offset, content.end_key());
     }
+    if form == format::types::ARRAY && !input.is_valkey {
+        let key = input.string()?;
+        content.offset(offset);
+        let head = ModuleHead { db: next.db, key: &key, expiry: next.expiry.take(), id: ModuleId::ARRAY };
+        input.explain(offset, content.module_key(head))?;
+        skip_array(input)?;
+        return input.explain(offset, content.end_key());
+    }
     let Some(kind) = known_kind(input, form) else { return Err(unknown_type(input, form, offset)) };
     let key = input.string()?;
     content.offset(offset);
@@ -214,7 +222,6 @@ fn unknown_type(input: &mut Input<'_>, form: u8, offset: u64) -> Error {
             Ok(id) => format!("a value of the {}", ModuleId(id)),
             Err(error) => return error,
         },
-        format::types::ARRAY if !input.is_valkey => "an array of Redis 8".to_owned(),
         _ => format!("a value of the unknown type {form}"),
     };
     input.wrong(offset, unreadable(&key, &what))
@@ -242,6 +249,28 @@ fn skip_key_data(input: &mut Input<'_>) -> Result<()> {
     (0..input.count()?).try_for_each(|_| skip_bytes(input, 4).and_then(|()| skip_module_values(input)))
 }
 
+/// Skips an array of Redis 8: the number of its elements, a flag with an optional cursor, and each element as index, tag and value.
+fn skip_array(input: &mut Input<'_>) -> Result<()> {
+    const STRING: u64 = 0;
+    const INTEGER: u64 = 1;
+    const DOUBLE: u64 = 2;
+    const SHORT_STRING: u64 = 3;
+
+    let count = input.count()?;
+    let has_cursor = input.len()? != 0;
+    skip_lens(input, usize::from(has_cursor))?;
+    for _ in 0..count {
+        skip_lens(input, 1)?;
+        let offset = input.offset();
+        match input.len()? {
+            STRING | SHORT_STRING => input.string_in_parts(&mut |_, _, _| Ok(()))?,
+            INTEGER | DOUBLE => skip_bytes(input, 8)?,
+            tag => return Err(input.wrong(offset, format_args!("an element of an array has the unknown tag {tag}"))),
+        }
+    }
+    Ok(())
+}
+
 /// Skips tagged values up to a 0.
 fn skip_module_values(input: &mut Input<'_>) -> Result<()> {
     module::read(input, &mut |_| Ok(()))
@@ -250,6 +279,12 @@ fn skip_module_values(input: &mut Input<'_>) -> Result<()> {
 /// Returns the type of the value in a payload, if it belongs to a module.
 pub fn payload_module(payload: &[u8]) -> Option<ModuleId> {
     read_within(payload, read_module_id).ok()
+}
+
+/// As [`payload_module`], and [`ModuleId::ARRAY`] for an array of Redis 8.
+pub(crate) fn payload_module_or_array(payload: &[u8]) -> Option<ModuleId> {
+    let is_array = read_within(payload, |input| Ok(read_encoding(input)? == format::types::ARRAY && !input.is_valkey));
+    if is_array.ok()? { Some(ModuleId::ARRAY) } else { payload_module(payload) }
 }
 
 fn read_module_id(input: &mut Input<'_>) -> Result<ModuleId> {

@@ -187,6 +187,13 @@ fn persistence_section(server: &Server, list: &mut FigureList) {
         .named(&["rdb_last_load_expired_keys"]);
     list.gauge("rdb_last_load_keys_loaded", saves.loaded.keys, "Keys loaded from a snapshot at the start.")
         .named(&["rdb_last_load_loaded_keys"]);
+    let modules = server.backend.databases().module_settings();
+    for left_out in modules.left_out() {
+        let counts = vec![("keys", left_out.keys.into()), ("commands", left_out.commands.into())];
+        list.field(format!("aidb_left_out_{}", left_out.name), Parts(counts));
+    }
+    list.field("aidb_left_out_index_commands", modules.index_commands());
+    list.field("aidb_bloom_filters_with_local_defaults", modules.guessed_filters());
     let report = server.backend.appending().report();
     list.gauge("aof_enabled", server.config().logs_writes(), "1 if writes are logged on disk.");
     list.gauge("aof_rewrite_in_progress", report.writing.is_some(), "1 while the append-only file is being rewritten.");

@@ -13,11 +13,12 @@ use super::parameters::SettingKind::{Flag, Text, Word};
 use super::parameters::{ANY, MAX, Parameter, bytes, number};
 use super::schedule::{Keep, Period, TimeOfDay};
 use super::value::{
-    BytesOrPart, ClientAuth, DefaultChannels, DisklessLoad, EndpointType, EventReach, FileMode, Groups, LogFormat,
-    Master, Setting, SettingValue, Supervisor,
+    BytesOrPart, ClientAuth, DefaultChannels, DisklessLoad, EndpointType, ErrorRate, EventReach, FileMode, Groups,
+    LogFormat, Master, Setting, SettingValue, Supervisor,
 };
 use super::{AppendFsync, Config, DebugCommand, EngineKind, SavePoint, Secret};
 use crate::command::limits::Limit;
+use crate::command::module_settings::{BloomDefaults, ForeignTypes, ModuleSettings};
 use crate::server::error::ServerError;
 
 macro_rules! settings {
@@ -270,6 +271,14 @@ settings! {
         "entries that XADD and XTRIM with ~ trim as one unit, 0 = any number";
     STREAM_NODE_MAX_BYTES: u64 = compat "stream-node-max-bytes", bytes(0, ANY), Live, "4096",
         "bytes that XADD and XTRIM with ~ trim as one unit, 0 = any size";
+    BF_ERROR_RATE: ErrorRate = compat "bf-error-rate", Text, Live, "0.01",
+        "rate of false positives of a Bloom filter that BF.ADD creates; at most 0.25 takes effect";
+    BF_INITIAL_SIZE: u64 = compat "bf-initial-size", number(1, 1 << 30), Live, "100",
+        "capacity of a Bloom filter that BF.ADD creates";
+    BF_EXPANSION_FACTOR: u32 = compat "bf-expansion-factor", number(0, 1 << 15), Live, "2",
+        "growth from one layer of a new Bloom filter to the next, 0 = no growth";
+    LEAVE_OUT_TYPES: ForeignTypes = compat "leave-out-types", Text, Live, "",
+        "types of Redis whose keys a load or a replica skips, as TYPE names them, such as \"TSDB-TYPE vectorset\"";
     DISABLE_THP: bool = compat "disable-thp", Flag, Live, "no",
         "never use transparent huge pages; otherwise they serve 256 MiB of data or more, unless maxmemory is set";
     DBFILENAME in dbfilename: String = compat "dbfilename", Text, Live, "dump.rdb",
@@ -371,6 +380,16 @@ pub(crate) const LIMITS: &[(Setting<u64>, Limit)] = &[
     (ZSET_MAX_LISTPACK_VALUE, Limit::ZsetBytes),
     (STREAM_NODE_MAX_ENTRIES, Limit::StreamNode),
 ];
+
+/// Passes the settings for data of Redis modules to the databases.
+pub(crate) fn adopt_for_modules(config: &Config, settings: &ModuleSettings) {
+    settings.leave_out(config.value(LEAVE_OUT_TYPES));
+    settings.set_bloom_defaults(BloomDefaults {
+        error_rate: config.value(BF_ERROR_RATE).0,
+        capacity: config.value(BF_INITIAL_SIZE),
+        expansion: config.value(BF_EXPANSION_FACTOR),
+    });
+}
 
 #[cfg(test)]
 mod tests {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::parameters::{Parameter, bytes_of};
 use super::{AppendFsync, DebugCommand, EngineKind, SavePoint, Secret};
+use crate::command::module_settings::ForeignTypes;
 use crate::server::error::ServerError;
 
 /// A setting whose values have the type `T`. It is displayed as its name.
@@ -163,6 +164,7 @@ value!(Secret, |text| Secret::new(text), |secret| secret.reveal().to_owned());
 value!(PathBuf, |text| text.into(), |path| path.display().to_string());
 value!(Duration, |seconds| Duration::from_secs(u64::parse(seconds)?), |time| time.as_secs().to_string());
 value!(Vec<String>, |text| text.split_whitespace().map(str::to_owned).collect(), |words| words.join(" "));
+value!(ForeignTypes, |text| text.parse::<ForeignTypes>()?, |types| types.to_string());
 value!(Vec<SavePoint>, |text| SavePoint::parse_all(text).ok_or("Invalid save parameters")?, |all| SavePoint::join(all));
 
 impl SettingValue for Option<IpAddr> {
@@ -205,6 +207,21 @@ impl SettingValue for FileMode {
 
     fn show(&self) -> String {
         format!("{:o}", self.0)
+    }
+}
+
+/// A rate of false positives.
+#[derive(Clone, Copy)]
+pub(crate) struct ErrorRate(pub(crate) f64);
+
+impl SettingValue for ErrorRate {
+    fn parse(text: &str) -> Result<ErrorRate, ServerError> {
+        let rate = text.parse().ok().filter(|rate| *rate > 0.0 && *rate < 1.0);
+        Ok(ErrorRate(rate.ok_or("argument must be a number above 0 and below 1, such as 0.001")?))
+    }
+
+    fn show(&self) -> String {
+        self.0.to_string()
     }
 }
 

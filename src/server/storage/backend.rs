@@ -646,6 +646,7 @@ impl Backend {
         databases.set_has_events(!config.events.is_empty());
         setting::LIMITS.iter().for_each(|(setting, limit)| databases.limits().set(*limit, config.value(*setting)));
         databases.limits().set_stream_node_bytes(config.value(setting::STREAM_NODE_MAX_BYTES));
+        setting::adopt_for_modules(config, databases.module_settings());
         databases.set_max_memory(if is_loaded {
             config.max_memory()
         } else {

@@ -2,7 +2,7 @@
 //!
 //! A collection on disk may be larger than the memory. A command that returns all of it, or builds another one from it, would get the process
 //! killed, and then each replica. Such a command counts the elements that it reads, and fails at the limit. Commands that only pass over
-//! elements count nothing. A replica has no limit: it has to apply what its master has executed.
+//! elements count nothing. The values that a command keeps for its undo count too. A replica has no limit: it has to apply what its master has executed.
 
 use crate::base::{Error, Result};
 use crate::command::Failure;
@@ -46,6 +46,16 @@ impl Collected {
     pub(in crate::command) fn add(&self, bytes: usize) -> Result<()> {
         self.bytes.set(self.bytes.get() + (bytes as u64 + ELEMENT_BYTES) * self.copies);
         if self.is_exceeded() { Err(Error::invalid_argument("too many elements for the memory")) } else { Ok(()) }
+    }
+
+    /// Checks that the values for an undo, of so many `bytes`, fit beside the counted elements.
+    ///
+    /// # Errors
+    /// As [`add`](Self::add).
+    #[inline]
+    pub(in crate::command::db) fn check_undo(&self, bytes: usize) -> Result<()> {
+        let fits = self.bytes_max == 0 || bytes == 0 || self.bytes.get() + bytes as u64 <= self.bytes_max;
+        if fits { Ok(()) } else { self.add(bytes) }
     }
 
     fn is_exceeded(&self) -> bool {

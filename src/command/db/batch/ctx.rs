@@ -26,6 +26,7 @@ use crate::command::db::{Context, State, Upkeep, damaged};
 use crate::command::model::eviction::Uses;
 use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX, Zone};
 use crate::command::model::limits::{Limit, Limits};
+use crate::command::model::module_settings::ModuleSettings;
 use crate::command::model::slot::SLOTS;
 use crate::command::store::{Edit, ElementTrees, Store};
 use crate::lsm::Value;
@@ -48,6 +49,11 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn attached(&self) -> Option<&(dyn Any + Send + Sync)>;
     /// Returns the limits for small collections.
     fn limits(&self) -> &Limits;
+    /// Returns the settings for data of Redis modules. A reader of a snapshot needs none of them.
+    fn module_settings(&self) -> &ModuleSettings {
+        static USUAL: ModuleSettings = ModuleSettings::new();
+        &USUAL
+    }
     /// Returns the table of last uses, if the store does not keep them.
     fn last_uses(&self) -> Option<&LastUses>;
     /// Returns the functions of a type. A reader of a snapshot needs none of them.
@@ -215,6 +221,10 @@ impl<'c> Ctx<'c> {
 
     pub(in crate::command) fn limits(&self) -> &Limits {
         self.shared.limits()
+    }
+
+    pub(in crate::command) fn module_settings(&self) -> &ModuleSettings {
+        self.shared.module_settings()
     }
 
     /// Returns the number of databases.
@@ -591,7 +601,10 @@ impl<'c> Ctx<'c> {
     #[inline]
     pub fn element(&self, raw: &[u8]) -> Result<Option<Value>, Failure> {
         match self.work.elements.get(raw) {
-            Some(changed) => Ok(changed.map(Value::from)),
+            Some(changed) => {
+                self.work.collected.check_undo(self.work.elements.saved_bytes())?;
+                Ok(changed.map(Value::from))
+            }
             None => Ok(self.store.get(raw)?),
         }
     }
@@ -628,6 +641,7 @@ impl<'c> Ctx<'c> {
             }
             None => self.work.elements.set(raw, value.map(Into::into)),
         }
+        self.work.compact_call(self.trees);
         self.work.changed = true;
     }
 

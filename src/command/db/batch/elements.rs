@@ -73,6 +73,7 @@ impl Elements {
     /// Reverts every change since `mark`.
     pub(in crate::command::db) fn undo_to(&mut self, mark: usize) {
         for step in self.undo.drain(mark.min(self.undo.len())..).rev() {
+            self.undo_bytes -= step.value_bytes();
             match step {
                 Undo::Entry(key, Some(old)) => drop(self.entries.insert(key, old)),
                 Undo::Entry(key, None) => drop(self.entries.remove(&*key)),
@@ -87,10 +88,20 @@ impl Elements {
         self.undo.len() * size_of::<Undo>() + self.undo_bytes
     }
 
-    /// Keeps only the state of each element before the running command.
-    pub(in crate::command::db) fn compact(&mut self) {
+    /// Returns the bytes of the values that an undo would restore.
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.undo_bytes
+    }
+
+    /// Keeps only the state of each element before `mark`. Later marks become invalid.
+    pub(in crate::command::db) fn compact(&mut self, mark: usize) {
         let mut seen = BTreeSet::new();
-        self.undo.retain(|step| !matches!(step, Undo::Entry(key, _) if !seen.insert(key.clone())));
+        for step in self.undo.split_off(mark) {
+            let is_repeated = matches!(&step, Undo::Entry(key, _) if !seen.insert(key.clone()));
+            if !is_repeated {
+                self.undo.push(step);
+            }
+        }
         self.undo_bytes = self.undo.iter().map(Undo::value_bytes).sum();
     }
 
@@ -375,7 +386,7 @@ mod tests {
                            marked = (elements.mark(), model.clone());
                        }
                        Step::Undo => {
-                           elements.compact();
+                           elements.compact(0);
     elements.undo_to(0);
                            model = kept.clone();
                            marked = (elements.mark(), model.clone());

@@ -55,6 +55,11 @@ impl InPlace {
         self.steps.len() * STEP_BYTES + self.kept_bytes
     }
 
+    /// Returns the bytes of the entries that an undo would restore, or more.
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.kept_bytes
+    }
+
     /// Keeps only the state of each element before change number `from`.
     pub(in crate::command::db) fn compact(&mut self, trees: Option<ElementTrees<'_>>, from: usize) {
         let (Some(trees), mut counts) = (trees, BTreeMap::<LogId, usize>::new()) else { return };

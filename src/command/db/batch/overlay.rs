@@ -23,11 +23,14 @@ use crate::command::db::upkeep::collection_cache::Taken;
 use crate::command::model::format::Header;
 use crate::command::store::ElementTrees;
 use crate::lsm::WriteBatch;
+use std::cell::Cell;
 
 /// A longer undo log frees its memory after its batch.
 const KEPT_STATES_MAX: usize = 4096;
 /// Less memory for an undo is not worth a compaction. It is small in tests, so that they compact.
 const COMPACTED_BYTES_MIN: usize = if cfg!(test) { 256 } else { 1 << 20 };
+/// Within one call, smaller saved values are not worth it either: they take about as much memory as the arguments that replace them.
+const COMPACTED_VALUE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 256 };
 
 /// The key that the running command read last. Many commands then write it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -102,6 +105,8 @@ pub(in crate::command::db) struct BatchOverlay {
 
     pub(in crate::command::db) ran: CommandsRun,
     pub(in crate::command::db) refusal: Refusal,
+    /// Whether the commands come from a log of Redis 8 or later. It outlasts the batch.
+    pub(in crate::command::db) replays_redis_8: bool,
     pub(in crate::command::db) collected: Collected,
     pub(in crate::command::db) memo: Memo,
     /// Memory for a store key.
@@ -131,6 +136,10 @@ struct UndoLog {
     /// The memory for an undo after the last compaction: within the running command, and between commands.
     compacted_in_command: usize,
     compacted_in_batch: usize,
+    /// The bytes of saved elements at the latest mark, or after the last compaction since.
+    saved_in_call: Cell<usize>,
+    /// The changes of elements before the latest mark: in the overlay, and in place.
+    marked_steps: Cell<(usize, usize)>,
 }
 
 /// The part of undone commands that takes effect anyway.
@@ -198,15 +207,38 @@ impl BatchOverlay {
         let mut seen = Set::default();
         self.undo.states.retain(|(at, _)| seen.insert(*at));
         self.undo.bytes = self.undo.states.iter().map(|(_, state)| state.bytes()).sum();
-        self.elements.compact();
+        self.elements.compact(0);
         self.companions.compact();
         self.in_place.compact(trees, self.undo.command_start.in_place);
         self.output.changes.compact(self.undo.command_start.changes);
         self.undo.compacted_in_command = bytes(self);
     }
 
+    /// Drops the saved values of elements that have changed repeatedly since the latest mark. All marks stay valid.
+    #[inline]
+    pub(super) fn compact_call(&mut self, trees: Option<ElementTrees<'_>>) {
+        let saved = self.saved_bytes();
+        let steps = self.elements.mark() + self.in_place.len();
+        if saved <= 2 * self.undo.saved_in_call.get() + COMPACTED_BYTES_MIN || saved < steps * COMPACTED_VALUE_BYTES_MIN
+        {
+            return;
+        }
+
+        // An undo may have gone back beyond that mark.
+        let (in_overlay, in_place) = self.undo.marked_steps.get();
+        self.elements.compact(in_overlay.min(self.elements.mark()));
+        self.in_place.compact(trees, in_place.min(self.in_place.len()));
+        self.undo.saved_in_call.set(self.saved_bytes());
+    }
+
+    fn saved_bytes(&self) -> usize {
+        self.elements.saved_bytes() + self.in_place.saved_bytes()
+    }
+
     /// Returns the current position within the running command.
     pub(in crate::command::db) fn mark(&self) -> UndoPoint {
+        self.undo.marked_steps.set((self.elements.mark(), self.in_place.len()));
+        self.undo.saved_in_call.set(self.saved_bytes());
         UndoPoint {
             undo: self.undo.states.len(),
             expired: self.records.expired.len(),

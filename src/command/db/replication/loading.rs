@@ -15,6 +15,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::batch::changed_records::Delta;
 use crate::command::db::batch::observed::Observed;
 use crate::command::db::batch::overlay::{BatchOverlay, Refusal};
+use crate::command::db::format::REDIS_8_KEY;
 use crate::command::db::locks::locking::Scope;
 use crate::command::db::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State, batch};
 use crate::command::model::eviction::Uses;
@@ -45,6 +46,8 @@ pub struct Loading<'d, E: Env> {
     opening: u64,
     /// Whether the loaded data may differ from the current one, although it comes from no master.
     differs: bool,
+    /// Whether that stream comes from Redis 8 or later.
+    is_from_redis_8: bool,
     finished: bool,
 }
 
@@ -80,6 +83,7 @@ impl<E: Env> Databases<E> {
             stream: None,
             opening,
             differs: false,
+            is_from_redis_8: false,
             finished: false,
         })
     }
@@ -112,6 +116,11 @@ impl<E: Env> Loading<'_, E> {
     /// Sets the position of the loaded data in the stream that the databases follow during `term`. Otherwise the data belongs to no stream.
     pub fn set_stream(&mut self, term: u64, position: StreamPosition, history: History) {
         self.stream = Some((term, position, history));
+    }
+
+    /// Declares that the stream of the loaded data comes from Redis 8 or later.
+    pub(in crate::command) fn expect_redis_8(&mut self) {
+        self.is_from_redis_8 = true;
     }
 
     /// Declares that the loaded data may differ from the current one. The command log then takes no command until it is rewritten.
@@ -191,6 +200,11 @@ impl<E: Env> Loading<'_, E> {
         batch.exchange(epochs, std::mem::take(&mut self.counts), &self.libraries);
         let suspended = self.databases.suspend_stream();
         let loaded = self.stream.take().map(|(_, position, history)| (position, history));
+        if self.is_from_redis_8
+            && let Some((_, history)) = &loaded
+        {
+            batch.plan.work.writes.put(REDIS_8_KEY, history.id.0);
+        }
         let leads = !self.databases.follows() && (loaded.is_some() || suspended.was_on());
         let stream = if leads { Some(self.databases.next_stream(loaded, self.new_stream_id())) } else { loaded };
         let (position, history) = stream.unzip();

@@ -6,4 +6,5 @@ pub(super) mod loading;
 pub(super) mod logged;
 pub(super) mod reopen;
 pub(super) mod snapshot;
+mod source;
 pub(super) mod stream;

@@ -14,6 +14,7 @@ use crate::command::db::format::{IDS_KEY, decode_bound, encode_bound};
 use crate::command::db::upkeep::Upkeep;
 use crate::command::model::format::Kind;
 use crate::command::model::limits::Limits;
+use crate::command::model::module_settings::ModuleSettings;
 use crate::command::store::Store;
 use crate::env::{Env, Mutex};
 use crate::lsm::WriteBatch;
@@ -102,6 +103,10 @@ impl<E: Env> BatchServices for Databases<E> {
 
     fn limits(&self) -> &Limits {
         &self.common.limits
+    }
+
+    fn module_settings(&self) -> &ModuleSettings {
+        &self.common.module_settings
     }
 
     fn last_uses(&self) -> Option<&LastUses> {

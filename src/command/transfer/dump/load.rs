@@ -7,6 +7,7 @@ use super::seen::SeenKeys;
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::{Context, DatabaseSnapshot, Databases, Loading, library_name};
 use crate::command::model::format::key_hash;
+use crate::command::model::module_settings::{ForeignType, ModuleSettings};
 use crate::command::model::number::parse_integer;
 use crate::command::model::slot::{part_of, slot};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
@@ -76,8 +77,14 @@ struct Loader<'d, E: Env> {
     seen: BTreeMap<u64, SeenKeys>,
     /// The number of keys that the file announces.
     announced: u64,
-    /// The number of keys of groups that are skipped.
+    /// The number of keys that are skipped, for their group or their type.
     skipped: u64,
+    /// `None` if all groups are skipped.
+    settings: Option<&'d ModuleSettings>,
+    /// The number of keys that are left out, by type.
+    left_out: BTreeMap<ForeignType, u64>,
+    /// Whether the file names Redis 8 or later as its writer.
+    is_from_redis_8: bool,
     /// The libraries of a master, if there are several groups: they lie in none of them.
     shared_libraries: Vec<Vec<u8>>,
 }
@@ -207,14 +214,33 @@ fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: 
 /// # Errors
 /// As [`load`].
 pub fn load_front<E: Env>(env: &E, databases: &Databases<E>, path: &Path, context: Context) -> Result<u64> {
+    load_base(env, databases, path, context).map(|base| base.end)
+}
+
+/// The snapshot with which a log begins.
+pub(in crate::command) struct LoadedBase {
+    /// The offset of its end.
+    pub(in crate::command) end: u64,
+    /// Whether it names Redis 8 or later as its writer.
+    pub(in crate::command) is_from_redis_8: bool,
+}
+
+/// As [`load_front`].
+pub(in crate::command) fn load_base<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    path: &Path,
+    context: Context,
+) -> Result<LoadedBase> {
     let opened = env.disk().open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
     let (end, file) = opened.map_err(|error| Error::io("read", path, error))?;
     let read_at = |bytes: &mut [u8], at: u64| file.read_at(bytes, at);
     let mut input = Input::new(path, 0, end, &read_at);
     let mut loader = Loader::begin([Some(databases)], context)?;
     read_front(&mut input, &mut loader)?;
+    let base = LoadedBase { end: input.offset(), is_from_redis_8: loader.is_from_redis_8 };
     loader.finish_if(&|| true)?;
-    Ok(input.offset())
+    Ok(base)
 }
 
 /// A snapshot from a master that was read completely, and has not replaced the databases yet.
@@ -237,6 +263,7 @@ pub fn receive<'d, E: Env, R: Send + 'static>(
 ) -> Result<(Received<'d, E>, R)> {
     let mut loader = Loader { origin: Origin::Master, ..Loader::begin(groups, Context { now_ms: 0, seed: 0 })? };
     let read = read_beside(env, name, read, &mut loader, tick)?;
+    loader.report_left_out();
     Ok((Received(loader), read))
 }
 
@@ -269,6 +296,8 @@ impl<E: Env> Received<'_, E> {
 impl<'d, E: Env> Loader<'d, E> {
     fn begin(groups: impl IntoIterator<Item = Option<&'d Databases<E>>>, context: Context) -> Result<Loader<'d, E>> {
         let begin = |databases: Option<&'d Databases<E>>| databases.map(|of| of.begin_loading(context)).transpose();
+        let groups: Vec<_> = groups.into_iter().collect();
+        let settings = groups.iter().flatten().next().map(|databases| databases.module_settings());
         let parts: Vec<_> = groups.into_iter().map(begin).collect::<Result<_>>()?;
         let is_replicated = parts.iter().flatten().any(Loading::is_replicated);
         Ok(Loader {
@@ -287,13 +316,45 @@ impl<'d, E: Env> Loader<'d, E> {
             seen: BTreeMap::new(),
             announced: 0,
             skipped: 0,
+            settings,
+            left_out: BTreeMap::new(),
+            is_from_redis_8: false,
             shared_libraries: Vec::new(),
         })
     }
 
     /// Replaces the databases, if `still` returns true. Returns whether it did.
     fn finish_if(self, still: &dyn Fn() -> bool) -> Result<bool> {
+        self.report_left_out();
         self.parts.into_iter().flatten().try_fold(true, |all, part| Ok(part.finish_if(still)? && all))
+    }
+
+    /// Logs and counts the keys that were left out of a whole file.
+    fn report_left_out(&self) {
+        let Some(settings) = self.settings else { return };
+        for (foreign, keys) in &self.left_out {
+            tracing::warn!("{keys} keys of the type {} are left out; see leave-out-types", foreign.name());
+            settings.count_left_out(*foreign, *keys);
+        }
+    }
+
+    fn part_of(&self, key: &[u8]) -> usize {
+        if self.parts.len() == 1 { 0 } else { part_of(slot(key), self.parts.len()) }
+    }
+
+    /// Skips a key of a type that this server lacks, if the settings allow that.
+    fn leave_out(&mut self, head: ModuleHead<'_>) -> PieceResult {
+        let foreign = ForeignType::of_id(head.id).ok_or_else(|| head.refusal())?;
+        if !self.settings.is_some_and(|settings| settings.leaves_out(foreign)) {
+            return Err(PieceError::Wrong(format!("{}, or {}", head.unreadable(), foreign.advice())));
+        }
+
+        self.skipped += 1;
+        // Each node of a cluster counts the keys of its own slots.
+        if self.parts[self.part_of(head.key)].is_some() {
+            *self.left_out.entry(foreign).or_default() += 1;
+        }
+        Ok(())
     }
 
     /// Works on a part, unless it is skipped. If another node leads its group now, the load goes on with the other parts.
@@ -320,7 +381,7 @@ impl<'d, E: Env> Loader<'d, E> {
             self.loaded.expired += 1;
             return Ok(());
         }
-        let part = if self.parts.len() == 1 { 0 } else { part_of(slot(key), self.parts.len()) };
+        let part = self.part_of(key);
         let db = number as usize;
         if db >= self.count {
             let keys = match self.keys {
@@ -373,6 +434,12 @@ impl<E: Env> Loader<'_, E> {
     }
 }
 
+/// Returns whether a version of Redis, such as `8.0.1`, is 8 or later.
+fn is_redis_8(version: &[u8]) -> bool {
+    let major = version.split(|byte| *byte == b'.').next().and_then(parse_integer);
+    major.is_some_and(|major| major >= 8)
+}
+
 impl<E: Env> Content for Loader<'_, E> {
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
         let number = || parse_integer(value).and_then(|number| u64::try_from(number).ok());
@@ -381,6 +448,12 @@ impl<E: Env> Content for Loader<'_, E> {
             b"repl-stream-db" => self.position.database = number().and_then(|db| u32::try_from(db).ok()).unwrap_or(0),
             b"repl-offset" => self.position.offset = number().unwrap_or(0),
             b"repl-id" => self.stream = ReplicationId::parse(value),
+            b"redis-ver" if is_redis_8(value) => {
+                self.is_from_redis_8 = true;
+                for part in self.parts.iter_mut().flatten() {
+                    part.expect_redis_8();
+                }
+            }
             _ => {}
         }
         planted!(self, "repl_stream_db_lost" => self.position.database = 0);
@@ -427,8 +500,10 @@ impl<E: Env> Content for Loader<'_, E> {
     }
 
     fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {
-        let builder = ValueBuilder::of_module(head.id, head.expiry).ok_or_else(|| head.refusal())?;
-        self.begin_key(head.db, head.key, head.expiry, builder)
+        match ValueBuilder::of_module(head.id, head.expiry) {
+            Some(builder) => self.begin_key(head.db, head.key, head.expiry, builder),
+            None => self.leave_out(head),
+        }
     }
 
     fn module_field(&mut self, field: Field<'_>) -> PieceResult {

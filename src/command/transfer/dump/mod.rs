@@ -22,6 +22,7 @@ mod tests;
 pub use commands::save_commands;
 pub(crate) use copy::export_all;
 pub use digest::{Digest, digest, digest_value};
+pub(in crate::command) use load::load_base;
 pub(crate) use load::load_from;
 pub use load::{Loaded, Received, Source, load, load_front, load_if, load_parts, receive, reload_if};
 pub(in crate::command) use payload::COMMANDS;

@@ -6,6 +6,7 @@ use super::{Receiver, ValueBuilder, export};
 use crate::base::{ErrorKind, Result};
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::arguments::Arguments;
+use crate::command::model::module_settings::ForeignType;
 use crate::command::model::number::{integer, unsigned};
 use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, WRITE, acl};
@@ -123,6 +124,14 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if exists {
         ctx.remove(key)?;
     }
+    if ctx.is_replayed() && is_left_out(ctx, payload)? {
+        if exists {
+            ctx.note(key, Class::Generic, "del");
+        }
+        ctx.instead(&[b"DEL", key]);
+        out.ok();
+        return Ok(());
+    }
     let is_gone = expiry.is_some_and(|expiry| expiry <= ctx.now_ms);
     if !take(ctx, key, payload, expiry.filter(|_| !is_gone))? {
         return Err(BAD_DATA);
@@ -142,6 +151,16 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
     out.ok();
     Ok(())
+}
+
+/// Returns whether the payload of a master or a log has a type that is left out, and counts it then.
+fn is_left_out(ctx: &Ctx<'_>, payload: &[u8]) -> Result<bool, Failure> {
+    let Some(foreign) = rdb::payload_module_or_array(payload).and_then(ForeignType::of_id) else { return Ok(false) };
+    if !ctx.module_settings().leaves_out(foreign) {
+        return Err(Failure::Message(format!("ERR this server lacks the type of the payload; {}", foreign.advice())));
+    }
+    ctx.module_settings().count_left_out(foreign, 1);
+    Ok(true)
 }
 
 /// Logs a restored key in a form that every replica reads. Each server refuses the payloads of some others.

@@ -16,6 +16,7 @@ use super::{TakeOther, Target};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::Plan;
 use crate::command::db::{Diverged, FindCommand, Follower};
+use crate::command::model::module_settings::ModuleSettings;
 use crate::command::model::number::parse_integer;
 use crate::command::model::slot::{part_of, slot};
 use crate::command::registry::Spec;
@@ -43,6 +44,8 @@ struct Router<'d, E: Env> {
     /// By group: its follower, and the offset of its data when the connection began.
     followers: Vec<Option<(Follower<'d, E>, u64)>>,
     find: FindCommand,
+    /// `None` without a target.
+    settings: Option<&'d ModuleSettings>,
     /// The offset behind the commands that were taken before.
     offset: u64,
     /// With several groups: the database that the stream has selected, and whether it is within a transaction.
@@ -67,7 +70,8 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     /// The store fails, or a target has no position.
     pub fn new(env: &E, groups: usize, targets: &[Target<'d, E>], find: FindCommand) -> Result<StreamApplier<'d, E>> {
         let followers = (0..groups).map(|_| None).collect();
-        let mut router = Router { followers, find, offset: u64::MAX, database: 0, is_in_transaction: false };
+        let settings = targets.first().map(|target| target.databases.module_settings());
+        let mut router = Router { followers, find, settings, offset: u64::MAX, database: 0, is_in_transaction: false };
         for Target { group, databases, term } in targets {
             let state = databases.stream_state()?;
             let (position, _) = state.ok_or_else(|| Error::invalid_argument("the data was replaced meanwhile"))?;
@@ -176,7 +180,7 @@ impl<'d, E: Env> Router<'d, E> {
     fn take(&mut self, args: &[&[u8]], other: &mut TakeOther<'_>) -> Result<(), String> {
         if self.followers.len() == 1 {
             let is_taken = self.follower(0).map_or(Ok(true), |follower| follower.take(args))?;
-            return if is_taken { Ok(()) } else { other(args) };
+            return if is_taken { Ok(()) } else { self.take_unknown(args, other) };
         }
         let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         if is("multi") || is("exec") {
@@ -190,10 +194,18 @@ impl<'d, E: Env> Router<'d, E> {
         } else {
             return match (self.find)(args) {
                 Some((_, spec)) => self.divide(spec, args),
-                None => other(args),
+                None => self.take_unknown(args, other),
             };
         }
         Ok(())
+    }
+
+    /// Skips a command that is no data command here, or passes it to `other`.
+    fn take_unknown(&self, args: &[&[u8]], other: &mut TakeOther<'_>) -> Result<(), String> {
+        match self.settings {
+            Some(settings) if settings.skips(args)? => Ok(()),
+            _ => other(args),
+        }
     }
 
     /// Passes a data command to the groups of its keys.

@@ -2,6 +2,7 @@
 
 use super::filter::{BloomFilter, TOO_LARGE};
 use super::format::{Chain, FIXED, Layer, SCALING};
+use crate::command::model::module_settings::BloomDefaults;
 use crate::command::model::number::{integer, parse_integer};
 use crate::command::model::propagation::words;
 use crate::command::registry::{BLOOM, DENYOOM, FAST, Keys, READONLY, WRITE};
@@ -40,15 +41,14 @@ const ERROR_RATE_MAX: f64 = 0.25;
 const CAPACITY_MAX: i64 = 1 << 30;
 const EXPANSION_MAX: i64 = 1 << 15;
 
-/// The parameters of a new filter.
+/// The parameters of a new filter, as far as its command names them.
+#[derive(Default)]
 struct Parameters {
-    error_rate: f64,
-    capacity: u64,
-    expansion: u32,
+    error_rate: Option<f64>,
+    capacity: Option<u64>,
+    expansion: Option<u32>,
     is_fixed: bool,
 }
-
-const DEFAULTS: Parameters = Parameters { error_rate: 0.01, capacity: 100, expansion: 2, is_fixed: false };
 
 fn error_rate(text: &[u8]) -> Result<f64, Failure> {
     let rate = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
@@ -71,17 +71,36 @@ fn bounded(name: &str, text: &[u8], min: i64, max: i64) -> Result<u32, Failure> 
 impl Parameters {
     /// Creates and logs an empty filter.
     fn create(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<BloomFilter, Failure> {
-        let is_fixed = self.is_fixed || self.expansion == 0;
-        let expansion = if is_fixed { DEFAULTS.expansion } else { self.expansion };
-        // The rates of all layers together stay below the given one.
-        let (options, error_rate) = if is_fixed { (FIXED, self.error_rate) } else { (SCALING, self.error_rate / 2.0) };
-        let layers = vec![Layer::new(self.capacity, error_rate).ok_or(TOO_LARGE)?];
-        let filter = BloomFilter::new(ctx, key, Chain { options, expansion, layers })?;
+        let defaults = ctx.module_settings().bloom_defaults();
+        let error_rate = self.error_rate.unwrap_or(defaults.error_rate).min(ERROR_RATE_MAX);
+        let capacity = self.capacity.unwrap_or(defaults.capacity);
+        let expansion = self.expansion.unwrap_or(defaults.expansion);
+        let is_fixed = self.is_fixed || expansion == 0;
+
+        let chain = if is_fixed {
+            let layer = Layer::new(capacity, error_rate).ok_or(TOO_LARGE)?;
+            // The log has no expansion for such a filter, so the unused field must not depend on a setting.
+            Chain { options: FIXED, expansion: BloomDefaults::USUAL.expansion, layers: vec![layer] }
+        } else {
+            // The rates of all layers together stay below the given one.
+            let layer = Layer::new(capacity, error_rate / 2.0).ok_or(TOO_LARGE)?;
+            Chain { options: SCALING, expansion, layers: vec![layer] }
+        };
+        let mut filter = BloomFilter::new(ctx, key, chain)?;
         filter.store(ctx, key)?;
+
+        if ctx.is_replayed() && !self.is_complete() {
+            ctx.module_settings().count_guessed_filter();
+        }
         let growth = if is_fixed { "NONSCALING".to_owned() } else { format!("EXPANSION {expansion}") };
-        let parameters = format!("{:?} {} {growth}", self.error_rate, self.capacity);
+        let parameters = format!("{error_rate:?} {capacity} {growth}");
         ctx.instead(&words(b"BF.RESERVE", key, parameters.split(' ').map(str::as_bytes)));
         Ok(filter)
+    }
+
+    /// Returns whether the filter depends on no default.
+    fn is_complete(&self) -> bool {
+        self.error_rate.is_some() && self.capacity.is_some() && (self.is_fixed || self.expansion.is_some())
     }
 }
 
@@ -103,21 +122,22 @@ fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if BloomFilter::open(ctx, args[1])?.is_some() {
         return Err(Failure::Text("ERR item exists"));
     }
-    Parameters { error_rate, capacity, expansion: expansion.unwrap_or(DEFAULTS.expansion), is_fixed }
-        .create(ctx, args[1])?;
+    Parameters { error_rate: Some(error_rate), capacity: Some(capacity), expansion, is_fixed }.create(ctx, args[1])?;
     ctx.note(args[1], Class::Module, "bf.reserve");
     out.ok();
     Ok(())
 }
 
 fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (mut parameters, mut creates, mut rest) = (DEFAULTS, true, args[2..].iter());
+    let mut parameters = Parameters::default();
+    let mut creates = true;
+    let mut rest = args[2..].iter();
     let mut next = || rest.next().ok_or(Failure::SYNTAX);
     loop {
         match &next()?.to_ascii_lowercase()[..] {
-            b"capacity" => parameters.capacity = bounded("capacity", next()?, 1, CAPACITY_MAX)?.into(),
-            b"error" => parameters.error_rate = error_rate(next()?)?,
-            b"expansion" => parameters.expansion = bounded("expansion", next()?, 0, EXPANSION_MAX)?,
+            b"capacity" => parameters.capacity = Some(bounded("capacity", next()?, 1, CAPACITY_MAX)?.into()),
+            b"error" => parameters.error_rate = Some(error_rate(next()?)?),
+            b"expansion" => parameters.expansion = Some(bounded("expansion", next()?, 0, EXPANSION_MAX)?),
             b"nocreate" => creates = false,
             b"nonscaling" => parameters.is_fixed = true,
             b"items" => break,
@@ -131,7 +151,7 @@ fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn add(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    add_items(ctx, args[1], Some(DEFAULTS), &args[2..], out)
+    add_items(ctx, args[1], Some(Parameters::default()), &args[2..], out)
 }
 
 /// Adds items until the filter is full. The reply then ends with an error, and the earlier items stay.
@@ -146,7 +166,11 @@ fn add_items(
         Some(filter) => filter,
         None => parameters.ok_or(NOT_FOUND)?.create(ctx, key)?,
     };
-    let (start, is_single, mut added, mut replies) = (out.len(), ctx.command == "bf.add", Vec::new(), 0);
+
+    let start = out.len();
+    let is_single = ctx.command == "bf.add";
+    let mut added = Vec::new();
+    let mut replies = 0;
     for item in items {
         replies += 1;
         let is_new = !filter.contains(ctx, item)?;
@@ -171,7 +195,9 @@ fn add_items(
     if !added.is_empty() {
         filter.store(ctx, key)?;
         ctx.note(key, Class::Module, "bf.add");
-        ctx.instead(&words(b"BF.MADD", key, added));
+        if ctx.is_logged() {
+            ctx.instead(&words(b"BF.MADD", key, added));
+        }
     }
     Ok(())
 }
@@ -258,7 +284,7 @@ fn loadchunk(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     const BAD_CHUNK: Failure =
         Failure::Text("ERR received bad data: pass each iterator and chunk of BF.SCANDUMP, in order");
     let (key, iterator, chunk) = (args[1], integer(args[2])?, args[3]);
-    let filter = match BloomFilter::open(ctx, key)? {
+    let mut filter = match BloomFilter::open(ctx, key)? {
         None if iterator == 1 => BloomFilter::new(ctx, key, Chain::decode(chunk).ok_or(BAD_CHUNK)?)?,
         None => return Err(NOT_FOUND),
         Some(filter) => {

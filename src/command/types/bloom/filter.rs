@@ -1,4 +1,6 @@
 //! [`BloomFilter`]: tests and adds items, and reads and writes ranges of bits.
+//!
+//! **Invariant:** the adds of one command write each piece once. Changed pieces wait in the filter until it is stored.
 
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, PIECE_BYTES, piece_key, piece_start};
 use crate::base::Result;
@@ -7,6 +9,8 @@ use crate::command::model::format::{Header, Kind};
 use crate::command::types::hyperloglog::murmur64;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::lsm::Value;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 /// A smaller filter is not worth measuring the free space.
@@ -21,6 +25,8 @@ pub(super) struct BloomFilter {
     pub(super) chain: Chain,
     id: u64,
     expiry: Option<u64>,
+    /// The pieces in which adds have set bits, by number.
+    changed: BTreeMap<u64, Vec<u8>>,
 }
 
 /// The two hashes of an item, from which all its probes follow.
@@ -43,6 +49,10 @@ impl Hashes {
     }
 }
 
+fn has_bit(piece: &[u8], at: usize, mask: u8) -> bool {
+    piece.get(at).is_some_and(|byte| byte & mask != 0)
+}
+
 /// Fails unless there is space for `bytes` further bytes of a filter.
 fn check_space(ctx: &Ctx<'_>, bytes: u64) -> Outcome {
     let free = if bytes < MEASURED_BYTES_MIN { bytes } else { ctx.free_bytes() };
@@ -59,17 +69,23 @@ impl BloomFilter {
         let Some((header, payload)) = ctx.collection(key, Kind::Bloom)? else { return Ok(None) };
         let (chain, (id, _)) =
             Chain::decode(&payload).zip(header.split).ok_or_else(|| damaged("an unknown kind of Bloom filter"))?;
-        Ok(Some(BloomFilter { chain, id, expiry: header.expiry }))
+        Ok(Some(BloomFilter { chain, id, expiry: header.expiry, changed: BTreeMap::new() }))
     }
 
     /// Begins a filter without set bits, for a key that does not exist.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8], chain: Chain) -> Result<BloomFilter, Failure> {
         check_space(ctx, chain.bytes())?;
         super::FEATURE.mark(ctx)?;
-        Ok(BloomFilter { chain, id: ctx.new_id(key)?, expiry: None })
+        Ok(BloomFilter { chain, id: ctx.new_id(key)?, expiry: None, changed: BTreeMap::new() })
     }
 
-    pub(super) fn store(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+    /// Writes the changed pieces and the record.
+    pub(super) fn store(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        let prefix = ctx.element_prefix(self.id);
+        for (number, piece) in std::mem::take(&mut self.changed) {
+            ctx.put_element(&piece_key(prefix, number), piece);
+        }
+
         let header =
             Header { expiry: self.expiry, split: Some((self.id, self.chain.bytes())), ..Header::new(Kind::Bloom) };
         ctx.put_record(key, header, &[&self.chain.encode()])
@@ -80,8 +96,11 @@ impl BloomFilter {
         let (hashes, prefix) = (Hashes::of(item), ctx.element_prefix(self.id));
         'layers: for (start, layer) in self.chain.placed() {
             for (number, at, mask) in hashes.probes(start, *layer) {
-                let piece = ctx.element(&piece_key(prefix, number))?.unwrap_or_default();
-                if piece.get(at).is_none_or(|byte| byte & mask == 0) {
+                let is_set = match self.changed.get(&number) {
+                    Some(piece) => has_bit(piece, at, mask),
+                    None => ctx.element(&piece_key(prefix, number))?.is_some_and(|piece| has_bit(&piece, at, mask)),
+                };
+                if !is_set {
                     continue 'layers;
                 }
             }
@@ -102,12 +121,31 @@ impl BloomFilter {
     }
 
     /// Adds a new item to the last layer.
-    pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, item: &[u8]) -> Outcome {
+    pub(super) fn add(&mut self, ctx: &Ctx<'_>, item: &[u8]) -> Outcome {
         let end = self.chain.bytes();
         let last = self.chain.layers.last_mut().expect("a filter has a layer");
         last.items += 1;
-        let mut probes = Hashes::of(item).probes(end - last.bits / 8, *last);
-        probes.try_for_each(|(number, at, mask)| self.change_piece(ctx, number, |piece| piece[at] |= mask))
+
+        let prefix = ctx.element_prefix(self.id);
+        for (number, at, mask) in Hashes::of(item).probes(end - last.bits / 8, *last) {
+            let piece = match self.changed.entry(number) {
+                Entry::Occupied(changed) => changed.into_mut(),
+                Entry::Vacant(unchanged) => {
+                    let stored = ctx.element(&piece_key(prefix, number))?.unwrap_or_default();
+                    if has_bit(&stored, at, mask) {
+                        continue;
+                    }
+                    ctx.collected().add(stored.len().max(at + 1))?;
+                    unchanged.insert(stored.into_vec())
+                }
+            };
+            if piece.len() <= at {
+                piece.reserve_exact(at + 1 - piece.len());
+                piece.resize(at + 1, 0);
+            }
+            piece[at] |= mask;
+        }
+        Ok(())
     }
 
     /// Changes a piece, and writes it if it then differs.

@@ -127,7 +127,9 @@ fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         (0, None)
     };
     if removed > 0 {
-        match rest.filter(|root| !is_empty(root)) {
+        // Other programs than Redis 8 keep an empty document, and their later commands need it.
+        let keeps_empty = ctx.is_replayed() && !ctx.is_from_redis_8()?;
+        match rest.filter(|root| keeps_empty || !is_empty(root)) {
             Some(root) => document::put(ctx, key, &root)?,
             None => {
                 ctx.remove(key)?;

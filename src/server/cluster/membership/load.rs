@@ -192,6 +192,7 @@ fn fill(
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
     setting::LIMITS.iter().for_each(|(setting, limit)| limits.set(*limit, config.value(*setting)));
+    setting::adopt_for_modules(config, databases[0].module_settings());
     let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
     let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, progress);
     let loaded = match source {
@@ -255,8 +256,8 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
     let is_log = |dir: &Path| HostEnv.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
     let (log, dump) = (path.join(config.value(setting::APPENDDIRNAME)), path.join(&config.dbfilename));
     match (manifest(&entries).is_some(), is_log(&log), exists(&dump)) {
-        (true, ..) => open_log(path),
-        (_, true, false) => open_log(&log),
+        (true, ..) => open_log(config, path),
+        (_, true, false) => open_log(config, &log),
         (_, false, true) => Ok(Found::File(dump)),
         (_, true, true) => {
             Err(failure!("{} and {} are both there: name the one that counts", log.display(), dump.display()))
@@ -294,7 +295,7 @@ fn open_engine(config: &Config, dir: &Path) -> Result<Found, ServerError> {
 }
 
 /// Executes the commands of an append-only directory in memory.
-fn open_log(dir: &Path) -> Result<Found, ServerError> {
+fn open_log(config: &Config, dir: &Path) -> Result<Found, ServerError> {
     let dir = HostEnv.disk().absolute(dir);
     let files = HostEnv.disk().list(&dir).map_err(|error| failure!("cannot list {}: {error}", dir.display()))?;
     let paths = LogPaths {
@@ -304,8 +305,10 @@ fn open_log(dir: &Path) -> Result<Found, ServerError> {
     };
     let loaded = (|| {
         let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), DATABASES)?;
+        setting::adopt_for_modules(config, databases.module_settings());
         let now_ms = HostEnv.wall().millis();
         let mut replayer = Replayer::new(HostEnv, &databases, now_ms);
+        replayer.set_strict(true);
         let loaded = Files::find(&HostEnv, &paths)?.load(&HostEnv, &paths, true, &mut replayer)?;
         if let Some((path, at)) = loaded.torn {
             let path = path.display();

@@ -92,6 +92,8 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
         }
         if lacks_space {
             await_space(replication).await;
+        } else if pause == PAUSE_AFTER_REFUSAL {
+            await_other_types(replication).await;
         } else {
             sleep(pause).await;
         }
@@ -105,6 +107,17 @@ async fn await_space(replication: &Replication) {
     for _ in 0..PAUSE_WITHOUT_SPACE.as_secs() {
         sleep(BEAT).await;
         if !flushed && replication.flushes_before_copy() {
+            return;
+        }
+    }
+}
+
+/// Waits after a refused snapshot, until the next one is due or other types are left out.
+async fn await_other_types(replication: &Replication) {
+    let left_out = replication.settings.value(setting::LEAVE_OUT_TYPES);
+    for _ in 0..PAUSE_AFTER_REFUSAL.as_secs() {
+        sleep(BEAT).await;
+        if replication.settings.value(setting::LEAVE_OUT_TYPES) != left_out {
             return;
         }
     }

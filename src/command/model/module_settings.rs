@@ -1,0 +1,266 @@
+//! [`ModuleSettings`]: the settings for data of Redis modules, shared by all databases of a process.
+//!
+//! **Types that are left out.** A snapshot, a log or a master may have keys of a type that this server lacks. That ends the copy, unless
+//! the operator names the type. Then its keys and its commands are skipped, and counted.
+//!
+//! **Defaults of Bloom filters.** Redis replicates `BF.ADD` as it arrived, so the parameters of a new filter are in no stream and no log.
+//! Such a filter gets the local defaults, and is counted.
+
+use crate::persistence::rdb::module::ModuleId;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+/// A type of Redis that this server lacks.
+struct Foreign {
+    /// Its name in the reply of `TYPE`.
+    name: &'static str,
+    /// Its types in files, in any version.
+    ids: &'static [ModuleId],
+    /// The beginnings of the names of its commands that write.
+    commands: &'static [&'static str],
+}
+
+#[rustfmt::skip]
+const FOREIGN: [Foreign; 9] = [
+    Foreign { name: "TSDB-TYPE", ids: &[ModuleId::new(b"TSDB-TYPE", 0)], commands: &["ts."] },
+    Foreign { name: "MBbloomCF", ids: &[ModuleId::new(b"MBbloomCF", 0)], commands: &["cf."] },
+    Foreign { name: "TopK-TYPE", ids: &[ModuleId::new(b"TopK-TYPE", 0)], commands: &["topk."] },
+    Foreign { name: "CMSk-TYPE", ids: &[ModuleId::new(b"CMSk-TYPE", 0)], commands: &["cms."] },
+    Foreign { name: "TDIS-TYPE", ids: &[ModuleId::new(b"TDIS-TYPE", 0)], commands: &["tdigest."] },
+    Foreign { name: "vectorset", ids: &[ModuleId::new(b"vectorset", 0)], commands: &["vadd", "vrem", "vsetattr"] },
+    Foreign { name: "trietype0", ids: &[ModuleId::new(b"trietype0", 0)], commands: &["ft.sug"] },
+    Foreign { name: "graphdata", ids: &[ModuleId::new(b"graphdata", 0), ModuleId::new(b"graphmeta", 0)], commands: &["graph."] },
+    Foreign { name: "array", ids: &[ModuleId::ARRAY], commands: &["arset", "armset", "arinsert", "arring", "arseek", "ardel"] },
+];
+
+/// One of the types that can be left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::command) struct ForeignType(usize);
+
+impl ForeignType {
+    fn all() -> impl Iterator<Item = ForeignType> {
+        (0..FOREIGN.len()).map(ForeignType)
+    }
+
+    /// Finds the type of a value in a file.
+    pub(in crate::command) fn of_id(id: ModuleId) -> Option<ForeignType> {
+        FOREIGN.iter().position(|foreign| foreign.ids.contains(&id.without_version())).map(ForeignType)
+    }
+
+    /// Finds the type that a command writes.
+    pub(in crate::command) fn of_command(name: &[u8]) -> Option<ForeignType> {
+        let begins =
+            |start: &&str| name.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start.as_bytes()));
+        FOREIGN.iter().position(|foreign| foreign.commands.iter().any(begins)).map(ForeignType)
+    }
+
+    pub(in crate::command) fn name(self) -> &'static str {
+        FOREIGN[self.0].name
+    }
+
+    /// Returns the way out of an error about this type.
+    pub(in crate::command) fn advice(self) -> String {
+        format!("`leave-out-types {}` copies all other keys", self.name())
+    }
+}
+
+/// A set of types. Its text is their names, separated by blanks or commas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ForeignTypes(u32);
+
+impl ForeignTypes {
+    fn has(self, foreign: ForeignType) -> bool {
+        self.0 & (1 << foreign.0) != 0
+    }
+}
+
+impl FromStr for ForeignTypes {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<ForeignTypes, String> {
+        let mut types = ForeignTypes::default();
+        for name in text.split([' ', ',']).filter(|name| !name.is_empty()) {
+            let Some(foreign) = ForeignType::all().find(|foreign| foreign.name().eq_ignore_ascii_case(name)) else {
+                return Err(format!("'{name}' is none of the types that can be left out: {}", ForeignTypes(u32::MAX)));
+            };
+            types.0 |= 1 << foreign.0;
+        }
+        Ok(types)
+    }
+}
+
+impl fmt::Display for ForeignTypes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<&str> = ForeignType::all().filter(|foreign| self.has(*foreign)).map(ForeignType::name).collect();
+        f.write_str(&names.join(" "))
+    }
+}
+
+/// The counts of one type that was left out, since the start of the process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeftOut {
+    /// The name of the type.
+    pub name: &'static str,
+    /// Keys in snapshots and payloads.
+    pub keys: u64,
+    /// Commands in logs and streams. They may have created further keys.
+    pub commands: u64,
+}
+
+/// The parameters of a Bloom filter whose command names none.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct BloomDefaults {
+    /// The rate of false positives, between 0 and 1.
+    pub error_rate: f64,
+    /// The items of the first layer.
+    pub capacity: u64,
+    /// The growth from one layer to the next; 0 for a filter that does not grow.
+    pub expansion: u32,
+}
+
+impl BloomDefaults {
+    /// Those of Redis.
+    pub const USUAL: BloomDefaults = BloomDefaults { error_rate: 0.01, capacity: 100, expansion: 2 };
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct ModuleSettings {
+    left_out: AtomicU32,
+    keys: [AtomicU64; FOREIGN.len()],
+    commands: [AtomicU64; FOREIGN.len()],
+    index_commands: AtomicU64,
+    error_rate_bits: AtomicU64,
+    capacity: AtomicU64,
+    expansion: AtomicU32,
+    guessed_filters: AtomicU64,
+}
+
+impl Default for ModuleSettings {
+    fn default() -> ModuleSettings {
+        ModuleSettings::new()
+    }
+}
+
+impl ModuleSettings {
+    pub(in crate::command) const fn new() -> ModuleSettings {
+        ModuleSettings {
+            left_out: AtomicU32::new(0),
+            keys: [const { AtomicU64::new(0) }; _],
+            commands: [const { AtomicU64::new(0) }; _],
+            index_commands: AtomicU64::new(0),
+            error_rate_bits: AtomicU64::new(BloomDefaults::USUAL.error_rate.to_bits()),
+            capacity: AtomicU64::new(BloomDefaults::USUAL.capacity),
+            expansion: AtomicU32::new(BloomDefaults::USUAL.expansion),
+            guessed_filters: AtomicU64::new(0),
+        }
+    }
+
+    /// Sets the types that are left out from now on.
+    pub fn leave_out(&self, types: ForeignTypes) {
+        self.left_out.store(types.0, Relaxed);
+    }
+
+    pub(in crate::command) fn leaves_out(&self, foreign: ForeignType) -> bool {
+        ForeignTypes(self.left_out.load(Relaxed)).has(foreign)
+    }
+
+    pub(in crate::command) fn leaves_out_any(&self) -> bool {
+        self.left_out.load(Relaxed) != 0
+    }
+
+    pub(in crate::command) fn count_left_out(&self, foreign: ForeignType, keys: u64) {
+        self.keys[foreign.0].fetch_add(keys, Relaxed);
+    }
+
+    /// Lists the types of which something was left out.
+    pub fn left_out(&self) -> impl Iterator<Item = LeftOut> {
+        let counts = ForeignType::all().map(|foreign| LeftOut {
+            name: foreign.name(),
+            keys: self.keys[foreign.0].load(Relaxed),
+            commands: self.commands[foreign.0].load(Relaxed),
+        });
+        counts.filter(|counts| counts.keys + counts.commands > 0)
+    }
+
+    /// Returns the number of skipped commands that define search indexes.
+    pub fn index_commands(&self) -> u64 {
+        self.index_commands.load(Relaxed)
+    }
+
+    /// Judges a command of a master or a log that is no command of this server. Returns whether it is skipped, and counts it then.
+    ///
+    /// # Errors
+    /// It writes a type that could be left out, but is not.
+    pub(in crate::command) fn skips(&self, args: &[&[u8]]) -> Result<bool, String> {
+        let name = args[0].escape_ascii();
+        if only_defines_index(args) {
+            self.index_commands.fetch_add(1, Relaxed);
+            tracing::warn!("'{name}' is left out: this server has no search indexes");
+            return Ok(true);
+        }
+
+        let Some(foreign) = ForeignType::of_command(args[0]) else { return Ok(false) };
+        if !self.leaves_out(foreign) {
+            return Err(format!("unknown command '{name}', of a type that this server lacks; {}", foreign.advice()));
+        }
+        if self.commands[foreign.0].fetch_add(1, Relaxed) == 0 {
+            tracing::warn!(
+                "'{name}' and further commands of the type {} are left out; INFO counts them",
+                foreign.name()
+            );
+        }
+        Ok(true)
+    }
+
+    /// Sets the parameters of Bloom filters that are created from now on.
+    pub fn set_bloom_defaults(&self, defaults: BloomDefaults) {
+        self.error_rate_bits.store(defaults.error_rate.to_bits(), Relaxed);
+        self.capacity.store(defaults.capacity, Relaxed);
+        self.expansion.store(defaults.expansion, Relaxed);
+    }
+
+    pub(in crate::command) fn bloom_defaults(&self) -> BloomDefaults {
+        BloomDefaults {
+            error_rate: f64::from_bits(self.error_rate_bits.load(Relaxed)),
+            capacity: self.capacity.load(Relaxed),
+            expansion: self.expansion.load(Relaxed),
+        }
+    }
+
+    /// Counts a Bloom filter that a master or a log has created with its own defaults.
+    pub(in crate::command) fn count_guessed_filter(&self) {
+        if self.guessed_filters.fetch_add(1, Relaxed) == 0 {
+            let BloomDefaults { error_rate, capacity, expansion } = self.bloom_defaults();
+            tracing::warn!(
+                "the master or the log creates Bloom filters with its defaults, which this server cannot know; they get bf-error-rate \
+                 {error_rate}, bf-initial-size {capacity} and bf-expansion-factor {expansion}. If the source has other values, set \
+                 them here and copy again"
+            );
+        }
+    }
+
+    /// Returns the number of Bloom filters that got the local defaults in place of those of their source.
+    pub fn guessed_filters(&self) -> u64 {
+        self.guessed_filters.load(Relaxed)
+    }
+}
+
+/// Returns whether a command of the search module changes indexes, and no key.
+fn only_defines_index(args: &[&[u8]]) -> bool {
+    let name = args[0].to_ascii_lowercase();
+    // Masters send variants of the commands with an underscore before either part of the name.
+    let Some(name) = name.strip_prefix(b"_").unwrap_or(&name).strip_prefix(b"ft.") else { return false };
+    let has = |option: &[u8]| args.iter().skip(2).any(|arg| arg.eq_ignore_ascii_case(option));
+    match name.strip_prefix(b"_").unwrap_or(name) {
+        b"create" | b"createifnx" | b"alter" | b"alterifnx" | b"config" => true,
+        b"aliasadd" | b"aliasaddifnx" | b"aliasupdate" | b"aliasdel" | b"aliasdelifx" => true,
+        b"synupdate" | b"synadd" | b"dictadd" | b"dictdel" => true,
+        // These may delete the documents too.
+        b"dropindex" | b"dropindexifx" => !has(b"dd") || has(b"_forcekeepdocs"),
+        b"drop" | b"dropifx" => has(b"keepdocs") || has(b"_forcekeepdocs"),
+        _ => false,
+    }
+}

@@ -1,0 +1,192 @@
+//! Tests snapshots, streams and logs of servers with modules: the rules of the source, and types that are left out.
+
+use super::*;
+use crate::command::Replayer;
+use crate::command::db::find_command;
+use crate::command::module_settings::{BloomDefaults, LeftOut};
+use crate::command::replica::{AnnouncedCopy, StreamApplier, Target, go_on, load_copy};
+use crate::persistence::append_only::Replay;
+use crate::persistence::append_only::format::put_command;
+use crate::persistence::rdb::put_about;
+use crate::replication::psync::SnapshotEnd;
+use crate::replication::{History, ReplicationId};
+
+const EMPTIED: &str = r#"JSON.SET cart $ {"tea":1};JSON.DEL cart $.tea"#;
+/// An array of Redis 8 at the key `cells`, with a cursor, a short string and an integer.
+const ARRAY_KEY: &[u8] = b"\x1c\x05cells\x02\x01\x00\x00\x03\x01x\x06\x01\x0c\0\0\0\0\0\0\0";
+
+/// Returns a snapshot of Redis in this `version`, with these encoded `keys`.
+fn snapshot(version: Option<&str>, keys: &[u8]) -> Vec<u8> {
+    let mut file = b"REDIS0012".to_vec();
+    if let Some(version) = version {
+        put_about(&mut file, "redis-ver", version);
+    }
+    [&file, keys, b"\xff\0\0\0\0\0\0\0\0"].concat()
+}
+
+/// Encodes a time series: for a file with its `key`, and without one for a payload.
+fn series(key: Option<&[u8]>) -> Vec<u8> {
+    let mut out = Vec::new();
+    for field in [Field::Begin(ModuleId::new(b"TSDB-TYPE", 6)), Field::Integer(7), Field::Double(0.5), Field::End] {
+        field.put(&mut out, key, false);
+    }
+    out
+}
+
+impl Client {
+    fn targets(&self) -> Vec<Target<'_, StdEnv>> {
+        vec![Target { group: 0, databases: &self.databases, term: self.databases.term() }]
+    }
+
+    /// Becomes the replica of a master that sends `snapshot`.
+    fn copy(&self, snapshot: Vec<u8>) -> Result<(), String> {
+        let master = Some(("master".to_owned(), 1));
+        self.databases.follow(master.clone(), ReplicationId([1; 20])).unwrap();
+        let history = History { master, ..History::new(ReplicationId([2; 20])) };
+        let copy = AnnouncedCopy { history, offset: 9, end: SnapshotEnd::After(snapshot.len() as u64) };
+        let more = move |to: &mut Vec<u8>| {
+            to.extend_from_slice(&snapshot);
+            Ok(())
+        };
+        let loaded = load_copy(&StdEnv, (1, &mut self.targets()), copy, more, &mut || (), &mut |_| Ok(()));
+        loaded.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Applies requests of its master, which are separated by semicolons.
+    fn apply(&self, requests: &str) -> Result<(), String> {
+        requests.split(';').try_for_each(|request| self.apply_one(&split(request)))
+    }
+
+    fn apply_one(&self, args: &[&[u8]]) -> Result<(), String> {
+        let mut stream = Vec::new();
+        put_command(&mut stream, args);
+        let mut applier = StreamApplier::new(&StdEnv, 1, &self.targets(), find_command).unwrap();
+        applier.take(&mut stream, &mut |_| Err("unknown".to_owned()))?;
+        match applier.commit(&mut |_, _| ()).unwrap().diverged.pop() {
+            Some(failed) => Err(failed.error),
+            None => Ok(()),
+        }
+    }
+
+    fn leave_out(&self, types: &str) {
+        self.databases.module_settings().leave_out(types.parse().unwrap());
+    }
+}
+
+fn replay(replayer: &mut Replayer<'_, StdEnv>, requests: &str) -> Result<(), String> {
+    requests.split(';').try_for_each(|request| replayer.command(&split(request)))
+}
+
+#[test]
+fn an_emptied_document_stays_unless_redis_8_has_deleted_it() {
+    for (version, expected) in [(Some("7.4.1"), "{}"), (None, "{}"), (Some("8.0.0"), "nil"), (Some("10.2.0"), "nil")] {
+        let mut replica = memory();
+        replica.copy(snapshot(version, b"")).unwrap();
+        replica.apply(EMPTIED).unwrap();
+        replica.expect(&format!("JSON.GET cart => {expected}"));
+
+        let base = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&base, snapshot(version, b"")).unwrap();
+        let mut loaded = memory();
+        let mut replayer = Replayer::new(StdEnv, &loaded.databases, START_MS);
+        replayer.snapshot(base.path()).unwrap();
+        replay(&mut replayer, EMPTIED).unwrap();
+        drop(replayer);
+        loaded.expect(&format!("JSON.GET cart => {expected}"));
+    }
+}
+
+#[test]
+fn a_successor_of_redis_8_is_an_unknown_source() {
+    let mut replica = memory();
+    replica.copy(snapshot(Some("8.8.0"), b"")).unwrap();
+    let known = replica.databases.stream_state().unwrap().unwrap();
+    go_on(&mut replica.targets(), known, Some(ReplicationId([3; 20]))).unwrap();
+    replica.apply(EMPTIED).unwrap();
+    replica.expect("JSON.GET cart => {}");
+}
+
+#[test]
+fn an_import_ends_at_a_command_that_does_not_fit_the_data() {
+    let client = memory();
+    let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);
+    replay(&mut replayer, "JSON.SET none $.a 1;SET a 1;LPUSH a 1").unwrap();
+    assert_eq!(replayer.failed_commands(), 2);
+    replayer.set_strict(true);
+    assert!(replay(&mut replayer, "JSON.SET none $.a 1").unwrap_err().contains("--skip-failed"));
+}
+
+#[test]
+fn only_the_named_types_are_left_out_of_a_snapshot() {
+    let keys = [&series(Some(b"a"))[..], ARRAY_KEY, &series(Some(b"b")), b"\x00\x04kept\x011"].concat();
+    let mut replica = memory();
+    assert!(replica.copy(snapshot(None, &keys)).unwrap_err().contains("`leave-out-types TSDB-TYPE`"));
+    replica.leave_out("tsdb-type");
+    assert!(replica.copy(snapshot(None, &keys)).unwrap_err().contains("an array of Redis 8"));
+    replica.leave_out("array, TSDB-TYPE");
+    replica.copy(snapshot(None, &keys)).unwrap();
+
+    replica.expect("KEYS * => (kept)");
+    let counts: Vec<_> = replica.databases.module_settings().left_out().map(|of| (of.name, of.keys)).collect();
+    assert_eq!(counts, [("TSDB-TYPE", 2), ("array", 1)]);
+}
+
+#[test]
+fn a_key_that_is_left_out_replaces_others_as_at_the_master() {
+    let mut payload = series(None);
+    end_payload(&mut payload);
+    let restore: [&[u8]; 5] = [b"RESTORE", b"c", b"0", &payload, b"REPLACE"];
+    let mut replica = memory();
+    replica.copy(snapshot(None, b"")).unwrap();
+    assert!(replica.apply("TS.ADD t 1 1").unwrap_err().contains("`leave-out-types TSDB-TYPE`"));
+    assert!(replica.apply_one(&restore).unwrap_err().contains("`leave-out-types TSDB-TYPE`"));
+
+    replica.leave_out("TSDB-TYPE");
+    replica.apply("MSET a 1 b 2 c 3 d 4;TS.ADD t 1 1;PEXPIREAT t 9;COPY t a REPLACE;RENAME t b;RENAMENX b e").unwrap();
+    replica.apply_one(&restore).unwrap();
+    assert!(replica.apply("CF.ADD f x").is_err());
+
+    replica.expect("KEYS * => (d)");
+    let counts: Vec<_> = replica.databases.module_settings().left_out().collect();
+    assert_eq!(counts, [LeftOut { name: "TSDB-TYPE", keys: 1, commands: 1 }]);
+}
+
+#[test]
+fn definitions_of_indexes_are_skipped_and_deletions_of_their_documents_are_not() {
+    let definitions = "FT._CREATEIFNX i SCHEMA a TAG;_FT.CREATE j SCHEMA a TAG;FT._ALIASADDIFNX k i;FT.DROPINDEX j;\
+                       FT._DROPINDEXIFX i DD _FORCEKEEPDOCS";
+    let replica = memory();
+    replica.copy(snapshot(None, b"")).unwrap();
+    replica.apply(definitions).unwrap();
+    assert!(replica.apply("FT.DROPINDEX i DD").is_err());
+    assert_eq!(replica.databases.module_settings().index_commands(), 5);
+
+    let loaded = memory();
+    replay(&mut Replayer::new(StdEnv, &loaded.databases, START_MS), definitions).unwrap();
+}
+
+#[test]
+fn new_filters_follow_the_settings_and_the_log_names_their_parameters() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = logged(&dir, START_MS);
+    let settings = BloomDefaults { error_rate: 0.0001, capacity: 2000, expansion: 4 };
+    client.databases.module_settings().set_bloom_defaults(settings);
+    client.expect(
+        "BF.ADD a x => :1
+        BF.INFO a => (+Capacity :2000 +Size :5256 +Number of filters :1 +Number of items inserted :1 +Expansion rate :4)
+        BF.INSERT b CAPACITY 5 NONSCALING ITEMS x => (:1)
+        BF.RESERVE c 0.1 5 => +OK
+        BF.INFO c EXPANSION => (:4)",
+    );
+    assert_reloads(client, &dir);
+}
+
+#[test]
+fn a_replica_counts_the_filters_whose_parameters_it_cannot_know() {
+    let replica = memory();
+    replica.copy(snapshot(None, b"")).unwrap();
+    replica.apply("BF.RESERVE a 0.1 5 EXPANSION 2;BF.ADD a x;BF.RESERVE b 0.1 5 NONSCALING").unwrap();
+    assert_eq!(replica.databases.module_settings().guessed_filters(), 0);
+    replica.apply("BF.ADD c x;BF.ADD c y;BF.RESERVE d 0.1 5").unwrap();
+    assert_eq!(replica.databases.module_settings().guessed_filters(), 2);
+}
