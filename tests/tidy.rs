@@ -603,7 +603,8 @@ fn no_large_blobs() {
     for dir in CODE.iter().chain(&["corpus", "docs"]) {
         for path in files(dir) {
             let bytes = fs::metadata(root().join(&path)).unwrap().len();
-            if bytes > BLOB_BYTES_MAX {
+            // The data of a release never changes.
+            if bytes > BLOB_BYTES_MAX && !path.starts_with("tests/released/data/") {
                 offences.push(format!("{path}: {bytes} bytes, at most {BLOB_BYTES_MAX}"));
             }
         }
