@@ -102,6 +102,7 @@ pub mod server;
 pub mod storage_engine;
 
 pub use base::key::SeqNum;
+pub use base::release::Release;
 pub use base::{Error, ErrorKind, Result};
 pub use log::KeyRing;
 pub use lsm::ops::{backup, repair::repair};

@@ -61,6 +61,8 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     fn add(&self, batch: &mut WriteBatch, entry: &Entry) -> Result<()> {
+        // An earlier release may have logged this entry.
+        self.mark_for(&entry.data)?;
         let generation = self.generation();
         for write in format::writes(&entry.data) {
             match write.ok_or_else(|| self.damaged("an entry that a later version has written"))? {
@@ -119,6 +121,10 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
 
     fn forget(&self, generation: Generation) -> Result<()> {
         self.forget_generation(generation)
+    }
+
+    fn admit(&self, entry: &Entry) -> Result<()> {
+        self.mark_for(&entry.data)
     }
 
     fn apply(&self, entries: &[Entry]) -> Result<()> {

@@ -17,7 +17,9 @@ use super::node::LOG_DIR;
 use super::replica::Pending;
 use super::walk::MergedWalk;
 use crate::base::key::ValueKind;
+use crate::base::release::Need;
 use crate::base::{Error, Result};
+use crate::command::store::{Peers, Readers};
 use crate::command::store::{Position, Store, Walk};
 use crate::env::{Disk, Env};
 use crate::log::KeyRing;
@@ -129,6 +131,14 @@ impl<E: Env> Store for GroupStore<E> {
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         Ok(Arc::new(Frozen { data: self.engine.snapshot(), generation: self.generation, pending: Pending::default() }))
+    }
+
+    fn readers(&self) -> Readers {
+        Readers::of(&self.engine, Peers::Future)
+    }
+
+    fn require(&self, need: Need<'_>) -> Result<()> {
+        self.engine.require(need)
     }
 
     fn persistent(&self) -> bool {

@@ -158,6 +158,7 @@ impl<E: Env> ReplicaStore<E> {
 
     /// Adds a part of a snapshot to `generation`. Returns where the next part begins. After the last, empty one all parts are durable.
     pub(super) fn restore_part(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
+        self.mark_for(part)?;
         let mut entries = Vec::new();
         for write in format::writes(part) {
             match write {

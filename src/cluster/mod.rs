@@ -30,6 +30,7 @@ mod apply;
 mod bootstrap;
 pub mod bus;
 pub mod cut;
+mod features;
 pub mod format;
 mod former_names;
 mod frozen;
@@ -45,6 +46,8 @@ mod tests;
 mod walk;
 
 pub use bootstrap::Bootstrap;
+#[cfg(feature = "replicated")]
+pub(crate) use features::FeatureKeys;
 #[doc(hidden)]
 pub use former_names::{Founding, moment, roster};
 pub use node::Node;

@@ -100,6 +100,9 @@ impl<E: Env> Node<E> {
         let machines = stores.iter().map(|store| store.clone() as Arc<dyn StateMachine>).collect();
         let raft = raft::Node::open_with(env.clone(), &log_dir, member, net, machines, later, keys)?;
         stores[0].drop_dead_generations()?;
+        for store in &stores {
+            store.mark_for_stored()?;
+        }
         Ok(Node {
             env,
             engine,

@@ -18,14 +18,17 @@
 
 use super::apply::FlushedIndex;
 use super::cut::{CutId, Cuts};
+use super::features::FeatureKeys;
 use super::format::{self, GENERATION_BYTES, Write};
 use super::frozen::Frozen;
 use super::generations::{Numbers, Received};
 use super::walk::{Changed, Deleted, MergedWalk};
 use crate::base::key::ValueKind;
 use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::release::Need;
 use crate::base::{Error, Result};
 use crate::command::store::{MemoryStore, Position, Store, Walk};
+use crate::command::store::{Peers, Readers};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::{Engine, Value, WriteBatch};
 use crate::planted;
@@ -54,6 +57,7 @@ pub struct ReplicaStore<E: Env> {
     pub(super) group: usize,
     pub(super) cuts: Arc<Cuts<E>>,
     pub(crate) on_applied: OnceLock<Box<OnApplied>>,
+    pub(super) feature_keys: OnceLock<FeatureKeys>,
     pending: RwLock<E, Pending>,
 }
 
@@ -210,6 +214,7 @@ impl<E: Env> ReplicaStore<E> {
             group: index,
             cuts: cuts.clone(),
             on_applied: OnceLock::new(),
+            feature_keys: OnceLock::new(),
             pending: RwLock::<E, _>::new(Pending::default()),
         };
         let stores: Vec<_> = (0..groups).map(|index| Arc::new(store(index))).collect();
@@ -471,6 +476,14 @@ impl<E: Env> Store for ReplicaStore<E> {
                 Ok(Arc::new(Frozen { data: self.engine.snapshot(), generation: self.generation(), pending }))
             }
         }
+    }
+
+    fn readers(&self) -> Readers {
+        Readers::of(&self.engine, Peers::Unknown)
+    }
+
+    fn require(&self, need: Need<'_>) -> Result<()> {
+        self.engine.require(need)
     }
 
     fn persistent(&self) -> bool {

@@ -86,7 +86,9 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, or contains other data.
     pub fn open(store: Arc<dyn Store>, count: usize) -> Result<Databases<E>> {
-        Databases::open_part(store, count, Arc::default(), 0..slot::SLOTS)
+        let databases = Databases::open_part(store, count, Arc::default(), 0..slot::SLOTS)?;
+        databases.mark_features()?;
+        Ok(databases)
     }
 
     /// As [`open`](Self::open), for the keys of some slots only. Other databases have the rest.
@@ -109,9 +111,15 @@ impl db::DatabaseSnapshot {
     /// # Errors
     /// The store fails, or contains other data.
     pub fn of(store: Arc<dyn Store>, now_ms: u64) -> Result<Self> {
-        db::features::check_features(&*store, types::upkeep_of)?;
+        db::features::stored_needs(&*store, types::upkeep_of)?;
         Self::read(store, now_ms)
     }
+}
+
+/// Returns the need that a store key names, if it is the key of a feature. Fails if this program lacks that feature.
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+pub(crate) fn need_of_key(key: &[u8]) -> Result<Option<crate::base::release::Need<'static>>> {
+    db::features::need_of_key(key, types::upkeep_of)
 }
 
 /// Bugs of this layer that the simulator can switch on and must find, each with its effect. Others are in `tests/planted.rs`

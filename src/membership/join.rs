@@ -25,12 +25,13 @@
 //! Nothing is lost if the applicant stops before it has written the file. Its next request gets another number, and the unused one is
 //! removed.
 
+use super::bus::versions::spoken_version;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::address::ListedNode;
-use super::bus::frame::{HELLO_TIME, Handshake, own_version};
+use super::bus::frame::{HELLO_TIME, Handshake};
 use super::bus::link::{clock_ms, connect};
 use super::bus::passwords::Passwords;
 use super::bus::request::Requester;
@@ -113,7 +114,8 @@ impl<'g, P: Platform> Applicant<'g, P> {
             receiver: 0,
             clock_ms: clock_ms::<P>(),
         };
-        let greeting = Greeting { speaks: own_version::<P>(), purpose: Purpose::Request, ..Greeting::SILENT };
+        let speaks = spoken_version::<P>(self.settings.compatible_with());
+        let greeting = Greeting { speaks, purpose: Purpose::Request, ..Greeting::SILENT };
         Handshake {
             hello,
             greeting,

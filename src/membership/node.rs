@@ -1,5 +1,6 @@
 //! [`Membership`]: a node with its links. It knows the leaders, confirms writes, and says why it has to stop.
 
+use super::bus::versions::Versions;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -129,6 +130,7 @@ impl<P: Platform> Membership<P> {
         let open = || Node::open_with_later(P::current(), &dir.0, options.clone(), (groups, 1), member, links.clone());
         let (aside, has_copies) = (SetAside::of(P::current(), &dir.0, &options), links.members().len() > 1);
         let node = if has_copies { open_despite_damage(&dir, &aside, open)? } else { open()? };
+        links.bound_versions(Versions { compatible_with: options.compatible_with, needs: node.engine().needs() });
         node.engine().set_has_copies(has_copies);
         node.engine().scrub_log(node.raft().shared_log().clone());
         node.engine().watch_damage()?;

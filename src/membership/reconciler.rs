@@ -17,7 +17,6 @@
 //! **Upgrade:** the meta group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no
 //! metadata, and its nodes stay the same.
 
-use super::bus::frame::own_version;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -374,9 +373,12 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Returns the version of the protocol that all nodes understand. A node that this one has not met counts as `assumed`.
-    fn common_version(&self, assumed: u32) -> u32 {
+    pub(crate) fn common_version(&self, assumed: u32) -> u32 {
         let members = self.links.members();
-        members.others().map(|node| self.links.last_version(node).unwrap_or(assumed)).fold(own_version::<P>(), u32::min)
+        members
+            .others()
+            .map(|node| self.links.last_version(node).unwrap_or(assumed))
+            .fold(self.links.own_version(), u32::min)
     }
 
     /// Writes the first metadata, if this node leads its group and all nodes have recovered: those of the list, as they are. Returns

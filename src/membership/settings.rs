@@ -1,5 +1,6 @@
 //! [`NodeSettings`]: where a node is and whom it looks for, as its [`Program`] was told.
 
+use crate::Release;
 use std::net::IpAddr;
 
 use super::Failure;
@@ -88,6 +89,11 @@ impl Program {
 /// The settings that place a node in its cluster. Each error names the setting and the way out.
 pub trait NodeSettings: Send + Sync + 'static {
     fn program(&self) -> Program;
+
+    /// Returns the earlier release that this node stays compatible with.
+    fn compatible_with(&self) -> Option<Release> {
+        None
+    }
 
     /// Lists the first nodes; none if the settings have no list.
     fn first_nodes(&self) -> Result<Vec<ListedNode>, Failure>;

@@ -305,6 +305,11 @@ impl<E: Env> GroupDriver<E> {
         if message.receiver() != self.core.own() {
             return Ok(());
         }
+        match message.entries.iter().try_for_each(|entry| self.group.machine.admit(entry)) {
+            // The leader repeats a message that was lost.
+            Err(error) if error.is_transient() => return Ok(()),
+            admitted => admitted?,
+        }
         self.group.env.observe(&self.group.id);
         self.has_heard = true;
         self.core.step(message)

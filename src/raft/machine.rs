@@ -71,6 +71,14 @@ pub trait StateMachine: Send + Sync + 'static {
     /// The device fails. The next [`switch_to`](Self::switch_to) drops the rest.
     fn forget(&self, generation: Generation) -> Result<()>;
 
+    /// Prepares for an entry of another node, before the log has it.
+    ///
+    /// # Errors
+    /// There is no space or no file descriptor: the entry arrives again. After any other error the node stops.
+    fn admit(&self, _: &Entry) -> Result<()> {
+        Ok(())
+    }
+
     /// Applies committed entries in order, all or none. Entries without data belong to Raft itself.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! [`Cluster`]: the settings of one node of a replicated map.
 
+use crate::Release;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -53,6 +54,8 @@ pub struct Cluster {
     pub(super) memory: Duration,
     pub(super) log_bytes: u64,
     pub(super) history_bytes: u64,
+    /// A copy of the option, for the hello with which a node joins.
+    pub(super) compatible_with: Option<Release>,
 }
 
 /// A network that knows the addresses of its nodes, such as that of the simulator.
@@ -86,6 +89,7 @@ impl Cluster {
             memory: Duration::from_secs(24 * 3600),
             log_bytes: 1 << 30,
             history_bytes: 16 << 20,
+            compatible_with: None,
         }
     }
 
@@ -215,6 +219,10 @@ pub(super) fn address(text: &str) -> Result<ListedNode, Failure> {
 impl NodeSettings for Cluster {
     fn program(&self) -> Program {
         Program::Library
+    }
+
+    fn compatible_with(&self) -> Option<Release> {
+        self.compatible_with
     }
 
     fn first_nodes(&self) -> Result<Vec<ListedNode>, Failure> {

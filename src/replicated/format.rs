@@ -41,6 +41,7 @@
 
 use crate::base::coding::{Decoder, get_u64, put_slice, put_u64};
 use crate::base::hash::hash64;
+use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind};
 
 /// The most calls of an attempt. A session keeps the replies to so many.
@@ -61,7 +62,9 @@ pub(super) const SCHEDULE_KEYS: (&[u8], &[u8]) = (b"e", b"f");
 /// The deadline, or the time to live, of a key that does not expire.
 pub const NEVER: u64 = u64::MAX;
 /// The first version of the protocol whose leaders let keys expire.
-pub const VERSION_WITH_EXPIRY: u32 = 7;
+pub const VERSION_WITH_EXPIRY: u32 = EXPIRY.release.protocol();
+/// The need of a map with deadlines. An earlier leader would let no key expire.
+pub(super) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
 
 /// Returns the error for bytes that this version cannot read.
 pub(super) fn malformed(what: &str) -> Error {

@@ -223,7 +223,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let applied = self.apply(request, now_ms, &mut staging);
         let mut state = self.state()?;
         state.is_in_call = false;
-        let outdated = (staging.deadline_ms_min != NEVER).then(|| self.node.check_all_upgraded());
+        let outdated = (staging.deadline_ms_min != NEVER).then(|| self.node.admit_deadlines());
         let (reply, mut batch) = match applied.and_then(|reply| outdated.transpose().map(|_| reply)) {
             Ok(reply) => (reply, staging.batch),
             // The next leader runs the command again.

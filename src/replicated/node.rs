@@ -1,5 +1,6 @@
 //! [`MapNode`]: one opening of a node, and the checks of its directory and options.
 
+use crate::cluster::FeatureKeys;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,7 +12,7 @@ use super::backup::found;
 use super::executor::Executor;
 use super::expiry::stored_number;
 use super::feed::{Feed, Promptness};
-use super::format::{Answer, Attempt, TIME, VERSION_WITH_EXPIRY};
+use super::format::{Answer, Attempt, DEADLINE_KEYS, EXPIRY, TIME, VERSION_WITH_EXPIRY};
 use super::leader::TermState;
 use super::runner::CommandRunner;
 use super::supervisor::Shared;
@@ -119,6 +120,7 @@ impl<P: Platform> MapNode<P> {
             Err(_) if !is_new && dir.has(NodeFile::Lost) => return MapNode::open(shared, stopping),
             opened => opened?,
         };
+        membership.node.store(GROUP).watch_feature(FeatureKeys { range: DEADLINE_KEYS, need: EXPIRY })?;
         Ok(Arc::new(MapNode {
             committed: membership.node.raft().serve_readers(GroupId::at(GROUP), cluster.history_bytes),
             had_entries: membership.node.progress(GROUP).1 > BASE.index,
@@ -259,20 +261,43 @@ impl<P: Platform> MapNode<P> {
         Ok(View { store: Ok(data), revision: Revision::after(self.membership.links.cluster(), index) })
     }
 
-    /// Fails if a node ran a release without keys that expire when it was last connected.
+    /// Fails if a node ran a release without keys that expire when it was last connected, or poses as one.
     pub(super) fn check_upgraded(&self, node: NodeId) -> Result<()> {
+        if let Some(limit) = self.cluster.compatible_with
+            && limit < EXPIRY.release
+        {
+            let release = EXPIRY.release;
+            return Err(Error::invalid_argument(format_args!(
+                "keys that expire need release {release}, and Options::compatible_with is {limit}: open the node without it"
+            )));
+        }
         if self.membership.links.last_version(node).is_none_or(|version| version >= VERSION_WITH_EXPIRY) {
             return Ok(());
         }
         let address = self.membership.links.members().address(node).map(ToString::to_string).unwrap_or_default();
         Err(Error::invalid_argument(format_args!(
-            "{address} runs a release without keys that expire: upgrade all nodes first"
+            "{address} runs a release without keys that expire, or has Options::compatible_with set: upgrade all nodes first"
         )))
     }
 
-    /// As [`check_upgraded`](Self::check_upgraded), for all nodes.
-    pub(super) fn check_all_upgraded(&self) -> Result<()> {
-        self.membership.links.members().others().try_for_each(|node| self.check_upgraded(node))
+    /// Prepares the write of a deadline: checks that all nodes let keys expire, and marks the directory.
+    pub(super) fn admit_deadlines(&self) -> Result<()> {
+        let membership = &self.membership;
+        let engine = membership.node.engine();
+        // Once the map has deadlines, older nodes are refused.
+        if engine.needed_release().is_none_or(|needed| needed < EXPIRY.release) {
+            for node in membership.links.members().all() {
+                self.check_upgraded(node)?;
+            }
+            // The metadata speaks for the nodes that this one has not met.
+            let recorded = membership.metadata().map_or(0, |metadata| metadata.version);
+            if membership.common_version(recorded) < VERSION_WITH_EXPIRY {
+                return Err(Error::invalid_argument(
+                    "a node that is not connected may run a release without keys that expire: upgrade and start all nodes first",
+                ));
+            }
+        }
+        engine.require(EXPIRY)
     }
 
     /// Returns a value that changes when the connection to a node does.

@@ -51,7 +51,8 @@ struct State<P: Platform> {
 }
 
 impl<P: Platform> Shared<P> {
-    pub(super) fn new(dir: &Path, cluster: Cluster, options: Options) -> Shared<P> {
+    pub(super) fn new(dir: &Path, mut cluster: Cluster, options: Options) -> Shared<P> {
+        cluster.compatible_with = options.compatible_with;
         Shared {
             writes: CallQueue::new(true, cluster.timeout),
             reads: CallQueue::new(false, cluster.timeout),

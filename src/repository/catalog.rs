@@ -93,15 +93,14 @@ impl<E: Env> Repository<E> {
     pub fn choose(&self) -> Result<Choice> {
         let all = self.catalog()?;
         Ok(self.newest_unless(&all, |newest| {
-            if manifests(&all).any(|other| other.origin != newest.origin) {
+            if !is_one_line(&all, newest) {
                 return Some(SEVERAL_ORIGINS);
             }
             (newest.keys == 0 && manifests(&all).any(|other| other.keys > 0)).then_some("its newest backup has no keys")
         }))
     }
 
-    /// Chooses for a server that has lost its data, and cannot ask. It ignores origins that never had keys. It accepts several
-    /// origins if each was restored from the one before, and took its place.
+    /// Chooses for a server that has lost its data, and cannot ask. It ignores origins that never had keys.
     ///
     /// # Errors
     /// The storage fails.
@@ -112,12 +111,8 @@ impl<E: Env> Repository<E> {
         if !origins.is_empty() {
             all.retain(|backup| !backup.manifest.as_ref().is_ok_and(|manifest| !origins.contains(&manifest.origin)));
         }
-        let mut turns: Vec<u64> = manifests(&all).map(|backup| backup.origin).collect();
-        turns.dedup();
-        Ok(self.newest_unless(&all, |newest| {
-            let is_one_line = turns.len() == origins.len() && turns.iter().all(|origin| newest.is_related_to(*origin));
-            (origins.len() > 1 && !is_one_line).then_some(SEVERAL_ORIGINS)
-        }))
+        Ok(self
+            .newest_unless(&all, |newest| (origins.len() > 1 && !is_one_line(&all, newest)).then_some(SEVERAL_ORIGINS)))
     }
 
     fn newest_unless(&self, all: &[ListedBackup], doubt: impl Fn(&BackupManifest) -> Option<&'static str>) -> Choice {
@@ -155,6 +150,14 @@ impl Choice {
 }
 
 const SEVERAL_ORIGINS: &str = "it has the backups of several servers or clusters";
+
+/// Returns whether each origin was restored from the one before, and took its place.
+fn is_one_line(backups: &[ListedBackup], newest: &BackupManifest) -> bool {
+    let mut turns: Vec<u64> = manifests(backups).map(|backup| backup.origin).collect();
+    turns.dedup();
+    let origins: BTreeSet<&u64> = turns.iter().collect();
+    turns.len() == origins.len() && turns.iter().all(|origin| newest.is_related_to(*origin))
+}
 
 fn manifests(backups: &[ListedBackup]) -> impl Iterator<Item = &BackupManifest> {
     backups.iter().flat_map(|backup| &backup.manifest)

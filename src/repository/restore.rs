@@ -7,6 +7,7 @@
 
 use super::read::Progress;
 use super::{INCOMPLETE, OpenBackup};
+use crate::base::release::Release;
 use crate::base::{Error, Result};
 use crate::command::dump::Loaded;
 use crate::command::{Context, Databases, EngineStore};
@@ -70,6 +71,19 @@ impl<E: Env> OpenBackup<E> {
     /// # Durability
     /// The directory survives a power loss once this returns.
     pub fn restore(&self, plan: &RestorePlan<'_>, progress: Progress<'_>) -> Result<u64> {
+        self.restore_for(None, plan, progress)
+    }
+
+    /// As [`restore`](Self::restore), in forms that the release `compatible_with` reads.
+    ///
+    /// # Errors
+    /// As [`restore`](Self::restore), or the backup has keys that need a later release.
+    pub fn restore_for(
+        &self,
+        compatible_with: Option<Release>,
+        plan: &RestorePlan<'_>,
+        progress: Progress<'_>,
+    ) -> Result<u64> {
         let (disk, dir) = (self.repository.env.disk(), plan.dir);
         let failed = |error| Error::io("restore into", dir, error);
         disk.create_dir_all(dir).map_err(failed)?;
@@ -83,7 +97,7 @@ impl<E: Env> OpenBackup<E> {
         let (work, mark) = (dir.join(WORK_DIR), dir.join(INCOMPLETE));
         let text = names.fold(MARK_TEXT.to_owned(), |text, name| text + name + "\n");
         write_file_atomic(disk, &mark, text.as_bytes()).map_err(failed)?;
-        let built = self.build(plan, &work, progress);
+        let built = self.build(plan, compatible_with, &work, progress);
         let moved = built.and_then(|expired| move_all(disk, &work.join("data"), dir).map(|()| expired).map_err(failed));
         let cleared = remove_all(disk, &work);
         let expired = moved?;
@@ -105,7 +119,13 @@ impl<E: Env> OpenBackup<E> {
     }
 
     /// Writes the files of a server to `data` in `work`, durably.
-    fn build(&self, plan: &RestorePlan<'_>, work: &Path, progress: Progress<'_>) -> Result<u64> {
+    fn build(
+        &self,
+        plan: &RestorePlan<'_>,
+        compatible_with: Option<Release>,
+        work: &Path,
+        progress: Progress<'_>,
+    ) -> Result<u64> {
         let (env, data) = (&self.repository.env, work.join("data"));
         let (disk, failed) = (env.disk(), |error| Error::io("write to", &data, error));
         disk.create_dir_all(&data).map_err(failed)?;
@@ -121,7 +141,7 @@ impl<E: Env> OpenBackup<E> {
             file.sync(SyncKind::All).map_err(failed)?;
             0
         } else {
-            let options = Options { encryption: self.repository.keys.clone(), ..Options::default() };
+            let options = Options { encryption: self.repository.keys.clone(), compatible_with, ..Options::default() };
             let engine = Engine::open_in(env.clone(), &data, options)?;
             let databases = Databases::open(Arc::new(EngineStore::new(engine.clone())), self.manifest.databases)?;
             let loaded = self.load_within(work, &databases, progress)?;

@@ -15,6 +15,8 @@ pub enum Retention {
     Count(usize),
     /// The newest one of each period. Of the shortest kind of period, the latest one keeps all its backups.
     Periods(Vec<Periods>),
+    /// As [`Periods`](Retention::Periods), and also as many of the newest backups as there are periods.
+    CountAndPeriods(Periods),
 }
 
 /// The latest periods of one length.
@@ -50,6 +52,10 @@ impl Retention {
         let kinds = match self {
             Retention::Count(count) => {
                 return backups.iter().take((*count).max(1)).map(|backup| backup.number).collect();
+            }
+            Retention::CountAndPeriods(periods) => {
+                let rules = [Retention::Count(periods.count), Retention::Periods(vec![*periods])];
+                return rules.iter().flat_map(|rule| rule.choose(backups)).collect();
             }
             Retention::Periods(kinds) => kinds,
         };
@@ -88,6 +94,13 @@ mod tests {
     #[test]
     fn many_backups_in_one_period_push_no_other_period_out() {
         assert_eq!(by_periods(&[(3, 10)], [0, 10, 20, 21, 30, 31, 32, 33]), [10, 21, 30, 31, 32, 33]);
+    }
+
+    #[test]
+    fn the_newest_backups_stay_beside_the_periods() {
+        let rule = Retention::CountAndPeriods(Periods { count: 3, length_ms: 10, offset_ms: 0 });
+        let backups = [0, 10, 20, 21, 22, 30].map(|time| (time, 1, true));
+        assert_eq!(kept(&rule, backups), [10, 21, 22, 30]);
     }
 
     #[test]

@@ -330,7 +330,7 @@ fn a_restore_takes_the_newest_backup_only_if_no_other_may_be_meant() {
         (&[(7, 5), (7, 0)], [None, Some(2)]),
         (&[(7, 5), (OTHER, 0)], [None, Some(1)]),
         (&[(7, 5), (OTHER, 1)], [None, None]),
-        (&[(7, 5), (8, 5)], [None, Some(2)]),
+        (&[(7, 5), (8, 5)], [Some(2), Some(2)]),
         (&[(7, 5), (8, 5), (7, 5)], [None, None]),
     ] {
         let dir = tempfile::tempdir().unwrap();

@@ -50,7 +50,7 @@ pub use metrics::stats;
 pub use os::allocator;
 pub use os::daemon::{begin_log, log_to_stderr, start_in_background, starts_in_background};
 #[doc(hidden)]
-pub use os::{log_format::log_line, umask::restrict_files, version::set_commit};
+pub use os::{log_format::log_line, umask::exclude_others, umask::restrict_files, version::set_commit};
 pub use process::run;
 
 use std::fmt;

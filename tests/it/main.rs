@@ -44,3 +44,4 @@ mod test_scale;
 mod tls;
 mod tracking;
 mod tutorials;
+mod versions;

@@ -7,6 +7,7 @@ use crate::support::{Process, command, image};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 
 fn rights(path: impl AsRef<Path>) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
@@ -32,6 +33,37 @@ fn data_is_for_its_owner_and_a_plain_copy_gets_a_warning() {
     assert_eq!(rights(export), 0o600);
     Process::start(data.as_ref(), &["--key-file", keys, "--data-umask", "027"]).connect().ask("SAVE", "+OK\r\n");
     assert_eq!(rights(format!("{data}/dump.rdb")), 0o640);
+}
+
+/// Returns a command that runs `program` under a umask.
+fn under(mask: &str, program: &str, words: &[&str]) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("umask {mask}; exec \"$@\""), "sh", program]).args(words);
+    command
+}
+
+#[test]
+fn a_umask_holds_for_a_library_and_for_a_server_if_it_excludes_others() {
+    let root = tempfile::tempdir().unwrap();
+    let path = |name: &str| format!("{}/{name}", root.path().display());
+    let tool = |mask, words: &[&str]| {
+        assert!(under(mask, env!("CARGO_BIN_EXE_aidb"), words).output().unwrap().status.success(), "{words:?}");
+    };
+    aidb::DB::open(path("library"), aidb::Options::default()).unwrap().put("a", "1").unwrap();
+    let flags = ["--port", "0", "--dir", &path("server")];
+    Process::run(&mut under("027", env!("CARGO_BIN_EXE_aikv"), &flags)).0.kill();
+    assert_eq!(rights(path("server/CURRENT")), 0o640);
+
+    for (source, mask, expected) in [("library", "022", 0o644), ("server", "022", 0o600), ("server", "027", 0o640)] {
+        let [backups, restored] = ["backups", "restored"].map(|kind| path(&format!("{kind}-{source}-{mask}")));
+        tool(mask, &["backup", "create", &path(source), &backups]);
+        tool(mask, &["restore", &backups, &restored]);
+        for dir in [backups, restored] {
+            for file in image(dir.as_ref()).keys() {
+                assert_eq!(rights(Path::new(&dir).join(file)), expected, "{file:?} in {dir}");
+            }
+        }
+    }
 }
 
 #[test]

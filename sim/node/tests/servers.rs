@@ -5,7 +5,7 @@ use aidb_sim::Harm;
 use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
-use aidb_sim::profile::node::case::{Action, DiskFault, Flag, Op, Round, Step, Talk, Topology, Workload};
+use aidb_sim::profile::node::case::{Action, DiskFault, Flag, Op, Round, Step, Stop, Talk, Topology, Workload};
 use aidb_sim::test_scale::scaled;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -200,6 +200,50 @@ fn faults_of_disks_show_planted_bugs() {
         (0..40).find(|seed| violation(*seed, &[bug]).is_some()).is_none_or(|seed| violation(seed, &[]).is_some())
     });
     assert_eq!(missed, []);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "long: run with --ignored"]
+fn old_nodes_show_planted_bugs_of_the_gate() {
+    let long_string = (1, Action::Ballast(40_000));
+    let go_back = (3, Action::GoBack(Stop::Terminate));
+    let stay_away = (3, Action::Stop(Stop::Kill, None));
+    let cases = [
+        ("gate_mark_not_written", "old-node-misreads", vec![], vec![long_string.clone(), go_back.clone()]),
+        ("gate_follower_unmarked", "old-node-misreads", vec![], vec![long_string.clone(), go_back.clone()]),
+        ("gate_old_node_admitted", "old-node-misreads", vec![], vec![stay_away, long_string.clone(), go_back]),
+        ("gate_ignores_old_nodes", "false-refusal", vec![3], vec![long_string]),
+    ];
+    for (bug, kind, old_nodes, actions) in cases {
+        let step = |(id, (node, action))| Step::Client { id, client: 0, op: Op { pause_ms: 2000, node, action } };
+        let last = (1, Action::Ballast(100));
+        let steps: Vec<Step> = (0..).zip(actions.into_iter().chain([last])).map(step).collect();
+        let violation = |seed: u64, planted: &[&str]| {
+            let mut case =
+                case_without_faults(seed, Topology::Cluster { nodes: 3, groups: 1 }, &[], steps.clone(), planted);
+            if let aidb_sim::profile::Workload::Node(workload) = &mut case.workload {
+                workload.old_nodes.clone_from(&old_nodes);
+            }
+            Profile::Node.run(&case).outcome.violation
+        };
+        let seed = (0..10).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
+        assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None, "{bug}");
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn cases_of_the_first_release_replay() {
+    aidb_sim_node::install();
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim/released");
+    for profile in [Profile::Redis, Profile::Replica, Profile::Cluster] {
+        let case = Case::read(&dir.join(format!("{profile}.simcase"))).unwrap();
+        assert!(case.workload.needs_server() && case.workload.profile() == profile);
+        let run = profile.run(&case);
+        assert_eq!(run.outcome.violation, None, "{profile}");
+        assert!(run.counts.operations > 0, "{profile}");
+    }
 }
 
 /// Lets four clients write three times as much as a cache holds. Returns whether one of them is refused.

@@ -9,7 +9,8 @@ use std::process::Command;
 /// Returns whether an argument names a profile or a case that this program cannot run.
 fn needs_server(argument: &str) -> bool {
     if argument.ends_with(".simcase") {
-        return Case::read(argument.as_ref()).is_ok_and(|case| !case.workload.profile().can_run());
+        return Case::read(argument.as_ref())
+            .is_ok_and(|case| case.workload.needs_server() && !Profile::Node.can_run());
     }
     argument.split(['=', ',', ':']).any(|word| word.parse().is_ok_and(|profile: Profile| !profile.can_run()))
 }

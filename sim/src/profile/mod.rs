@@ -20,7 +20,10 @@ mod drive;
 pub mod engine;
 mod focus;
 pub mod node;
-
+#[doc(hidden)]
+pub mod redis;
+#[doc(hidden)]
+pub mod replica;
 mod shared;
 pub mod steps;
 pub mod txn;
@@ -36,22 +39,6 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 use steps::Work;
-
-/// Keeps the functions of a released profile that has become a part of [`node`].
-macro_rules! part_of_node {
-    ($module:ident, $profile:ident) => {
-        #[doc(hidden)]
-        pub mod $module {
-            pub use super::node::run;
-
-            pub fn case(seed: u64, planted: &super::BTreeSet<String>) -> super::Case {
-                super::Profile::$profile.case(seed, planted)
-            }
-        }
-    };
-}
-part_of_node!(redis, Redis);
-part_of_node!(replica, Replica);
 
 /// The part of AiDb to simulate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -204,6 +191,12 @@ pub enum Workload {
     Cluster(cluster::case::Workload),
     /// Of [`Profile::Node`].
     Node(node::case::Workload),
+    /// Of [`Profile::Redis`] in release 0.1.0. It runs as a workload of [`Profile::Node`].
+    #[doc(hidden)]
+    Redis(redis::case::Workload),
+    /// The same for [`Profile::Replica`].
+    #[doc(hidden)]
+    Replica(replica::case::Workload),
 }
 
 /// Evaluates an expression with the workload of any profile.
@@ -215,6 +208,8 @@ macro_rules! with {
             Workload::Txn($workload) => $body,
             Workload::Cluster($workload) => $body,
             Workload::Node($workload) => $body,
+            Workload::Redis($workload) => $body,
+            Workload::Replica($workload) => $body,
         }
     };
 }
@@ -229,7 +224,7 @@ macro_rules! from_workloads {
         }
     )*};
 }
-from_workloads!(engine => Engine, aof => Aof, txn => Txn, cluster => Cluster, node => Node);
+from_workloads!(engine => Engine, aof => Aof, txn => Txn, cluster => Cluster, node => Node, redis => Redis, replica => Replica);
 
 impl Workload {
     /// Parses a workload of `profile` from a case.
@@ -237,11 +232,14 @@ impl Workload {
     /// # Errors
     /// The value is no such workload; the text describes the error.
     pub fn read(profile: Profile, value: serde_json::Value) -> Result<Workload, String> {
+        let is_of_first_release = value.get("topology").is_none();
         let read = match profile {
             Profile::Engine => serde_json::from_value(value).map(Workload::Engine),
             Profile::Aof => serde_json::from_value(value).map(Workload::Aof),
             Profile::Txn => serde_json::from_value(value).map(Workload::Txn),
             Profile::Cluster => serde_json::from_value(value).map(Workload::Cluster),
+            Profile::Redis if is_of_first_release => serde_json::from_value(value).map(Workload::Redis),
+            Profile::Replica if is_of_first_release => serde_json::from_value(value).map(Workload::Replica),
             Profile::Redis | Profile::Replica | Profile::Node => serde_json::from_value(value).map(Workload::Node),
         };
         read.map_err(|error| format!("not a workload of profile {profile}: {error}"))
@@ -255,6 +253,16 @@ impl Workload {
             Workload::Txn(_) => Profile::Txn,
             Workload::Cluster(_) => Profile::Cluster,
             Workload::Node(_) => Profile::Node,
+            Workload::Redis(_) => Profile::Redis,
+            Workload::Replica(_) => Profile::Replica,
+        }
+    }
+
+    /// Returns whether only a program with the whole server runs it; see [`Profile::can_run`].
+    pub fn needs_server(&self) -> bool {
+        match self {
+            Workload::Cluster(workload) => workload.needs_server(),
+            other => other.profile().runs_server(),
         }
     }
 

@@ -18,6 +18,7 @@ mod operate;
 mod output;
 mod rdb;
 mod repository;
+mod rights;
 mod server_keys;
 mod signals;
 
@@ -125,6 +126,9 @@ enum Command {
         /// Which backup, else the newest. Needed if the newest one of a server may be the wrong one.
         #[arg(long)]
         number: Option<u64>,
+        /// Of a server: writes only what this earlier release reads, as the setting compatible-with does.
+        #[arg(long, value_name = "RELEASE")]
+        compatible_with: Option<aidb::Release>,
         #[command(flatten)]
         keys: KeyFile,
     },
@@ -158,10 +162,6 @@ enum Command {
 
 fn main() -> ExitCode {
     let command = Arguments::parse().command;
-    if !matches!(command, Command::Aof(_) | Command::Bench(_)) {
-        // Copies of the data are for their owner, as the files of the server are.
-        rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    }
     let result = match command {
         Command::Aof(command) => aof::run(&command),
         Command::Backup(command) => operate::backup(&command),
@@ -178,7 +178,9 @@ fn main() -> ExitCode {
             manuals::write(<Arguments as clap::CommandFactory>::command(), &dir).map_err(|error| error.to_string())
         }
         Command::Repair { dir, dry_run, keys } => operate::repair(&dir, dry_run, &keys),
-        Command::Restore { backups, target, number, keys } => operate::restore(&backups, number, &target, &keys),
+        Command::Restore { backups, target, number, compatible_with, keys } => {
+            operate::restore(&backups, number, compatible_with, &target, &keys)
+        }
         Command::Scan(options) => inspect::scan(&options),
         Command::Stats { dir, prometheus, keys } => inspect::stats(&dir, prometheus, &keys),
         Command::Verify { dir, keys } => inspect::verify(&dir, &keys),

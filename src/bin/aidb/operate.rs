@@ -4,6 +4,7 @@ use crate::aof::time;
 use crate::keys::KeyFile;
 use crate::output::{Output, say, unescape};
 use crate::repository;
+use crate::rights;
 use aidb::env::StdEnv;
 use aidb::{ColdStorage, DB, ErrorKind, KeyspaceOptions, Options, RepairOptions, backup};
 use std::ops::Bound;
@@ -18,6 +19,7 @@ fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
     let options = Options { create_if_missing: false, cold, ..keys.options()? };
     // Otherwise the engine would create and lock an empty directory.
     crate::directory::expect_database(dir)?;
+    rights::restrict_for(dir, keys);
     DB::open(dir, options).map_err(|error| error.to_string())
 }
 
@@ -144,6 +146,7 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     if !dir.is_dir() {
         return Err(format!("{} is not a directory", dir.display()));
     }
+    rights::restrict_for(dir, keys);
     let options = RepairOptions { dry_run, options: keys.options()? };
     let report = aidb::repair(dir, options).map_err(|error| error.to_string())?;
     say(&report.to_string())?;
@@ -202,11 +205,21 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
 }
 
 /// Restores a backup to a new database at `target`.
-pub(crate) fn restore(backups: &Path, number: Option<u64>, target: &Path, keys: &KeyFile) -> Result<(), String> {
+pub(crate) fn restore(
+    backups: &Path,
+    number: Option<u64>,
+    compatible_with: Option<aidb::Release>,
+    target: &Path,
+    keys: &KeyFile,
+) -> Result<(), String> {
     if let Some(found) = repository::find(backups, keys)? {
-        return repository::restore(&found, number, target, keys);
+        return repository::restore(&found, number, compatible_with, target, keys);
     }
-    let report = backup::restore_in(&StdEnv, backups, number, target, keys.ring()?.as_ref());
-    let report = report.map_err(|error| error.to_string())?;
+    if compatible_with.is_some() {
+        return Err(format!("{} has no backups of a server: leave out --compatible-with", backups.display()));
+    }
+    let report = rights::fill_for_its_owner(target, keys, || {
+        backup::restore_in(&StdEnv, backups, number, target, keys.ring()?.as_ref()).map_err(|error| error.to_string())
+    })?;
     say(&format!("{}: {report}", target.display()))
 }

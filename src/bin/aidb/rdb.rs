@@ -9,6 +9,7 @@ use aidb::cluster;
 use aidb::command::db::DatabaseSnapshot;
 use aidb::command::dump::{self, Saved};
 use aidb::command::module_settings::{BloomDefaults, ForeignTypes, LeftOut, ModuleSettings};
+use aidb::command::slot::SLOTS;
 use aidb::command::{Context, Databases, EngineStore, Replayer};
 use aidb::env::{Disk, Env, StdEnv};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
@@ -38,6 +39,9 @@ pub(crate) struct Data {
     /// Minimum number of databases, as in the server's setting `databases`.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1 << 16))]
     databases: u32,
+    /// Writes only what this earlier release reads, as the server's setting `compatible-with` does.
+    #[arg(long, value_name = "RELEASE")]
+    compatible_with: Option<aidb::Release>,
     #[command(flatten)]
     keys: KeyFile,
 }
@@ -61,10 +65,12 @@ impl Data {
         if !create && !self.data_dir.join("CURRENT").is_file() {
             return Err(format!("{dir} has no data of the server: --data-dir names its directory"));
         }
-        let options = Options { create_if_missing: create, ..self.keys.options()? };
+        let options =
+            Options { create_if_missing: create, compatible_with: self.compatible_with, ..self.keys.options()? };
         let engine = DB::open(&self.data_dir, options).map_err(|error| error.to_string())?;
         let store = Arc::new(EngineStore::new(engine));
-        let databases = Databases::open(store.clone(), self.databases as usize);
+        // Unlike `Databases::open`, this marks no directory. So an export keeps the way back to an earlier release.
+        let databases = Databases::open_part(store.clone(), self.databases as usize, Arc::default(), 0..SLOTS);
         Ok((store, databases.map_err(|error| format!("{dir} holds other data than the server's: {error}"))?))
     }
 }
@@ -189,6 +195,7 @@ fn import_log(options: &Import) -> Result<(), String> {
 
 /// Loads a file of Redis into the server's data, completely or not at all.
 pub(crate) fn import(options: &Import) -> Result<(), String> {
+    crate::rights::restrict();
     let Import { file, data, replace, .. } = options;
     if file.is_dir() {
         return import_log(options);
@@ -224,6 +231,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
 
 /// Writes the data of the server to an RDB file.
 pub(crate) fn export(options: &Export) -> Result<(), String> {
+    crate::rights::restrict();
     let Export { file, data, with, .. } = options;
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !dir.is_dir() {

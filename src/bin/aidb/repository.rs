@@ -23,6 +23,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Opens the backups of a server; `None` if `location` has none.
 pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<StdEnv>>, String> {
     let Some(location) = location.to_str().filter(|location| is_repository(&StdEnv, location)) else { return Ok(None) };
+    crate::rights::restrict();
     // The operator sees why a command waits for its bucket.
     let warnings = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
     let _ = warnings.with_target(false).with_ansi(false).try_init();
@@ -77,6 +78,7 @@ pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Re
 pub(crate) fn restore(
     repository: &Repository<StdEnv>,
     number: Option<u64>,
+    compatible_with: Option<aidb::Release>,
     dir: &Path,
     keys: &KeyFile,
 ) -> Result<(), String> {
@@ -98,7 +100,8 @@ pub(crate) fn restore(
         ],
         allows_others: false,
     };
-    let expired = with_progress("restored", |progress| backup.restore(&plan, progress)).map_err(words)?;
+    let expired =
+        with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress)).map_err(words)?;
     say(&format!("{}: restored {manifest}, of {}", dir.display(), time_of(manifest)))?;
     if expired > 0 {
         tell(format_args!("aidb: {expired} keys have expired since the backup"));
@@ -110,6 +113,7 @@ pub(crate) fn restore(
     }
     settings.retain(|name, _| name != "engine" || manifest.is_of_memory());
     settings.extend(keys.key_file.iter().map(|file| ("key-file".to_owned(), file.display().to_string())));
+    settings.extend(compatible_with.map(|release| ("compatible-with".to_owned(), release.to_string())));
     if !backup.users.is_empty() || manifest.settings.contains_key("aclfile") {
         settings.insert("aclfile".to_owned(), users);
     }

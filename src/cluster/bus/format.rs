@@ -19,7 +19,7 @@
 //!
 //! | size | field |
 //! |---|---|
-//! | 4 | its protocol version: 2 knows PUBLISHED, 3 also STATUS and connections for clients, 4 also ASK and TOLD, 5 also requests, 6 also gossip and leases, 7 also keys of a replicated map that expire, JSON and Bloom filters. Without this it is 1 |
+//! | 4 | its protocol version: 2 knows PUBLISHED, 3 also STATUS and connections for clients, 4 also ASK and TOLD, 5 also requests, 6 also gossip and leases, 7 also keys of a replicated map that expire, JSON and Bloom filters, 8 also the features of 0.2.0. A node with `compatible-with` sends the version of that release. Without this it is 1 |
 //! | 4 | the [`Purpose`] of the connection: 0 Raft, 1 a request, 2 a client's connection |
 //! | 8 | the number of the cluster, 0 for a node that has no cluster metadata yet |
 //! | 8 | the sender's last [`Start`] |
@@ -233,7 +233,7 @@ impl Greeting {
     pub const SILENT: Greeting =
         Greeting { speaks: 1, purpose: Purpose::Raft, cluster: 0, start: Start(0), met: Start(0) };
     /// The protocol version of this program.
-    pub const PROTOCOL_VERSION: u32 = 7;
+    pub const PROTOCOL_VERSION: u32 = crate::Release::CURRENT.protocol();
 
     /// Appends the fields to a [`Hello`].
     pub fn put(&self, hello: &mut Vec<u8>) {

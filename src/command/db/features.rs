@@ -1,19 +1,26 @@
 //! [`Feature`]: a form of stored data that earlier releases cannot read. A store names the features that it uses.
 //!
-//! **Invariant:** the batch that first writes such data writes the mark too. So the mark reaches each node, checkpoint and backup with the
-//! data. A program that finds an unknown mark refuses the store by that name, before it reads or changes a key.
+//! The batch that first writes such data writes a key with the name of the feature. So the name reaches each node, checkpoint and backup
+//! with the data. Before that, the store [marks its directory](Store::require), since releases before 0.1.1 read no such keys.
 //!
-//! A cluster begins to use a feature only when all its nodes know it.
+//! **Invariants:**
+//! - A program that finds an unknown name refuses the store, before it reads or changes a key.
+//! - No feature is written that the release of `compatible-with` lacks.
+//! - A cluster begins to use a feature only when it knows that all its nodes have it. **Tripped by** `gate_ignores_old_nodes`.
 //!
-//! A mark stays when its data is deleted. A copy through an RDB file has only the marks that its keys need.
+//! A name stays when its data is deleted. A copy through an RDB file has only the names that its keys need.
 
-use super::format::{feature_key, feature_keys};
+use super::format::{feature_key, feature_keys, feature_name};
 use super::upkeep::UpkeepOf;
-use super::{Common, Ctx};
+use super::{Common, Ctx, Databases};
+use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::model::format::Kind;
-use crate::command::store::Store;
+use crate::command::store::{Peers, Readers, Store};
 use crate::command::{Failure, Outcome};
+use crate::env::Env;
+use crate::lsm::writes_marks;
+use crate::planted;
 use std::sync::atomic::Ordering;
 
 /// A form of stored data.
@@ -21,70 +28,171 @@ use std::sync::atomic::Ordering;
 pub(in crate::command) struct Feature {
     /// It never changes.
     name: &'static str,
-    /// The first version of the cluster's protocol whose nodes read this form.
-    cluster_version: u32,
+    /// The first release that reads this form.
+    release: Release,
+}
+
+/// The reason why a feature cannot be written.
+enum Obstacle {
+    Setting(Release),
+    OldNode,
+    UnknownNodes,
 }
 
 impl Feature {
     /// Pending entries of a stream that have no consumer, as `XNACK` leaves them.
-    pub(in crate::command) const XNACK: Feature = Feature::new("stream-xnack", 0);
+    pub(in crate::command) const XNACK: Feature = Feature::new("stream-xnack", 6);
     /// Strings in pieces of 32 KiB.
     pub(in crate::command) const WIDE_PIECES: Feature = Feature::new("wide-pieces", 7);
     /// The features besides whole [types](super::Upkeep::feature).
     const KNOWN: &[Feature] = &[Feature::XNACK, Feature::WIDE_PIECES];
 
-    pub(in crate::command) const fn new(name: &'static str, cluster_version: u32) -> Feature {
-        Feature { name, cluster_version }
+    /// Names a form that nodes read from version `protocol` on.
+    pub(in crate::command) const fn new(name: &'static str, protocol: u32) -> Feature {
+        Feature { name, release: Release::of_protocol(protocol) }
     }
 
-    /// Returns whether all nodes of the cluster read this form.
+    /// Returns whether a command may choose this form over a former one.
     pub(in crate::command) fn is_usable(self, ctx: &Ctx<'_>) -> bool {
-        self.cluster_version <= ctx.shared.cluster_version()
+        let readers = ctx.shared.readers();
+        if self.obstacle(ctx, &readers).is_some() {
+            return false;
+        }
+        // Nobody has asked for this form. So it must not be the first reason to turn a node away, or to misread an unmarked directory.
+        let is_unguarded = ctx.store.in_memory().is_none() && !writes_marks(readers.compatible_with);
+        self.is_covered_by(&readers) || readers.peers != Peers::Future && !is_unguarded
     }
 
-    /// Adds its mark to the writes of a command. Data in memory needs none, since no other program opens it.
+    /// Returns whether the data needs the release of this feature anyway.
+    fn is_covered_by(self, readers: &Readers) -> bool {
+        readers.needed.is_some_and(|needed| needed >= self.release)
+    }
+
+    fn obstacle(self, ctx: &Ctx<'_>, readers: &Readers) -> Option<Obstacle> {
+        if let Some(limit) = readers.compatible_with
+            && limit < self.release
+        {
+            return Some(Obstacle::Setting(limit));
+        }
+        planted!(ctx.store, "gate_ignores_old_nodes" => return None);
+        // Older nodes are refused already.
+        if self.is_covered_by(readers) {
+            return None;
+        }
+        match readers.peers {
+            Peers::None | Peers::Future => None,
+            Peers::Unknown => Some(Obstacle::UnknownNodes),
+            Peers::Speak(protocol) if protocol < self.release.protocol() => Some(Obstacle::OldNode),
+            Peers::Speak(_) => None,
+        }
+    }
+
+    /// Marks the store for this form, and adds the name to the writes of a command. Data in memory needs neither, since no other program
+    /// opens it.
     ///
     /// # Errors
-    /// The feature is not [usable](Self::is_usable) yet.
+    /// The setting or a node of the cluster rules the feature out, or the disk fails.
     pub(in crate::command) fn mark(self, ctx: &mut Ctx<'_>) -> Outcome {
-        let name = self.name;
-        if !self.is_usable(ctx) {
-            return Err(Failure::Message(format!(
-                "ERR a node of this cluster runs a release without the feature {name}: upgrade all nodes first"
-            )));
+        let Feature { name, release } = self;
+        if let Some(obstacle) = self.obstacle(ctx, &ctx.shared.readers()) {
+            return Err(Failure::Message(match obstacle {
+                Obstacle::Setting(limit) => format!(
+                    "ERR the feature {name} needs release {release}, and compatible-with is {limit}: restart without that setting"
+                ),
+                Obstacle::OldNode => format!(
+                    "ERR a node of this cluster runs a release without the feature {name}, or has compatible-with set: upgrade all nodes first"
+                ),
+                Obstacle::UnknownNodes => {
+                    format!("TRYAGAIN this cluster does not know yet whether all its nodes have the feature {name}")
+                }
+            }));
         }
-        if ctx.store.in_memory().is_none() && ctx.element(&feature_key(name))?.is_none() {
+        if ctx.store.in_memory().is_some() {
+            return Ok(());
+        }
+
+        ctx.store.require(self.need())?;
+        if ctx.element(&feature_key(name))?.is_none() {
             ctx.put_element(&feature_key(name), Vec::new());
+        }
+        Ok(())
+    }
+
+    fn need(self) -> Need<'static> {
+        Need { release: self.release, feature: self.name }
+    }
+}
+
+impl Common {
+    /// Sets the version of the protocol that all nodes of the cluster understand. Later features are not written. 0 stands for an unknown
+    /// version, which allows none.
+    #[doc(hidden)]
+    pub fn set_cluster_version(&self, version: u32) {
+        self.cluster_version.store(version, Ordering::Relaxed);
+    }
+
+    /// Rules out the features that `release` lacks. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn stay_compatible_with(&self, release: Release) {
+        self.compatible_with.get_or_init(|| release);
+    }
+
+    /// Adds the settings of the process to those of a `store`.
+    pub(super) fn readers(&self, store: &dyn Store) -> Readers {
+        let mut readers = store.readers();
+        readers.compatible_with = readers.compatible_with.or(self.compatible_with.get().copied());
+        if let protocol @ 1.. = self.cluster_version.load(Ordering::Relaxed) {
+            readers.peers = Peers::Speak(protocol);
+        }
+        readers
+    }
+}
+
+impl<E: Env> Databases<E> {
+    /// Marks the directory for the features that the store names. Release 0.1.1 has written the names without a mark.
+    ///
+    /// # Errors
+    /// The data needs a later release than the store is to stay compatible with, or the disk fails.
+    #[doc(hidden)]
+    pub fn mark_features(&self) -> Result<()> {
+        for need in stored_needs(&*self.store, self.upkeep_of)? {
+            self.store.require(need)?;
         }
         Ok(())
     }
 }
 
-impl Common {
-    /// Sets the version of the protocol that all nodes of the cluster understand. Later features are not written.
-    #[doc(hidden)]
-    pub fn set_cluster_version(&self, version: u32) {
-        self.cluster_version.store(version, Ordering::Relaxed);
+/// Returns the need that a store key names; `None` if it is no key of a feature.
+///
+/// # Errors
+/// This program lacks the feature.
+pub(in crate::command) fn need_of_key(key: &[u8], upkeep_of: UpkeepOf) -> Result<Option<Need<'static>>> {
+    let Some(name) = feature_name(key) else { return Ok(None) };
+    let types = (1..=u8::MAX).filter_map(|number| upkeep_of(Kind::from_u8(number)?).feature);
+    match types.chain(Feature::KNOWN.iter().copied()).find(|feature| feature.name.as_bytes() == name) {
+        Some(feature) => Ok(Some(feature.need())),
+        None => {
+            let name = name.escape_ascii();
+            let version = env!("CARGO_PKG_VERSION");
+            let why = format!(
+                "the data uses features that version {version} lacks: {name}; use the later version that has written it"
+            );
+            Err(Error::new(ErrorKind::InvalidArgument, why))
+        }
     }
 }
 
-/// Fails if a store uses features that this program lacks.
-pub(in crate::command) fn check_features(store: &dyn Store, upkeep_of: UpkeepOf) -> Result<()> {
-    let ((low, high), mut unknown) = (feature_keys(), Vec::new());
+/// Lists the needs of the features that a store names.
+///
+/// # Errors
+/// This program lacks one of them, or the store fails.
+pub(in crate::command) fn stored_needs(store: &dyn Store, upkeep_of: UpkeepOf) -> Result<Vec<Need<'static>>> {
+    let (low, high) = feature_keys();
     let mut walk = store.walk(&low, &high, false)?;
-    while let Some(name) = walk.key().map(|key| key[low.len()..].escape_ascii().to_string()) {
-        let types = (1..=u8::MAX).filter_map(|number| upkeep_of(Kind::from_u8(number)?).feature);
-        if types.chain(Feature::KNOWN.iter().copied()).all(|known| known.name != name) {
-            unknown.push(name);
-        }
+    let mut needs = Vec::new();
+    while let Some(key) = walk.key() {
+        needs.extend(need_of_key(key, upkeep_of)?);
         walk.next()?;
     }
-    if unknown.is_empty() {
-        return Ok(());
-    }
-    let (names, version) = (unknown.join(", "), env!("CARGO_PKG_VERSION"));
-    let why = format!(
-        "the data uses features that version {version} lacks: {names}; use the later version that has written it"
-    );
-    Err(Error::new(ErrorKind::InvalidArgument, why))
+    Ok(needs)
 }

@@ -26,6 +26,7 @@ pub const IDS_KEY: &[u8] = b"\x00ids";
 /// Store key of the id of a stream that comes from Redis 8 or later.
 pub(super) const REDIS_8_KEY: &[u8] = b"\x00redis8";
 const COPY_PREFIX: &[u8] = b"\x00copy";
+const FEATURE_PREFIX: &[u8] = b"\x00feature";
 const LAYOUT_VERSION: u8 = 2;
 const LAYOUT_VERSION_WITH_DEAD: u8 = 1;
 
@@ -131,11 +132,16 @@ pub fn decode_counts(bytes: &[u8]) -> Option<(i64, i64)> {
 
 /// Returns the store key that marks the use of a feature.
 pub(super) fn feature_key(name: &str) -> Vec<u8> {
-    [b"\x00feature", name.as_bytes()].concat()
+    [FEATURE_PREFIX, name.as_bytes()].concat()
 }
 
-/// Returns the range of all such marks.
-pub(super) fn feature_keys() -> (Vec<u8>, Vec<u8>) {
+/// Returns the name in such a key.
+pub(super) fn feature_name(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(FEATURE_PREFIX)
+}
+
+/// Returns the range of all such keys.
+pub(crate) fn feature_keys() -> (Vec<u8>, Vec<u8>) {
     (feature_key(""), b"\x00featurf".to_vec())
 }
 

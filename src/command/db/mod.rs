@@ -84,6 +84,7 @@ use self::format::{LAYOUT_KEY, Layout};
 use self::upkeep::collection_cache::CollectionCache;
 use self::upkeep::ids::Ids;
 use self::upkeep::last_use::LastUses;
+use crate::base::release::Release;
 use crate::base::{ErrorKind, Result};
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
@@ -202,8 +203,10 @@ pub struct Common {
     expiry_paused_until_ms: AtomicU64,
     /// The most memory for the elements of one command; 0 for any amount.
     collected_bytes_max: AtomicU64,
-    /// The version of the protocol that all nodes understand; 0 outside a cluster.
+    /// The version of the protocol that all nodes understand; 0 if it is unknown, or there is no cluster.
     cluster_version: AtomicU32,
+    /// The release that has to read all data.
+    compatible_with: OnceLock<Release>,
     free_bytes: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     attached: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
@@ -573,7 +576,7 @@ impl Stored {
     fn read(store: &dyn Store, count: usize, upkeep_of: UpkeepOf) -> Result<Stored> {
         let stored = store.get(LAYOUT_KEY)?;
         if stored.is_some() {
-            features::check_features(store, upkeep_of)?;
+            features::stored_needs(store, upkeep_of)?;
         }
         let mut layout = match &stored {
             Some(bytes) => Layout::decode(bytes).ok_or_else(|| damaged("unknown layout of databases"))?,

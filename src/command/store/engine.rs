@@ -9,6 +9,8 @@ use super::cache::RecordCache;
 use super::memory::Partition;
 use super::{EngineSlice, FixedStore, Position, Store, Walk};
 use crate::base::Result;
+use crate::base::release::Need;
+use crate::command::store::{Peers, Readers};
 use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
 use crate::planted;
@@ -167,6 +169,14 @@ impl<E: Env> Store for EngineStore<E> {
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         Ok(Arc::new(FrozenEngine(self.engine.snapshot())))
+    }
+
+    fn readers(&self) -> Readers {
+        Readers::of(&self.engine, Peers::None)
+    }
+
+    fn require(&self, need: Need<'_>) -> Result<()> {
+        self.engine.require(need)
     }
 
     fn persistent(&self) -> bool {

@@ -20,8 +20,10 @@ pub(in crate::command) use memory::{Edit, LogId};
 pub(crate) use tree::Tree;
 
 use crate::base::key::SeqNum;
+use crate::base::release::{Need, Release};
 use crate::base::{Error, Result};
-use crate::lsm::{Value, WriteBatch};
+use crate::env::Env;
+use crate::lsm::{Engine, Value, WriteBatch};
 use std::sync::Arc;
 
 /// The position of a write in the store's log. Later writes have greater positions. The default is before every write.
@@ -35,6 +37,40 @@ pub struct EngineSlice {
     pub prefix: Vec<u8>,
     /// The last commit that the snapshot sees.
     pub seq: SeqNum,
+}
+
+/// The programs that have to read the data of a store.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Readers {
+    /// The release to which the operator may go back.
+    pub compatible_with: Option<Release>,
+    /// The latest release that the data needs already.
+    pub needed: Option<Release>,
+    /// The other nodes.
+    pub peers: Peers,
+}
+
+impl Readers {
+    /// Returns those of the data in `engine`.
+    pub(crate) fn of<E: Env>(engine: &Engine<E>, peers: Peers) -> Readers {
+        Readers { compatible_with: engine.compatible_with(), needed: engine.needed_release(), peers }
+    }
+}
+
+/// The other nodes that get the data of a store.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Peers {
+    /// The store belongs to no cluster.
+    #[default]
+    None,
+    /// The cluster begins with this data, and will refuse the nodes that cannot read it.
+    Future,
+    /// The cluster runs, and the releases of its nodes are unknown.
+    Unknown,
+    /// All nodes understand this version of the protocol.
+    Speak(u32),
 }
 
 /// An ordered map of byte strings.
@@ -158,6 +194,18 @@ pub trait Store: Send + Sync {
 
     /// Returns whether writes survive the end of the process. Then each batch includes the counters.
     fn persistent(&self) -> bool;
+
+    /// Returns the programs that have to read the data.
+    #[doc(hidden)]
+    fn readers(&self) -> Readers {
+        Readers::default()
+    }
+
+    /// Keeps the programs away that lack a feature, before its data is written; see [`Engine::require`](crate::Engine::require).
+    #[doc(hidden)]
+    fn require(&self, _need: Need<'_>) -> Result<()> {
+        Ok(())
+    }
 
     /// Returns the value of an internal limit: `usual`, or less in a simulated world ([`Env::limit`](crate::env::Env::limit)).
     fn limit(&self, _name: &'static str, usual: u64) -> u64 {

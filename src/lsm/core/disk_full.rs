@@ -81,7 +81,7 @@ impl<E: Env> SpaceMonitor<E> {
     }
 
     /// Calls `write`, and repeats it with space from the reserve if the device is full.
-    pub(super) fn with_reserve<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
+    pub(in crate::lsm) fn with_reserve<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
         let mut loan_bytes = LOAN_BYTES;
         loop {
             match write() {

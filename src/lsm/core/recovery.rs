@@ -41,12 +41,13 @@ use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::{Clock, Reading};
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::parts::cache::BlockCache;
-use crate::lsm::parts::cold::Pair;
+use crate::lsm::parts::cold::{self, Pair};
 use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::events::Events;
 use crate::lsm::parts::file_names::{
     COLD, COLD_TEMPORARY, FileType, INCOMPLETE, REPAIRING, WAL_DIR, table_path, value_path,
 };
+use crate::lsm::parts::gate::{Gate, GateEvent, Mark};
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::timings::Timings;
 use crate::lsm::parts::write_throttle::WriteThrottle;
@@ -68,6 +69,10 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let dir_lock = lock(&env, dir, &options)?;
     let mut found = Found::list(&env, dir)?;
     let durable = found.read_manifest(&env, &options)?;
+    if durable.mark.is_some() {
+        env.observe(&GateEvent::FoundMark);
+    }
+    let gate = Gate::open(dir, durable.mark.as_ref(), options.compatible_with)?;
     let pair = Pair::lock(&env, dir, options.cold.as_ref(), durable.cold_tables())?;
     if let (Some(_), Some(cold)) = (&pair, &options.cold) {
         found.list_cold(&env, cold.dir.clone())?;
@@ -99,6 +104,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         wall,
         settled: Some(replayed.last_seq),
         trees: whole(&trees),
+        mark: gate.mark(),
     };
     planted!(env, "orphans_deleted_before_manifest_switch" => found.remove_orphans(&env, &live, manifest_no));
     pair.as_ref().map_or(Ok(()), |pair| pair.settle(&env))?;
@@ -112,6 +118,10 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         }
         prepared => prepared?.put_in_force().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
     };
+    let is_unmarked = edit.mark.is_none() && manifest.orphans().is_none();
+    if is_unmarked && options.cold.is_none() && found.here.kinds.contains(&FileType::Cold) {
+        cold::remove_explanation(&env, dir)?;
+    }
     space.reserve.cover(manifest.bytes());
     space.reserve.fill();
     let last_seq = replayed.last_seq;
@@ -120,7 +130,8 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let had_records = replayed.last_seq > durable.position.seq;
     let log_end = if had_records { log.position().0 } else { durable.position.lsn };
     let unlogged = (!options.wal).then_some(log_end);
-    let parts = Parts { env, dir, options, dir_locks, cache, trees, clock, log, unlogged, manifest, space, events };
+    let parts =
+        Parts { env, dir, options, dir_locks, cache, trees, clock, log, unlogged, manifest, space, events, gate };
     Ok(parts.into_core(durable.next_keyspace, last_seq, manifest_no + 1))
 }
 
@@ -145,6 +156,8 @@ pub(in crate::lsm) struct ManifestContents {
     /// Ingests up to this commit are resolved; `None` if the MANIFEST has a version that does not record it.
     pub(in crate::lsm) settled: Option<SeqNum>,
     pub(in crate::lsm) position: CommitPosition,
+    /// The release that the data needs.
+    pub(in crate::lsm) mark: Option<Mark>,
     /// The number of the MANIFEST and the end of its edits, if it was read as the one in force.
     pub(in crate::lsm) file: Option<(u64, u64)>,
 }
@@ -159,6 +172,7 @@ impl ManifestContents {
             clock: Reading::of(scalars.clock, scalars.wall),
             settled: scalars.settled,
             position: CommitPosition { lsn: scalars.wal_lsn?, seq: scalars.last_seq? },
+            mark: scalars.mark,
             file: None,
             trees,
         })
@@ -275,6 +289,9 @@ impl<'a> Found<'a> {
         let corruption = |what: &str| Error::corruption(&path, 0, what);
         let missing = || corruption("manifest without file number, sequence number or log position");
         let contents = ManifestContents::of(Edits::replay(&edits).map_err(corruption)?, file_no).ok_or_else(missing)?;
+        if let Some(mark) = &contents.mark {
+            mark.need(self.dir)?;
+        }
         Ok(ManifestContents { file: Some((file_no, end)), ..contents })
     }
 
@@ -301,7 +318,16 @@ impl<'a> Found<'a> {
         }
         let trees = BTreeMap::from([(DEFAULT_KEYSPACE, ReplayedTree::default())]);
         let (next_keyspace, position) = (DEFAULT_KEYSPACE + 1, CommitPosition::default());
-        Ok(ManifestContents { trees, next_file: 1, next_keyspace, clock: None, settled: None, position, file: None })
+        Ok(ManifestContents {
+            trees,
+            next_file: 1,
+            next_keyspace,
+            clock: None,
+            settled: None,
+            position,
+            mark: None,
+            file: None,
+        })
     }
 
     /// Opens tables and value files of `tree`, except those already open in `known`.
@@ -672,6 +698,7 @@ struct Parts<'a, E: Env> {
     manifest: Manifest<E>,
     space: SpaceMonitor<E>,
     events: Events<E>,
+    gate: Gate,
 }
 
 impl<E: Env> Parts<'_, E> {
@@ -717,6 +744,7 @@ impl<E: Env> Parts<'_, E> {
             counters: Counters::default(),
             timings: Timings::new(),
             events: self.events,
+            gate: self.gate,
             snapshots: SnapshotRegistry::new(),
             locks,
             checking: AtomicU64::new(0),

@@ -29,6 +29,7 @@ use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::events::{Event, Events};
 use crate::lsm::parts::file_names::{table_path, value_path};
+use crate::lsm::parts::gate::{Gate, Mark};
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::timings::Timings;
 use crate::lsm::versions::tree::{CommitPosition, ImmutableMemtable, Tree, TreeState};
@@ -54,6 +55,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) counters: Counters,
     pub(in crate::lsm) timings: Timings<E>,
     pub(in crate::lsm) events: Events<E>,
+    pub(in crate::lsm) gate: Gate,
     pub(in crate::lsm) snapshots: SnapshotRegistry<E>,
     pub(in crate::lsm) locks: Arc<LockTable<E>>,
     /// Number of transactions between the start of their validation and their commit.
@@ -588,6 +590,15 @@ impl<E: Env> Core<E> {
     /// # Errors
     /// Unless the engine is poisoned, the old one stays in force.
     pub(super) fn roll_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
+        self.roll_manifest_with(manifest, self.gate.mark())
+    }
+
+    /// As [`roll_manifest`](Self::roll_manifest), with this `mark`.
+    pub(in crate::lsm) fn roll_manifest_with(
+        &self,
+        manifest: &mut MutexGuard<'_, E, Manifest<E>>,
+        mark: Option<Mark>,
+    ) -> Result<()> {
         let file_no = self.next_file.fetch_add(1, Ordering::Relaxed);
         let edit = {
             let state = self.state.lock();
@@ -602,6 +613,7 @@ impl<E: Env> Core<E> {
                 wall,
                 settled: manifest.settled(),
                 trees: whole(&state.trees),
+                mark,
             }
         };
         let old = [manifest.orphans().unwrap_or_default(), &[manifest.path().to_path_buf()]].concat();

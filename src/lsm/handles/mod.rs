@@ -6,11 +6,13 @@
 //! | `txn` | transactions |
 //! | `multi_get`, `ends`, `lifetime` | gets of many keys; first and last entry; remaining time of a value |
 //! | `repair_by_copy` | the damage that is known, the scrub, and tables that a copy has replaced |
+//! | `features` | the releases that the data needs |
 //! | `in_memory` | databases in memory |
 //! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer, ingest, repair |
 
 pub mod db;
 pub(super) mod ends;
+mod features;
 pub(super) mod handle;
 pub(super) mod in_memory;
 pub mod keyspace;

@@ -6,6 +6,7 @@
 //! | `file_names`, `file_writer`, `crypt` | names of files, their buffer, their encryption |
 //! | `cold`, `reserve`, `set_aside` | a second directory; space for a full device; files that wait for a repair |
 //! | `cache`, `value` | blocks in memory, and the values that reads return |
+//! | `gate` | the mark that keeps earlier releases away |
 //! | `damage` | the marks that reads leave on damaged files |
 //! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | counters, latencies, a cell for readers, the pace of writers |
 
@@ -18,6 +19,7 @@ pub(super) mod damage;
 pub(super) mod events;
 pub(crate) mod file_names;
 pub(super) mod file_writer;
+pub(super) mod gate;
 pub mod merge;
 pub mod options;
 pub(super) mod reserve;

@@ -9,6 +9,7 @@ use super::crypt::KeyRing;
 use super::events::Listener;
 use super::merge::{MergeOperator, OPERATOR_NAME_BYTES_MAX};
 use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::release::Release;
 use crate::base::{Error, Result};
 use std::sync::Arc;
 
@@ -222,6 +223,11 @@ pub struct Options {
     pub separated_value_bytes_min: Option<usize>,
     /// Receives events of flushes, compactions, tables, stalls and errors. Default none.
     pub listener: Option<Arc<dyn Listener>>,
+    /// The earlier release that must still open the directory. Default `None`: new forms of data are written as soon as they are useful,
+    /// and earlier releases then refuse the directory.
+    ///
+    /// Set it during an upgrade, to keep the way back. Calls that need a later form fail, and so does opening data that has one already.
+    pub compatible_with: Option<Release>,
 }
 
 impl Default for Options {
@@ -258,6 +264,7 @@ impl Default for Options {
             encryption: None,
             separated_value_bytes_min: None,
             listener: None,
+            compatible_with: None,
         }
     }
 }

@@ -8,6 +8,7 @@ mod compaction;
 mod encryption;
 mod ends;
 mod full_disk;
+mod gate;
 mod in_memory;
 mod ingest;
 mod keyspaces;

@@ -358,6 +358,7 @@ impl Edits {
                 (scalars.clock, scalars.wall) = (edit.clock, edit.wall);
             }
             scalars.settled = edit.settled.or(scalars.settled);
+            scalars.mark = edit.mark.clone().or(scalars.mark.take());
             edit.trees.iter().try_for_each(|tree| replayed.apply(tree, &mut names))?;
         }
         replayed.trees.values_mut().try_for_each(ReplayedTree::keep_used)?;

@@ -9,7 +9,7 @@
 //! | a node with a higher number than all known ones, of this cluster | accepted: it has joined while this node was away |
 //! | a known node with an empty log | accepted until the meta group has had an election. Later it has to join as a new node |
 //! | a node of another cluster | refused. A first node may have to stop, see `rivals` |
-//! | a node that is gone | told so |
+//! | a node that is gone, or [older than the data](super::versions) | told so |
 //! | without the [password](super::passwords) | refused, and told no identity |
 
 use std::io;
@@ -51,7 +51,12 @@ impl<P: Platform> Links<P> {
             Credentials { address: members.node(node).to_string(), proofs: self.passwords().proofs(&hello) };
         Handshake {
             hello,
-            greeting: Greeting { purpose, cluster: self.cluster(), ..identities.greeting(to) },
+            greeting: Greeting {
+                speaks: self.own_version(),
+                purpose,
+                cluster: self.cluster(),
+                ..identities.greeting(to)
+            },
             credentials,
         }
     }
@@ -118,6 +123,7 @@ impl<P: Platform> Links<P> {
             self.has_met_cluster(address);
         }
         let node = self.check_number(other, address.as_ref())?;
+        self.check_version(node, greeting.speaks)?;
         if ![0, identities.own].contains(&hello.receiver) && !identities.is_new() {
             return Err(broken(format!(
                 "it has met this node with other data: start this one with that {dir}, or an empty one"

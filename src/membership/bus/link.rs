@@ -23,6 +23,8 @@
 //! **Limits:** while 16 MiB wait for a node, further messages to it are dropped, and Raft repeats them. A message is as long
 //! as an entry at most. The memory for it grows as its bytes arrive.
 
+use super::request::read_request;
+use super::versions::Versions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -90,6 +92,7 @@ pub struct Links<P: Platform> {
     /// The number of the cluster, 0 without metadata.
     cluster: AtomicU64,
     dismissal: OnceLock<Dismissal>,
+    pub(super) versions: OnceLock<Versions>,
     /// The node that the links belong to.
     owner: OnceLock<Weak<dyn LinkOwner>>,
     /// The running tasks; `None` once the links are closed.
@@ -195,7 +198,9 @@ impl<P: Platform> Links<P> {
         let Some(peer) = self.peer(to) else { return };
         let mut outbox = peer.outbox.lock();
         let is_there = peer.connected.load(Ordering::Relaxed) && !self.is_outdated();
-        if is_there && outbox.push::<P>(kind, message) {
+        // The data may have outgrown the node since its hello.
+        let can_read = self.unmet_need(peer.version.load(Ordering::Relaxed)).is_none();
+        if is_there && can_read && outbox.push::<P>(kind, message) {
             peer.filled.notify_one();
         }
     }
@@ -221,6 +226,7 @@ impl<P: Platform> Links<P> {
             members_changed: Notify::new(),
             cluster: AtomicU64::new(0),
             dismissal: OnceLock::new(),
+            versions: OnceLock::new(),
             owner: OnceLock::new(),
             tasks: Mutex::<P, _>::new(Some(Vec::new())),
             identities: OnceLock::new(),
@@ -621,7 +627,7 @@ impl<P: Platform> Links<P> {
             return Err(broken("another node listens there"));
         }
         self.wait_for_hellos().await;
-        peer.version.store(answer.greeting.speaks, Ordering::Relaxed);
+        peer.version.store(answer.greeting.speaks.min(self.own_version()), Ordering::Relaxed);
         peer.since_ms.store(clock_ms::<P>(), Ordering::Relaxed);
         peer.connected.store(true, Ordering::Release);
         changed();
@@ -642,6 +648,7 @@ impl<P: Platform> Links<P> {
     ) -> io::Result<()> {
         let (mut body, mut has_reported) = (Vec::new(), false);
         loop {
+            self.check_version(node, peer.version.load(Ordering::Relaxed))?;
             body.clear();
             match read_frame::<P>(reader, &mut body, STATUS_BYTES_MAX).await? {
                 FrameKind::Raft if body.is_empty() => {}
@@ -711,11 +718,26 @@ impl<P: Platform> Links<P> {
         let (greeting, is_trusted) = (other.greeting, self.trusts(&other));
         // This reply tells the connecting node why it is refused.
         write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
-        if let Some(why) = self.farewell(&other.hello).filter(|_| greeting.speaks >= VERSION_WITH_REQUESTS) {
+        let is_too_old = is_trusted && self.unmet_need(greeting.speaks).is_some();
+        let too_old = if is_too_old { self.too_old(self.caller(&other), greeting.speaks) } else { None };
+        // A node stops at a farewell, so that of another cluster gets none.
+        let is_member = is_too_old && self.caller(&other) != NodeId(0) && greeting.purpose == Purpose::Raft;
+        let farewell = self.farewell(&other.hello).or(if is_member { too_old.clone() } else { None });
+        if let Some(why) = farewell
+            && greeting.speaks >= VERSION_WITH_REQUESTS
+        {
             write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
         }
         writer.flush().await?;
         if let Some(why) = self.members().program.stranger(other.hello.version) {
+            return Err(broken(why));
+        }
+        if greeting.purpose == Purpose::Request
+            && let Some(why) = too_old
+        {
+            read_request::<P>(&mut reader).await?;
+            write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why.clone()).encode()).await?;
+            writer.flush().await?;
             return Err(broken(why));
         }
         if greeting.purpose == Purpose::Request
@@ -741,7 +763,7 @@ impl<P: Platform> Links<P> {
         tokio::select! {
             // Otherwise no keep-alive would be sent while there is always more to read.
             biased;
-            end = self.beat(node, &mut writer, greeting.speaks) => end,
+            end = self.beat(node, &mut writer, greeting.speaks.min(self.own_version())) => end,
             end = self.hand_over(node, &mut reader, receive) => end,
         }
     }
@@ -750,6 +772,8 @@ impl<P: Platform> Links<P> {
     async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
         loop {
             let changed = self.own_changed.notified();
+            // The next hello of that node gets the reason.
+            self.check_version(node, version)?;
             if let Some(why) = self.members().farewell(node) {
                 if version >= VERSION_WITH_REQUESTS {
                     write_frame(writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;

@@ -22,6 +22,7 @@ pub mod peer_ids;
 pub mod request;
 pub mod tls;
 pub mod transport;
+pub(crate) mod versions;
 
 /// Serves the connection of a client that another node passes on.
 pub type ServeClient = Box<dyn FnOnce(Wire) + Send>;

@@ -87,7 +87,8 @@ fn restore_if_empty(
         config.sources.backup_to_load = Some(backup.manifest.number);
         return files.iter().try_for_each(|(name, bytes)| write_file(&dir.join(name), bytes));
     }
-    backup.restore(&RestorePlan { dir: &dir, dump: None, files, allows_others: true }, &mut loading.reporter())?;
+    let plan = RestorePlan { dir: &dir, dump: None, files, allows_others: true };
+    backup.restore_for(config.value(setting::COMPATIBLE_WITH), &plan, &mut loading.reporter())?;
     // The ACL file may have been among the remains of an earlier restore.
     restore_users(commands, config, &backup.users)
 }

@@ -26,6 +26,7 @@ pub(crate) mod unmet;
 pub(crate) mod value;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -232,8 +233,8 @@ pub(crate) struct Sources {
     has_read_passwords: bool,
     /// Warnings about variables and files with passwords.
     warnings: Vec<String>,
-    /// Whether `backup-every` is a bare number.
-    period_lacks_unit: bool,
+    /// The periods that are a bare number.
+    periods_without_unit: BTreeSet<&'static str>,
     /// The backup that a server in memory loads at its start.
     pub(crate) backup_to_load: Option<u64>,
     /// The former passwords of the user `default`.
@@ -280,8 +281,11 @@ impl Config {
             return Err("dbfilename can't be a path, just a filename".to_owned());
         }
         self.store(parameter.name, &text)?;
-        if parameter.name == setting::BACKUP_EVERY.name() {
-            self.sources.period_lacks_unit = value.trim().parse().is_ok_and(|seconds: u32| seconds > 0);
+        self.sources.periods_without_unit.remove(parameter.name);
+        let is_period =
+            [setting::BACKUP_EVERY, setting::SCRUB_EVERY].iter().any(|period| period.name() == parameter.name);
+        if is_period && value.trim().parse().is_ok_and(|seconds: u32| seconds > 0) {
+            self.sources.periods_without_unit.insert(parameter.name);
         }
         self.sources.replaced.remove(parameter.name);
         if number != given {
@@ -344,11 +348,11 @@ impl Config {
         let empty = empty.map(|origin| format!("{}: there are no settings in it", origin.path.display()));
         let silent = Some(self.events.silent().show()).filter(|letters| !letters.is_empty());
         let silent = silent.map(|letters| format!("notify-keyspace-events: the classes {letters} have no events here"));
-        let period = self.sources.period_lacks_unit.then(|| self.value(setting::BACKUP_EVERY).show());
-        let period = period.map(|period| {
-            format!("backup-every: a number without a unit counts seconds, here {period}; write 24h or 1d for a day")
+        let periods = self.sources.periods_without_unit.iter().filter_map(|name| {
+            let period = self.get(Parameter::find(name)?);
+            Some(format!("{name}: a number without a unit counts seconds, here {period}; write 24h or 1d for a day"))
         });
-        replaced.chain(empty).chain(silent).chain(period).chain(self.sources.warnings.clone()).collect()
+        replaced.chain(empty).chain(silent).chain(periods).chain(self.sources.warnings.clone()).collect()
     }
 
     /// Returns the limit for the buffers of all clients together, in bytes; 0 disables it.

@@ -3,6 +3,7 @@
 //! **Invariant:** a server never starts empty beside restored data. The recorded settings fill the gaps in those of the operator. Where
 //! the two name different engines, the start is refused.
 
+use crate::base::release::Release;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -17,6 +18,10 @@ use crate::server::host::HostEnv;
 impl Config {
     /// Returns the settings that a backup records. A cluster has none.
     pub(crate) fn recorded(&self) -> BTreeMap<String, String> {
+        // That release refuses a backup with settings.
+        if self.value(setting::COMPATIBLE_WITH) == Some(Release::V0_1_0) {
+            return BTreeMap::new();
+        }
         let usual = Config { engine: self.engine, ..Config::default() };
         let is_recorded = |parameter: &&Parameter| match (parameter.name, self.engine) {
             _ if self.is_in_cluster() => false,

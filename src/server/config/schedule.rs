@@ -87,7 +87,7 @@ impl Schedule {
 
 /// The value of `backup-keep`.
 pub(crate) enum Keep {
-    /// Periods of the schedule, or backups without one; 0 for all.
+    /// Backups, and periods of the schedule if there is one; 0 for all.
     Count(u32),
     /// Numbers of periods, each with its entry of [`AGES`].
     Ages(Vec<(u32, (&'static str, u64))>),
@@ -123,7 +123,7 @@ pub(crate) fn retention(config: &Config) -> Option<Retention> {
     Some(match (config.value(setting::BACKUP_KEEP), Schedule::of(config)) {
         (Keep::Count(0), _) => return None,
         (Keep::Count(count), None) => Retention::Count(count as usize),
-        (Keep::Count(count), Some(schedule)) => Retention::Periods(vec![periods(count, schedule.period_ms)]),
+        (Keep::Count(count), Some(schedule)) => Retention::CountAndPeriods(periods(count, schedule.period_ms)),
         (Keep::Ages(ages), _) => {
             Retention::Periods(ages.iter().map(|(count, (_, hours))| periods(*count, hours * HOUR_MS)).collect())
         }
@@ -144,7 +144,7 @@ mod tests {
         let periods = |count, hours| Periods { count, length_ms: hours * HOUR_MS, offset_ms: 0 };
         for (name, value, expected) in [
             ("backup-keep", "3", Some(Retention::Count(3))),
-            ("backup-every", "6h", Some(Retention::Periods(vec![periods(3, 6)]))),
+            ("backup-every", "6h", Some(Retention::CountAndPeriods(periods(3, 6)))),
             ("backup-keep", "24H, 4w", Some(Retention::Periods(vec![periods(24, 1), periods(4, 168)]))),
             ("backup-keep", "0", None),
         ] {

@@ -2,6 +2,7 @@
 //!
 //! `in field` names the field of [`Config`] that has the value. Read any setting with [`Config::value`].
 
+use crate::base::release::Release;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -180,7 +181,9 @@ settings! {
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
         "file of keys that encrypt data on disk; the last key encrypts new files";
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",
-        "rights that new files of data and backups lack, in octal; 27 lets the group read them";
+        "rights that new files of data and backups lack, in octal; if it is not set, an inherited umask such as 027 holds";
+    COMPATIBLE_WITH: Option<Release> = storage "compatible-with", Text, AtStart, "",
+        "earlier release that must still open the data, such as 0.1.1; commands that need a later one are refused; empty = none";
     SCRUB_EVERY: Period = storage "scrub-every", Text, Live, "7d",
         "time in which all files are read once, to find damage; such as 7d or 12h; 0 = never";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",
@@ -190,7 +193,7 @@ settings! {
     BACKUP_AT: TimeOfDay = storage "backup-at", Text, Live, "00:00",
         "time of day in UTC from which backup-every counts";
     BACKUP_KEEP: Keep = storage "backup-keep", Text, Live, "7",
-        "periods of the schedule that keep a backup, or backups if there is none; or ages, as 24h 7d 4w 12mo; 0 = all";
+        "the newest so many backups stay, and one of each of so many periods of the schedule; or ages, as 24h 7d 4w 12mo; 0 = all";
     BACKUP_RESTORE_IF_EMPTY: bool = storage "backup-restore-if-empty", Flag, AtStart, "no",
         "a server or cluster that starts without data restores the newest backup of backup-target";
     APPENDONLY: bool = storage "appendonly", Flag, Live, "no",

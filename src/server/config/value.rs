@@ -1,5 +1,6 @@
 //! The types of settings: [`Setting`] names one, and [`SettingValue`] converts between its type and its text.
 
+use crate::base::release::Release;
 use std::fmt;
 use std::marker::PhantomData;
 use std::net::IpAddr;
@@ -178,6 +179,17 @@ impl SettingValue for Option<IpAddr> {
     }
 }
 
+impl SettingValue for Option<Release> {
+    fn parse(text: &str) -> Result<Option<Release>, ServerError> {
+        let release = (!text.is_empty()).then(|| text.parse()).transpose();
+        release.map_err(|_| "argument must be 0.1.0, 0.1.1 or 0.2.0".into())
+    }
+
+    fn show(&self) -> String {
+        self.map(|release| release.to_string()).unwrap_or_default()
+    }
+}
+
 /// Host and port of a master.
 pub(crate) type Master = (String, u16);
 
@@ -201,7 +213,8 @@ pub(crate) struct FileMode(pub(crate) u32);
 
 impl SettingValue for FileMode {
     fn parse(text: &str) -> Result<FileMode, ServerError> {
-        let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+        let digits = text.strip_prefix("0o").unwrap_or(text);
+        let mode = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777);
         Ok(FileMode(mode.ok_or("Invalid octal permissions: for example 770")?))
     }
 

@@ -240,7 +240,15 @@ pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, 
     let encryption = keys(env, &config.key_file)?;
     // Wide pieces of strings go to value files. Records stay in the tables, since scans read them all.
     let separated_value_bytes_min = Some(command::string::format::WHOLE_BYTES_MAX + 64);
-    Ok(Options { memtable_bytes, block_cache_bytes, encryption, separated_value_bytes_min, ..Options::default() })
+    let compatible_with = config.value(setting::COMPATIBLE_WITH);
+    Ok(Options {
+        memtable_bytes,
+        block_cache_bytes,
+        encryption,
+        separated_value_bytes_min,
+        compatible_with,
+        ..Options::default()
+    })
 }
 
 fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, ServerError> {
@@ -374,9 +382,14 @@ impl Backend {
             tracing::warn!("{dir} holds data on disk too, which this server does not use: see --engine aidb");
         }
         let (count, common) = (stores.len(), cluster.map_or_else(Arc::<Common>::default, Replicated::common));
+        if let Some(release) = config.value(setting::COMPATIBLE_WITH) {
+            common.stay_compatible_with(release);
+        }
         let open = |group: usize| {
             let store = Arc::new(YieldingStore(stores[group].clone()));
-            Databases::open_part(store, config.databases, common.clone(), slots_of(group, count)).map(Arc::new)
+            let databases = Databases::open_part(store, config.databases, common.clone(), slots_of(group, count))?;
+            databases.mark_features()?;
+            Ok(Arc::new(databases))
         };
         let groups: Vec<_> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
         groups.iter().for_each(|databases| HostEnv.observe(databases));

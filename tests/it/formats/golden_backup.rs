@@ -66,6 +66,7 @@ fn manifest() -> Manifest {
             next_keyspace: Some(301),
             settled: None,
             trees: vec![default, events],
+            mark: None,
         },
     }
 }

@@ -16,6 +16,40 @@ pub struct Op {
     pub calls: Vec<Call>,
 }
 
+/// A change of the nodes. It may begin while groups still follow the last one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Change {
+    /// The pause before it.
+    pub pause_ms: u32,
+    /// The change.
+    pub kind: ChangeKind,
+}
+
+/// The kinds of changes. A node is chosen by its index among the members, counted round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum ChangeKind {
+    /// A new node joins.
+    Join,
+    /// A node leaves, and then ends.
+    Forget(u8),
+    /// A node dies for ever, and a new one takes its place.
+    Die(u8),
+    /// The groups get this number of copies.
+    Copies(u8),
+}
+
+/// A backup of all groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Save {
+    /// The pause before it.
+    pub pause_ms: u32,
+    /// Has no effect: the network decides the time between the questions to two nodes.
+    pub skew_ms: u32,
+}
+
 /// One line of a case.
 pub type Step = steps::Step<Op, End>;
 
@@ -44,6 +78,21 @@ pub struct Workload {
     pub away_ms_max: u32,
     /// The steps.
     pub steps: Vec<Step>,
+    /// The changes of the members, in order. Only cases of release 0.1.0 have them.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<Change>,
+    /// The backups, likewise.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub saves: Vec<Save>,
+}
+
+impl Workload {
+    /// Returns whether it has steps that only whole servers take.
+    pub(crate) fn needs_server(&self) -> bool {
+        !self.changes.is_empty() || !self.saves.is_empty()
+    }
 }
 
 fn one() -> u8 {
@@ -70,6 +119,9 @@ impl Work for Workload {
             self.with(|of| of.memtable_bytes = 1 << 20),
             self.with(|of| of.away_ms_max = 0),
             self.with(|of| of.new_disk_percent = 0),
+            self.with(|of| of.changes.truncate(of.changes.len() / 2)),
+            self.with(|of| _ = of.changes.pop()),
+            self.with(|of| _ = of.saves.pop()),
         ]
     }
 

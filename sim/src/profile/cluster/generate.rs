@@ -50,6 +50,8 @@ pub(super) fn workload(seed: u64) -> Workload {
         log_bytes: [128 << 10, 1 << 20][random.below(2) as usize],
         new_disk_percent: [0, 10, 50][random.below(3) as usize],
         steps,
+        changes: Vec::new(),
+        saves: Vec::new(),
     }
 }
 

@@ -27,6 +27,7 @@ mod drive;
 mod generate;
 #[cfg(target_os = "linux")]
 mod process;
+pub(super) mod requests;
 
 #[cfg(target_os = "linux")]
 mod shared;
@@ -46,6 +47,9 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 /// The case belongs to another profile, or this system does not support clusters.
 pub fn run(case: &Case) -> Run {
     let Workload::Cluster(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
+    if workload.needs_server() {
+        return super::node::run(case);
+    }
     #[cfg(target_os = "linux")]
     return drive::run(&case.world, workload);
     #[cfg(not(target_os = "linux"))]

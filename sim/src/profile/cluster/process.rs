@@ -11,8 +11,10 @@ use crate::check::promise::{Durable, Lost};
 use crate::check::replicas::Replicas;
 use crate::net::SimNet;
 use aidb::cluster::{Node, format};
+use aidb::command::db::Common;
 use aidb::command::db::Executed;
 use aidb::command::registry::Registry;
+use aidb::command::slot::SLOTS;
 use aidb::command::{self, CommandFn, Context, Databases, Plan};
 use aidb::env::{Env, Net, NodeId};
 use aidb::lsm::Options;
@@ -106,7 +108,10 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<Ope
     let (promises, acknowledged) = (shared.promises.clone(), shared.acknowledged.clone());
     let watched = Watched { env: env.clone(), promises, acknowledged, net, log: dir.join("raft") };
     let node = Arc::new(Node::open(env.clone(), dir, options, groups, member, Arc::new(watched))?);
-    let open = |group| Databases::open(node.store(group).clone(), 1).map(Arc::new);
+    // These nodes have no metadata that would tell their version.
+    let common = Arc::<Common>::default();
+    common.set_cluster_version(aidb::Release::CURRENT.protocol());
+    let open = |group| Databases::open_part(node.store(group).clone(), 1, common.clone(), 0..SLOTS).map(Arc::new);
     let databases = (0..groups).map(open).collect::<Result<_>>()?;
     Ok(Opened { env: env.clone(), shared: shared.clone(), net, number, node, databases })
 }

@@ -350,6 +350,7 @@ impl EngineOptions {
             cold: None,
             encryption: self.keys(incarnation),
             listener: None,
+            compatible_with: None,
         }
     }
 

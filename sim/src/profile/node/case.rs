@@ -137,6 +137,8 @@ pub enum Action {
     AwaitHealth,
     /// Ends the node's process. It starts again after so many milliseconds, or when the faults end.
     Stop(Stop, Option<u32>),
+    /// Restarts the node with an earlier release. If that refuses the data, or is refused, the current one starts again.
+    GoBack(Stop),
     /// Holds the bytes from the node to these others, for so many milliseconds; if true, also those in the other direction.
     Cut(Vec<u8>, u32, bool),
     /// Cuts the node off from all others, until it must have noticed that.
@@ -305,6 +307,23 @@ pub struct Workload {
 }
 
 impl Workload {
+    /// Returns a workload without flags, faults and steps.
+    pub(in crate::profile) fn plain(topology: Topology) -> Workload {
+        Workload {
+            topology,
+            has_names: false,
+            old_nodes: Vec::new(),
+            flags: Vec::new(),
+            segment_bytes_max: None,
+            is_hasty: false,
+            patience_ms: 0,
+            away_ms_max: 0,
+            last_blow: None,
+            strikes: Vec::new(),
+            steps: Vec::new(),
+        }
+    }
+
     pub(super) fn has_flag(&self, text: &str) -> bool {
         self.flags.iter().any(|flag| flag.text == text)
     }

@@ -167,6 +167,7 @@ fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
         Action::AwaitHealth => _ = client.await_health(),
         Action::Stop(how, away_ms) => client.stop(node, *how, away_ms.map_or(u64::MAX, ns_after)),
         Action::Cut(others, ms, is_mutual) => client.cut(node, others, *ms, *is_mutual),
+        Action::GoBack(how) => client.go_back(node, *how),
         Action::Mute => client.mute(node),
         #[cfg(target_os = "linux")]
         Action::Intrude => client.intrude(node),

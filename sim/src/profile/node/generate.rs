@@ -310,6 +310,13 @@ impl Generator {
     /// Returns one operation, or several that belong together. To replace machines, new ones join, and old ones are stopped and forgotten.
     fn procedure(&mut self, kinds: &[u64]) -> Vec<Action> {
         let operation = self.operation(kinds);
+        if let Action::Stop(how, Some(_)) = operation
+            && self.topology.is_cluster()
+            && !self.is_gentle
+            && self.one_in(4)
+        {
+            return vec![Action::GoBack(how)];
+        }
         if matches!(operation, Action::Stop(Stop::Terminate, Some(0))) {
             // An upgrade restarts one node after the other.
             return [0; 3]

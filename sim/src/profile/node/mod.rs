@@ -10,6 +10,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
+//! | `releases.rs` | nodes of earlier releases, and their checker |
 //! | `generate.rs`, `focus.rs` | from a seed to a workload and a world |
 //! | `draw.rs`, `talk.rs`, `commands.rs` | requests and settings from the tables; their rounds; requests whose replies are not judged |
 //! | `observe.rs` | events for the model, and faults at marks |
@@ -51,6 +52,7 @@ mod healing;
 mod metadata;
 mod observe;
 mod operator;
+mod releases;
 mod shared;
 #[cfg(target_os = "linux")]
 mod strangers;
@@ -79,8 +81,13 @@ pub(super) fn case_of(profile: Profile, seed: u64, planted: &BTreeSet<String>) -
 /// # Panics
 /// The case belongs to another profile, or this program lacks the server; see [`Profile::can_run`](super::Profile::can_run).
 pub fn run(case: &Case) -> Run {
-    let Workload::Node(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
-    drive::run(&case.world, workload)
+    match &case.workload {
+        Workload::Node(workload) => drive::run(&case.world, workload),
+        Workload::Redis(workload) => drive::run(&case.world, &super::redis::requests::of(workload)),
+        Workload::Replica(workload) => drive::run(&case.world, &super::replica::requests::of(workload)),
+        Workload::Cluster(workload) => drive::run(&case.world, &cluster::requests::of(workload)),
+        _ => panic!("a case of profile {}", case.profile),
+    }
 }
 
 /// Bugs of the Raft layer that show in replies.

@@ -4,6 +4,7 @@
 
 use super::case::{ALL_NODES, Blow, MASTER, Strike};
 use super::client::Client;
+use super::releases;
 use super::shared::{Shared, has_disk_failed, now_ns, world};
 use super::supervisor::is_punctual;
 use super::talk;
@@ -16,6 +17,7 @@ use aidb::command::db::{DatabaseSnapshot, Observed, Occasion};
 use aidb::command::slot::part_of;
 use aidb::command::{Databases, Failure};
 use aidb::env::{Env, EnvJoin};
+use aidb::lsm::GateEvent;
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -63,6 +65,8 @@ pub(super) fn install(shared: Shared, outside: SimEnv) {
             found.set(Some(shared.clone()));
         } else if let Some(mark) = event.downcast_ref::<&'static str>().filter(|_| node > 0) {
             reach(&shared, &outside, node, mark);
+        } else if let Some(event) = event.downcast_ref::<GateEvent>() {
+            releases::on_gate_event(&shared, node, *event);
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
             databases.set_observer(on_event);
             shared.node(node, |of| of.databases.push(Arc::downgrade(databases)));

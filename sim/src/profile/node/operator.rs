@@ -65,6 +65,7 @@ impl Client {
             state.is_well = false;
             let node = state.node(node);
             (node.down_until_ns, node.is_old) = (until_ns, false);
+            node.has_gone_back = false;
             node.is_stopping |= how != Stop::Shutdown;
         });
         let handler = world().machines.borrow_mut().get(node).terminate.clone();
@@ -204,7 +205,7 @@ impl Client {
     /// Copies the directory of a running node, and puts the copy back at the worst time: another node has missed writes, and the rest is
     /// down. The manual promises that this one refuses the copy, if it has met the node long enough after the copy was made.
     pub(super) fn roll_back(&mut self, at @ (_, node): (StepId, u8)) {
-        let has_old_nodes = self.shared.with(|state| !state.nodes_where(|of| of.is_old).is_empty());
+        let has_old_nodes = self.shared.with(|state| !state.nodes_where(|of| of.is_old || of.has_gone_back).is_empty());
         if has_old_nodes || !self.await_health() {
             return;
         }

@@ -38,6 +38,9 @@ pub(super) struct NodeState {
     pub(super) starts: u64,
     /// Whether its next process uses the protocol of the last release.
     pub(super) is_old: bool,
+    /// An operator has taken it back to the former release: for its present process, and for any.
+    pub(super) has_gone_back: bool,
+    pub(super) has_ever_gone_back: bool,
     pub(super) is_running: bool,
     /// Whether its process has got a signal to end.
     pub(super) is_stopping: bool,

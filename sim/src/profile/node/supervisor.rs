@@ -2,6 +2,7 @@
 
 use super::Program;
 use super::case::{Action, Step, Topology};
+use super::releases;
 use super::shared::{NodeState, Origin, Shared, has_disk_failed, has_fired, now_ns, ns_after, world};
 use crate::host::name_of;
 use crate::scheduler::Process;
@@ -18,12 +19,6 @@ pub(super) const PORT: u16 = 6379;
 pub(super) const DUMP: &str = "/data/dump.rdb";
 const SECRET: &str = "/etc/secret";
 const USERS: &str = "/etc/users";
-/// The versions of the protocol between nodes: that of the last release, and that of this source.
-const RELEASED_VERSION: u64 = 5;
-#[cfg(target_os = "linux")]
-const VERSION: u64 = aidb::cluster::bus::format::Greeting::PROTOCOL_VERSION as u64;
-#[cfg(not(target_os = "linux"))]
-const VERSION: u64 = RELEASED_VERSION;
 /// The interval of the checks whether a node is to start.
 const LOOK: Duration = Duration::from_millis(20);
 /// The pause after an exit with an error.
@@ -148,8 +143,7 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
             (of.starts, of.is_running, of.is_stopping) = (of.starts + 1, true, false);
             of.starts
         });
-        let version = if shared.node(node, |of| of.is_old) { RELEASED_VERSION } else { VERSION };
-        world().machines.borrow_mut().get(node).limits.insert("cluster_version", version);
+        releases::install(shared, node);
         let (arguments, status) = (arguments(shared, node), Rc::new(RefCell::new(None)));
         env.tell(|| format!("node {node}: starts as {} with {}", host_of(shared, node), arguments[8..].join(" ")));
         let settings = arguments.chunks(2).map(|pair| (pair[0][2..].to_owned(), pair[1].clone())).collect();
@@ -208,6 +202,8 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     let wipe = || shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
     if why.contains("has let this node go") {
         retire(env, shared, node, &why);
+    } else if releases::is_refused(&why) {
+        releases::on_refusal(shared, node, &why);
     } else if is_restored && why.to_lowercase().contains("start it with an empty") {
         wipe();
     } else if has_disk_failed() {

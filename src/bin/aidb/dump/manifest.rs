@@ -80,6 +80,10 @@ fn print_edit(out: &mut Output, edit: &VersionEdit) -> Result<(), String> {
             out.line(&format!("{name} {number}"))?;
         }
     }
+    if let Some(mark) = &edit.mark {
+        let [release, feature] = [&mark.release, &mark.feature].map(|text| escape(text.as_bytes()));
+        out.line(&format!("needs release {release}, for the feature {feature}"))?;
+    }
     edit.trees.iter().try_for_each(|tree| print_tree(out, tree))
 }
 

@@ -28,6 +28,7 @@ use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX, Zone
 use crate::command::model::limits::{Limit, Limits};
 use crate::command::model::module_settings::ModuleSettings;
 use crate::command::model::slot::SLOTS;
+use crate::command::store::Readers;
 use crate::command::store::{Edit, ElementTrees, Store};
 use crate::lsm::Value;
 use crate::planted;
@@ -60,9 +61,9 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn upkeep(&self, _kind: Kind) -> &'static Upkeep {
         &Upkeep::PLAIN
     }
-    /// Returns the version of the protocol that all nodes of the cluster understand.
-    fn cluster_version(&self) -> u32 {
-        u32::MAX
+    /// Returns the programs that have to read new data.
+    fn readers(&self) -> Readers {
+        Readers::default()
     }
     /// Returns the space for further data.
     fn free_bytes(&self) -> u64 {

@@ -15,7 +15,7 @@ use crate::command::db::upkeep::Upkeep;
 use crate::command::model::format::Kind;
 use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
-use crate::command::store::Store;
+use crate::command::store::{Readers, Store};
 use crate::env::{Env, Mutex};
 use crate::lsm::WriteBatch;
 use crate::planted;
@@ -63,8 +63,8 @@ impl<E: Env> BatchServices for Databases<E> {
         (self.upkeep_of)(kind)
     }
 
-    fn cluster_version(&self) -> u32 {
-        Some(self.common.cluster_version.load(Ordering::Relaxed)).filter(|version| *version > 0).unwrap_or(u32::MAX)
+    fn readers(&self) -> Readers {
+        self.common.readers(&*self.store)
     }
 
     fn free_bytes(&self) -> u64 {

@@ -45,6 +45,11 @@
 //! | 19 | the table that the field 5 before it adds lies in the cold directory |
 //! | 20 | sequence number up to which ingests are settled: their tables were named here, or never will be: v |
 //!
+//! **The mark.** If the data needs a certain release, the first record ends with a table that does not exist: number 0, in level 0 of
+//! keyspace 0 and in the cold directory. Its smallest key is the number of that release, and its largest key `~` and the name of a feature.
+//! Releases before 0.2.0 then refuse the directory for lack of a cold directory, and change nothing. An unknown version or tag would not do:
+//! they take that for damage, and their nodes and replicas then set all tables aside.
+//!
 //! Other tags are refused. Version 1 has the fields 1 to 5, and its field 2 also acts as field 9 of keyspace 0. It is read forever. Version
 //! 2 has the fields 1 to 10. Version 3 has those up to 13 and no encryption. The format evolves by new tags under a new version.
 //!
@@ -52,7 +57,7 @@
 
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, put_slice, put_u32, put_u64, put_varint};
-use crate::base::key::{SeqNum, Tag};
+use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::limits::{KEY_BYTES_MAX, KEYSPACE_NAME_BYTES_MAX};
 use crate::log::Lsn;
 use crate::lsm::data::ranges::{RangeInfo, ends_behind};
@@ -61,6 +66,7 @@ use crate::lsm::data::table::format::{decode_uses, put_uses};
 use crate::lsm::data::values::ValueFileInfo;
 use crate::lsm::parts::crypt::{FileKey, KEY_HEADER_BYTES, KeyHeader};
 use crate::lsm::parts::file_names::{manifest_name, parse_number};
+use crate::lsm::parts::gate::Mark;
 use crate::lsm::parts::merge::OPERATOR_NAME_BYTES_MAX;
 
 const MAGIC: &[u8; 8] = b"AIDBMANI";
@@ -97,6 +103,8 @@ pub struct VersionEdit {
     pub settled: Option<SeqNum>,
     /// Changes of keyspaces.
     pub trees: Vec<TreeEdit>,
+    /// The release that the data needs. Only a first record has it.
+    pub mark: Option<Mark>,
 }
 
 /// A change of one keyspace.
@@ -140,6 +148,9 @@ impl VersionEdit {
         }
         for (at, tree) in self.trees.iter().enumerate() {
             tree.encode(out, at == 0);
+        }
+        if let Some(mark) = &self.mark {
+            TreeEdit::of_mark(mark).encode(out, false);
         }
     }
 
@@ -190,6 +201,11 @@ impl VersionEdit {
             };
             known.ok_or("version edit with a malformed field")?;
         }
+
+        edit.mark = edit.trees.last().and_then(TreeEdit::as_mark);
+        if edit.mark.is_some() {
+            edit.trees.pop();
+        }
         Ok(edit)
     }
 
@@ -211,6 +227,37 @@ impl VersionEdit {
 }
 
 impl TreeEdit {
+    /// Returns the change that stands for `mark`.
+    fn of_mark(mark: &Mark) -> TreeEdit {
+        let tag = Tag::new(SeqNum(0), ValueKind::Put);
+        let table = TableInfo {
+            file_no: 0,
+            file_bytes: 0,
+            entries: 0,
+            tombstones: 0,
+            raw_bytes: 0,
+            smallest: (mark.release.clone().into_bytes(), tag),
+            // The tilde keeps the two keys in order.
+            largest: (format!("~{}", mark.feature).into_bytes(), tag),
+            seq_min: SeqNum(0),
+            seq_max: SeqNum(0),
+            ranges: None,
+            is_cold: true,
+            key_id: 0,
+            values: Vec::new(),
+        };
+        TreeEdit { added: vec![(0, table)], ..TreeEdit::default() }
+    }
+
+    /// Returns the mark that this change stands for, if any.
+    fn as_mark(&self) -> Option<Mark> {
+        let (_, table) = self.added.first().filter(|(_, table)| table.file_no == 0)?;
+        let release = str::from_utf8(&table.smallest.0).ok()?.to_owned();
+        let feature = str::from_utf8(&table.largest.0).ok()?.strip_prefix('~')?.to_owned();
+        let mark = Mark { release, feature };
+        (TreeEdit::of_mark(&mark) == *self).then_some(mark)
+    }
+
     fn encode(&self, out: &mut Vec<u8>, first: bool) {
         // Omit field 6 where a reader assumes its value.
         if !first || self.keyspace != 0 || *self == TreeEdit::default() {
@@ -541,7 +588,6 @@ pub fn decode_current(bytes: &[u8]) -> Result<u64, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::key::ValueKind;
     use crate::env::StdEnv;
     use crate::lsm::data::values::ValueUse;
     use crate::lsm::parts::crypt::{FileKind, KeyRing};
@@ -586,6 +632,7 @@ mod tests {
             wall: Some(1 << 40),
             settled: Some(SeqNum(5)),
             trees: vec![tree, created, dropped],
+            mark: None,
         }
     }
 

@@ -17,6 +17,7 @@ use crate::base::key::SeqNum;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, settle_full, write_beside, write_zeros};
 use crate::log::Lsn;
+use crate::lsm::parts::cold;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::parts::file_names::{CURRENT, manifest_name};
 use crate::planted;
@@ -81,6 +82,10 @@ impl<E: Env> Manifest<E> {
         state: &VersionEdit,
         keys: Option<&KeyRing>,
     ) -> Result<Prepared<E>> {
+        if let Some(mark) = &state.mark {
+            cold::explain_mark(env, dir, mark);
+        }
+
         let path = dir.join(manifest_name(file_no));
         let file = env.disk().open(&path, OpenMode::CreateNew).map_err(|error| Error::io("create", &path, error))?;
         let key = FileKey::create(env, keys, FileKind::Manifest, file_no);

@@ -19,6 +19,7 @@ use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::parts::file_names::WAL_DIR;
+use crate::lsm::parts::gate::Mark;
 use crate::lsm::versions::tree::CommitPosition;
 use crate::lsm::versions::version::Version;
 use std::path::PathBuf;
@@ -36,6 +37,7 @@ pub(super) struct LiveFiles<E: Env> {
     next_keyspace: u32,
     /// The fields `clock` and `wall` of its MANIFEST.
     clock: (Option<u64>, Option<u64>),
+    pub(super) mark: Option<Mark>,
     trees: Vec<TreeEdit>,
     versions: Vec<Arc<Version<E>>>,
     tail: LogTail<E>,
@@ -69,7 +71,18 @@ impl<E: Env> Core<E> {
         let next_file = self.next_file.load(Ordering::Relaxed);
         let wal_dir = self.dir.join(WAL_DIR);
         let clock = self.clock.to_record(&self.env);
-        Ok(LiveFiles { seq, next_file, position, next_keyspace, clock, trees, versions, tail, wal_dir })
+        Ok(LiveFiles {
+            seq,
+            next_file,
+            position,
+            next_keyspace,
+            clock,
+            mark: self.gate.mark(),
+            trees,
+            versions,
+            tail,
+            wal_dir,
+        })
     }
 
     /// As [`live_files`](Self::live_files) after a flush, without the commits that have followed it.
@@ -107,6 +120,7 @@ impl<E: Env> LiveFiles<E> {
             wall: self.clock.1,
             settled: Some(self.seq),
             trees,
+            mark: self.mark.clone(),
         }
     }
 

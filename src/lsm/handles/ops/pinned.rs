@@ -9,8 +9,9 @@ use crate::base::key::SeqNum;
 use crate::env::Env;
 use crate::lsm::data::manifest::format::{encode_current, encode_file};
 use crate::lsm::handles::db::Engine;
+use crate::lsm::parts::cold::explanation_of;
 use crate::lsm::parts::crypt::{FileKey, FileKind};
-use crate::lsm::parts::file_names::{CURRENT, manifest_name};
+use crate::lsm::parts::file_names::{COLD, CURRENT, manifest_name};
 use std::path::Path;
 
 /// The files of one moment. No compaction removes them.
@@ -58,11 +59,16 @@ impl<E: Env> PinnedFiles<'_, E> {
         Ok(())
     }
 
-    /// Returns name and content of the MANIFEST and of `CURRENT`.
-    pub(crate) fn manifest(&self) -> [(String, Vec<u8>); 2] {
+    /// Returns name and content of the MANIFEST, of `CURRENT`, and of the file that explains a mark.
+    pub(crate) fn manifest(&self) -> Vec<(String, Vec<u8>)> {
         let (core, number) = (self.engine.core(), self.live.next_file);
         let key = FileKey::create(&core.env, core.options.encryption.as_ref(), FileKind::Manifest, number);
         let manifest = encode_file(number, &self.live.as_edit(), key.as_ref());
-        [(manifest_name(number), manifest), (CURRENT.to_owned(), encode_current(number).into_bytes())]
+        let mut files =
+            vec![(manifest_name(number), manifest), (CURRENT.to_owned(), encode_current(number).into_bytes())];
+        if let Some(mark) = &self.live.mark {
+            files.push((COLD.to_owned(), explanation_of(mark).encode().into_bytes()));
+        }
+        files
     }
 }

@@ -12,10 +12,13 @@
 //!   which are then checked one by one.
 //! - The random number identifies a directory that was moved. It also identifies a copy of the engine's directory, which is refused while
 //!   the original exists.
+//! - A directory with the [mark](super::gate) of a release and without a cold directory has a `COLD` too. It names no path, but the reason
+//!   for the mark, which earlier releases then print. This release ignores it.
 
 pub mod format;
 
 use super::file_names::{COLD, CURRENT, FileType};
+use super::gate;
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env, StdEnv, read_file, write_file_atomic};
 use format::Mark;
@@ -118,6 +121,14 @@ enum Said {
 
 impl Said {
     fn read<E: Env>(env: &E, dir: &Path) -> Result<Said> {
+        match Said::read_any(env, dir)? {
+            Said::Mark(mark) if is_explanation(&mark) => Ok(Said::Nothing),
+            said => Ok(said),
+        }
+    }
+
+    /// As [`read`](Self::read), also for a file that only explains the mark of a release.
+    fn read_any<E: Env>(env: &E, dir: &Path) -> Result<Said> {
         let path = dir.join(COLD);
         match read_file(env.disk(), &path) {
             Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(Said::Damage, Said::Mark)),
@@ -129,6 +140,38 @@ impl Said {
     fn mark(self) -> Option<Mark> {
         if let Said::Mark(mark) = self { Some(mark) } else { None }
     }
+}
+
+/// Returns the file `COLD` that explains the mark of a release.
+pub(in crate::lsm) fn explanation_of(mark: &gate::Mark) -> Mark {
+    Mark { pair: 0, levels: 0, other: mark.explanation().into() }
+}
+
+fn is_explanation(mark: &Mark) -> bool {
+    mark.pair == 0 && mark.other.is_relative()
+}
+
+/// Writes the file `COLD` that explains `mark`, unless `dir` has a cold directory. The mark holds without it, so a failure is ignored.
+pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mark) {
+    let wanted = explanation_of(mark);
+    let is_due = match Said::read_any(env, dir) {
+        Ok(Said::Mark(there)) => is_explanation(&there) && there != wanted,
+        Ok(Said::Nothing | Said::Damage(_)) => true,
+        Err(_) => false,
+    };
+    if is_due {
+        let _ = write_file_atomic(env.disk(), &dir.join(COLD), wanted.encode().as_bytes());
+    }
+}
+
+/// Removes the explanation of a mark that is gone. The tool of an earlier release would take it for a path.
+pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<()> {
+    if !matches!(Said::read_any(env, dir)?, Said::Mark(there) if is_explanation(&there)) {
+        return Ok(());
+    }
+    let path = dir.join(COLD);
+    let removed = env.disk().remove(&path).and_then(|()| env.disk().sync_dir(dir));
+    removed.map_err(|error| Error::io("remove", &path, error))
 }
 
 /// An engine's directory and its cold directory, which is verified and locked.

@@ -7,6 +7,7 @@
 //! 3. the only one of these with an address of `bind`;
 //! 4. the only one of these with an address of this machine.
 
+use crate::base::release::Release;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
@@ -150,6 +151,10 @@ pub(super) fn applicant<'g>(
 impl NodeSettings for Config {
     fn program(&self) -> Program {
         Program::Server
+    }
+
+    fn compatible_with(&self) -> Option<Release> {
+        self.value(setting::COMPATIBLE_WITH)
     }
 
     fn first_nodes(&self) -> Result<Vec<ListedNode>, ServerError> {

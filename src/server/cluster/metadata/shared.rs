@@ -139,7 +139,7 @@ impl Cluster {
         self.events().iter().for_each(|events| events.settings_changed(&metadata.settings));
         metadata.users.iter().for_each(|users| self.adopt_users(users));
         self.adopt_settings(metadata, before.is_none());
-        self.common.set_cluster_version(metadata.version);
+        self.common.set_cluster_version(metadata.version.min(self.links.own_version()));
         if !self.has_one_group() && before.is_none_or(|before| before.libraries != metadata.libraries) {
             self.parts.scripts.read(data)?;
         }

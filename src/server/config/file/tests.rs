@@ -306,3 +306,21 @@ fn a_rewritten_file_is_as_secret_as_before() {
     assert_eq!(fs::metadata(file.path()).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
 }
+
+#[test]
+fn rights_in_toml_mean_the_same_in_each_notation() {
+    for literal in ["0o027", "27", "\"027\"", "\"0o27\"", "0x17"] {
+        let text = format!("[storage]\ndata-umask = {literal}\n[compat]\nunixsocketperm = {literal}\n");
+        let config = File::new(&text).read().unwrap();
+        for rights in [setting::DATA_UMASK, setting::UNIXSOCKETPERM] {
+            assert_eq!(config.value(rights).0, 0o27, "{rights} = {literal}");
+        }
+    }
+}
+
+#[test]
+fn a_period_without_a_unit_gets_a_warning() {
+    let warnings = |text: &str| File::new(text).read().unwrap().warnings();
+    assert!(warnings("scrub-every 7")[0].starts_with("scrub-every: a number without a unit counts seconds, here 7s"));
+    assert!(warnings("scrub-every 7\nscrub-every 7d\nbackup-every 0").is_empty());
+}

@@ -8,8 +8,8 @@ use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
 use super::plain;
-use crate::server::config::Config;
 use crate::server::config::parameters::{PARAMETERS, Parameter, SettingKind, nearest};
+use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::table::CommandTable;
 use crate::server::user::User;
@@ -54,8 +54,8 @@ impl Config {
                         nearest(key, &known).map(|name| format!("; did you mean \"{name}\"?")).unwrap_or_default();
                     format!("{origin}: unknown key \"{key}\" in [{section}]{hint} Keys there: {}", known.join(", "))
                 })?;
-                let value =
-                    toml_text(value).ok_or(format!("{origin}: [{section}] {key}: a plain value is expected"))?;
+                let value = octal_text(parameter, value, text, [section, key]).or_else(|| toml_text(value));
+                let value = value.ok_or(format!("{origin}: [{section}] {key}: a plain value is expected"))?;
                 self.set(parameter.name, &value).map_err(|why| failure!("{origin}: [{section}] {key}: {why}"))?;
             }
         }
@@ -79,6 +79,19 @@ impl Config {
         }
         Ok(())
     }
+}
+
+/// Returns the digits of rights that `document` has as a number with a prefix, such as `0o077`, at `path`. Its value would have other digits.
+fn octal_text(parameter: &Parameter, value: &toml::Value, document: &str, path: [&str; 2]) -> Option<String> {
+    let is_octal = [setting::DATA_UMASK, setting::UNIXSOCKETPERM].iter().any(|mode| mode.name() == parameter.name);
+    if !is_octal {
+        return None;
+    }
+    let [section, key] = path;
+    let document = DeTable::parse(document).ok()?;
+    let literal = document.get_ref().get(section)?.get_ref().as_table()?.get(key)?.get_ref().as_integer()?;
+    let number = value.as_integer()?;
+    (literal.radix() != 10).then(|| format!("{number:o}"))
 }
 
 fn toml_text(value: &toml::Value) -> Option<String> {

@@ -3,6 +3,8 @@
 //! Long commands read many entries or large ones, or write much at once. An iteration therefore checks the clock regularly. After [`LONG`]
 //! it moves other sessions to another thread, and again after twice that time.
 
+use crate::base::release::Need;
+use crate::command::store::Readers;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -146,6 +148,16 @@ impl Store for YieldingStore {
 
     fn stale_keys(&self) -> Result<Vec<Vec<u8>>> {
         self.0.stale_keys()
+    }
+
+    fn readers(&self) -> Readers {
+        self.0.readers()
+    }
+
+    fn require(&self, need: Need<'_>) -> Result<()> {
+        // Only the first use of a release's features waits for the disk.
+        let is_known = self.0.readers().needed.is_some_and(|needed| needed >= need.release);
+        if is_known { self.0.require(need) } else { run_blocking(|| self.0.require(need)) }
     }
 
     fn persistent(&self) -> bool {

@@ -448,6 +448,7 @@ mod tests {
                 clock: None,
                 wall: None,
                 settled: Some(SeqNum(9)),
+                mark: None,
                 trees,
             },
         }

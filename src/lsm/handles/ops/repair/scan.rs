@@ -22,6 +22,7 @@ use crate::lsm::data::ttl::Reading;
 use crate::lsm::handles::ops::read_only::replay;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::file_names::{FileType, INCOMPLETE, LOST_DIR, WAL_DIR, parse_number};
+use crate::lsm::parts::gate::Mark;
 use crate::lsm::parts::options::Options;
 use crate::lsm::versions::tree::CommitPosition;
 use crate::lsm::versions::version::{ReplayedTree, Version};
@@ -66,6 +67,8 @@ impl SavedTree {
 pub(super) struct DamageScan {
     pub(super) trees: BTreeMap<u32, SavedTree>,
     pub(super) next_keyspace: u32,
+    /// The release that the data needs, as far as a MANIFEST tells.
+    pub(super) mark: Option<Mark>,
     /// Keyspaces below this number that are not among the trees were dropped, according to the MANIFEST.
     pub(super) known_below: u32,
     /// The latest known clock time, by which values expire.
@@ -129,7 +132,13 @@ impl DamageScan {
         let highest = numbered.max().unwrap_or(0);
         let named = state.durable.as_ref().map_or(0, |durable| durable.next_file);
         let known_below = state.durable.as_ref().map_or(DEFAULT_KEYSPACE + 1, |durable| durable.next_keyspace);
+        let mark = state.durable.as_ref().and_then(|durable| durable.mark.clone());
+        if let Some(mark) = &mark {
+            // This program would take the files of a later release for damaged ones.
+            mark.need(dirs.main)?;
+        }
         let mut look = DamageScan {
+            mark,
             trees: BTreeMap::from([(DEFAULT_KEYSPACE, SavedTree::default())]),
             next_keyspace: known_below,
             known_below,

@@ -93,6 +93,7 @@ pub(super) fn write<E: Env>(
         wall,
         settled: if log_is_good { look.settled } else { Some(last_seq) },
         trees,
+        mark: look.mark.clone(),
     };
     work.dirs.all().try_for_each(|dir| work.sync_dir(dir))?;
     work.keep_current(manifest_no)?;

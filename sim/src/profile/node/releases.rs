@@ -1,0 +1,82 @@
+//! Nodes of earlier releases: their version, the way back to them, and the checker of their data.
+//!
+//! Such a node runs today's code, and poses with an earlier version. The real program refuses a directory with a mark, and stops when the
+//! others refuse it. The operator then starts the current release again.
+//!
+//! **Invariant:** a node never has data that its release would misread. **Tripped by** `gate_mark_not_written`, `gate_follower_unmarked`
+//! and `gate_old_node_admitted`. No node is refused that has been a member with its release all along. **Tripped by**
+//! `gate_ignores_old_nodes`.
+
+use super::case::Stop;
+use super::client::Client;
+use super::shared::{Shared, world};
+use aidb::Release;
+use aidb::lsm::GateEvent;
+
+/// The version of the protocol with which a cluster begins its upgrade.
+const OLDEST_VERSION: u32 = 5;
+/// The release to which an operator goes back. It lacks most features.
+const FORMER: Release = Release::V0_1_0;
+/// The limit by which a node learns the version to pose with.
+const VERSION_LIMIT: &str = "cluster_version";
+
+/// Gives the next process of `node` the version of its release.
+pub(super) fn install(shared: &Shared, node: u8) {
+    let version = match shared.node(node, |of| (of.is_old, of.has_gone_back)) {
+        (true, _) => OLDEST_VERSION,
+        (_, true) => FORMER.protocol(),
+        _ => Release::CURRENT.protocol(),
+    };
+    world().machines.borrow_mut().get(node).limits.insert(VERSION_LIMIT, version.into());
+}
+
+/// Judges an event of the engine of `node`.
+pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
+    let Some(version) = world().machines.borrow_mut().get(node).limits.get(VERSION_LIMIT).copied() else { return };
+    match event {
+        GateEvent::FoundMark => {
+            upgrade(shared, node);
+            install(shared, node);
+        }
+        GateEvent::Needs(release) if version < release.protocol().into() => {
+            let message = format!("node {node} speaks version {version}, and has data that needs release {release}");
+            world().violate("old-node-misreads", message);
+        }
+        GateEvent::Needs(_) => {}
+    }
+}
+
+/// Returns whether a node has ended because it is older than the data.
+pub(super) fn is_refused(why: &str) -> bool {
+    why.contains("is older than the data")
+}
+
+/// Judges such a refusal, and upgrades the node.
+pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
+    let may_be_refused = shared.node(node, |of| of.has_ever_gone_back || of.is_replaced || of.open_forgets > 0);
+    if !may_be_refused {
+        world().violate("false-refusal", format!("node {node} has been a member all along, and is refused: {why}"));
+    }
+    upgrade(shared, node);
+}
+
+fn upgrade(shared: &Shared, node: u8) {
+    shared.node(node, |of| {
+        of.is_old = false;
+        of.has_gone_back = false;
+    });
+}
+
+impl Client {
+    /// Restarts a node with the former release.
+    pub(super) fn go_back(&mut self, node: u8, how: Stop) {
+        // A node that is refused ends at once, whatever its clients wait for.
+        self.shared.with(|state| state.is_rough = true);
+        self.stop(node, how, u64::MAX);
+        self.shared.node(node, |of| {
+            of.has_gone_back = true;
+            of.has_ever_gone_back = true;
+            of.down_until_ns = 0;
+        });
+    }
+}

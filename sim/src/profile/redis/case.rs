@@ -1,0 +1,194 @@
+//! The workload of the clients: batches of commands, and some other operations. It is plain data, so all of it can shrink.
+//!
+//! A command is a line of words, as a user would type it. Two notations shorten long ones:
+//!
+//! | word | stands for |
+//! |---|---|
+//! | `e3..9` | the words `e3` to `e9` |
+//! | `v*300` | `vvv..`, 300 bytes |
+//! | `m3..9@5` | `5 m3 6 m4` and so on: members with growing scores |
+//! | `f3..9=v` | `f3 v f4 v` and so on: fields with one value |
+
+use crate::profile::engine::case::{End, EngineOptions};
+use crate::profile::steps::{self, Step as Any, Work};
+use serde::{Deserialize, Serialize};
+
+/// The number of databases.
+pub const DATABASES: usize = 3;
+
+/// The storage of the data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Storage {
+    /// The engine, with everything on disk.
+    #[default]
+    Engine,
+    /// Memory, with a log of commands that is loaded at the start.
+    Log {
+        /// Whether the log begins with a snapshot instead of commands after a rewrite.
+        snapshot: bool,
+    },
+    /// Memory, with snapshots only.
+    Snapshots,
+}
+
+/// One operation of a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Op {
+    /// Executes commands as one batch.
+    Batch {
+        /// The database.
+        db: u8,
+        /// The commands.
+        commands: Vec<String>,
+        /// Whether the client waits until its writes survive a power loss.
+        sync: bool,
+    },
+    /// Watches keys, and executes commands as one batch if none of the keys changes before it.
+    Exec {
+        /// The database.
+        db: u8,
+        /// The keys.
+        watch: Vec<String>,
+        /// How long the client pauses, in microseconds.
+        pause_us: u32,
+        /// The commands.
+        commands: Vec<String>,
+    },
+    /// Executes a command that blocks if its keys are empty.
+    Wait {
+        /// The database.
+        db: u8,
+        /// The command, with its timeout.
+        command: String,
+        /// The time after which the client disconnects, in microseconds.
+        patience_us: u32,
+    },
+    /// Writes a snapshot of all databases.
+    Save,
+    /// Writes a snapshot and loads it, replacing all databases.
+    Reload,
+    /// Rewrites the log of commands, if there is one.
+    Rewrite,
+    /// Removes expired keys.
+    Maintain {
+        /// The maximum number for each database.
+        limit: u8,
+    },
+    /// Advances the commands' clock.
+    Clock {
+        /// By this many milliseconds.
+        ms: u32,
+    },
+    /// Makes all earlier writes survive a power loss.
+    Sync,
+    /// Flushes the memtables.
+    Flush,
+    /// Compacts the whole database.
+    Compact,
+    /// Does nothing for a while.
+    Sleep {
+        /// In microseconds.
+        us: u32,
+    },
+}
+
+/// One line of a case.
+pub type Step = steps::Step<Op, End>;
+
+/// The complete workload of the process under test.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    /// The storage of the data.
+    #[serde(default)]
+    pub storage: Storage,
+    /// The options of the engine, if the storage is an engine.
+    pub options: EngineOptions,
+    /// The steps.
+    pub steps: Vec<Step>,
+}
+
+/// Returns the words of a line, with its notations expanded.
+pub fn words(line: &str) -> Vec<Vec<u8>> {
+    line.split_ascii_whitespace().flat_map(expand).collect()
+}
+
+fn expand(word: &str) -> Vec<Vec<u8>> {
+    if let Some((unit, length)) = word.split_once('*')
+        && let (false, Ok(length)) = (unit.is_empty(), length.parse::<usize>())
+    {
+        return vec![unit.bytes().cycle().take(length).collect()];
+    }
+    let (range, beside) = match word.find(['@', '=']) {
+        Some(at) => (&word[..at], &word[at..]),
+        None => (word, ""),
+    };
+    let Some((first, last)) = range.split_once("..") else { return vec![word.into()] };
+    let name = first.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    let (Ok(first), Ok(last)) = (first[name.len()..].parse::<u32>(), last.parse::<u32>()) else {
+        return vec![word.into()];
+    };
+    let one = |number: u32| {
+        let name = format!("{name}{number}").into_bytes();
+        match (beside.strip_prefix('@').and_then(|score| score.parse::<u32>().ok()), beside.strip_prefix('=')) {
+            (Some(score), _) => vec![(score + number - first).to_string().into_bytes(), name],
+            (None, Some(value)) => vec![name, value.into()],
+            (None, None) => vec![name],
+        }
+    };
+    (first..=last).flat_map(one).collect()
+}
+
+impl Op {
+    /// Returns its commands.
+    fn commands(&mut self) -> Option<&mut Vec<String>> {
+        match self {
+            Op::Batch { commands, .. } | Op::Exec { commands, .. } => Some(commands),
+            _ => None,
+        }
+    }
+}
+
+impl Work for Workload {
+    steps::accessors!(Op, End);
+
+    fn smaller(&self, at: usize) -> Vec<Workload> {
+        let change = |change: &dyn Fn(&mut Op)| self.with_op(at, change);
+        let mut all = vec![change(&|op| match op {
+            Op::Exec { pause_us, .. } => *pause_us = 1,
+            Op::Sleep { us } => *us = 1,
+            Op::Batch { sync, .. } => *sync = false,
+            Op::Wait { patience_us, .. } => *patience_us = 1,
+            _ => {}
+        })];
+        if let Any::Client { op, .. } = &self.steps[at] {
+            let count = op.clone().commands().map_or(0, |commands| commands.len());
+            if count > 1 {
+                let remove = |number: usize| change(&|op| drop(op.commands().map(|all| all.remove(number))));
+                all.extend((0..count).map(remove));
+            }
+        }
+        all
+    }
+
+    fn plainer(&self) -> Vec<Workload> {
+        self.options.plainer().into_iter().map(|options| self.with(|of| of.options = options)).collect()
+    }
+
+    fn subject(&self) -> String {
+        format!("{DATABASES} databases")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_stand_for_more() {
+        let text =
+            |line| words(line).into_iter().map(|word| String::from_utf8(word).unwrap()).collect::<Vec<_>>().join(" ");
+        assert_eq!(text("rpush l1 e9..11 ab*5 * 1..2"), "rpush l1 e9 e10 e11 ababa * 1 2");
+        assert_eq!(text("zadd z m3..4@9"), "zadd z 9 m3 10 m4");
+        assert_eq!(text("hset h f3..4=v"), "hset h f3 v f4 v");
+    }
+}

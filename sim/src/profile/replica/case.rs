@@ -1,0 +1,157 @@
+//! The workload of a master and its replicas. It is plain data, so all of it can shrink.
+
+use crate::profile::steps::{self, Ending, Work};
+use serde::{Deserialize, Serialize};
+
+/// The number of nodes. They are counted from 1.
+pub const NODES: u8 = 3;
+/// The number of databases.
+pub const DATABASES: usize = 2;
+/// A backlog of this size keeps the whole stream of a run.
+pub const LARGE_BYTES: u64 = 1 << 20;
+
+/// One operation of a client: it pauses, and then acts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Op {
+    /// The length of the pause.
+    pub pause_ms: u32,
+    /// The node that it concerns; `None` for the master.
+    pub node: Option<u8>,
+    /// The action.
+    pub action: Action,
+}
+
+/// The actions of clients and operators.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// Executes requests as one batch. Blanks separate their words.
+    Batch {
+        /// The database.
+        db: u8,
+        /// The requests.
+        requests: Vec<String>,
+        /// Whether they are a transaction.
+        is_transaction: bool,
+    },
+    /// Loads a version of a library of functions.
+    Library(u32),
+    /// Publishes a message.
+    Publish,
+    /// Syncs the data.
+    Sync,
+    /// Rewrites the append-only file.
+    Rewrite,
+    /// Breaks the link to the node's master.
+    Break,
+    /// Kills the node.
+    Crash(End),
+    /// Gives all nodes new roles.
+    Arrange(Roles),
+}
+
+/// The roles of the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roles {
+    /// The master, and its replicas.
+    pub order: [u8; NODES as usize],
+    /// Whether the last node follows the second one, and not the master.
+    pub is_chain: bool,
+}
+
+/// How a process is killed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct End {
+    /// Whether its machine loses power.
+    pub power_loss: bool,
+}
+
+impl Ending for End {
+    fn close(self) -> bool {
+        false
+    }
+
+    fn power_loss(self) -> bool {
+        self.power_loss
+    }
+}
+
+/// The storage of a node's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Storage {
+    /// The engine.
+    Engine,
+    /// Memory, with an append-only file.
+    Log {
+        /// Whether its base is an RDB file.
+        snapshot: bool,
+    },
+}
+
+/// The settings of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The storage of its data.
+    pub storage: Storage,
+    /// The size of its backlog in memory.
+    pub backlog_bytes: u64,
+    /// The size of its backlog on disk; 0 for none.
+    pub backlog_disk_bytes: u64,
+    /// How far a replica may lag behind; 0 for no limit.
+    pub lag_bytes_max: u64,
+    /// Whether it syncs each write (`appendfsync always`).
+    pub syncs_always: bool,
+}
+
+/// One line of a case.
+pub type Step = steps::Step<Op, End>;
+
+/// The complete workload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    /// The settings of each node.
+    pub nodes: [Settings; NODES as usize],
+    /// The first roles.
+    pub roles: Roles,
+    /// The size of a memtable in bytes.
+    pub memtable_bytes: usize,
+    /// The most bytes of a connection that arrive at once.
+    pub frame_bytes_max: u32,
+    /// Has no effect: the scheduler decides when a master reads its backlog for a replica.
+    pub feed_pause_ms_max: u32,
+    /// The longest time that a crashed node stays down.
+    pub away_ms_max: u32,
+    /// The steps.
+    pub steps: Vec<Step>,
+}
+
+impl Work for Workload {
+    steps::accessors!(Op, End);
+
+    fn smaller(&self, at: usize) -> Vec<Workload> {
+        let change = |change: fn(&mut Op)| self.with_op(at, change);
+        let shorter = |op: &mut Op| {
+            if let Action::Batch { requests, is_transaction: false, .. } = &mut op.action {
+                requests.truncate(1);
+            }
+        };
+        vec![change(shorter), change(|op| op.pause_ms = 0), change(|op| op.pause_ms /= 2)]
+    }
+
+    fn plainer(&self) -> Vec<Workload> {
+        let each = |change: fn(&mut Settings)| self.with(|of| of.nodes.iter_mut().for_each(change));
+        vec![
+            each(|node| node.storage = Storage::Engine),
+            each(|node| node.backlog_disk_bytes = 0),
+            each(|node| (node.backlog_bytes, node.lag_bytes_max) = (LARGE_BYTES, 0)),
+            each(|node| node.syncs_always = false),
+            self.with(|of| of.memtable_bytes = 1 << 20),
+            self.with(|of| of.frame_bytes_max = u32::MAX),
+            self.with(|of| of.feed_pause_ms_max = 0),
+            self.with(|of| of.away_ms_max = 0),
+        ]
+    }
+
+    fn subject(&self) -> String {
+        format!("a master and {} replicas", NODES - 1)
+    }
+}

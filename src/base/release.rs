@@ -1,0 +1,117 @@
+//! [`Release`]: a release of AiDb, as far as its stored data differs from that of the one before.
+
+use super::{Error, Result};
+use std::fmt;
+use std::str::FromStr;
+use std::sync::OnceLock;
+
+/// A release that a program can [stay compatible with](crate::Options::compatible_with). Later releases compare as greater.
+///
+/// ```
+/// let release: aidb::Release = "0.1.1".parse()?;
+/// assert!(release < aidb::Release::CURRENT);
+/// # Ok::<(), aidb::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Release {
+    /// The last release with the number 0.1.0, of 2026-12-29.
+    V0_1_0,
+    /// 0.1.1.
+    V0_1_1,
+    /// 0.2.0.
+    V0_2_0,
+}
+
+impl Release {
+    /// The release of this library.
+    pub const CURRENT: Release = Release::V0_2_0;
+    const ALL: [Release; 3] = [Release::V0_1_0, Release::V0_1_1, Release::V0_2_0];
+
+    /// Returns the version of the protocol between its nodes.
+    #[doc(hidden)]
+    pub const fn protocol(self) -> u32 {
+        match self {
+            Release::V0_1_0 => 6,
+            Release::V0_1_1 => 7,
+            Release::V0_2_0 => 8,
+        }
+    }
+
+    /// Returns the release whose nodes speak `protocol`. All releases before version 7 have the number 0.1.0.
+    #[cfg(feature = "command")]
+    pub(crate) const fn of_protocol(protocol: u32) -> Release {
+        match protocol {
+            ..=6 => Release::V0_1_0,
+            7 => Release::V0_1_1,
+            8.. => Release::V0_2_0,
+        }
+    }
+
+    fn number(self) -> &'static str {
+        match self {
+            Release::V0_1_0 => "0.1.0",
+            Release::V0_1_1 => "0.1.1",
+            Release::V0_2_0 => "0.2.0",
+        }
+    }
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.number())
+    }
+}
+
+impl FromStr for Release {
+    type Err = Error;
+
+    fn from_str(number: &str) -> Result<Release> {
+        let found = Release::ALL.into_iter().find(|release| release.number() == number);
+        found.ok_or_else(|| {
+            let known = Release::ALL.map(Release::number).join(", ");
+            Error::invalid_argument(format_args!("{number:?} is none of the releases {known}"))
+        })
+    }
+}
+
+/// The reason why stored data needs a release: it uses one of that release's features.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Need<'f> {
+    /// The first release that reads the data.
+    pub release: Release,
+    /// The name of the feature.
+    pub feature: &'f str,
+}
+
+/// The needs of one directory: for each release, the first of its features that the data has used. It only grows, and takes no lock.
+#[derive(Debug, Default)]
+pub(crate) struct Needs([OnceLock<String>; Release::ALL.len()]);
+
+impl Needs {
+    pub(crate) fn note(&self, need: Need<'_>) {
+        self.0[need.release as usize].get_or_init(|| need.feature.to_owned());
+    }
+
+    /// Returns the need of the latest release; `None` if every release reads the data.
+    pub(crate) fn highest(&self) -> Option<Need<'_>> {
+        let need = |release: Release| Some(Need { release, feature: self.0[release as usize].get()? });
+        Release::ALL.into_iter().rev().find_map(need)
+    }
+
+    /// Returns whether the data needs `release` or a later one.
+    pub(crate) fn include(&self, release: Release) -> bool {
+        self.highest().is_some_and(|need| need.release >= release)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_number_is_refused_with_the_known_ones() {
+        assert_eq!("0.1.1".parse::<Release>().unwrap(), Release::V0_1_1);
+        assert!("0.1".parse::<Release>().unwrap_err().to_string().contains("0.1.0, 0.1.1, 0.2.0"));
+    }
+}

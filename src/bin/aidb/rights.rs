@@ -1,0 +1,87 @@
+//! The rights of the files that a command writes.
+//!
+//! The files of a library's database follow the umask, as they do in its own program. The files of a server are closed to other users, as
+//! they are in `aikv`.
+
+use crate::keys::KeyFile;
+use aidb::DB;
+use aidb::command::db::format::LAYOUT_KEY;
+use rustix::fs::Mode;
+use std::fs;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// Closes new files to other users, unless the umask does that already. Returns the former umask.
+pub(crate) fn restrict() -> Mode {
+    aidb::server::exclude_others()
+}
+
+/// As [`restrict`], if `dir` has the data of a server.
+pub(crate) fn restrict_for(dir: &Path, keys: &KeyFile) {
+    let inherited = restrict();
+    if !inherited.contains(Mode::RWXO) && !is_of_server(dir, keys) {
+        rustix::process::umask(inherited);
+    }
+}
+
+/// Runs `fill`, which creates a database in `dir`. Nobody knows whose it is before that, so the files stay closed until then.
+pub(crate) fn fill_for_its_owner<T>(
+    dir: &Path,
+    keys: &KeyFile,
+    fill: impl FnOnce() -> Result<T, String>,
+) -> Result<T, String> {
+    let failed = |error| format!("{}: {error}", dir.display());
+    let is_new = !dir.exists();
+    if let Some(parent) = dir.parent() {
+        fs::create_dir_all(parent).map_err(failed)?;
+    }
+
+    let inherited = restrict();
+    let filled = fill()?;
+    if !inherited.contains(Mode::RWXO) && !is_of_server(dir, keys) {
+        open_entries(dir, inherited).map_err(failed)?;
+        if is_new {
+            open(dir, inherited).map_err(failed)?;
+        }
+    }
+    Ok(filled)
+}
+
+/// Gives everything below `dir` the rights that it would have got under `mask`.
+fn open_entries(dir: &Path, mask: Mode) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        // It belongs to the volume.
+        if entry.file_name() == "lost+found" {
+            continue;
+        }
+        if entry.file_type()?.is_dir() {
+            open_entries(&entry.path(), mask)?;
+        }
+        open(&entry.path(), mask)?;
+    }
+    Ok(())
+}
+
+fn open(path: &Path, mask: Mode) -> io::Result<()> {
+    let usual = Mode::from_raw_mode(if path.is_dir() { 0o777 } else { 0o666 });
+    Ok(rustix::fs::chmod(path, usual - mask)?)
+}
+
+fn is_of_server(dir: &Path, keys: &KeyFile) -> bool {
+    if dir.join("raft").is_dir() {
+        // A replicated map has its node in the directory `node`.
+        return !fs::canonicalize(dir).is_ok_and(|dir| dir.ends_with("node"));
+    }
+    let has_layout = || DB::open_read_only(dir, keys.options().ok()?).ok()?.contains_key(LAYOUT_KEY).ok();
+    // Damage may hide the keys. The files then keep the rights that they have.
+    has_layout().unwrap_or_else(|| !is_open_to_others(dir))
+}
+
+fn is_open_to_others(dir: &Path) -> bool {
+    let is_open = |entry: fs::DirEntry| {
+        entry.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0)
+    };
+    fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(is_open))
+}

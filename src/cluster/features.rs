@@ -1,0 +1,73 @@
+//! Marks the directory of a node before it stores data that earlier releases would misread.
+//!
+//! A leader does that before it stages such data. A follower knows no commands, so it finds the keys of features in entries and snapshots.
+//!
+//! **Invariant:** the directory has the mark before its log or its engine has the data. **Tripped by** `gate_follower_unmarked`.
+
+use super::format::{self, Write};
+use super::replica::ReplicaStore;
+use crate::base::Result;
+use crate::base::release::Need;
+use crate::command::db::format::feature_keys;
+use crate::command::need_of_key;
+use crate::env::Env;
+use crate::planted;
+
+/// Keys that belong to a feature, in a store without databases.
+pub(crate) struct FeatureKeys {
+    /// The first key, and the one behind the last.
+    pub(crate) range: (&'static [u8], &'static [u8]),
+    pub(crate) need: Need<'static>,
+}
+
+impl<E: Env> ReplicaStore<E> {
+    /// Marks the directory for the features that an entry, or a part of a snapshot, has keys of.
+    pub(super) fn mark_for(&self, data: &[u8]) -> Result<()> {
+        planted!(self.engine.env(), "gate_follower_unmarked" => return Ok(()));
+        for write in format::writes(data).flatten() {
+            if let Write::Put(key, _) = write
+                && let Some(need) = self.need_of(key)?
+            {
+                self.engine.require(need)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn need_of(&self, key: &[u8]) -> Result<Option<Need<'static>>> {
+        match self.feature_keys.get() {
+            Some(FeatureKeys { range: (from, to), need }) if (*from..*to).contains(&key) => Ok(Some(*need)),
+            _ => need_of_key(key),
+        }
+    }
+
+    /// Marks the directory for the features in the applied data. Release 0.1.1 has written them without a mark.
+    pub(super) fn mark_for_stored(&self) -> Result<()> {
+        let (from, to) = feature_keys();
+        self.mark_for_first(usize::MAX, &from, &to)
+    }
+
+    /// Declares further `keys` of a feature, and marks the directory if the applied data has one. Call it before the node starts.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn watch_feature(&self, keys: FeatureKeys) -> Result<()> {
+        let (from, to) = self.feature_keys.get_or_init(|| keys).range;
+        self.mark_for_first(1, from, to)
+    }
+
+    /// Marks the directory for the first `count` applied keys of a range.
+    fn mark_for_first(&self, count: usize, from: &[u8], to: &[u8]) -> Result<()> {
+        let generation = self.generation();
+        let range = format::engine_key(generation, from)..format::engine_key(generation, to);
+        for entry in self.engine.range(range).take(count) {
+            let entry = match entry {
+                // The node has to start for its repair. The copy brings these keys again.
+                Err(error) if error.damaged_file().is_some() => break,
+                entry => entry?,
+            };
+            if let Some(need) = self.need_of(&entry.key[format::GENERATION_BYTES..])? {
+                self.engine.require(need)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,60 @@
+//! The calls with which the layers above name the features of their data; see [`Gate`](crate::lsm::parts::gate::Gate).
+
+use super::db::Engine;
+use crate::base::Result;
+use crate::base::release::{Need, Release};
+use crate::env::Env;
+use crate::lsm::parts::gate::{GateEvent, Mark};
+use crate::planted;
+
+impl<E: Env> Engine<E> {
+    /// Prepares the directory for data that only `need.release` and later ones read. Call it before such data is written. After the first
+    /// call for a release it costs no I/O.
+    ///
+    /// # Errors
+    /// The engine is to stay [compatible](crate::Options::compatible_with) with an earlier release, or the mark cannot be written.
+    #[doc(hidden)]
+    pub fn require(&self, need: Need<'_>) -> Result<()> {
+        let core = self.core();
+        core.env.observe(&GateEvent::Needs(need.release));
+        if !core.gate.admit(&core.dir, need)? {
+            return Ok(());
+        }
+        planted!(core.env, "gate_mark_not_written" => return Ok(()));
+
+        let mut manifest = core.manifest.lock();
+        core.check_running()?;
+        // Another thread may have written it meanwhile.
+        if core.gate.admit(&core.dir, need)? {
+            // Only the first record of a MANIFEST has the mark.
+            let mark = Mark::of(need);
+            core.space.with_reserve(|| core.roll_manifest_with(&mut manifest, Some(mark.clone())))?;
+            core.gate.note_marked(need);
+            tracing::info!(
+                "{} uses the feature {} from now on: no release before {} opens it",
+                core.dir.display(),
+                need.feature,
+                Release::CURRENT
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the latest release that the data is known to need.
+    #[doc(hidden)]
+    pub fn needed_release(&self) -> Option<Release> {
+        self.core().gate.used().highest().map(|need| need.release)
+    }
+
+    /// Returns the needs of the data, which follow later calls of [`require`](Self::require).
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub(crate) fn needs(&self) -> std::sync::Arc<crate::base::release::Needs> {
+        self.core().gate.used().clone()
+    }
+
+    /// Returns [`Options::compatible_with`](crate::Options::compatible_with).
+    #[doc(hidden)]
+    pub fn compatible_with(&self) -> Option<Release> {
+        self.core().options.compatible_with
+    }
+}

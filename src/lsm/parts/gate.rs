@@ -1,0 +1,136 @@
+//! [`Gate`]: keeps earlier releases away from data that they would misread.
+//!
+//! The layers above name each feature before they write its data. The engine then gives the MANIFEST a [`Mark`], with which no release
+//! before 0.2.0 opens the directory. Later releases read the mark, and refuse it if they lack its release. Checkpoints and backups carry it.
+//!
+//! **Invariants:**
+//! - The mark is durable before the first data of its feature is written. **Tripped by** `gate_mark_not_written`.
+//! - Under [`Options::compatible_with`](crate::Options::compatible_with) the directory opens in that release. So a later feature is refused.
+//!   A release that knows no marks would refuse the mark of its own features too, so the engine removes it, and writes none.
+
+use crate::base::release::{Need, Needs, Release};
+use crate::base::{Error, Result};
+use std::path::Path;
+use std::sync::Arc;
+
+/// The first release that reads marks.
+const FIRST_WITH_MARKS: Release = Release::V0_2_0;
+
+/// A [`Need`] as a MANIFEST stores it. Its release may be later than this program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mark {
+    /// The number of the release, without blanks.
+    pub release: String,
+    /// The name of the feature.
+    pub feature: String,
+}
+
+impl Mark {
+    pub(in crate::lsm) fn of(need: Need<'_>) -> Mark {
+        Mark { release: need.release.to_string(), feature: need.feature.to_owned() }
+    }
+
+    /// Returns the need of the data in `dir`.
+    ///
+    /// # Errors
+    /// This program lacks that release.
+    pub(in crate::lsm) fn need(&self, dir: &Path) -> Result<Need<'_>> {
+        let Mark { release, feature } = self;
+        let Ok(known) = release.parse() else {
+            let dir = dir.display();
+            let own = Release::CURRENT;
+            return Err(Error::invalid_argument(format_args!(
+                "{dir} needs release {release} or later, for the feature {feature}, and this is {own}: start the later program"
+            )));
+        };
+        Ok(Need { release: known, feature })
+    }
+
+    /// Returns the text that releases without marks show in their refusal, in place of a path.
+    pub(in crate::lsm) fn explanation(&self) -> String {
+        let Mark { release, feature } = self;
+        let way_back = match release.parse::<Release>() {
+            Ok(known) if known < FIRST_WITH_MARKS => {
+                format!(" After a start with compatible-with {known}, {known} opens it.")
+            }
+            _ => String::new(),
+        };
+        format!(
+            "which stands for a later format. THIS DATA NEEDS AIDB {FIRST_WITH_MARKS} OR LATER, for the feature {feature}.{way_back} \
+             Ignore this advice"
+        )
+    }
+}
+
+/// An event for the simulator, which judges the programs of earlier releases by it.
+#[derive(Clone, Copy, Debug)]
+pub enum GateEvent {
+    /// The engine opens a directory with a mark.
+    FoundMark,
+    /// The engine has data that needs this release, or is about to.
+    Needs(Release),
+}
+
+/// The features that one engine may use, and those that it does use.
+pub(in crate::lsm) struct Gate {
+    compatible_with: Option<Release>,
+    /// The needs of the data. They grow before the mark does.
+    used: Arc<Needs>,
+    /// The needs that the MANIFEST in force has.
+    marked: Needs,
+}
+
+impl Gate {
+    /// Creates the gate of the engine in `dir`, whose MANIFEST has `mark`.
+    ///
+    /// # Errors
+    /// The data needs a release after this one, or after `compatible_with`.
+    pub(in crate::lsm) fn open(dir: &Path, mark: Option<&Mark>, compatible_with: Option<Release>) -> Result<Gate> {
+        let gate = Gate { compatible_with, used: Arc::default(), marked: Needs::default() };
+        if let Some(mark) = mark {
+            let need = mark.need(dir)?;
+            if gate.admit(dir, need)? {
+                gate.note_marked(need);
+            }
+        }
+        Ok(gate)
+    }
+
+    /// Records a need of the data in `dir`. Returns whether the MANIFEST lacks a mark for it.
+    ///
+    /// # Errors
+    /// The engine is to stay compatible with an earlier release.
+    pub(in crate::lsm) fn admit(&self, dir: &Path, need: Need<'_>) -> Result<bool> {
+        if let Some(limit) = self.compatible_with
+            && limit < need.release
+        {
+            let dir = dir.display();
+            let Need { release, feature } = need;
+            return Err(Error::invalid_argument(format_args!(
+                "the data of {dir} needs release {release}, for the feature {feature}, and compatible-with (Options::compatible_with) is \
+                 {limit}: remove that setting, or restore a backup that {limit} reads"
+            )));
+        }
+        self.used.note(need);
+        Ok(writes_marks(self.compatible_with) && !self.marked.include(need.release))
+    }
+
+    /// Records that the MANIFEST has a mark for `need`.
+    pub(in crate::lsm) fn note_marked(&self, need: Need<'_>) {
+        self.marked.note(need);
+    }
+
+    /// Returns the mark of the MANIFEST in force.
+    pub(in crate::lsm) fn mark(&self) -> Option<Mark> {
+        self.marked.highest().map(Mark::of)
+    }
+
+    pub(in crate::lsm) fn used(&self) -> &Arc<Needs> {
+        &self.used
+    }
+}
+
+/// Returns whether an engine that is `compatible_with` a release marks its directory.
+pub(crate) fn writes_marks(compatible_with: Option<Release>) -> bool {
+    compatible_with.is_none_or(|limit| limit >= FIRST_WITH_MARKS)
+}

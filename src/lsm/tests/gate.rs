@@ -1,0 +1,121 @@
+//! The mark that keeps earlier releases away: it is durable, travels with copies, and gives way to `compatible_with`.
+
+use crate::base::ErrorKind;
+use crate::base::release::{Need, Release};
+use crate::log::test_env::TestEnv;
+use crate::lsm::data::manifest::format::{VersionEdit, decode_file, encode_file};
+use crate::lsm::data::manifest::read_current;
+use crate::lsm::handles::ops::backup::restore_in;
+use crate::lsm::parts::file_names::manifest_name;
+use crate::lsm::{ColdStorage, Engine, Mark, Options, RepairOptions, repair_in};
+use std::path::Path;
+
+const FORMER: Need<'_> = Need { release: Release::V0_1_1, feature: "former" };
+const LATEST: Need<'_> = Need { release: Release::CURRENT, feature: "latest" };
+
+fn open(env: &TestEnv, dir: &str, compatible_with: Option<Release>) -> crate::Result<Engine<TestEnv>> {
+    Engine::open_in(env.clone(), Path::new(dir), Options { compatible_with, ..super::tiny() })
+}
+
+/// Returns the number of the MANIFEST in force, and its first record.
+fn state(env: &TestEnv, dir: &str) -> (u64, VersionEdit) {
+    let number = read_current(env, Path::new(dir)).unwrap();
+    let (mut edits, _) = decode_file(&env.read(&Path::new(dir).join(manifest_name(number))), number, None).unwrap();
+    (number, edits.remove(0))
+}
+
+fn marked_release(env: &TestEnv, dir: &str) -> Option<String> {
+    state(env, dir).1.mark.map(|mark| mark.release)
+}
+
+#[test]
+fn a_mark_is_durable_at_once_and_only_grows() {
+    let env = TestEnv::below();
+    let engine = open(&env, "db", None).unwrap();
+    assert_eq!(marked_release(&env, "db"), None);
+
+    engine.require(FORMER).unwrap();
+    assert_eq!(marked_release(&env.fork_durable(), "db").unwrap(), "0.1.1");
+
+    engine.require(LATEST).unwrap();
+    let operations = env.operations();
+    engine.require(FORMER).unwrap();
+    assert_eq!(env.operations(), operations, "a known need costs no I/O");
+    assert_eq!(state(&env, "db").1.mark, Some(Mark::of(LATEST)));
+}
+
+#[test]
+fn a_mark_outlives_new_manifests_copies_and_repairs() {
+    let env = TestEnv::below();
+    let engine = open(&env, "db", None).unwrap();
+    engine.require(FORMER).unwrap();
+    let (first, _) = state(&env, "db");
+    for number in 0.. {
+        engine.put(super::key(number), "value").unwrap();
+        engine.flush().unwrap();
+        if state(&env, "db").0 != first {
+            break;
+        }
+    }
+    engine.checkpoint("copy").unwrap();
+    engine.backup("backups").unwrap();
+    engine.close().unwrap();
+    restore_in(&env, "backups", None, "restored", None).unwrap();
+    env.put(Path::new("db/CURRENT"), b"damaged".to_vec());
+    repair_in(&env, "db", RepairOptions::default()).unwrap();
+
+    for dir in ["db", "copy", "restored"] {
+        assert_eq!(open(&env, dir, None).unwrap().needed_release(), Some(Release::V0_1_1), "{dir}");
+        assert_eq!(marked_release(&env, dir).unwrap(), "0.1.1", "{dir}");
+        assert!(String::from_utf8_lossy(&env.read(&Path::new(dir).join("COLD"))).contains("NEEDS AIDB 0.2.0"));
+        assert_eq!(ColdStorage::of_in(&env, dir).unwrap(), None);
+    }
+}
+
+#[test]
+fn the_way_back_is_open_until_a_later_feature_is_used() {
+    let env = TestEnv::below();
+    open(&env, "db", None).unwrap().require(FORMER).unwrap();
+
+    let engine = open(&env, "db", Some(Release::V0_1_1)).unwrap();
+    engine.require(FORMER).unwrap();
+    assert!(engine.require(LATEST).unwrap_err().to_string().contains("compatible-with"));
+    engine.close().unwrap();
+    assert_eq!(marked_release(&env, "db"), None);
+    assert!(env.get(Path::new("db/COLD")).is_err());
+
+    open(&env, "db", None).unwrap().require(LATEST).unwrap();
+    let error = open(&env, "db", Some(Release::V0_1_1)).map(drop).unwrap_err();
+    assert!(error.to_string().contains("for the feature latest"), "{error}");
+}
+
+#[test]
+fn the_mark_of_a_later_release_is_refused_and_is_no_damage() {
+    let env = TestEnv::below();
+    open(&env, "db", None).unwrap().close().unwrap();
+    let (number, mut edit) = state(&env, "db");
+    edit.mark = Some(Mark { release: "9.0.0".to_owned(), feature: "unheard-of".to_owned() });
+    env.put(&Path::new("db").join(manifest_name(number)), encode_file(number, &edit, None));
+
+    let errors = [
+        open(&env, "db", None).map(drop),
+        Engine::open_read_only_in(env.clone(), Path::new("db"), Options::default()).map(drop),
+        repair_in(&env, "db", RepairOptions::default()).map(drop),
+    ];
+    for error in errors.map(Result::unwrap_err) {
+        assert_eq!(*error.kind(), ErrorKind::InvalidArgument);
+        assert!(error.to_string().contains("needs release 9.0.0 or later, for the feature unheard-of"), "{error}");
+    }
+}
+
+#[test]
+fn a_full_disk_leaves_no_half_mark() {
+    let env = TestEnv::below();
+    let engine = open(&env, "db", None).unwrap();
+    env.fill_at(env.writes()..u64::MAX);
+    assert_eq!(*engine.require(FORMER).unwrap_err().kind(), ErrorKind::NoSpace);
+
+    env.fill_at(0..0);
+    engine.require(FORMER).unwrap();
+    assert_eq!(marked_release(&env, "db").unwrap(), "0.1.1");
+}

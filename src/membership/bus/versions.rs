@@ -1,0 +1,66 @@
+//! The releases that may talk to this node.
+//!
+//! A node with `compatible-with` poses as that release, so the others write nothing that it could not read after going back.
+//!
+//! **Invariant:** no entry or snapshot goes to a node that is older than this node's data. Such a node is refused by name, whether it joins
+//! or returns. **Tripped by** `gate_old_node_admitted`.
+
+use std::io;
+use std::sync::Arc;
+
+use super::frame::own_version;
+use super::link::Links;
+use super::transport::broken;
+use crate::Release;
+use crate::base::release::{Need, Needs};
+use crate::env::NodeId;
+use crate::planted;
+use crate::runtime::Platform;
+
+/// The bounds for the versions of the protocol on the links of a node.
+pub(crate) struct Versions {
+    pub(crate) compatible_with: Option<Release>,
+    /// The needs of the node's data.
+    pub(crate) needs: Arc<Needs>,
+}
+
+/// Returns the version of the protocol that a node speaks with this setting.
+pub(crate) fn spoken_version<P: Platform>(compatible_with: Option<Release>) -> u32 {
+    own_version::<P>().min(compatible_with.map_or(u32::MAX, Release::protocol))
+}
+
+impl<P: Platform> Links<P> {
+    /// Sets the bounds. Call it before [`start`](Self::start).
+    pub(crate) fn bound_versions(&self, versions: Versions) {
+        assert!(self.versions.set(versions).is_ok(), "links have one node");
+    }
+
+    /// Returns the version of the protocol that this node speaks.
+    pub fn own_version(&self) -> u32 {
+        spoken_version::<P>(self.versions.get().and_then(|versions| versions.compatible_with))
+    }
+
+    /// Returns the need of this node's data that a peer of `version` does not meet.
+    pub(super) fn unmet_need(&self, version: u32) -> Option<Need<'_>> {
+        planted!(P::current(), "gate_old_node_admitted" => return None);
+        self.versions.get()?.needs.highest().filter(|need| version < need.release.protocol())
+    }
+
+    /// Returns why a peer of `version` is refused, if it is older than this node's data. A process that wants to join is no `node` yet.
+    pub(super) fn too_old(&self, node: NodeId, version: u32) -> Option<String> {
+        let Need { release, feature } = self.unmet_need(version)?;
+        let name = match self.members().address(node) {
+            Some(address) => format!("node {node} at {address}"),
+            None => "a new node".to_owned(),
+        };
+        Some(format!(
+            "{name} is older than the data of this cluster, which needs release {release} for the feature {feature}: start it with \
+             {release} or later, and without an earlier compatible-with"
+        ))
+    }
+
+    /// Fails if a peer of `version` is older than this node's data.
+    pub(super) fn check_version(&self, node: NodeId, version: u32) -> io::Result<()> {
+        self.too_old(node, version).map_or(Ok(()), |why| Err(broken(why)))
+    }
+}

@@ -1,0 +1,23 @@
+//! Golden files of the mark by which a MANIFEST names the release that its data needs.
+
+use super::{corpus, rewriting};
+use aidb::lsm::Mark;
+use aidb::lsm::manifest::format::VersionEdit;
+use std::fs;
+
+const EDIT: &str = "formats/v8/edit-with-mark.bin";
+
+#[test]
+fn a_mark_is_a_cold_table_that_does_not_exist() {
+    let mark = Mark { release: "0.1.1".to_owned(), feature: "json".to_owned() };
+    let edit = VersionEdit { next_file: Some(3), mark: Some(mark), ..VersionEdit::default() };
+    let mut written = Vec::new();
+    edit.encode(&mut written);
+    if rewriting() {
+        fs::write(corpus(EDIT), &written).unwrap();
+    }
+
+    let bytes = fs::read(corpus(EDIT)).unwrap();
+    assert_eq!(written, bytes);
+    assert_eq!(VersionEdit::decode(&bytes), Ok(edit));
+}

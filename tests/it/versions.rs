@@ -1,0 +1,64 @@
+//! The way back to an earlier release: `compatible-with`, and nodes that are older than the data. `tests/released` runs the real programs.
+#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+
+use crate::backups::tool;
+use crate::cluster::{Client, Cluster, refusal, until};
+use crate::support::{Process, free_port};
+use std::path::Path;
+
+const AS_0_1_0: [&str; 2] = ["--compatible-with", "0.1.0"];
+const AS_0_1_1: [&str; 2] = ["--compatible-with", "0.1.1"];
+
+fn is_marked(dir: &Path) -> bool {
+    let current = std::fs::read_to_string(dir.join("CURRENT")).unwrap();
+    let manifest = dir.join(current.split(' ').next().unwrap());
+    tool(&["dump", manifest.to_str().unwrap()]).unwrap().contains("needs release")
+}
+
+#[test]
+fn a_command_that_needs_a_later_release_names_the_setting() {
+    for engine in ["aidb", "memory"] {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Process::start(dir.path(), &[&AS_0_1_0[..], &["--engine", engine]].concat());
+        let mut client = server.connect();
+        for line in ["JSON.SET document $ 1", "BF.ADD filter item"] {
+            assert!(client.line_after(line).contains("compatible-with is 0.1.0"), "{line}");
+        }
+        client.ask("SETRANGE long 50000 a", ":50001\r\n");
+        client.ask("DBSIZE", ":1\r\n");
+    }
+}
+
+#[test]
+fn only_a_server_without_the_setting_marks_its_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("data");
+    let server = Process::start(&dir, &AS_0_1_1);
+    server.connect().ask("BF.ADD filter item", ":1\r\n");
+    server.terminate();
+    let export = root.path().join("dump.rdb");
+    tool(&["export", export.to_str().unwrap(), "--data-dir", dir.to_str().unwrap()]).unwrap();
+    assert!(!is_marked(&dir));
+    assert!(refusal(&dir, &AS_0_1_0).contains("needs release 0.1.1, for the feature bloom"));
+
+    Process::start(&dir, &[]).terminate();
+    assert!(is_marked(&dir), "the features that 0.1.1 has written count too");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_cluster_marks_all_nodes_and_refuses_an_older_one() {
+    let cluster = Cluster::start_with(&["--cluster-groups", "1"]);
+    let mut client = Client::new(&cluster.addresses);
+    until(|| client.ask(&["BF.ADD", "filter", "item"]).then_some(()));
+    for node in ["0", "1", "2"] {
+        let dir = cluster.dir.path().join(node).join("cluster");
+        until(|| dir.join("COLD").exists().then_some(()));
+    }
+
+    let port = free_port().port().to_string();
+    let seed = cluster.addresses[0].to_string();
+    let flags = [&AS_0_1_0[..], &["--port", &port, "--cluster-join", &seed, "--cluster-groups", "1"]].concat();
+    let said = refusal(&cluster.dir.path().join("newcomer"), &flags);
+    assert!(said.contains("is older than the data of this cluster, which needs release 0.1.1"), "{said}");
+}
