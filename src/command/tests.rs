@@ -31,6 +31,7 @@ mod parts;
 mod planted;
 mod room;
 mod tables;
+mod waiters;
 mod watch;
 mod zset;
 mod zset_costs;

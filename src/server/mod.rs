@@ -74,6 +74,7 @@ use cluster::Cluster;
 use cluster::idle::Idle;
 use cluster::view::Parts;
 use commands::COMMANDS;
+use config::parameters::Parameter;
 use config::settings::Settings;
 use config::unmet::{Unmet, unmet};
 use config::{Config, EngineKind, setting};
@@ -240,6 +241,8 @@ pub struct Server {
     network_writer: Mutex<()>,
     stats: Arc<Stats>,
     slowlog: SlowLog,
+    large_requests: SlowLog,
+    large_replies: SlowLog,
     latency: Arc<LatencyLog>,
     clients: Arc<Clients>,
     pubsub: Arc<PubSub>,
@@ -386,6 +389,8 @@ impl Server {
             env: HostEnv,
             network_writer: Mutex::new(()),
             slowlog: SlowLog::default(),
+            large_requests: SlowLog::default(),
+            large_replies: SlowLog::default(),
             monitors: Monitors::default(),
             idle: OnceLock::new(),
             endpoints: Endpoints::default(), http: Default::default(),
@@ -476,7 +481,9 @@ impl Server {
             .filter(|warning| !known.contains(warning))
             .for_each(|warning| tracing::warn!("{warning}"));
         self.adopt(next);
-        self.warn_of_unmet(next, &unmet(before, &self.users.all()));
+        let mut known = unmet(before, &self.users.all());
+        known.retain(|(name, _)| Parameter::find(name).is_some_and(|found| before.get(found) == next.get(found)));
+        self.warn_of_unmet(next, &known);
         if next.loglevel != before.loglevel {
             daemon::set_log_level(&next.loglevel);
         }
@@ -502,6 +509,14 @@ impl Server {
         self.latency.set_threshold(config.value(setting::LATENCY_MONITOR_THRESHOLD));
         self.stats.set_histograms(config.value(setting::LATENCY_TRACKING));
         self.slowlog.set(config.slowlog_slower_than, config.slowlog_entries_max);
+        self.large_requests.set(
+            config.value(setting::COMMANDLOG_REQUEST_LARGER_THAN),
+            config.value(setting::COMMANDLOG_LARGE_REQUEST_MAX_LEN),
+        );
+        self.large_replies.set(
+            config.value(setting::COMMANDLOG_REPLY_LARGER_THAN),
+            config.value(setting::COMMANDLOG_LARGE_REPLY_MAX_LEN),
+        );
         self.clients.set_outbox_bytes_max(config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_listeners().hard);
         self.tracking.set_keys_max(config.value(setting::TRACKING_TABLE_MAX_KEYS));
         self.users.configure(config.rule_context(&COMMANDS).all_channels, config.value(setting::ACLLOG_MAX_LEN));

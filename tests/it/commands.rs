@@ -17,6 +17,11 @@ const NEWER: &[(&str, &str)] = &[
     ("client|no-touch", "7.2"),
     ("client|setinfo", "7.2"),
     ("cluster|myshardid", "7.2"),
+    ("commandlog", "Valkey 8.1"),
+    ("commandlog|get", "Valkey 8.1"),
+    ("commandlog|help", "Valkey 8.1"),
+    ("commandlog|len", "Valkey 8.1"),
+    ("commandlog|reset", "Valkey 8.1"),
     ("delex", "8.4"),
     ("delifeq", "Valkey 9.0"),
     ("digest", "8.4"),
@@ -52,6 +57,7 @@ const OTHERS: [&str; 2] = ["sentinel", "backup"];
 
 /// Intended differences.
 const DIFFERENCES: &[(&str, &str)] = &[
+    ("bgsave arguments", "Valkey 8.1 has CANCEL"),
     ("hscan arguments", "7.4 has NOVALUES"),
     ("set arguments", "8.4 has conditions on the value"),
     ("xadd arguments", "8.2 has options about pending entries"),

@@ -162,7 +162,10 @@ fn the_page_of_settings_is_current() {
     }
     for (effect, opening) in [
         (Effect::Fixed, "## Missing features\n\nThese settings accept only their default:"),
-        (Effect::Kept, "## Without effect\n\nThese settings of Redis and Valkey are accepted, and do nothing:"),
+        (
+            Effect::Kept,
+            "## Without effect\n\nThese settings of Redis and Valkey are accepted, and do nothing. The log says so when one is changed:",
+        ),
     ] {
         let chosen = PARAMETERS.iter().filter(|parameter| parameter.effect == effect);
         let mut names: Vec<String> = chosen.map(|parameter| format!("`{}`", parameter.name)).collect();

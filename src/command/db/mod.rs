@@ -70,6 +70,7 @@ pub use batch::{Batch, Commit, CommitFailure, Executed};
 pub use former_names::find_command;
 pub use locks::blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
 pub use locks::locking::{KeyLocks, Ticket};
+pub(in crate::command) use locks::waiters::WaitingLine;
 pub use locks::watchers::{WatchFlag, WatchedKey};
 pub(in crate::command) use upkeep::collection_cache::Companion;
 #[doc(hidden)]
@@ -95,8 +96,9 @@ use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::CommandLog;
 use crate::replication::{Stream, position};
-use locks::lock_table::LockTable;
+use locks::lock_table::{self, LockId, LockTable};
 use locks::locking::{LockSet, Scope};
+use locks::releases::Releases;
 use locks::watchers::KeyWatchers;
 use std::any::Any;
 use std::ops::Range;
@@ -141,6 +143,7 @@ pub struct Databases<E: Env> {
     store: Arc<dyn Store>,
     upkeep_of: UpkeepOf,
     locks: Arc<LockTable<E>>,
+    releases: Releases<E>,
     counts: Counts<E>,
     state: RwLock<E, State>,
     /// The same as in `state`, for callers that only need sizes and may hold other locks.
@@ -399,6 +402,7 @@ impl<E: Env> Databases<E> {
             store,
             upkeep_of,
             locks: Arc::new(LockTable::new(slots.len())),
+            releases: Releases::new(slots.len()),
             counts: Counts::new(stored.counts),
             sizes: Mutex::<E, _>::new(stored.state.dbs.clone()),
             state: RwLock::<E, _>::new(stored.state),
@@ -479,8 +483,8 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns the lock of a key.
-    fn lock_of(&self, key: &[u8]) -> u32 {
-        self.locks.lock_of(records::key_hash(key))
+    fn lock_of(&self, key: &[u8]) -> LockId {
+        lock_table::lock_of(records::key_hash(key))
     }
 
     /// Returns the store.

@@ -4,6 +4,7 @@ mod database;
 mod expire;
 mod keys;
 mod memory;
+mod random;
 mod scan;
 mod sort;
 

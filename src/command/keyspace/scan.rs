@@ -1,4 +1,4 @@
-//! Commands that iterate over a database: `KEYS`, `SCAN`, `RANDOMKEY`.
+//! Commands that iterate over a database: `KEYS` and `SCAN`.
 //!
 //! They iterate by position: hash slot, then hash of the key. A `SCAN` cursor is the position where the next call begins, so the server
 //! stores nothing for it, and it survives a restart. A key never changes its position, so a scan returns every key that exists from the
@@ -11,7 +11,6 @@
 
 use crate::command::db::Ctx;
 use crate::command::model::arguments::Arguments;
-use crate::command::model::format::POSITION_END;
 use crate::command::model::glob;
 use crate::command::model::number::parse_cursor;
 use crate::command::registry::{GENERIC, Keys, READONLY, WHOLE, acl};
@@ -27,7 +26,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "Returns every key that matches a glob pattern, in one reply.")
         .categories(acl::DANGEROUS | acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
-    Command::new("randomkey", randomkey, "", Keys::NONE, READONLY | WHOLE)
+    Command::new("randomkey", super::random::randomkey, "", Keys::NONE, READONLY | WHOLE)
         .docs(GENERIC, "1.0.0", "O(1)", "Returns a random key.")
         .tips(&["request_policy:all_shards", "nondeterministic_output"]),
     Command::new("scan", scan, "cursor [MATCH pattern] [COUNT count] [TYPE type]", Keys::NONE, READONLY | WHOLE)
@@ -83,30 +82,5 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     out.bulk(next.to_string().as_bytes());
     out.array(found.len());
     found.reply(out);
-    Ok(())
-}
-
-/// Returns the first key from a position on, with its position.
-fn first_from(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, Vec<u8>)>, Failure> {
-    let mut first = None;
-    ctx.walk_keys(from, &mut |position, key, _| {
-        first = Some((position, key.to_vec()));
-        ControlFlow::Break(())
-    })?;
-    Ok(first)
-}
-
-/// Draws a slot and then a key of it, each in proportion to the gap before it.
-fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let start = (ctx.random() % POSITION_END) >> 32 << 32;
-    let mut chosen = first_from(ctx, start)?.map_or_else(|| first_from(ctx, 0), |first| Ok(Some(first)))?;
-    if let Some(slot) = chosen.as_ref().map(|(position, _)| position >> 32) {
-        let within = slot << 32 | ctx.random() >> 32;
-        chosen = first_from(ctx, within)?.filter(|(position, _)| position >> 32 == slot).or(chosen);
-    }
-    match chosen {
-        Some((_, key)) => out.bulk(&key),
-        None => out.null(),
-    }
     Ok(())
 }

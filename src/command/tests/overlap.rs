@@ -157,3 +157,47 @@ fn eviction_gives_up_neither_for_locked_keys_nor_the_cache_for_one_value() {
     assert!(session("GET k").begin(&client).is_some_and(|_running| evict(1000).is_none()));
     assert_eq!(evict(1000), Some(db::Eviction::Enough));
 }
+
+/// So many keys use every word of the lock table.
+#[test]
+fn a_slow_request_holds_only_its_own_keys() {
+    let keys = |prefix: &str| (0..3000).map(|number| format!(" {prefix}{number} v")).collect::<String>();
+    let client = with_bug("");
+    let mut slow = session(format!("MSET{}", keys("held")).leak());
+    let _running = slow.begin(&client).unwrap();
+
+    assert!(runs(&client, format!("MSET{}", keys("other")).leak()));
+    assert!(!runs(&client, "GET held1234"));
+}
+
+#[test]
+fn a_script_reaches_its_keys_beside_the_use_of_other_ones() {
+    let words = |prefix: &str| (0..3000).map(|number| format!(" {prefix}{number}")).collect::<String>();
+    let client = with_bug("");
+    let mut script = session(format!("CALL{}", words("INCR_job")).leak());
+    let mut batch = client.databases.begin(&mut script.plan, client.context);
+    batch.read_clock(true, &|| START_MS * 1000);
+
+    assert!(runs(&client, format!("MGET{}", words("page")).leak()));
+    assert_eq!(execute(&mut batch, &script.args), Executed::Done);
+}
+
+#[test]
+fn a_batch_is_extended_by_free_keys_only() {
+    let client = with_bug("");
+    let mut other = session("MGET read");
+    let _reading = other.begin(&client).unwrap();
+    let mut first = session("GET a");
+    let mut held = client.databases.try_hold(&mut first.plan).unwrap();
+
+    let mut extend = |request| {
+        let args = split(request);
+        client.databases.try_extend(&mut held, &mut first.plan, command(&args).1, &args)
+    };
+    let requests = ["SET a 1", "SET b 1", "GET read", "SET read 1", "CALL GET_a", "FLUSHDB"];
+    assert_eq!(requests.map(&mut extend), [true, true, true, false, false, false]);
+    assert_eq!(["GET a", "GET b", "GET read"].map(|request| runs(&client, request)), [false, false, true]);
+
+    drop(held);
+    assert!(runs(&client, "MSET a 2 b 2"));
+}

@@ -39,6 +39,10 @@ pub(crate) struct Principal {
 }
 
 impl Principal {
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Creates the principal of a new connection: the user `default`, if that needs no password.
     pub(crate) fn new(users: &Arc<Users>, client: Arc<Client>) -> Principal {
         let generation = users.generation();
@@ -184,7 +188,7 @@ impl Rights for Principal {
 
     fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
         planted!(HostEnv, "acl_waits_on" => return true);
-        self.check_now(command, args).is_ok()
+        !self.client.is_killed() && self.check_now(command, args).is_ok()
     }
 
     fn reads_all_keys(&self, args: &[&[u8]]) -> bool {

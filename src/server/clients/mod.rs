@@ -2,11 +2,15 @@
 //!
 //! Every session holds an `Arc<Client>` for its life and updates its notes once for each batch of requests. Other sessions and the
 //! housekeeping task read those notes. They end a session through [`Client::kill`], or send it messages through its
-//! [outbox](Client::post). The session reacts where it waits for its peer, never in the middle of a command.
+//! [outbox](Client::post). The session reacts where it waits, never in the middle of a command.
+//!
+//! **A killed client changes nothing more,** once `CLIENT KILL` has replied. A session [announces](Client::begin_effects) that a request is
+//! about to take effect, and then looks for a kill. The killer marks the kill, and then waits for such a request. So one sees the other.
 //!
 //! **Invariants:** identifiers grow and are never reused. A client is registered exactly as long as its session runs:
 //! [`Registration`] removes it when dropped.
 
+pub(crate) mod filter;
 pub(crate) mod monitors;
 pub(crate) mod notify;
 pub(crate) mod pause;
@@ -18,6 +22,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -127,7 +132,17 @@ pub struct Client {
     is_held: AtomicBool,
     /// The epoch of the [pauses](pause) in which its running requests began; 0 between requests.
     pause_epoch: AtomicU64,
+    /// Whether its running requests take effect, even if it is killed meanwhile.
+    has_effects: AtomicBool,
+    /// Since when its request waits for the locks of keys, in nanoseconds; [`NOT_WAITING`] otherwise.
+    key_wait_since: AtomicU64,
+    /// The nanoseconds of all its earlier such waits.
+    key_wait_nanos: AtomicU64,
+    /// Whether it has sent `CLIENT CAPA redirect`.
+    can_redirect: AtomicBool,
 }
+
+const NOT_WAITING: u64 = u64::MAX;
 
 /// The limit for the outboxes of all clients.
 #[derive(Debug, Default)]
@@ -190,6 +205,10 @@ impl Client {
             certified_user: OnceLock::new(),
             is_held: AtomicBool::new(false),
             pause_epoch: AtomicU64::new(0),
+            has_effects: AtomicBool::new(false),
+            key_wait_since: AtomicU64::new(NOT_WAITING),
+            key_wait_nanos: AtomicU64::new(0),
+            can_redirect: AtomicBool::new(false),
         }
     }
 
@@ -254,9 +273,62 @@ impl Client {
         look(&mut self.notes.lock())
     }
 
-    /// Ends the session at the next point where it waits for its peer.
+    /// Ends the session. It begins no further request.
     pub fn kill(&self) {
         self.call(call::KILL | call::DRAIN);
+    }
+
+    /// Returns whether the session has to end.
+    #[inline]
+    pub(super) fn is_killed(&self) -> bool {
+        planted!(HostEnv, "server_killed_client_goes_on" => return false);
+        self.calls.load(Ordering::SeqCst) & call::KILL != 0
+    }
+
+    /// Announces that its running requests take effect. Returns false if the client was killed before: then they must have none.
+    #[inline]
+    pub(super) fn begin_effects(&self) -> bool {
+        self.has_effects.store(true, Ordering::SeqCst);
+        !self.is_killed()
+    }
+
+    /// Records that those requests have ended.
+    #[inline]
+    pub(super) fn end_effects(&self) {
+        self.has_effects.store(false, Ordering::Release);
+    }
+
+    /// Returns whether the client is killed, and one of its requests still takes effect.
+    pub(super) fn outlives_kill(&self) -> bool {
+        self.is_killed() && self.has_effects.load(Ordering::SeqCst)
+    }
+
+    /// Records that its request waits for the locks of keys.
+    pub(super) fn begin_key_wait(&self, now: Mono) {
+        self.key_wait_since.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Records the end of that wait. Returns its length.
+    pub(super) fn end_key_wait(&self, now: Mono) -> Duration {
+        let waited = self.key_wait(now).unwrap_or_default();
+        self.key_wait_since.store(NOT_WAITING, Ordering::Relaxed);
+        self.key_wait_nanos.fetch_add(waited.as_nanos() as u64, Ordering::Relaxed);
+        waited
+    }
+
+    /// Returns for how long its request has waited for the locks of keys, if it does.
+    pub(super) fn key_wait(&self, now: Mono) -> Option<Duration> {
+        let since = self.key_wait_since.load(Ordering::Relaxed);
+        (since != NOT_WAITING).then(|| now.since(Mono(since)))
+    }
+
+    /// Records `CLIENT CAPA redirect`.
+    pub(super) fn set_can_redirect(&self) {
+        self.can_redirect.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn can_redirect(&self) -> bool {
+        self.can_redirect.load(Ordering::Relaxed)
     }
 
     /// Ends the session once it has replied to the requests that it has read.
@@ -266,7 +338,7 @@ impl Client {
 
     /// Sends the session requests, as bits of [`call`].
     pub fn call(&self, what: u8) {
-        self.calls.fetch_or(what, Ordering::AcqRel);
+        self.calls.fetch_or(what, Ordering::SeqCst);
         self.wake.notify_one();
     }
 
@@ -366,9 +438,8 @@ impl Client {
         }
     }
 
-    /// Describes the client as a line of `CLIENT LIST`, without the line end.
-    pub fn describe(&self, now: Mono) -> String {
-        let notes = self.notes.lock().clone();
+    /// Returns the letters that `CLIENT LIST` shows as its flags.
+    pub(super) fn flags(&self, notes: &ClientInfo) -> String {
         let mut flags = String::new();
         for (set, flag) in [
             (notes.is_replica, 'S'),
@@ -390,12 +461,22 @@ impl Client {
         if flags.is_empty() {
             flags.push('N');
         }
+        flags
+    }
+
+    /// Describes the client as a line of `CLIENT LIST`, without the line end.
+    pub fn describe(&self, now: Mono) -> String {
+        let notes = self.notes.lock().clone();
+        let flags = self.flags(&notes);
+        let key_wait = self.key_wait(now).unwrap_or_default();
+        let all_key_waits = Duration::from_nanos(self.key_wait_nanos.load(Ordering::Relaxed)) + key_wait;
+
         let mut line = String::with_capacity(320);
         let _ = write!(
             line,
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={} watch={} \
              qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs={} rbp=0 obl=0 oll=0 omem=0 tot-mem={} events=r cmd={} \
-             user={} redir={} resp={} lib-name={} lib-ver={}",
+             user={} redir={} resp={} lib-name={} lib-ver={} key-wait-ms={} tot-key-wait-ms={}",
             self.id,
             self.peer,
             self.local,
@@ -417,6 +498,8 @@ impl Client {
             if notes.protocol == Protocol::Resp3 { 3 } else { 2 },
             notes.lib_name,
             notes.lib_version,
+            key_wait.as_millis(),
+            all_key_waits.as_millis(),
         );
         line
     }
@@ -437,6 +520,11 @@ impl Clients {
     /// Makes sessions check again whether their clients may wait for keys and listen to channels.
     pub(crate) fn recheck_rights(&self) {
         self.all().iter().for_each(|client| client.call(call::ACCESS));
+    }
+
+    /// Returns whether a request of a killed client still takes effect.
+    pub(super) fn any_outlives_kill(&self) -> bool {
+        self.all().iter().any(|client| client.outlives_kill())
     }
 
     /// Registers a connection, unless there are `clients_max` already.

@@ -8,6 +8,7 @@ use super::{Command, Flow, SYNTAX, SessionState, integer, tracking};
 use crate::command::registry::{ADMIN, CONNECTION, Flags, Keys, LOADING, NOSCRIPT, STALE, help};
 use crate::env::{Env, Mono};
 use crate::server::Server;
+use crate::server::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
 use crate::server::clients::pause::{PauseCause, Whom};
 use crate::server::clients::{Client, call};
 
@@ -24,8 +25,8 @@ pub(super) const COMMANDS: &[Command] = &[
 const SUBCOMMANDS: &[Command] = &[
     Command::new("client|caching", tracking::caching, "YES|NO", Keys::NONE, FLAGS)
         .docs(CONNECTION, "6.0.0", "O(1)", "Turns tracking on or off for the next command."),
-    Command::new("client|capa", |_, state, _| state.ok(), "(capability)+", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "8.0.0", "O(1)", "Declares client capabilities. Has no effect."),
+    Command::new("client|capa", capa, "(capability)+", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "8.0.0", "O(1)", "Declares client capabilities. Only the filter CAPA uses them."),
     Command::new("client|getname", get_name, "", Keys::NONE, FLAGS)
         .docs(CONNECTION, "2.6.9", "O(1)", "Returns this connection's name."),
     Command::new("client|getredir", tracking::redirect, "", Keys::NONE, FLAGS)
@@ -37,12 +38,16 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(CONNECTION, "5.0.0", "O(1)", "Returns this connection's ID."),
     Command::new("client|info", info, "", Keys::NONE, FLAGS)
         .docs(CONNECTION, "6.2.0", "O(1)", "Describes this connection.").tips(NONDETERMINISTIC),
-    Command::new("client|kill", kill, "(ip-port | (ID client-id | TYPE NORMAL|MASTER|SLAVE|REPLICA|PUBSUB | USER username \
-        | ADDR ip-port | LADDR ip-port | SKIPME yes-no | MAXAGE maxage)+)", Keys::NONE, ADMIN | FLAGS)
+    Command::new("client|kill", kill, "(ip-port | (ID (client-id)+ | TYPE NORMAL|MASTER|SLAVE|REPLICA|PUBSUB | USER username \
+        | ADDR ip-port | LADDR ip-port | SKIPME yes-no | MAXAGE maxage | NAME name | IDLE idle:integer | FLAGS flags \
+        | LIB-NAME libname | LIB-VER libver | DB db:integer | CAPA capa | IP ip | NOT-ID (client-id)+ | NOT-TYPE type \
+        | NOT-USER username | NOT-ADDR ip-port | NOT-LADDR ip-port | NOT-NAME name | NOT-FLAGS flags | NOT-LIB-NAME libname \
+        | NOT-LIB-VER libver | NOT-DB db:integer | NOT-CAPA capa | NOT-IP ip)+)", Keys::NONE, ADMIN | FLAGS)
         .docs(CONNECTION, "2.4.0", "O(connections)", "Closes the connections that match the filters."),
-    Command::new("client|list", list, "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID (client-id)+]",
+    Command::new("client|list", list, "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID (client-id)+] [filter value]+",
         Keys::NONE, ADMIN | FLAGS)
-        .docs(CONNECTION, "2.4.0", "O(connections)", "Describes connections, one per line.").tips(NONDETERMINISTIC),
+        .docs(CONNECTION, "2.4.0", "O(connections)", "Describes connections, one per line. It takes the filters of CLIENT KILL.")
+        .tips(NONDETERMINISTIC),
     Command::new("client|no-evict", no_evict, "ON|OFF", Keys::NONE, ADMIN | FLAGS)
         .docs(CONNECTION, "7.0.0", "O(1)", "Exempts this connection from client eviction."),
     Command::new("client|no-touch", no_touch, "ON|OFF", Keys::NONE, FLAGS)
@@ -221,131 +226,78 @@ fn reply(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// Returns the test for a type of clients: replicas, subscribers, or all others. A server connects to its master, so no client is one.
-fn type_of(word: &[u8]) -> Result<fn(&Client) -> bool, Vec<u8>> {
-    match word.to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(|client| !client.notes(|notes| notes.listens() || notes.is_replica)),
-        b"pubsub" => Ok(|client| client.notes(|notes| notes.listens())),
-        b"replica" | b"slave" => Ok(|client| client.notes(|notes| notes.is_replica)),
-        b"master" | b"primary" => Ok(|_| false),
-        _ => Err(unknown_type(word)),
+fn capa(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if args[2..].iter().any(|capability| capability.eq_ignore_ascii_case(b"redirect")) {
+        state.client.set_can_redirect();
     }
+    state.ok()
 }
 
-fn unknown_type(word: &[u8]) -> Vec<u8> {
-    [&b"ERR Unknown client type '"[..], word, b"'"].concat()
+/// Returns the clients that the options after the subcommand choose. The error is the reply.
+fn chosen(
+    server: &Server,
+    state: &SessionState,
+    purpose: FilterPurpose,
+    args: &[&[u8]],
+) -> Result<Vec<Arc<Client>>, Vec<u8>> {
+    let is_user = &|name: &[u8]| server.users.get(name).is_some();
+    let scope = FilterScope { purpose, databases: server.backend.databases().count(), is_user };
+    let filter = ClientFilter::parse(&scope, &args[2..])?;
+
+    let now = server.env.now();
+    let mut clients = server.clients.all();
+    clients.retain(|client| filter.matches(client, state.client.id, now));
+    Ok(clients)
 }
 
 fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let mut wanted: Option<Vec<u64>> = None;
-    let mut is_of_type: fn(&Client) -> bool = |_| true;
-    match &args[2..] {
-        [] => {}
-        [option, word] if option.eq_ignore_ascii_case(b"type") => match type_of(word) {
-            Ok(found) => is_of_type = found,
-            Err(text) => return state.refuse(text),
-        },
-        [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
-            let ids = ids.iter().map(|id| integer(id).and_then(|id| u64::try_from(id).ok()));
-            match ids.collect::<Option<Vec<u64>>>() {
-                Some(ids) => wanted = Some(ids),
-                None => return state.refuse("ERR Invalid client ID"),
-            }
-        }
-        _ => return state.refuse(SYNTAX),
-    }
     note(server, state, "client|list");
+    let clients = match chosen(server, state, FilterPurpose::List, args) {
+        Ok(clients) => clients,
+        Err(text) => return state.refuse(text),
+    };
+
     let now = server.env.now();
-    let mut text = String::new();
-    for client in server.clients.all() {
-        if is_of_type(&client) && wanted.as_ref().is_none_or(|ids| ids.contains(&client.id)) {
-            text += &client.describe(now);
-            text.push('\n');
-        }
-    }
+    let text: String = clients.iter().map(|client| client.describe(now) + "\n").collect();
     state.out.verbatim("txt", text.as_bytes());
     Flow::Continue
 }
 
-struct Filter<'a> {
-    id: Option<u64>,
-    addr: Option<&'a [u8]>,
-    laddr: Option<&'a [u8]>,
-    is_of_type: fn(&Client) -> bool,
-    user: Option<&'a [u8]>,
-    /// The least age of the connection, in seconds.
-    age_min: u64,
-    spare_me: bool,
-}
-
-impl<'a> Filter<'a> {
-    /// Parses the options of `CLIENT KILL`. The error is the reply.
-    fn parse(server: &Server, options: &[&'a [u8]]) -> Result<Filter<'a>, Vec<u8>> {
-        let mut filter =
-            Filter { id: None, addr: None, laddr: None, is_of_type: |_| true, user: None, age_min: 0, spare_me: true };
-        for pair in options.chunks(2) {
-            let [option, value] = pair else { return Err(SYNTAX.into()) };
-            match option.to_ascii_lowercase().as_slice() {
-                b"id" => {
-                    let id = integer(value).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0);
-                    filter.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
-                }
-                b"addr" => filter.addr = Some(value),
-                b"laddr" => filter.laddr = Some(value),
-                b"type" => filter.is_of_type = type_of(value)?,
-                b"maxage" => {
-                    let age = integer(value).ok_or("ERR maxage is not an integer or out of range")?;
-                    let age = u64::try_from(age).ok().filter(|&age| age > 0);
-                    filter.age_min = age.ok_or("ERR maxage should be greater than 0")?;
-                }
-                b"user" if server.users.get(value).is_some() => filter.user = Some(value),
-                b"user" => return Err([&b"ERR No such user '"[..], value, b"'"].concat()),
-                b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.spare_me = true,
-                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.spare_me = false,
-                _ => return Err(SYNTAX.into()),
-            }
-        }
-        Ok(filter)
-    }
-}
-
 fn kill(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if let [_, _, addr] = args {
-        let found = server.clients.all().into_iter().find(|client| client.peer.as_bytes() == *addr);
+    if let [_, _, address] = args {
+        let found = server.clients.all().into_iter().find(|client| client.peer.as_bytes() == *address);
         let Some(client) = found else { return state.refuse("ERR No such client") };
         state.out.ok();
-        return end(state, &client);
+        return end(server, state, &[client]);
     }
-    let filter = match Filter::parse(server, &args[2..]) {
-        Ok(filter) => filter,
-        Err(text) => return state.refuse(text),
-    };
-    let mut count = 0;
-    let mut flow = Flow::Continue;
-    for client in server.clients.all() {
-        let chosen = filter.id.is_none_or(|id| id == client.id)
-            && filter.addr.is_none_or(|addr| addr == client.peer.as_bytes())
-            && filter.laddr.is_none_or(|laddr| laddr == client.local.as_bytes())
-            && !(filter.spare_me && client.id == state.client.id)
-            && (filter.is_of_type)(&client)
-            && filter.user.is_none_or(|user| client.notes(|notes| notes.user.as_bytes() == user))
-            && server.env.now().since(client.since).as_secs() >= filter.age_min;
-        if chosen {
-            count += 1;
-            if end(state, &client) == Flow::Close {
-                flow = Flow::Close;
-            }
+
+    note(server, state, "client|kill");
+    match chosen(server, state, FilterPurpose::Kill, args) {
+        Ok(clients) => {
+            state.out.integer(clients.len() as i64);
+            end(server, state, &clients)
         }
+        Err(text) => state.refuse(text),
     }
-    state.out.integer(count);
-    flow
 }
 
-/// Closes a client: another one at once, this connection after the reply.
-fn end(state: &SessionState, client: &Client) -> Flow {
-    if client.id == state.client.id {
-        return Flow::Close;
+/// Closes clients: the others at once, and this connection after its reply.
+fn end(server: &Server, state: &SessionState, clients: &[Arc<Client>]) -> Flow {
+    let mut ends_itself = false;
+    for client in clients {
+        if client.id == state.client.id {
+            ends_itself = true;
+        } else {
+            client.kill();
+        }
     }
-    client.kill();
-    Flow::Continue
+
+    // The reply waits for the requests that have begun to take effect, also for those of an earlier kill.
+    if server.clients.any_outlives_kill() {
+        Flow::Run(Task::Killed { ends_itself })
+    } else if ends_itself {
+        Flow::Close
+    } else {
+        Flow::Continue
+    }
 }

@@ -222,7 +222,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
         .collect();
     let (mut out, mut plan, mut done) = (Encoder::new(Protocol::Resp2), crate::command::Plan::new(), 0);
     while done < requests.len() {
-        let (context, times) = (state.context(server), &mut Vec::new());
+        let context = state.context(server);
         let client = state.client.id;
         let run = CommandRun {
             requests: &requests[done..],
@@ -231,7 +231,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             db: state.db,
             context,
             writes: None,
-            times,
+            expenses: &mut Vec::new(),
             may_wait: false,
             turn: None,
             locks_all: false,

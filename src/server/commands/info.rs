@@ -140,6 +140,11 @@ fn clients_section(server: &Server, list: &mut FigureList) {
     list.gauge("client_recent_max_output_buffer", notes(|notes| notes.buffer_bytes).max().unwrap_or(0),
         "Bytes of the largest output buffer of a client.").named(&["client_recent_max_output_buffer_bytes"]);
     list.gauge("blocked_clients", clients.iter().filter(|client| client.is_blocked()).count(), "Clients that wait in a blocking command.");
+    let now = server.env.now();
+    let key_waits = || clients.iter().filter_map(|client| client.key_wait(now));
+    list.gauge("aidb_key_waiting_clients", key_waits().count(), "Clients that wait for keys of other requests.");
+    list.gauge("aidb_key_wait_longest_seconds", Decimal(key_waits().max().unwrap_or_default().as_secs_f64(), 3),
+        "Seconds for which the first of them has waited.");
     list.gauge("tracking_clients", server.tracking.sizes().clients, "Clients with CLIENT TRACKING on.");
     list.gauge("pubsub_clients", notes(|notes| usize::from(notes.listens())).sum::<usize>(), "Clients with subscriptions.");
     list.gauge("watching_clients", notes(|notes| usize::from(notes.watched > 0)).sum::<usize>(), "Clients that watch keys.");
@@ -360,6 +365,8 @@ fn aidb_section(server: &Server, list: &mut FigureList) {
         .collect();
     list.field("aidb_settings_without_effect", unmet.join(","));
     list.counter("aidb_batches", server.stats.batches.get(), "Batches of data commands executed.");
+    list.counter("aidb_key_waits", server.stats.key_waits.get(), "Times that a request has waited for keys of other requests.");
+    list.counter("aidb_key_wait_seconds", Decimal(server.stats.key_wait_nanos.get() as f64 / 1e9, 6), "Seconds of those waits.");
     list.counter("aidb_write_failures", server.stats.write_failures.get(), "Writes that the storage has refused.");
     list.counter("aidb_syncs", syncs, "Syncs under appendfsync.");
     list.counter("aidb_sync_failures", failures, "Syncs that have failed.");

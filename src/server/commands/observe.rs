@@ -1,4 +1,4 @@
-//! Reports executed commands to operators: `SLOWLOG` and `MONITOR`.
+//! Reports executed commands to operators: `SLOWLOG`, `COMMANDLOG` and `MONITOR`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::command::registry::{
 use crate::env::Env;
 use crate::server::Server;
 use crate::server::config::parameters::Parameter;
-use crate::server::metrics::slowlog::SlowCommand;
+use crate::server::metrics::slowlog::{SlowCommand, SlowLog};
 use crate::server::table::Registered;
 
 const FLAGS: Flags = ADMIN | LOADING | STALE;
@@ -22,19 +22,40 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SERVER, "1.0.0", "", "Streams every executed command to this connection."),
     Command::container("slowlog", SUBCOMMANDS)
         .docs(SERVER, "2.2.12", "", "Inspects the log of slow commands."),
+    Command::container("commandlog", COMMANDLOG)
+        .docs(SERVER, "8.1.0", "", "Inspects the logs of slow commands, large requests and large replies."),
+];
+
+#[rustfmt::skip]
+const COMMANDLOG: &[Command] = &[
+    Command::new("commandlog|get", |server, state, args| with_log(server, state, args[3], |log, state| reply_newest(log, state, Some(args[2]))),
+        "count SLOW|LARGE-REQUEST|LARGE-REPLY", Keys::NONE, FLAGS)
+        .docs(SERVER, "8.1.0", "O(entries)", "Returns the latest entries of a log, all of them for -1.")
+        .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
+    Command::new("commandlog|help", commandlog_help, "", Keys::NONE, LOADING | STALE)
+        .docs(SERVER, "8.1.0", "O(1)", "Lists the subcommands."),
+    Command::new("commandlog|len", |server, state, args| with_log(server, state, args[2], reply_len),
+        "SLOW|LARGE-REQUEST|LARGE-REPLY", Keys::NONE, FLAGS)
+        .docs(SERVER, "8.1.0", "O(1)", "Counts the entries of a log.")
+        .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
+    Command::new("commandlog|reset", |server, state, args| with_log(server, state, args[2], reset),
+        "SLOW|LARGE-REQUEST|LARGE-REPLY", Keys::NONE, FLAGS)
+        .docs(SERVER, "8.1.0", "O(entries)", "Empties a log.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("slowlog|get", get, "[count]", Keys::NONE, FLAGS)
+    Command::new("slowlog|get", |server, state, args| reply_newest(&server.slowlog, state, args.get(2).copied()),
+        "[count]", Keys::NONE, FLAGS)
         .docs(SERVER, "2.2.12", "O(entries)", "Returns the latest slow commands, 10 by default.")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     Command::new("slowlog|help", subcommands, "", Keys::NONE, LOADING | STALE)
         .docs(SERVER, "6.2.0", "O(1)", "Lists the subcommands."),
-    Command::new("slowlog|len", len, "", Keys::NONE, FLAGS)
+    Command::new("slowlog|len", |server, state, _| reply_len(&server.slowlog, state), "", Keys::NONE, FLAGS)
         .docs(SERVER, "2.2.12", "O(1)", "Counts the entries of the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
-    Command::new("slowlog|reset", reset, "", Keys::NONE, FLAGS)
+    Command::new("slowlog|reset", |server, state, _| reset(&server.slowlog, state), "", Keys::NONE, FLAGS)
         .docs(SERVER, "2.2.12", "O(entries)", "Empties the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
@@ -53,22 +74,42 @@ fn monitor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     state.ok()
 }
 
-fn get(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let count = match args.get(2).map(|count| integer(count)) {
+fn commandlog_help(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    help(&mut state.out, COMMANDLOG);
+    Flow::Continue
+}
+
+/// Runs `command` on the log with this `name`.
+fn with_log(
+    server: &Server,
+    state: &mut SessionState,
+    name: &[u8],
+    command: impl FnOnce(&SlowLog, &mut SessionState) -> Flow,
+) -> Flow {
+    match name.to_ascii_lowercase().as_slice() {
+        b"slow" => command(&server.slowlog, state),
+        b"large-request" => command(&server.large_requests, state),
+        b"large-reply" => command(&server.large_replies, state),
+        _ => state.refuse("ERR type should be one of the following: slow, large-request, large-reply"),
+    }
+}
+
+fn reply_newest(log: &SlowLog, state: &mut SessionState, count: Option<&[u8]>) -> Flow {
+    let count = match count.map(integer) {
         None => 10,
         Some(Some(-1)) => usize::MAX,
         Some(Some(count)) if count >= 0 => usize::try_from(count).unwrap_or(usize::MAX),
         Some(Some(_)) => return state.refuse("ERR count should be greater than or equal to -1"),
         Some(None) => return state.refuse("ERR value is not an integer or out of range"),
     };
-    let entries = server.slowlog.newest(count);
+    let entries = log.newest(count);
     let out = &mut state.out;
     out.array(entries.len());
-    for SlowCommand { id, at, took, args, peer, name } in entries {
+    for SlowCommand { id, at, amount, args, peer, name } in entries {
         out.array(6);
         out.integer(id as i64);
         out.integer(at as i64);
-        out.integer(took.as_micros() as i64);
+        out.integer(amount as i64);
         out.array(args.len());
         args.iter().for_each(|arg| out.bulk(arg));
         out.bulk(peer.as_bytes());
@@ -77,13 +118,13 @@ fn get(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-fn len(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    state.out.integer(server.slowlog.len() as i64);
+fn reply_len(log: &SlowLog, state: &mut SessionState) -> Flow {
+    state.out.integer(log.len() as i64);
     Flow::Continue
 }
 
-fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    server.slowlog.reset();
+fn reset(log: &SlowLog, state: &mut SessionState) -> Flow {
+    log.reset();
     state.ok()
 }
 
@@ -92,6 +133,7 @@ pub(crate) struct Execution<'a> {
     pub(crate) command: &'static Registered,
     pub(crate) args: &'a [&'a [u8]],
     pub(crate) took: Duration,
+    pub(crate) reply_bytes: usize,
     /// The commands that it called, if it is a script.
     pub(crate) called: &'a [Called],
     /// Whether it blocks its client. It is complete when the client is unblocked.
@@ -99,7 +141,19 @@ pub(crate) struct Execution<'a> {
 }
 
 fn is_slow(server: &Server, command: &Registered, took: Duration) -> bool {
-    server.slowlog.wants(took) && !command.has(SKIP_SLOWLOG)
+    server.slowlog.wants(micros(took)) && !command.has(SKIP_SLOWLOG)
+}
+
+#[inline]
+fn micros(time: Duration) -> u64 {
+    time.as_secs() * 1_000_000 + u64::from(time.subsec_micros())
+}
+
+/// Returns the length of a request as an array of bulk strings.
+#[inline]
+fn request_bytes(args: &[&[u8]]) -> u64 {
+    let head = |number: usize| 4 + number.checked_ilog10().unwrap_or(0) as usize;
+    args.iter().fold(head(args.len()), |sum, arg| sum + head(arg.len()) + arg.len() + 2) as u64
 }
 
 /// `MONITOR` shows commands that run scripts despite their `SKIP_MONITOR` flag. In Redis the scripts report themselves.
@@ -113,19 +167,23 @@ pub(crate) fn is_seen(server: &Server, command: &Registered, took: Duration) -> 
     is_slow(server, command, took) || is_shown(server, command)
 }
 
-/// Reports an executed command.
+/// Reports an executed command. The wait of the session for keys counts as its time in `SLOWLOG`.
 #[inline]
 pub(crate) fn executed(server: &Server, state: &mut SessionState, execution: &Execution<'_>) {
-    let Execution { command, took, called, .. } = execution;
-    server.latency.note(if command.has(FAST) { "fast-command" } else { "command" }, *took);
-    if !called.is_empty() || is_seen(server, command, *took) {
-        record(server, state, execution);
+    let Execution { command, args, took, reply_bytes, called, .. } = *execution;
+    server.latency.note(if command.has(FAST) { "fast-command" } else { "command" }, took);
+
+    let took = took + std::mem::take(&mut state.key_wait);
+    let is_large = server.large_replies.wants(reply_bytes as u64) || server.large_requests.wants(request_bytes(args));
+    if is_large || !called.is_empty() || is_seen(server, command, took) {
+        record(server, state, &Execution { took, ..*execution });
     }
 }
 
 #[cold]
 fn record(server: &Server, state: &mut SessionState, execution: &Execution<'_>) {
-    let Execution { command, args, took, called, waits } = execution;
+    let Execution { command, args, took, reply_bytes, called, waits } = execution;
+    let sizes = [(&server.large_requests, request_bytes(args)), (&server.large_replies, *reply_bytes as u64)];
     let (at, args) = (server.env.wall(), without_secrets(command.name, args));
     if is_shown(server, command) {
         server.monitors.show(at, state.db, &state.client.peer, &args);
@@ -136,13 +194,20 @@ fn record(server: &Server, state: &mut SessionState, execution: &Execution<'_>) 
         if !server.monitors.is_empty() {
             server.monitors.show(at, *db, "lua", &args);
         }
-        if server.slowlog.wants(*took) {
-            server.slowlog.note(&args, SlowCommand::new(at, *took, String::new(), String::new()));
+        if server.slowlog.wants(micros(*took)) {
+            server.slowlog.note(&args, SlowCommand::new(at, micros(*took), String::new(), String::new()));
+        }
+    }
+
+    let client = &state.client;
+    let entry = |amount| SlowCommand::new(at, amount, client.peer.clone(), client.notes(|notes| notes.name.clone()));
+    for (log, bytes) in sizes {
+        if log.wants(bytes) && !command.has(SKIP_SLOWLOG) {
+            log.note(&args, entry(bytes));
         }
     }
     if is_slow(server, command, *took) {
-        let entry =
-            SlowCommand::new(at, *took, state.client.peer.clone(), state.client.notes(|notes| notes.name.clone()));
+        let entry = entry(micros(*took));
         if *waits {
             state.slow = Some((args.iter().map(|arg| arg.to_vec()).collect(), entry));
         } else {

@@ -12,8 +12,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SERVER, "1.0.0", "O(bytes)", "Adds a backup of the server or its cluster to backup-target."),
     Command::new("bgrewriteaof", rewrite, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .docs(SERVER, "1.0.0", "O(1)", "Rewrites the append-only file in the background."),
-    Command::new("bgsave", bgsave, "[SCHEDULE]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
-        .docs(SERVER, "1.0.0", "O(1)", "Writes all databases to the RDB file in the background."),
+    Command::new("bgsave", bgsave, "[SCHEDULE|CANCEL]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
+        .docs(SERVER, "1.0.0", "O(1)", "Writes all databases to the RDB file in the background, or ends that."),
     Command::new("lastsave", lastsave, "", Keys::NONE, LOADING | STALE | FAST)
         .docs(SERVER, "1.0.0", "O(1)", "Returns the Unix time at which the RDB file was last written.")
         .categories(acl::ADMIN | acl::DANGEROUS).tips(&["nondeterministic_output"]),
@@ -45,13 +45,24 @@ fn save(_: &Server, _: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn bgsave(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if args.get(1).is_some_and(|option| args.len() > 2 || !option.eq_ignore_ascii_case(b"schedule")) {
-        return state.refuse(SYNTAX);
+    match args {
+        [_] => {}
+        [_, option] if option.eq_ignore_ascii_case(b"schedule") => {}
+        [_, option] if option.eq_ignore_ascii_case(b"cancel") => return cancel_bgsave(server, state),
+        _ => return state.refuse(SYNTAX),
     }
     match server.saves.save_in_background(state.messages.is_some()) {
         Ok(()) => state.out.simple("Background saving started"),
         Err(text) => state.out.error(text),
     }
+    Flow::Continue
+}
+
+fn cancel_bgsave(server: &Server, state: &mut SessionState) -> Flow {
+    if !server.saves.cancel() {
+        return state.refuse("ERR Background saving is currently not in progress or scheduled");
+    }
+    state.out.simple("Background saving cancelled");
     Flow::Continue
 }
 

@@ -18,6 +18,7 @@ use crate::server::error::ReplyError;
 use crate::server::metrics::slowlog::SlowCommand;
 use crate::server::replication::master::replicas::ReplicaOptions;
 use crate::server::replication::master::sender::SyncRequest;
+use crate::server::storage::quick_scripts::QuickScripts;
 use crate::server::storage::turn::{LockedOut, Turn};
 
 /// The error reply to invalid options.
@@ -63,6 +64,10 @@ pub(crate) struct SessionState {
     pub(crate) messages: Option<Vec<Message>>,
     /// The wait of the next request for its locks.
     pub(crate) turn: Turn,
+    /// How long that request has waited for them.
+    pub(crate) key_wait: Duration,
+    /// The scripts that may share a batch with other requests.
+    pub(crate) quick_scripts: QuickScripts,
     /// The slow command that blocks the client: its arguments and its log entry.
     pub(crate) slow: Option<(Vec<Vec<u8>>, SlowCommand)>,
     /// Whether the running command has failed with an unknown outcome.
@@ -125,6 +130,8 @@ impl SessionState {
             tracks: ClientTracking::default(),
             messages: None,
             turn: Turn::None,
+            key_wait: Duration::ZERO,
+            quick_scripts: QuickScripts::default(),
             slow: None,
             has_unknown_outcome: false,
             seed,

@@ -13,7 +13,7 @@ use crate::server::{Server, auth};
 
 /// How long writers wait at most for the last snapshot.
 const WRITERS_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The interval at which a pause looks for requests that still run.
+/// The interval at which a pause or a kill looks for requests that still run.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Work that waits for a device. The session that requests it replies when it is done.
@@ -38,6 +38,8 @@ pub(crate) enum Task {
     SaveUsers,
     /// Waits for the requests that began before `CLIENT PAUSE`, at most until the pause ends.
     Drain,
+    /// Waits for the running requests of killed clients. The reply is written already. With `ends_itself` the session then ends.
+    Killed { ends_itself: bool },
 }
 
 /// Begins a task. Within a transaction the reply must keep its place among the others, so the task is not deferred there.
@@ -73,6 +75,12 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
         Task::Drain => {
             server.env.reached("server.pause_draining");
             while server.pause.holds_data(&server.env) && !server.pause.is_drained(&server.clients) {
+                server.env.sleep(DRAIN_INTERVAL);
+            }
+            Ok(())
+        }
+        Task::Killed { .. } => {
+            while server.clients.any_outlives_kill() {
                 server.env.sleep(DRAIN_INTERVAL);
             }
             Ok(())

@@ -279,6 +279,11 @@ fn attempt(
         Ok(held) => held,
         Err(why) => return Some(state.locked_out(why)),
     };
+    // Session commands take effect at once, and data commands only with the commit.
+    let has_session_commands = requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Session(_)));
+    if has_session_commands && !state.client.begin_effects() {
+        return Some(Flow::Close);
+    }
     state.gather();
     let mut batch = databases.begin_with(held, plan, context);
     batch.read_clock(may_reach(requests), &|| server.now_us());
@@ -293,9 +298,11 @@ fn attempt(
     let (db, mut flow) = (state.db, Flow::Continue);
     state.out.array(requests.len());
     state.messages = Some(Vec::new());
-    let (mut calls, mut called) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut traces = Vec::new();
     for (command, args) in requests {
         let (errors, began) = (state.out.errors(), server.env.now());
+        let start = state.out.len();
         match command.run {
             _ if is_refused(state, command, args) => {}
             Dispatch::Data(run) => {
@@ -316,9 +323,14 @@ fn attempt(
         let mut one = Calls::default();
         one.count(state.out.errors() > errors, server.env.now().since(began), server.stats.histograms());
         calls.push((command.name, one));
-        called.push(batch.take_called());
+        traces.push((state.out.len().saturating_sub(start), batch.take_called()));
     }
-    note(server, state, requests, &calls, &called);
+    if !has_session_commands && !state.client.begin_effects() {
+        state.out.truncate(state.reply_at);
+        state.messages = None;
+        return Some(Flow::Close);
+    }
+    note(server, state, requests, &calls, &traces);
     // Keys that have expired meanwhile serve no blocked client.
     batch.read_clock(false, &|| server.now_us());
     batch.serve(0);
@@ -384,16 +396,21 @@ fn refusal(denial: Denial) -> String {
     )
 }
 
-/// Counts the commands of a transaction, and reports them to `MONITOR` and `SLOWLOG`.
+/// Counts the commands of a transaction, and reports them to `MONITOR` and `SLOWLOG`. `traces` has the bytes of each reply, and the
+/// calls of each script.
 fn note(
     server: &Server,
     state: &mut SessionState,
     requests: &[(&'static Registered, Vec<&[u8]>)],
     calls: &[(&'static str, Calls)],
-    called: &[Vec<Called>],
+    traces: &[(usize, Vec<Called>)],
 ) {
-    for ((&(command, ref args), (_, calls)), called) in requests.iter().zip(calls).zip(called) {
-        observe::executed(server, state, &Execution { command, args, took: calls.time, called, waits: false });
+    for ((&(command, ref args), (_, calls)), &(reply_bytes, ref called)) in requests.iter().zip(calls).zip(traces) {
+        observe::executed(
+            server,
+            state,
+            &Execution { command, args, took: calls.time, reply_bytes, called, waits: false },
+        );
     }
     server.stats.count(state.client.id, calls, Vec::new());
 }

@@ -254,6 +254,14 @@ settings! {
         "maximum number of keys that CLIENT TRACKING remembers, 0 = no limit";
     SLOWLOG_MAX_LEN in slowlog_entries_max: usize = compat "slowlog-max-len", number(0, ANY), Live, "128",
         "maximum number of entries in SLOWLOG";
+    COMMANDLOG_REQUEST_LARGER_THAN: i64 = compat "commandlog-request-larger-than", number(-1, ANY), Live, "1048576",
+        "minimum bytes of a large request in COMMANDLOG, -1 = off";
+    COMMANDLOG_LARGE_REQUEST_MAX_LEN: usize = compat "commandlog-large-request-max-len", number(0, ANY), Live, "128",
+        "maximum number of large requests in COMMANDLOG";
+    COMMANDLOG_REPLY_LARGER_THAN: i64 = compat "commandlog-reply-larger-than", number(-1, ANY), Live, "1048576",
+        "minimum bytes of a large reply in COMMANDLOG, -1 = off";
+    COMMANDLOG_LARGE_REPLY_MAX_LEN: usize = compat "commandlog-large-reply-max-len", number(0, ANY), Live, "128",
+        "maximum number of large replies in COMMANDLOG";
     BUSY_REPLY_THRESHOLD: u64 = compat "busy-reply-threshold", number(0, ANY), Live, "5000",
         "milliseconds that a client waits for a script's keys before it gets BUSY";
     HASH_MAX_LISTPACK_ENTRIES: u64 = compat "hash-max-listpack-entries", bytes(0, ANY), Live, "512",

@@ -1,6 +1,6 @@
 //! Settings that are accepted, and do not hold in this server.
 //!
-//! Each gets a warning at the start and after `CONFIG SET`, and `INFO` names it. A setting of Redis without effect is among them once its
+//! Each gets a warning at the start and whenever `CONFIG SET` changes it, and `INFO` names it. A setting of Redis without effect is among them once its
 //! value differs from the default. Other settings are among them only beside a certain engine, or in a cluster.
 
 use super::parameters::Parameter;
@@ -95,6 +95,11 @@ fn instead(config: &Config, name: &str) -> Option<&'static str> {
         "cluster-require-full-coverage" | "sanitize-dump-payload" => return None,
         "tls-cluster" if !config.value(setting::CLUSTER_SECRET_FILE).is_empty() => return None,
         "tls-cluster" => "cluster-secret-file encrypts the links between nodes",
+        "tls-key-file-pass" | "tls-client-key-file-pass" => {
+            "a key file with a password is refused; remove that with openssl pkey"
+        }
+        "tls-dh-params-file" => "keys are exchanged on elliptic curves only",
+        "propagation-error-behavior" => "after such an error a replica makes a full copy",
         "replica-read-only" => "a replica takes no writes",
         "replica-ignore-maxmemory" => "a replica removes only the keys that its master removes",
         "cluster-allow-reads-when-down" => "a read needs a majority of the copies",

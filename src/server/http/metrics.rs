@@ -63,7 +63,7 @@ fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
         "The number of the last slow command.",
         slowest.as_ref().map_or(0.0, |slow| slow.id as f64),
     );
-    let seconds = slowest.map_or(0.0, |slow| slow.took.as_secs_f64());
+    let seconds = slowest.map_or(0.0, |slow| slow.amount as f64 / 1e6);
     text.gauge("last_slow_execution_duration_seconds", "Seconds that the last slow command took.", seconds);
     for (name, part, help) in [
         ("db_keys", "keys", "Keys in a database."),

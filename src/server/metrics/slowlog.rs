@@ -1,11 +1,11 @@
-//! [`SlowLog`]: the latest slow commands, for `SLOWLOG`.
+//! [`SlowLog`]: the latest commands that have passed a threshold, for `SLOWLOG` and `COMMANDLOG`.
 //!
-//! A command's time is its execution time, without waiting for locks, storage or the peer. An entry keeps at most [`ARGS_MAX`] arguments
-//! of [`ARG_BYTES_MAX`] bytes each, and no password.
+//! A server has three: for the microseconds of a command, and for the bytes of its request and of its reply. A command's time includes its
+//! wait for the locks of its keys, but not that for storage or the peer. An entry keeps at most [`ARGS_MAX`] arguments of
+//! [`ARG_BYTES_MAX`] bytes each, and no password.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use crate::env::Wall;
 use crate::server::host::Mutex;
@@ -21,7 +21,8 @@ pub(crate) struct SlowCommand {
     pub(crate) id: u64,
     /// Seconds since 1970.
     pub(crate) at: u64,
-    pub(crate) took: Duration,
+    /// The microseconds or bytes that have passed the threshold.
+    pub(crate) amount: u64,
     pub(crate) args: Vec<Vec<u8>>,
     pub(crate) peer: String,
     pub(crate) name: String,
@@ -29,16 +30,16 @@ pub(crate) struct SlowCommand {
 
 impl SlowCommand {
     /// Creates the entry of a command that ended `at` a moment. [`SlowLog::note`] adds the number and the arguments.
-    pub(crate) fn new(at: Wall, took: Duration, peer: String, name: String) -> SlowCommand {
-        SlowCommand { id: 0, at: at.0 / 1_000_000, took, args: Vec::new(), peer, name }
+    pub(crate) fn new(at: Wall, amount: u64, peer: String, name: String) -> SlowCommand {
+        SlowCommand { id: 0, at: at.0 / 1_000_000, amount, args: Vec::new(), peer, name }
     }
 }
 
 /// The slow commands, newest first.
 #[derive(Debug)]
 pub(crate) struct SlowLog {
-    /// Commands that take at least this time are slow, in microseconds. A negative value disables the log.
-    slower_than: AtomicI64,
+    /// Commands with at least this amount are recorded. A negative value disables the log.
+    threshold: AtomicI64,
     entries_max: AtomicUsize,
     kept: Mutex<Kept>,
 }
@@ -51,22 +52,22 @@ struct Kept {
 
 impl Default for SlowLog {
     fn default() -> SlowLog {
-        SlowLog { slower_than: AtomicI64::new(-1), entries_max: AtomicUsize::new(0), kept: Mutex::new(Kept::default()) }
+        SlowLog { threshold: AtomicI64::new(-1), entries_max: AtomicUsize::new(0), kept: Mutex::new(Kept::default()) }
     }
 }
 
 impl SlowLog {
     /// Changes the threshold and the number of entries to keep.
-    pub(crate) fn set(&self, slower_than: i64, entries_max: usize) {
-        self.slower_than.store(slower_than, Ordering::Relaxed);
+    pub(crate) fn set(&self, threshold: i64, entries_max: usize) {
+        self.threshold.store(threshold, Ordering::Relaxed);
         self.entries_max.store(entries_max, Ordering::Relaxed);
     }
 
-    /// Returns true if a command that `took` so long must be recorded.
+    /// Returns true if a command with this amount must be recorded.
     #[inline]
-    pub(crate) fn wants(&self, took: Duration) -> bool {
-        let slower_than = self.slower_than.load(Ordering::Relaxed);
-        u128::try_from(slower_than).is_ok_and(|slower_than| took.as_micros() >= slower_than)
+    pub(crate) fn wants(&self, amount: u64) -> bool {
+        let threshold = self.threshold.load(Ordering::Relaxed);
+        u64::try_from(threshold).is_ok_and(|threshold| amount >= threshold)
     }
 
     /// Records a command with its arguments, and numbers the entry.
@@ -113,24 +114,24 @@ fn shortened(args: &[&[u8]]) -> Vec<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn entry(took: Duration) -> SlowCommand {
-        SlowCommand::new(Wall(1_000_000), took, "peer".into(), String::new())
+    fn entry(amount: u64) -> SlowCommand {
+        SlowCommand::new(Wall(1_000_000), amount, "peer".into(), String::new())
     }
 
     #[test]
     fn the_newest_are_kept_and_cut_short() {
         let log = SlowLog::default();
-        assert!(!log.wants(Duration::from_secs(9)), "nothing is slow until somebody says what is");
+        assert!(!log.wants(9_000_000), "nothing is slow until somebody says what is");
         log.set(10, 2);
-        assert!(log.wants(Duration::from_micros(10)) && !log.wants(Duration::from_micros(9)));
+        assert!(log.wants(10) && !log.wants(9));
         for number in 0..3u8 {
-            log.note(&[b"get", &[number]], entry(Duration::from_micros(10)));
+            log.note(&[b"get", &[number]], entry(10));
         }
         let ids: Vec<u64> = log.newest(10).iter().map(|entry| entry.id).collect();
         assert_eq!((ids, log.len()), (vec![2, 1], 2));
         log.reset();
         let long = [b'x'; 200];
-        log.note(&[&long[..]; 40], entry(Duration::ZERO));
+        log.note(&[&long[..]; 40], entry(0));
         let kept = &log.newest(1)[0];
         assert_eq!((kept.id, kept.args.len()), (3, 32));
         assert!(kept.args[0].ends_with(b"x... (72 more bytes)"));

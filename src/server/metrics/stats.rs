@@ -66,6 +66,9 @@ pub struct Stats {
     pub expire_nanos: Counter,
     /// Peak of memory in use, in bytes.
     pub memory_peak: Counter,
+    /// Waits of requests for the locks of their keys, and the nanoseconds of those that have ended.
+    pub(crate) key_waits: Counter,
+    pub(crate) key_wait_nanos: Counter,
     by_name: [Mutex<ByName>; SHARDS],
     histograms: AtomicBool,
 }
@@ -170,6 +173,8 @@ impl Stats {
             &self.input_overflows,
             &self.expire_nanos,
             &self.memory_peak,
+            &self.key_waits,
+            &self.key_wait_nanos,
         ];
         for counter in all {
             counter.set(0);

@@ -52,7 +52,7 @@ impl Client {
                     db: 0,
                     context,
                     writes: None,
-                    times: &mut Vec::new(),
+                    expenses: &mut Vec::new(),
                     may_wait: false,
                     turn: None,
                     locks_all: false,

@@ -2,7 +2,7 @@
 
 use super::cluster_routing;
 use crate::command::Failure;
-use crate::command::registry::NO_AUTH;
+use crate::command::registry::{NO_AUTH, REACHES};
 use crate::server::Server;
 use crate::server::auth::Access;
 use crate::server::commands::state::Replies;
@@ -56,7 +56,14 @@ pub(super) fn authorize(
         && server.loading.is_over()
         && !server.replication.replica.hides_data();
     let most = if state.replies != Replies::On || state.tracks.is_for_one() { 1 } else { usize::MAX };
-    let is_next = |request: &&Request| is_plain && request.is_data() && is_permitted(state, request, requests.args);
+    let may_be_slow = |request: &Request| {
+        request.command.is_some_and(|command| command.has(REACHES))
+            && requests.list.len() > 1
+            && !state.quick_scripts.contains(requests.args_of(request))
+    };
+    let is_next = |request: &&Request| {
+        is_plain && request.is_data() && !may_be_slow(request) && is_permitted(state, request, requests.args)
+    };
     match requests.list.iter().take(most).take_while(is_next).count() {
         0 => authorize_one(server, state, &requests.list[0], requests.args_of(&requests.list[0]), has_lease),
         count => Ok(Unit::Data(count)),

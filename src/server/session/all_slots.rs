@@ -10,8 +10,6 @@
 //! | `RANDOMKEY` | that of one group, chosen with a probability in proportion to its keys |
 //! | `FLUSHALL`, `FLUSHDB` | `OK`, or the first error |
 
-use std::time::Duration;
-
 use crate::base::hash::scatter;
 use crate::command::Plan;
 use crate::command::number::parse_cursor;
@@ -77,7 +75,7 @@ fn execute_in(
         db: state.db,
         context: state.context(server),
         writes: None,
-        times: &mut Vec::<Duration>::new(),
+        expenses: &mut Vec::new(),
         may_wait: false,
         turn: None,
         locks_all: false,

@@ -4,7 +4,7 @@
 //!
 //! A request is a *session* command (about the connection or the server), a *data* command, or refused (unknown, wrong number of arguments,
 //! not authenticated). Consecutive data commands form a run. Their keys are locked together, and each command sees the changes of those
-//! before it. All changes reach the engine as one batch before any reply of the run is sent.
+//! before it. A run ends before a request whose keys are busy, and before a script that may be slow. All changes reach the engine as one batch before any reply of the run is sent.
 //!
 //! **When the storage refuses a batch**, none of it is stored, and every reply of the run that is then untrue becomes an error. When only
 //! the sync fails (under `appendfsync always`), an error replaces the replies to writes. No write is acknowledged that may be lost.
@@ -18,6 +18,7 @@ use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
 use crate::base::Error;
 use crate::command::Plan;
 use crate::command::db::Called;
+use crate::command::registry::REACHES;
 use crate::env::Env;
 use crate::planted;
 use crate::resp::{Encoder, Parser};
@@ -28,7 +29,7 @@ use crate::server::commands::task::Task;
 use crate::server::commands::{COMMANDS, Flow, SessionState};
 use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
-use crate::server::storage::backend::{BlockedRequest, CommandRun, RunReport};
+use crate::server::storage::backend::{BlockedRequest, CommandRun, Expense, RunReport};
 use crate::server::storage::blocking::{LONG, prefetch};
 use crate::server::storage::turn::Turn;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
@@ -64,8 +65,8 @@ pub(super) struct Executor {
     /// An idle session has none.
     plan: Option<Box<Plan>>,
     pub(super) last_command: &'static str,
-    /// The execution time of each request of a run.
-    times: Vec<Duration>,
+    /// The expense of each request of a run.
+    expenses: Vec<Expense>,
     /// The calls of this batch, for the statistics.
     calls: Vec<(&'static str, Calls)>,
     /// The error replies of the session that the statistics have.
@@ -108,9 +109,11 @@ impl Executor {
             && state.out.len() < BATCH_BYTES_MAX
         {
             flow = self.step(server, state, Requests { list: &requests[self.executed..], args: &args });
+            state.client.end_effects();
             if flow != Flow::Queue {
                 // A request that was put off or refused leaves its locks to others.
                 state.turn = Turn::None;
+                state.key_wait = Duration::ZERO;
             }
         }
         if let Some(last) = requests[..self.executed].last() {
@@ -156,6 +159,9 @@ impl Executor {
 
     /// Takes the first of the `parsed` requests through its stages, with the following ones that fit into the same batch.
     fn step(&mut self, server: &Server, state: &mut SessionState, parsed: Requests<'_>) -> Flow {
+        if state.client.is_killed() {
+            return Flow::Close;
+        }
         let (requests, has_lease) = match admission::admit(server, state, parsed) {
             Ok(admitted) => admitted,
             Err(flow) => return flow,
@@ -226,6 +232,10 @@ impl Executor {
 
     /// Executes a session command, unless it has to queue for its locks.
     fn run_session(&mut self, server: &Server, state: &mut SessionState, args: &[&[u8]], call: SessionCall) -> Flow {
+        // `EXEC` does that itself, once it has its locks.
+        if call.command.name != "exec" && !state.client.begin_effects() {
+            return self.abandon(call.awaits_commit.then_some(state.group));
+        }
         let (errors, began) = (state.out.errors(), server.env.now());
         let flow = COMMANDS.run(call.handler, server, state, args);
         let is_queued = flow == Flow::Queue;
@@ -236,6 +246,7 @@ impl Executor {
             return flow;
         }
         let (reply, wrote) = (state.reply_at..state.out.len(), state.take_wrote(server));
+        let reply_bytes = reply.len();
         if call.awaits_commit {
             self.pending_replies.note(
                 reply.clone(),
@@ -251,13 +262,19 @@ impl Executor {
         let pause = if let Flow::Sleep(pause) = flow { pause } else { Duration::ZERO };
         let (command, took) = (call.command, server.env.now().since(began) + pause);
         self.count(server, command.name, state.out.errors() > errors, took);
-        observe::executed(server, state, &Execution { command, args, took, called: &[], waits: false });
+        observe::executed(server, state, &Execution { command, args, took, reply_bytes, called: &[], waits: false });
         self.executed += 1;
         flow
     }
 
+    /// Ends the session of a killed client, whose request was admitted to `group`.
+    fn abandon(&mut self, group: Option<usize>) -> Flow {
+        self.pending_replies.note(0..0, RoutedRequests { requests: 1, group }, 0, false);
+        Flow::Close
+    }
+
     /// Executes the `admitted` data commands as one engine batch of `group`. It executes none if the rights of
-    /// the client have changed meanwhile.
+    /// the client have changed meanwhile, or if it was killed.
     fn run_batch(
         &mut self,
         server: &Server,
@@ -271,7 +288,7 @@ impl Executor {
         let room = server.memory.evict_before(context, planned);
         let requests = &requests[..requests.len().min(room.requests_max)];
         let (always, client) = (server.awaits_syncs(), state.client.id);
-        self.times.clear();
+        self.expenses.clear();
         let run = CommandRun {
             requests,
             args,
@@ -279,7 +296,7 @@ impl Executor {
             db: state.db,
             context,
             writes: always.then_some(&mut self.writes),
-            times: &mut self.times,
+            expenses: &mut self.expenses,
             may_wait: true,
             turn: Some(&mut state.turn),
             locks_all: room.locks_all,
@@ -317,7 +334,7 @@ impl Executor {
             server.backend.write_succeeded();
             server.memory.evict_after(context, room);
         }
-        if self.times.iter().sum::<Duration>() >= LONG {
+        if self.expenses.iter().map(|expense| expense.time).sum::<Duration>() >= LONG {
             // Long commands may leave much memory to free.
             run_blocking(|| self.plan = None);
         }
@@ -332,6 +349,9 @@ impl Executor {
         requests: Requests<'_>,
         groups: &[usize],
     ) -> Flow {
+        if !state.client.begin_effects() {
+            return Flow::Close;
+        }
         let (request, start, errors, began) =
             (&requests.list[0], state.out.len(), state.out.errors(), server.env.now());
         let wrote =
@@ -340,7 +360,12 @@ impl Executor {
         if let Some(command) = request.command {
             let (args, took) = (requests.args_of(request), server.env.now().since(began));
             self.count(server, command.name, state.out.errors() > errors, took);
-            observe::executed(server, state, &Execution { command, args, took, called: &[], waits: false });
+            let reply_bytes = state.out.len() - start;
+            observe::executed(
+                server,
+                state,
+                &Execution { command, args, took, reply_bytes, called: &[], waits: false },
+            );
         }
         self.executed += 1;
         Flow::Continue
@@ -370,12 +395,19 @@ impl Executor {
     ) {
         for (number, request) in requests[..report.requests].iter().enumerate() {
             if let Some(command) = request.command {
-                let took = self.times[number];
+                let Expense { time: took, reply_bytes } = self.expenses[number];
                 self.count(server, command.name, report.failed.contains(&number), took);
                 let (args, waits) = (&args[request.args.clone()], waits && number + 1 == report.requests);
                 let called = report.called.extract_if(.., |(by, _)| *by == number).map(|(_, one)| one);
                 let called: Vec<Called> = called.collect();
-                observe::executed(server, state, &Execution { command, args, took, called: &called, waits });
+                if command.has(REACHES) {
+                    state.quick_scripts.note(args, took);
+                }
+                observe::executed(
+                    server,
+                    state,
+                    &Execution { command, args, took, reply_bytes, called: &called, waits },
+                );
             }
         }
     }
@@ -390,7 +422,7 @@ impl Executor {
 
 /// Appends the arguments of a request to `args`, and finds its command.
 #[inline]
-fn request<'a>(server: &Server, own: impl Iterator<Item = &'a [u8]>, args: &mut Vec<&'a [u8]>) -> Request {
+pub(super) fn request<'a>(server: &Server, own: impl Iterator<Item = &'a [u8]>, args: &mut Vec<&'a [u8]>) -> Request {
     let start = args.len();
     args.extend(own);
     let command = server.names.find(&mut args[start..]);

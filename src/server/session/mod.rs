@@ -177,12 +177,42 @@ impl Session {
                 && matches!(self.hold, BlockedOn::No)
                 && self.state.out.len() < BATCH_BYTES_MAX
             {
+                let has_waited = self.state.turn.is_queued();
+                if has_waited {
+                    Box::pin(self.wait_for_keys(writer)).await;
+                }
                 self.step().await;
+                if has_waited {
+                    // The locks may be reserved for the next session now. It runs before the replies are sent, so that the queue dissolves.
+                    Host::yield_now().await;
+                }
             }
             if !self.exchange(reader, writer).await {
                 return;
             }
         }
+    }
+
+    /// Waits for the locks of the next request. If that takes long, the replies to the earlier requests leave meanwhile.
+    async fn wait_for_keys<IO: AsyncWrite>(&mut self, writer: &mut WriteHalf<IO>) {
+        HostEnv.reached("server.queued_for_locks");
+        let client = self.state.client.clone();
+        client.begin_key_wait(self.server.env.now());
+
+        let has_replies = !self.state.out.bytes().is_empty();
+        if !self.state.turn.wait(&self.server.scripts, &client, has_replies).await {
+            if self.output.is_empty() {
+                self.take_output();
+            }
+            // Ignore the result: a broken connection fails the next write too.
+            let _ = self.send_at_once(writer).await;
+            self.state.turn.wait(&self.server.scripts, &client, false).await;
+        }
+
+        let waited = client.end_key_wait(self.server.env.now());
+        self.state.key_wait += waited;
+        self.server.stats.key_waits.add(1);
+        self.server.stats.key_wait_nanos.add(waited.as_nanos() as u64);
     }
 
     /// Parses and executes the next requests.
@@ -212,7 +242,6 @@ impl Session {
             }
         }
         if self.next < self.parser.len() {
-            let has_waited = self.state.turn.wait(&self.server.scripts).await;
             self.server.pause.enter(&self.state.client);
             let flow = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
             self.server.pause.leave(&self.state.client);
@@ -220,10 +249,6 @@ impl Session {
             self.finish(flow).await;
             if self.next == self.parser.len() && !std::mem::replace(&mut self.upkeep.is_busy, true) {
                 self.executor.free_memory();
-            }
-            if has_waited {
-                // The locks may be reserved for the next session now. It runs before the replies are sent, so that the queue dissolves.
-                Host::yield_now().await;
             }
         }
     }
@@ -312,6 +337,7 @@ impl Session {
         let server = self.server.clone();
         let done = unblock("command", move || task::carry_out(&server, task)).await;
         match done {
+            _ if let Task::Killed { ends_itself } = task => self.ending |= ends_itself,
             Ok(Ok(())) if matches!(task, Task::Shutdown { .. }) => self.ending = true,
             _ if task == Task::Emptied => {}
             _ if self.executor.reply_off => {}
@@ -697,3 +723,5 @@ impl BlockedOn {
 
 #[cfg(test)]
 pub(super) mod tests;
+#[cfg(test)]
+mod waiting_tests;

@@ -8,7 +8,7 @@ use crate::server::table::Dispatch;
 /// A session whose requests the test executes.
 pub(crate) struct Talk {
     server: Arc<Server>,
-    state: SessionState,
+    pub(super) state: SessionState,
     _registration: Registration,
 }
 
@@ -132,6 +132,59 @@ async fn who_reads_has_heard_of_all_older_changes() {
     client.say("HELLO 3\nCLIENT TRACKING ON\nGET a\nGET b");
     other.say("SET a 1\nSET b 2");
     assert_eq!(client.say("GET b"), ">2 $10 invalidate *1 $1 a >2 $10 invalidate *1 $1 b $1 2 ");
+}
+
+#[tokio::test]
+async fn large_requests_and_replies_have_logs_of_their_own() {
+    let server = server();
+    let mut client = Talk::begin(&server);
+    let long = "x".repeat(200);
+    client.say("CONFIG SET commandlog-request-larger-than 200 commandlog-reply-larger-than 200");
+    client.say(&format!("SET short v\nSET long {long}\nGET short\nMULTI\nGET long\nEXEC\nAUTH {long}"));
+    client.say("CONFIG SET commandlog-request-larger-than -1 commandlog-reply-larger-than -1");
+
+    let requests = client.say("COMMANDLOG GET -1 large-request");
+    assert!(requests.contains(":231 *3 $3 SET $4 long ") && requests.contains("AUTH $10 (redacted)"), "{requests}");
+    let replies = client.say("COMMANDLOG GET 5 LARGE-REPLY");
+    assert!(replies.starts_with("*1 ") && replies.contains(":208 *2 $3 GET $4 long "), "{replies}");
+
+    let lengths = "COMMANDLOG LEN large-request\nCOMMANDLOG LEN large-reply";
+    assert_eq!(client.say(&format!("{lengths}\nCOMMANDLOG RESET large-request\n{lengths}")), ":2 :1 +OK :0 :1 ");
+    assert!(client.say("COMMANDLOG LEN fast").starts_with("-ERR type should be"));
+    assert!(client.say("COMMANDLOG GET -2 slow").starts_with("-ERR count"));
+
+    client.say("CONFIG SET commandlog-execution-slower-than 0\nECHO seen");
+    assert!(client.say("COMMANDLOG GET 1 slow").contains("ECHO $4 seen"));
+}
+
+/// The snapshot of a transaction waits for the locks of that transaction, so it has not ended before the second command.
+#[tokio::test]
+async fn a_cancelled_snapshot_leaves_no_file_and_refuses_no_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::default();
+    for (name, value) in
+        [("engine", "memory"), ("port", "0"), ("save", "3600 1"), ("dir", dir.path().to_str().unwrap())]
+    {
+        config.set(name, value).unwrap();
+    }
+    let server = Server::start(config).unwrap();
+    while !server.loading.is_over() {
+        tokio::task::yield_now().await;
+    }
+    let mut client = Talk::begin(&server);
+    assert!(client.say("BGSAVE CANCEL").starts_with("-ERR Background saving is currently not in progress"));
+
+    let replies = client.say("SET k v\nMULTI\nDBSIZE\nBGSAVE\nBGSAVE CANCEL\nEXEC");
+    assert!(replies.ends_with("+Background saving started +Background saving cancelled "), "{replies}");
+    while server.saves.progress().began.is_some() {
+        tokio::task::yield_now().await;
+    }
+    assert!(!server.config().dump_path().exists());
+    assert!(client.say("INFO persistence").contains("rdb_last_bgsave_status:ok"));
+    assert_eq!(client.say("SET k w"), "+OK ");
+
+    server.saves.save().unwrap();
+    assert!(server.config().dump_path().exists());
 }
 
 /// Any byte stream can carry a session, such as a simulated network.

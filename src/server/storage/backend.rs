@@ -66,6 +66,14 @@ pub(crate) struct Backend {
 /// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
 const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
 
+/// The figures of one executed request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Expense {
+    /// The execution time, without locks and storage.
+    pub(crate) time: Duration,
+    pub(crate) reply_bytes: usize,
+}
+
 /// Consecutive data commands that are executed as one batch.
 pub(crate) struct CommandRun<'a> {
     /// The commands, all known and with a valid number of arguments.
@@ -82,8 +90,8 @@ pub(crate) struct CommandRun<'a> {
     pub(crate) clock: &'a dyn Fn() -> u64,
     /// Collects the positions of replies to writes, if the caller needs them.
     pub(crate) writes: Option<&'a mut Vec<Range<usize>>>,
-    /// Collects the execution time of each request, without locks and storage.
-    pub(crate) times: &'a mut Vec<Duration>,
+    /// Collects the expense of each request.
+    pub(crate) expenses: &'a mut Vec<Expense>,
     /// Whether a blocking command may block the client.
     pub(crate) may_wait: bool,
     /// The wait of the session for locked keys. Without one, the thread blocks.
@@ -121,11 +129,48 @@ impl CommandRun<'_> {
         batch.read_clock(may_reach, self.clock);
     }
 
-    /// Executes the requests that fit into `batch`, up to one that needs more locks.
-    fn execute(&mut self, batch: &mut Batch<'_, HostEnv>, report: &mut RunReport, out: &mut Encoder) {
+    /// Replaces the requests of `plan` by the first `count` of the run.
+    fn plan(&self, plan: &mut Plan, count: usize) {
+        plan.clear_for_shared_reads();
+        if self.locks_all {
+            plan.add_all();
+        }
+        plan.note_reads(self.notes_reads);
+        for request in &self.requests[..count] {
+            let spec = data_command(request).1;
+            plan.add(spec, &self.args[request.args.clone()]);
+            self.guard(plan, spec);
+        }
+    }
+
+    /// Gives a script the rights that it has to observe.
+    #[inline]
+    fn guard(&self, plan: &mut Plan, spec: &'static Spec) {
+        if let Some(principal) = self.principal.filter(|_| spec.has(REACHES)) {
+            if principal.access == Access::Limited {
+                principal.begin_command(spec.name);
+            }
+            plan.guard(principal.clone());
+        }
+    }
+
+    /// Adds the locks of the requests after the first one, up to one whose keys are busy. Returns the number of requests with locks.
+    fn extend(&self, databases: &Databases<HostEnv>, held: &mut KeyLocks<'_, HostEnv>, plan: &mut Plan) -> usize {
+        for (number, request) in self.requests.iter().enumerate().skip(1) {
+            let spec = data_command(request).1;
+            if !databases.try_extend(held, plan, spec, &self.args[request.args.clone()]) {
+                return number;
+            }
+            self.guard(plan, spec);
+        }
+        self.requests.len()
+    }
+
+    /// Executes those of the first `count` requests that fit into `batch`, up to one that needs more locks.
+    fn execute(&mut self, batch: &mut Batch<'_, HostEnv>, count: usize, report: &mut RunReport, out: &mut Encoder) {
         let mut before = HostEnv.now();
         let mut clock_read = before;
-        for request in self.requests {
+        for request in &self.requests[..count] {
             let (start, changes, errors) = (out.len(), batch.changes(), out.errors());
             let (command, spec) = data_command(request);
             let args = &self.args[request.args.clone()];
@@ -140,6 +185,12 @@ impl CommandRun<'_> {
             if outcome == Executed::Unlocked {
                 break;
             }
+            // A slow script may have outlasted its client. It can be dropped until the batch has served other clients.
+            if report.requests == 0 && self.principal.is_some_and(|principal| !principal.client().begin_effects()) {
+                out.truncate(start);
+                report.is_killed = true;
+                break;
+            }
             report.called.extend(batch.take_called().into_iter().map(|called| (report.requests, called)));
             let now = HostEnv.now();
             if now.since(clock_read) >= CLOCK_AGE_MAX {
@@ -147,7 +198,7 @@ impl CommandRun<'_> {
                 clock_read = now;
             }
             batch.serve(changes);
-            self.times.push(now.since(before));
+            self.expenses.push(Expense { time: now.since(before), reply_bytes: out.len() - start });
             before = now;
             if out.errors() > errors {
                 report.failed.push(report.requests);
@@ -181,6 +232,8 @@ pub(crate) struct RunReport {
     pub(crate) requests: usize,
     /// Whether none was executed, because a key is locked.
     pub(crate) is_locked_out: bool,
+    /// Whether none took effect, because the client was killed.
+    is_killed: bool,
     /// Whether the run wrote data.
     pub(crate) stored: bool,
     /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not be synced yet.
@@ -347,6 +400,19 @@ fn block(
     }
 }
 
+/// Reports a run whose first request has not got its locks.
+fn locked_out(run: &mut CommandRun<'_>, why: LockedOut, out: &mut Encoder) -> RunReport {
+    let report = RunReport { start: out.len(), ..RunReport::default() };
+    match why {
+        LockedOut::Queued => RunReport { is_locked_out: true, ..report },
+        LockedOut::Busy(text) => {
+            out.error(text);
+            run.expenses.push(Expense::default());
+            RunReport { requests: 1, failed: vec![0], ..report }
+        }
+    }
+}
+
 /// Returns the function of a request in a run, and its specification.
 fn data_command(request: &Request) -> (command::CommandFn, &'static Spec) {
     match request.command {
@@ -427,31 +493,45 @@ impl Backend {
         Ok(())
     }
 
-    /// Executes a run as one batch and appends its replies to `out`.
+    /// Executes a run as one batch, up to the first request whose keys are busy, and appends the replies to `out`.
     pub(crate) fn execute(&self, plan: &mut Plan, mut run: CommandRun<'_>, out: &mut Encoder) -> RunReport {
-        plan.clear_for_shared_reads();
-        if run.locks_all {
-            plan.add_all();
-        }
-        plan.note_reads(run.notes_reads);
-        for request in run.requests {
-            let spec = data_command(request).1;
-            plan.add(spec, &run.args[request.args.clone()]);
-            if let Some(principal) = run.principal.filter(|_| spec.has(REACHES)) {
-                if principal.access == Access::Limited {
-                    principal.begin_command(spec.name);
-                }
-                plan.guard(principal.clone());
-            }
-        }
-        let report = loop {
-            match self.attempt(plan, &mut run, out) {
-                Some(report) => break report,
-                None => plan.widen(),
-            }
-        };
+        let report = self.execute_free(plan, &mut run, out);
         self.prefetcher.note(take_device_reads(), 0);
         report
+    }
+
+    fn execute_free(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> RunReport {
+        let databases = &self.groups[run.group];
+        let count = run.requests.len();
+
+        // Usually all keys of a pipeline are free.
+        let mut lacks_locks = false;
+        if count > 1 && run.turn.as_deref().is_none_or(|turn| matches!(turn, Turn::None)) {
+            run.plan(plan, count);
+            if let Some(held) = databases.try_hold(plan) {
+                match self.attempt(held, plan, run, count, out) {
+                    Some(report) => return report,
+                    None => lacks_locks = true,
+                }
+            }
+        }
+
+        // Only the first request waits, so that the keys of the others stay free meanwhile.
+        run.plan(plan, 1);
+        loop {
+            if lacks_locks {
+                plan.widen();
+            }
+            let mut held = match self.hold(run, plan) {
+                Ok(held) => held,
+                Err(why) => return locked_out(run, why, out),
+            };
+            let count = run.extend(databases, &mut held, plan);
+            match self.attempt(held, plan, run, count, out) {
+                Some(report) => return report,
+                None => lacks_locks = true,
+            }
+        }
     }
 
     /// Prefetches the records of keys in database `db`, and then their members, while other sessions run.
@@ -472,19 +552,16 @@ impl Backend {
         }
     }
 
-    /// Executes a run. Returns `None`, with nothing changed, if its first request needs more locks.
-    fn attempt(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> Option<RunReport> {
-        let mut report = RunReport { start: out.len(), ..RunReport::default() };
-        let held = match self.hold(run, plan) {
-            Ok(held) => held,
-            Err(LockedOut::Queued) => return Some(RunReport { is_locked_out: true, ..report }),
-            Err(LockedOut::Busy(text)) => {
-                out.error(text);
-                run.times.push(Duration::ZERO);
-                return Some(RunReport { requests: 1, failed: vec![0], ..report });
-            }
-        };
-        report.start = run.gather(out);
+    /// Executes `count` requests of a run under their locks. Returns `None`, with nothing changed, if the first one needs more locks.
+    fn attempt(
+        &self,
+        held: KeyLocks<'_, HostEnv>,
+        plan: &mut Plan,
+        run: &mut CommandRun<'_>,
+        count: usize,
+        out: &mut Encoder,
+    ) -> Option<RunReport> {
+        let mut report = RunReport { start: run.gather(out), ..RunReport::default() };
         let mut batch = self.groups[run.group].begin_with(held, plan, run.context);
         if run.principal.is_some_and(|principal| !principal.is_current()) {
             return Some(report);
@@ -495,11 +572,11 @@ impl Backend {
         batch.warm(run.db);
         batch.warm_members(
             run.db,
-            run.requests.iter().map(|request| (data_command(request).1, &run.args[request.args.clone()])),
+            run.requests[..count].iter().map(|request| (data_command(request).1, &run.args[request.args.clone()])),
         );
-        run.execute(&mut batch, &mut report, out);
+        run.execute(&mut batch, count, &mut report, out);
         if report.requests == 0 {
-            return None;
+            return report.is_killed.then_some(report);
         }
         run.tracking.read(run.client, batch.take_reads());
         report.ran_write_command = batch.ran_write_command();

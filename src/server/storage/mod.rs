@@ -18,6 +18,7 @@ pub(crate) mod leadership;
 pub(crate) mod loading;
 pub(crate) mod maxmemory;
 pub(crate) mod password_history;
+pub(crate) mod quick_scripts;
 pub(crate) mod save;
 pub(crate) mod syncer;
 pub(crate) mod turn;

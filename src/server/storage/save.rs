@@ -4,8 +4,8 @@
 //! that may block. With the data in memory, the next start loads the file. With the data on disk the file is an export, and nothing depends
 //! on it. In a cluster any node saves all slots, as of one moment.
 //!
-//! **Invariants:** one snapshot runs at a time. The file in place is always complete: a snapshot that fails or is interrupted by the
-//! shutdown leaves the previous file.
+//! **Invariants:** one snapshot runs at a time. The file in place is always complete: a snapshot that fails, is cancelled or is interrupted
+//! by the shutdown leaves the previous file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -53,6 +53,8 @@ pub(crate) struct View {
 pub(crate) struct Progress {
     /// When the running snapshot began.
     pub(crate) began: Option<Mono>,
+    /// Whether it runs in the background, so that no client waits for it.
+    is_in_background: bool,
     /// When the last successful snapshot was written, in seconds since 1970.
     pub(crate) last_seconds: u64,
     /// How long the last snapshot took.
@@ -77,6 +79,8 @@ pub(crate) struct Saves {
     progress: Mutex<Progress>,
     ended: Condvar<HostEnv>,
     stopping: AtomicBool,
+    /// Whether `BGSAVE CANCEL` ends the running snapshot. It changes under the lock of `progress`.
+    is_cancelled: AtomicBool,
     /// Held by [`save_last`](Self::save_last), so that a shutdown and a `FLUSHALL`, or two shutdowns, do not interrupt each other.
     last_save: Mutex<()>,
     /// Whether writes are refused after a failed snapshot.
@@ -112,6 +116,7 @@ impl Saves {
             progress: Mutex::new(progress),
             ended: Condvar::<HostEnv>::default(),
             stopping: AtomicBool::new(false),
+            is_cancelled: AtomicBool::new(false),
             last_save: Mutex::new(()),
             stops_writes: AtomicBool::new(false),
 
@@ -153,7 +158,8 @@ impl Saves {
             let all = here.chain(remote.iter().map(|part| part.summary().keys)).sum();
             let go_on = &mut |written| {
                 self.set_keys(written, all);
-                if self.stopping.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
+                let has_to_end = self.stopping.load(Ordering::Acquire) || self.is_cancelled.load(Ordering::Acquire);
+                if has_to_end { Err(Error::closed()) } else { Ok(()) }
             };
             let saved = match remote.is_empty() {
                 true => dump::save_parts_as(env, &snapshots, path, self.options(), go_on),
@@ -173,6 +179,8 @@ impl Saves {
                 progress.saves += 1;
                 tracing::info!("saved {} keys to {}", saved.keys, path.display());
             }
+            // A failure would make the server refuse writes.
+            Err(_) if self.is_cancelled.load(Ordering::Acquire) => tracing::info!("the snapshot is cancelled"),
             Err(error) => {
                 progress.failed = Some(now);
                 tracing::error!("cannot save the data to {}: {error}", path.display());
@@ -226,6 +234,8 @@ impl Saves {
             return Err(IN_PROGRESS.into());
         }
         progress.began = Some(HostEnv.now());
+        progress.is_in_background = false;
+        self.is_cancelled.store(false, Ordering::Release);
         drop(progress);
         let backend = self.backend.clone();
         let freeze = |backend: &Backend| backend.databases().freeze(HostEnv.wall().millis());
@@ -247,10 +257,21 @@ impl Saves {
     /// Another snapshot is running, another node has to write it, or the system cannot create a thread.
     pub(crate) fn save_in_background(self: &Arc<Self>, in_transaction: bool) -> Result<(), ReplyError> {
         let (view, saves, path) = (self.begin(!in_transaction)?, self.clone(), self.settings.get().dump_path());
+        self.progress.lock().is_in_background = true;
         HostEnv.spawn("aikv-save", move || drop(saves.write(&path, view))).map(drop).map_err(|error| {
             self.progress.lock().began = None;
             ReplyError::because(format_args!("cannot start a thread: {error}"))
         })
+    }
+
+    /// Ends the snapshot that runs in the background, at its next keys. Returns false if there is none.
+    pub(crate) fn cancel(&self) -> bool {
+        let progress = self.progress.lock();
+        let is_running = progress.began.is_some() && progress.is_in_background;
+        if is_running {
+            self.is_cancelled.store(true, Ordering::Release);
+        }
+        is_running
     }
 
     /// Writes a snapshot. Blocks.

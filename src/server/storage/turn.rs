@@ -3,14 +3,15 @@
 //! A request that finds a key locked is not executed. The session first completes its earlier requests, since those may wait for a sync.
 //! Then it queues, and takes the request through all stages again: rights, pauses and leaders may have changed.
 //!
-//! Behind a script that has run for `busy-reply-threshold`, the wait ends with the error BUSY.
+//! Behind a script that has run for `busy-reply-threshold`, the wait ends with the error BUSY. A kill of the client ends it too.
 
 use std::time::Duration;
 
 use crate::command::db::{KeyLocks, Ticket};
 use crate::command::{Databases, Plan};
 use crate::env::Env;
-use crate::server::host::{HostEnv, timeout};
+use crate::server::clients::{Client, call};
+use crate::server::host::{HostEnv, sleep};
 use crate::server::script::Scripts;
 
 /// The shortest wait before the reply blames a script. Locks that are held briefly are free by then.
@@ -53,18 +54,33 @@ impl Turn {
         })
     }
 
-    /// Waits until the locks are reserved for this session. It must then execute its request at once. Returns false if
-    /// the request has not queued.
-    pub(crate) async fn wait(&mut self, scripts: &Scripts) -> bool {
-        let Turn::Ticket(ticket) = self else { return false };
-        HostEnv.reached("server.queued_for_locks");
-        while timeout(scripts.time_until_busy().clamp(WAIT_MIN, WAIT_MAX), &mut *ticket).await.is_err() {
+    /// Returns whether the request has to [`wait`](Self::wait), or has waited.
+    #[inline]
+    pub(crate) fn is_queued(&self) -> bool {
+        matches!(self, Turn::Ticket(_))
+    }
+
+    /// Waits until the locks are reserved for this session, which must then execute its request at once. With `is_brief` it returns after
+    /// [`WAIT_MIN`] at the latest, and keeps its place. Returns whether the wait is over.
+    pub(crate) async fn wait(&mut self, scripts: &Scripts, client: &Client, is_brief: bool) -> bool {
+        let Turn::Ticket(ticket) = self else { return true };
+        loop {
+            let time = if is_brief { WAIT_MIN } else { scripts.time_until_busy().clamp(WAIT_MIN, WAIT_MAX) };
+            tokio::select! {
+                biased;
+                () = &mut *ticket => return true,
+                () = client.calls(call::KILL) => return true,
+                () = sleep(time) => {}
+            }
+
             if let Some(text) = scripts.busy() {
                 HostEnv.reached("server.busy");
                 *self = Turn::Busy(text);
-                break;
+                return true;
+            }
+            if is_brief {
+                return false;
             }
         }
-        true
     }
 }

@@ -16,7 +16,7 @@ const COMMANDS: &[&str] = &[
     "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrange", "vrem", "vsetattr", "vsim",
     // Valkey 9.1.
     "client|import-source", "cluster|cancelslotmigrations", "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots",
-    "clusterscan", "commandlog", "commandlog|get", "commandlog|help", "commandlog|len", "commandlog|reset", "script|show",
+    "clusterscan", "script|show",
 ];
 
 /// The prefixes of the commands of modules that come with Redis 8, each before a dot.

@@ -214,6 +214,11 @@ impl<'c> Ctx<'c> {
         self.db
     }
 
+    /// Returns the hash slots whose keys the command may use.
+    pub(in crate::command) fn slots(&self) -> Range<u16> {
+        self.slots.clone()
+    }
+
     /// Returns the largest size of a small collection.
     #[inline]
     pub fn limit(&self, limit: Limit) -> u64 {

@@ -29,7 +29,7 @@ use self::overlay::{BatchOverlay, CommandsRun, Refusal};
 use super::format::{self, LAYOUT_KEY, Layout};
 use super::locks::blocked::{BlockOptions, BlockedClient};
 use super::locks::locking::{KeyLocks, Scope};
-use super::{Context, Databases, Db, EmptyReply, Plan, State, only_reads};
+use super::{Context, Databases, Db, EmptyReply, Plan, State, WaitingLine, only_reads};
 use crate::base::{Error, ErrorKind};
 use crate::command::CommandFn;
 use crate::command::Failure;
@@ -63,6 +63,7 @@ pub struct Batch<'d, E: Env> {
     /// The options for blocking the client of the last command.
     pub(super) block_options: BlockOptions,
     pub(super) retry_ms: Option<u64>,
+    pub(super) line: Option<WaitingLine>,
     /// Databases that the batch has flushed or swapped, even if a later command has swapped them back.
     exchanged: Vec<usize>,
     /// Whether it ends a load.
@@ -178,6 +179,7 @@ impl<'d, E: Env> Batch<'d, E> {
             served,
             block_options,
             retry_ms: None,
+            line: None,
             exchanged,
             is_load: false,
             is_limited,
@@ -231,8 +233,9 @@ impl<'d, E: Env> Batch<'d, E> {
         }
         let mut outcome = Executed::Done;
         if let Err(failure) = result {
-            (self.block_options, self.retry_ms) =
-                (std::mem::take(&mut self.plan.work.output.block_options), self.plan.work.output.retry_ms);
+            self.block_options = std::mem::take(&mut self.plan.work.output.block_options);
+            self.retry_ms = self.plan.work.output.retry_ms;
+            self.line = self.plan.work.output.line;
             if !(self.block_options.keeps && matches!(failure, Failure::Empty(_))) {
                 self.undo();
             }

@@ -2,6 +2,7 @@
 
 use super::changes::{Called, Changes};
 use super::reads::Reads;
+use crate::command::db::WaitingLine;
 use crate::command::db::locks::blocked::BlockOptions;
 
 /// See the module.
@@ -18,6 +19,8 @@ pub(in crate::command::db) struct BatchOutput {
     pub(in crate::command::db) block_options: BlockOptions,
     /// The milliseconds after which the running command may find data, although no key changes.
     pub(in crate::command::db) retry_ms: Option<u64>,
+    /// The line in which its client would wait.
+    pub(in crate::command::db) line: Option<WaitingLine>,
     /// The commit has flushed or swapped a database.
     pub(in crate::command::db) exchanged: bool,
 }
@@ -41,7 +44,7 @@ impl BatchOutput {
     }
 
     pub(in crate::command::db) fn begin_command(&mut self) {
-        (self.block_options, self.retry_ms) = Default::default();
+        (self.block_options, self.retry_ms, self.line) = Default::default();
         self.changes.begin_call();
     }
 }

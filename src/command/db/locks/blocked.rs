@@ -2,7 +2,7 @@
 //!
 //! A blocking command runs like any other. If it finds nothing, its client joins the queues of its keys before the locks are released, as a
 //! [`BlockedClient`] with the command. A batch that changes one of the keys runs the commands of its waiters, first come, first served, right
-//! after the command that made the change. The client gets the reply once the batch is in the store. If the store refuses the batch, the
+//! after the command that made the change, until each [line](super::waiters) finds nothing. The client gets the reply once the batch is in the store. If the store refuses the batch, the
 //! client gets that error.
 //!
 //! A waiter may be in queues under several locks. Its own lock ensures that only one batch serves it. That lock is taken after the key
@@ -11,6 +11,7 @@
 //! **Invariants:** a waiter is served at most once, and never after it has left. A waiter's command may write to further keys. Every batch
 //! that may serve it holds their locks ([`Batch::begin`]).
 
+use super::waiters::{WaiterPlace, WaitingLine};
 use crate::command::db::EmptyReply;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::changes::Class;
@@ -23,6 +24,7 @@ use crate::command::{CommandFn, Failure};
 use crate::env::{Env, Mutex};
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -42,6 +44,11 @@ impl Ctx<'_> {
     /// Sets the options for blocking the client. The command must then fail with [`Failure::Empty`](crate::command::Failure).
     pub fn while_waiting(&mut self, block_options: BlockOptions) {
         self.work.output.block_options = block_options;
+    }
+
+    /// States that the client finds nothing whenever another client of `line` finds nothing.
+    pub(in crate::command) fn wait_in_line(&mut self, line: WaitingLine) {
+        self.work.output.line = Some(line);
     }
 
     /// Asks that a blocked client repeats the running command after `millis`, even if none of its keys changes.
@@ -79,6 +86,7 @@ pub struct BlockedClient<E: Env> {
     keys: Vec<usize>,
     /// The hashes of further keys that it changes.
     targets: Vec<u64>,
+    pub(super) place: WaiterPlace,
     protocol: Protocol,
     /// Whether an error ends the wait.
     pub(in crate::command::db) fails: bool,
@@ -107,7 +115,7 @@ impl<E: Env> BlockedClient<E> {
         &self.targets
     }
 
-    /// Returns false if the client has lost the right to its request. The layer above then ends the wait.
+    /// Returns false if the client has lost the right to its request, or was killed. The layer above then ends the wait.
     fn is_permitted(&self) -> bool {
         let args = || self.args.iter().map(Vec::as_slice).collect::<Vec<_>>();
         self.rights.as_ref().is_none_or(|rights| rights.permits(self.spec, &args()))
@@ -153,12 +161,27 @@ impl<E: Env> Databases<E> {
         planted!(self, "cmd_leaver_served" => *waits = true);
         drop(waits);
         for &at in &waiter.keys {
-            self.change_watchers(waiter.db, &waiter.args[at], &mut |key| {
-                key.waiters.retain(|other| !Arc::ptr_eq(other, waiter));
-            });
+            self.change_watchers(waiter.db, &waiter.args[at], &mut |key| key.waiters.remove(waiter));
         }
         waited
     }
+}
+
+/// The next client of each line, by its number.
+type Heads<E> = BTreeMap<u64, Arc<BlockedClient<E>>>;
+
+/// The number of changes in the batch when a key of a database was last served.
+type ServedAt = BTreeMap<(usize, Vec<u8>), usize>;
+
+/// The outcome of an attempt to serve a client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// It was served, or waits no more.
+    Over,
+    /// It goes on waiting, for a reason of its own.
+    Skipped,
+    /// It goes on waiting, and so does the rest of its line.
+    FoundNothing,
 }
 
 impl<E: Env> Batch<'_, E> {
@@ -182,6 +205,9 @@ impl<E: Env> Batch<'_, E> {
         let block_options = std::mem::take(&mut self.block_options);
         let mut args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
         block_options.args.into_iter().for_each(|(at, arg)| args[at] = arg);
+        let number = self.databases.watchers.next_arrival();
+        planted!(self.databases, "cmd_waiter_jumps_queue" => let number = u64::MAX - 1 - number);
+        let line = self.line.take().unwrap_or(WaitingLine::Alone(number));
         let waiter = Arc::new(BlockedClient {
             db: request.db,
             run: request.run,
@@ -189,6 +215,7 @@ impl<E: Env> Batch<'_, E> {
             args,
             keys,
             targets,
+            place: WaiterPlace { line, number },
             protocol: request.protocol,
             fails: block_options.fails,
             retry_ms: self.retry_ms.take(),
@@ -204,15 +231,7 @@ impl<E: Env> Batch<'_, E> {
         });
         for (number, &at) in waiter.keys.iter().enumerate() {
             planted!(self.databases, "cmd_waiter_lost" => if number > 0 { break });
-            let key = &waiter.args[at];
-            if waiter.keys[..number].iter().any(|&earlier| waiter.args[earlier] == *key) {
-                continue;
-            }
-            let databases = self.databases;
-            databases.change_watchers(waiter.db, key, &mut |key| {
-                planted!(databases, "cmd_waiter_jumps_queue" => return key.waiters.push_front(waiter.clone()));
-                key.waiters.push_back(waiter.clone());
-            });
+            self.databases.change_watchers(waiter.db, &waiter.args[at], &mut |key| key.waiters.add(&waiter));
         }
         waiter
     }
@@ -223,60 +242,109 @@ impl<E: Env> Batch<'_, E> {
             return;
         }
         let mut at = from;
+        let mut served_at = ServedAt::new();
         planted!(self.databases, "cmd_served_wake_nobody" => {
-            (from..self.changes()).for_each(|at| _ = self.serve_change(at));
+            (from..self.changes()).for_each(|at| _ = self.serve_change(at, &mut served_at));
             at = self.changes();
         });
-        while self.serve_change(at) {
+        while self.serve_change(at, &mut served_at) {
             at += 1;
         }
+
         if self.plan.work.layout.is_some() {
             for db in 0..self.ctx(0).db_count() {
-                self.databases.watchers.awaited(db).iter().for_each(|key| self.serve_key(db, key));
+                for key in self.databases.watchers.awaited(db) {
+                    self.serve_key(db, &key, self.heads(db, &key));
+                }
             }
         }
     }
 
     /// Serves the clients blocked on the key of change number `at`. Returns false if there is no such change.
-    fn serve_change(&mut self, at: usize) -> bool {
+    fn serve_change(&mut self, at: usize, served_at: &mut ServedAt) -> bool {
         let Some(change) = self.plan.work.output.changes.get(at) else { return false };
-        if !matches!(change.class, Class::New | Class::Missed) {
-            let (db, key) = (change.db, change.key.to_vec());
-            self.serve_key(db, &key);
+        if matches!(change.class, Class::New | Class::Missed) {
+            return true;
+        }
+        let heads = self.heads(change.db, change.key);
+        if heads.is_empty() {
+            return true;
+        }
+
+        // The clients have seen all changes that were there when the key was last served.
+        let (db, key) = (change.db, change.key.to_vec());
+        let seen = served_at.entry((db, key.clone())).or_default();
+        if *seen <= at {
+            *seen = self.changes();
+            self.serve_key(db, &key, heads);
         }
         true
     }
 
-    fn serve_key(&mut self, db: usize, key: &[u8]) {
-        for waiter in self.databases.watchers.waiters(self.databases.lock_of(key), db, key) {
-            let mut waits = waiter.waits.lock();
-            if !*waits || !waiter.is_permitted() {
+    /// Returns the first client of each line at a key.
+    fn heads(&self, db: usize, key: &[u8]) -> Heads<E> {
+        let mut heads = Heads::new();
+        self.databases.watchers.visit_waiters(self.databases.lock_of(key), db, key, &mut |waiters| {
+            heads.extend(waiters.heads().map(|head| (head.place.number, head.clone())));
+        });
+        heads
+    }
+
+    /// Serves the clients of a key in the order of their arrival, until each line finds nothing.
+    fn serve_key(&mut self, db: usize, key: &[u8], mut heads: Heads<E>) {
+        while let Some((_, waiter)) = heads.pop_first() {
+            let attempt = self.serve_client(db, key, &waiter);
+            if attempt == Attempt::FoundNothing {
                 continue;
             }
-            let mut out = Encoder::new(waiter.protocol);
-            self.begin_command();
-            let mut ctx = self.ctx(db);
-            ctx.command = waiter.spec.name;
-            ctx.is_served = true;
-            let args = waiter.args_for(key);
-            // After a failure this client has found nothing, or the key has another type.
-            if let Err(failure) = ctx.run(waiter.run, waiter.spec, &args, &mut out) {
-                self.undo();
-                if !waiter.fails || matches!(failure, Failure::Empty(_)) {
-                    continue;
+
+            self.databases.change_watchers(db, key, &mut |known| {
+                if attempt == Attempt::Over {
+                    known.waiters.remove(&waiter);
                 }
-                out.truncate(0);
-                out.error(failure.text().as_bytes());
-            }
-            *waits = false;
-            let id = Some(Arc::as_ptr(&waiter).addr());
-            self.databases.observe(|| {
-                Observed::Ran(ObservedCommand { waiter: id, ..self.ran(db, &args, out.bytes(), out.protocol) })
+                heads.extend(known.waiters.next_in_line(waiter.place).map(|next| (next.place.number, next.clone())));
             });
-            drop(waits);
-            self.databases.reached("cmd.waiter_served");
-            self.served.push((waiter, out.bytes().to_vec(), self.changes()));
         }
+    }
+
+    /// Runs the command of a blocked client, as if `key` were its only key.
+    fn serve_client(&mut self, db: usize, key: &[u8], waiter: &Arc<BlockedClient<E>>) -> Attempt {
+        let mut waits = waiter.waits.lock();
+        if !*waits {
+            return Attempt::Over;
+        }
+        if !waiter.is_permitted() {
+            return Attempt::Skipped;
+        }
+
+        let mut out = Encoder::new(waiter.protocol);
+        self.begin_command();
+        let mut ctx = self.ctx(db);
+        ctx.command = waiter.spec.name;
+        ctx.is_served = true;
+        let args = waiter.args_for(key);
+        if let Err(failure) = ctx.run(waiter.run, waiter.spec, &args, &mut out) {
+            self.undo();
+            if matches!(failure, Failure::Empty(_)) {
+                return Attempt::FoundNothing;
+            }
+            if !waiter.fails {
+                // The key has another type.
+                return Attempt::Skipped;
+            }
+            out.truncate(0);
+            out.error(failure.text().as_bytes());
+        }
+
+        *waits = false;
+        let id = Some(Arc::as_ptr(waiter).addr());
+        self.databases.observe(|| {
+            Observed::Ran(ObservedCommand { waiter: id, ..self.ran(db, &args, out.bytes(), out.protocol) })
+        });
+        drop(waits);
+        self.databases.reached("cmd.waiter_served");
+        self.served.push((waiter.clone(), out.bytes().to_vec(), self.changes()));
+        Attempt::Over
     }
 
     /// Sends the replies of the served clients, or the refusal of the store.

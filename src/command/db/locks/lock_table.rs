@@ -1,19 +1,23 @@
 //! [`LockTable`]: reader-writer locks for the keys of one group, and the one queue in which all requests wait for them.
 //!
-//! A lock is 16 bits, and the hash of a key selects it. A request whose locks are free takes them with one atomic operation each.
+//! Each key has its own lock, named by 48 bits of its hash. A request whose locks are free takes them with one atomic operation each.
 //! Otherwise it joins the queues of all its locks in one step, under one mutex. A lock with a queue passes from its holder to the first
 //! waiter. Lock [`WHOLE`] stands for all keys: each request shares it, unless it needs the databases for itself.
+//!
+//! Only a lock in use takes memory. Its name selects a *word*, which has the name and the holders of one lock. A lock that finds its word
+//! taken by another one keeps its holders in a map under the mutex, beside the queues. That costs time, but no request waits for it.
 //!
 //! **Invariants**
 //! - **Fairness:** a request waits only for requests that came before it. All queues have one order, so there is no deadlock either.
 //!   **Tripped by** `cmd_lock_jumps_queue`.
 //! - The holder of a lock never waits for another one. It tries, and starts again if that fails.
-//! - A lock has [`QUEUED`] exactly while its queue has a waiter.
+//! - The holders of a lock are either all in its word, or all in the map.
+//! - A word has [`CROWDED`] exactly while one of its locks is in the map. It then gets holders only under the mutex.
 //!
 //! **A task** waits without a thread, and its locks stay reserved until it runs again. Its runtime may have no free thread, because that
 //! thread waits here. So a blocked thread takes back the locks that a task has left unused for [`PATIENCE`], and the task queues again.
 //!
-//! **Limits:** two pipelines of 160 keys share a lock in one of ten cases. The locks of all groups take 512 KiB, and 16 KiB at least for each.
+//! **Limits:** keys of the same name in different databases share a lock. The words of all groups take 512 KiB, and 16 KiB at least for each.
 //!
 //! Source: the lock manager of Calvin (Thomson et al. 2012, 3.2).
 
@@ -22,36 +26,47 @@ use crate::command::model::slot::SLOTS;
 use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-/// The lock of all keys. No key has a lock in its cache line.
-pub(in crate::command::db) const WHOLE: u32 = 0;
+/// The name of a lock: 48 bits.
+pub(in crate::command::db) type LockId = u64;
 
-const LOCKS_PER_LINE: usize = 28;
+/// The lock of all keys. Its word has a cache line to itself.
+pub(in crate::command::db) const WHOLE: LockId = 0;
+
+const WORDS_PER_LINE: usize = 8;
 const LINES_MAX: usize = 8192;
 const LINES_MIN: usize = 256;
-/// The lower bits of a lock count its readers. A writer sets all of them.
-const WRITER: u16 = 0x7fff;
-const QUEUED: u16 = 0x8000;
+/// The lower bits of a word count the readers of its lock. A writer sets all of them.
+const WRITER: u64 = 0x7fff;
+const CROWDED: u64 = 0x8000;
+/// The upper bits of a word name the lock of its holders.
+const LOCK_SHIFT: u32 = 16;
 /// How long a blocked thread sleeps before it looks for tasks that cannot run.
 const PATIENCE: Duration = Duration::from_millis(100);
 
+/// Returns the lock for the hash of a key.
+#[inline]
+pub(in crate::command::db) fn lock_of(key_hash: u64) -> LockId {
+    (key_hash >> LOCK_SHIFT).max(WHOLE + 1)
+}
+
 /// A lock and its mode. Claims sort by lock, the exclusive one first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::command::db) struct Claim(u32);
+pub(in crate::command::db) struct Claim(u64);
 
 impl Claim {
-    pub(in crate::command::db) fn new(lock: u32, is_shared: bool) -> Claim {
-        Claim(lock << 1 | u32::from(is_shared))
+    pub(in crate::command::db) fn new(lock: LockId, is_shared: bool) -> Claim {
+        Claim(lock << 1 | u64::from(is_shared))
     }
 
-    pub(in crate::command::db) fn exclusive(lock: u32) -> Claim {
+    pub(in crate::command::db) fn exclusive(lock: LockId) -> Claim {
         Claim::new(lock, false)
     }
 
-    pub(in crate::command::db) fn lock(self) -> u32 {
+    pub(in crate::command::db) fn lock(self) -> LockId {
         self.0 >> 1
     }
 
@@ -59,23 +74,38 @@ impl Claim {
         self.0 & 1 == 1
     }
 
-    fn weight(self) -> u16 {
+    fn weight(self) -> u64 {
         if self.is_shared() { 1 } else { WRITER }
     }
 
-    /// Returns the state of a lock with this claim added; `None` if its holders or its queue forbid that.
-    fn added_to(self, state: u16) -> Option<u16> {
-        let fits = if self.is_shared() { state < WRITER - 1 } else { state == 0 };
-        fits.then(|| state + self.weight())
+    /// Returns whether the claim may join these holders of its lock.
+    fn fits(self, holders: u64) -> bool {
+        if self.is_shared() { holders < WRITER - 1 } else { holders == 0 }
+    }
+
+    /// Returns a word with this claim added; `None` if the word has another lock, or holders that exclude the claim.
+    #[inline]
+    fn added_to(self, word: u64) -> Option<u64> {
+        if word & WRITER == 0 {
+            return Some(self.lock() << LOCK_SHIFT | word & CROWDED | self.weight());
+        }
+        (holds(word, self.lock()) && self.fits(word & WRITER)).then(|| word + self.weight())
+    }
+
+    /// Returns whether a word has holders of the same lock that exclude this claim.
+    fn is_excluded_by(self, word: u64) -> bool {
+        holds(word, self.lock()) && !self.fits(word & WRITER)
     }
 }
 
-#[repr(align(64))]
-struct Line {
-    locks: [AtomicU16; LOCKS_PER_LINE],
-    /// The last [tick](LockTable::tick) before the release of one of these locks.
-    released: AtomicU64,
+/// Returns whether a word has holders of `lock`.
+#[inline]
+fn holds(word: u64, lock: LockId) -> bool {
+    word & WRITER != 0 && word >> LOCK_SHIFT == lock
 }
+
+#[repr(align(64))]
+struct Line([AtomicU64; WORDS_PER_LINE]);
 
 const _: () = assert!(size_of::<Line>() == 64);
 
@@ -95,10 +125,18 @@ struct Request<E: Env> {
     waiter: Waiter<E>,
 }
 
+/// A lock that has waiters, or whose word another lock has taken.
+#[derive(Default)]
+struct MappedLock {
+    /// Its holders, counted as in a word; 0 if they are in the word.
+    holders: u64,
+    waiting: VecDeque<(RequestId, Claim)>,
+}
+
 struct Queue<E: Env> {
     /// The requests that wait, or have not picked up their locks yet.
     requests: BTreeMap<RequestId, Request<E>>,
-    by_lock: BTreeMap<u32, VecDeque<(RequestId, Claim)>>,
+    by_lock: BTreeMap<LockId, MappedLock>,
     last: RequestId,
 }
 
@@ -113,92 +151,151 @@ impl<E: Env> Queue<E> {
 /// See the module. A list of claims names each lock once.
 pub(in crate::command::db) struct LockTable<E: Env> {
     lines: Box<[Line]>,
-    ticks: AtomicU64,
     queue: Mutex<E, Queue<E>>,
 }
 
 impl<E: Env> LockTable<E> {
     /// Creates the locks for the keys of so many hash slots.
     pub(in crate::command::db) fn new(slots: usize) -> LockTable<E> {
-        let line =
-            |_| const { Line { locks: [const { AtomicU16::new(0) }; LOCKS_PER_LINE], released: AtomicU64::new(0) } };
+        let line = |_| const { Line([const { AtomicU64::new(0) }; WORDS_PER_LINE]) };
         let queue = Queue { requests: BTreeMap::new(), by_lock: BTreeMap::new(), last: RequestId::default() };
         LockTable {
             lines: (0..(LINES_MAX * slots / usize::from(SLOTS)).max(LINES_MIN)).map(line).collect(),
-            ticks: AtomicU64::new(0),
             queue: Mutex::<E, _>::new(queue),
         }
     }
 
-    /// Returns the lock for the hash of a key.
+    /// Returns the number of a lock's word. It grows with the name, so the locks of a word are neighbours in the map.
     #[inline]
-    pub(in crate::command::db) fn lock_of(&self, key_hash: u64) -> u32 {
-        let count = ((self.lines.len() - 1) * LOCKS_PER_LINE) as u64;
-        LOCKS_PER_LINE as u32 + (((key_hash >> 32) * count) >> 32) as u32
-    }
-
-    #[inline]
-    fn line(&self, lock: u32) -> &Line {
-        &self.lines[lock as usize / LOCKS_PER_LINE]
+    fn word_number(&self, lock: LockId) -> usize {
+        if lock == WHOLE {
+            return 0;
+        }
+        let count = ((self.lines.len() - 1) * WORDS_PER_LINE) as u64;
+        WORDS_PER_LINE + (((lock >> 16) * count) >> 32) as usize
     }
 
     #[inline]
-    fn state(&self, lock: u32) -> &AtomicU16 {
-        &self.line(lock).locks[lock as usize % LOCKS_PER_LINE]
+    fn word(&self, lock: LockId) -> &AtomicU64 {
+        let number = self.word_number(lock);
+        &self.lines[number / WORDS_PER_LINE].0[number % WORDS_PER_LINE]
+    }
+
+    /// Changes the word of a lock, unless `change` returns `None`. The error has the word.
+    #[inline]
+    fn update(&self, lock: LockId, change: impl FnMut(u64) -> Option<u64>) -> Result<u64, u64> {
+        self.word(lock).fetch_update(Ordering::AcqRel, Ordering::Acquire, change)
     }
 
     #[inline]
-    fn update(&self, lock: u32, change: impl FnMut(u16) -> Option<u16>) -> bool {
-        self.state(lock).fetch_update(Ordering::AcqRel, Ordering::Acquire, change).is_ok()
-    }
-
-    #[inline]
-    pub(in crate::command::db) fn prefetch(&self, lock: u32) {
-        prefetch(self.line(lock));
-    }
-
-    /// Marks the present moment, for [`is_unused_since`](Self::is_unused_since).
-    pub(super) fn tick(&self) -> u64 {
-        self.ticks.fetch_add(1, Ordering::SeqCst) + 1
-    }
-
-    /// Returns true if nobody has released a lock since `tick`. It may return false for a neighbour of the released lock.
-    pub(super) fn is_unused_since(&self, lock: u32, tick: u64) -> bool {
-        self.line(lock).released.load(Ordering::Relaxed) < tick
+    pub(in crate::command::db) fn prefetch(&self, lock: LockId) {
+        prefetch(self.word(lock));
     }
 
     /// Returns whether a claim would be granted at this moment.
     pub(in crate::command::db) fn is_free(&self, claim: Claim) -> bool {
-        claim.added_to(self.state(claim.lock()).load(Ordering::Relaxed)).is_some()
+        let word = self.word(claim.lock()).load(Ordering::Relaxed);
+        if claim.is_excluded_by(word) {
+            return false;
+        }
+        let admits = |mapped: &MappedLock| mapped.waiting.is_empty() && claim.fits(mapped.holders);
+        word & CROWDED == 0 || self.queue.lock().by_lock.get(&claim.lock()).is_none_or(admits)
     }
 
     /// Takes all locks or none, without waiting.
     #[inline]
     pub(super) fn try_acquire(&self, claims: &[Claim]) -> bool {
-        let taken = claims.iter().take_while(|claim| self.update(claim.lock(), |state| claim.added_to(state))).count();
-        if taken < claims.len() {
-            self.release(&claims[..taken]);
+        let mut queue = None;
+        for (taken, &claim) in claims.iter().enumerate() {
+            let Err(word) = self.take_in_word(claim) else { continue };
+            if claim.is_excluded_by(word) || !self.take_in_map(queue.get_or_insert_with(|| self.queue.lock()), claim) {
+                drop(queue);
+                self.release(&claims[..taken]);
+                return false;
+            }
         }
-        taken == claims.len()
+        true
+    }
+
+    /// Takes a lock without the mutex. The error has the word that prevents that.
+    #[inline]
+    fn take_in_word(&self, claim: Claim) -> Result<u64, u64> {
+        self.update(claim.lock(), |word| if word & CROWDED == 0 { claim.added_to(word) } else { None })
+    }
+
+    /// Takes a lock whose word may be crowded or taken, unless its holders or its queue forbid that.
+    #[cold]
+    fn take_in_map(&self, queue: &mut Queue<E>, claim: Claim) -> bool {
+        let mapped = self.mapped(queue, claim.lock());
+        let is_taken = mapped.waiting.is_empty() && self.add_holder(mapped, claim);
+        self.grant(queue, claim.lock());
+        is_taken
+    }
+
+    /// Enters a lock into the map. The caller then adds a waiter, or calls [`grant`](Self::grant).
+    fn mapped<'q>(&self, queue: &'q mut Queue<E>, lock: LockId) -> &'q mut MappedLock {
+        self.word(lock).fetch_or(CROWDED, Ordering::AcqRel);
+        queue.by_lock.entry(lock).or_default()
+    }
+
+    /// Adds a holder to a lock of the map, if its other holders allow that. The word is preferred, so that the lock leaves the map soon.
+    fn add_holder(&self, mapped: &mut MappedLock, claim: Claim) -> bool {
+        if mapped.holders == 0 {
+            match self.update(claim.lock(), |word| claim.added_to(word)) {
+                Ok(_) => return true,
+                Err(word) if holds(word, claim.lock()) => return false,
+                Err(_) => {}
+            }
+        }
+
+        let fits = claim.fits(mapped.holders);
+        if fits {
+            mapped.holders += claim.weight();
+        }
+        fits
     }
 
     /// Makes the caller's shared lock exclusive, if it has no other reader.
-    pub(super) fn try_upgrade(&self, lock: u32) -> bool {
-        self.update(lock, |state| (state & WRITER == 1).then_some(state | WRITER))
+    pub(super) fn try_upgrade(&self, lock: LockId) -> bool {
+        match self.update(lock, |word| (holds(word, lock) && word & WRITER == 1).then_some(word | WRITER)) {
+            Ok(_) => return true,
+            Err(word) if holds(word, lock) => return false,
+            Err(_) => {}
+        }
+
+        let mut queue = self.queue.lock();
+        let mapped = queue.by_lock.get_mut(&lock).expect("a holder is in the word or in the map");
+        let is_alone = mapped.holders == 1;
+        if is_alone {
+            mapped.holders = WRITER;
+        }
+        is_alone
     }
 
     /// Releases locks, the first one last, and passes them on.
     #[inline]
     pub(in crate::command::db) fn release(&self, claims: &[Claim]) {
-        let (tick, mut queue) = (self.ticks.load(Ordering::SeqCst), None);
-        for claim in claims.iter().rev() {
-            if self.is_unused_since(claim.lock(), tick) {
-                self.line(claim.lock()).released.fetch_max(tick, Ordering::Relaxed);
-            }
-            if self.state(claim.lock()).fetch_sub(claim.weight(), Ordering::AcqRel) & QUEUED != 0 {
-                self.grant(queue.get_or_insert_with(|| self.queue.lock()), claim.lock());
+        let mut queue = None;
+        for &claim in claims.iter().rev() {
+            match self.leave_word(claim) {
+                Ok(word) if word & CROWDED == 0 => {}
+                Ok(_) => self.grant(queue.get_or_insert_with(|| self.queue.lock()), claim.lock()),
+                Err(_) => self.leave_map(queue.get_or_insert_with(|| self.queue.lock()), claim),
             }
         }
+    }
+
+    /// Removes a holder from its word. It fails if the holder is in the map.
+    #[inline]
+    fn leave_word(&self, claim: Claim) -> Result<u64, u64> {
+        self.update(claim.lock(), |word| holds(word, claim.lock()).then(|| word - claim.weight()))
+    }
+
+    #[cold]
+    fn leave_map(&self, queue: &mut Queue<E>, claim: Claim) {
+        let mapped = queue.by_lock.get_mut(&claim.lock()).expect("a holder is in the word or in the map");
+        mapped.holders -= claim.weight();
+        self.grant(queue, claim.lock());
     }
 
     /// Blocks the thread until it has the locks. After each [`PATIENCE`] it asks `keeps_waiting`, and otherwise returns false.
@@ -258,14 +355,15 @@ impl<E: Env> LockTable<E> {
     fn push(&self, queue: &mut Queue<E>, claims: Vec<Claim>, waiter: Waiter<E>) -> RequestId {
         queue.last.0 += 1;
         let (id, mut missing) = (queue.last, 0);
-        for claim in &claims {
-            let mut added = None;
-            self.update(claim.lock(), |state| {
-                added = claim.added_to(state);
-                added.or(Some(state | QUEUED))
-            });
-            if added.is_none() {
-                queue.by_lock.entry(claim.lock()).or_default().push_back((id, *claim));
+        for &claim in &claims {
+            if self.take_in_word(claim).is_ok() {
+                continue;
+            }
+            let mapped = self.mapped(queue, claim.lock());
+            if mapped.waiting.is_empty() && self.add_holder(mapped, claim) {
+                self.grant(queue, claim.lock());
+            } else {
+                mapped.waiting.push_back((id, claim));
                 missing += 1;
             }
         }
@@ -275,24 +373,25 @@ impl<E: Env> LockTable<E> {
 
     fn remove(&self, queue: &mut Queue<E>, id: RequestId) {
         for claim in queue.requests.remove(&id).map(|request| request.claims).unwrap_or_default() {
-            let waiting = queue.by_lock.get_mut(&claim.lock());
-            let left = waiting.and_then(|waiting| waiting.remove(waiting.binary_search(&(id, claim)).ok()?));
-            if left.is_none() {
-                self.state(claim.lock()).fetch_sub(claim.weight(), Ordering::AcqRel);
+            let waiting = queue.by_lock.get_mut(&claim.lock()).map(|mapped| &mut mapped.waiting);
+            let waited = waiting.and_then(|waiting| waiting.remove(waiting.binary_search(&(id, claim)).ok()?));
+            if waited.is_some() || self.leave_word(claim).is_ok() {
+                self.grant(queue, claim.lock());
+            } else {
+                self.leave_map(queue, claim);
             }
-            self.grant(queue, claim.lock());
         }
     }
 
-    /// Gives a lock to the first waiters of its queue, as far as its holders allow that.
+    /// Gives a lock to the first waiters of its queue, as far as its holders allow that. Removes it from the map once it needs no entry.
     #[cold]
-    fn grant(&self, queue: &mut Queue<E>, lock: u32) {
-        let Some(waiting) = queue.by_lock.get_mut(&lock) else { return };
-        while let Some(&(id, claim)) = waiting.front() {
-            if !self.update(lock, |state| Some(claim.added_to(state & WRITER)? | QUEUED)) {
+    fn grant(&self, queue: &mut Queue<E>, lock: LockId) {
+        let Some(mapped) = queue.by_lock.get_mut(&lock) else { return };
+        while let Some(&(id, claim)) = mapped.waiting.front() {
+            if !self.add_holder(mapped, claim) {
                 return;
             }
-            waiting.pop_front();
+            mapped.waiting.pop_front();
             let request = queue.requests.get_mut(&id).expect("a request leaves all its queues");
             request.missing -= 1;
             match &request.waiter {
@@ -301,15 +400,21 @@ impl<E: Env> LockTable<E> {
                 Waiter::Task(waker) => waker.wake_by_ref(),
             }
         }
+        if mapped.holders > 0 {
+            return;
+        }
+
         queue.by_lock.remove(&lock);
-        self.state(lock).fetch_and(WRITER, Ordering::AcqRel);
+        let neighbours = [queue.by_lock.range(..lock).next_back(), queue.by_lock.range(lock..).next()];
+        if neighbours.into_iter().flatten().all(|(other, _)| self.word_number(*other) != self.word_number(lock)) {
+            self.word(lock).fetch_and(!CROWDED, Ordering::AcqRel);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::hash::scatter;
     use crate::env::StdEnv;
     use proptest::prelude::*;
 
@@ -319,9 +424,10 @@ mod tests {
     }
 
     proptest! {
+        /// The locks 1 to 4 have the same word.
         #[test]
         fn a_request_waits_exactly_for_earlier_ones_that_exclude_it(
-            steps in prop::collection::vec((prop::collection::btree_map(0..5_u32, any::<bool>(), 1..4), 0..12_usize), 1..40),
+            steps in prop::collection::vec((prop::collection::btree_map(0..5_u64, any::<bool>(), 1..4), 0..12_usize), 1..40),
         ) {
             let (table, mut open) = (LockTable::<StdEnv>::new(1), Vec::<(Option<RequestId>, Vec<Claim>)>::new());
             let end = |(id, claims): (Option<RequestId>, Vec<Claim>)| {
@@ -339,7 +445,8 @@ mod tests {
                 }
             }
             open.into_iter().for_each(end);
-            prop_assert!((0..5).all(|lock| table.is_free(Claim::exclusive(lock))));
+            prop_assert!((0..5).all(|lock| table.word(lock).load(Ordering::Relaxed) & (CROWDED | WRITER) == 0));
+            prop_assert!(table.queue.lock().by_lock.is_empty());
         }
     }
 
@@ -352,11 +459,35 @@ mod tests {
     }
 
     #[test]
-    fn pipelines_of_160_keys_seldom_collide() {
-        let table = LockTable::<StdEnv>::new(SLOTS.into());
-        let pipeline = |number: u64| {
-            Vec::from_iter((0..160).map(|key| Claim::exclusive(table.lock_of(scatter(number * 160 + key)))))
+    fn a_reader_upgrades_only_when_it_is_alone_on_its_own_lock() {
+        let table = LockTable::<StdEnv>::new(1);
+        let [in_word, in_map] = [1, 2].map(|lock| Claim::new(lock, true));
+        assert!(table.try_acquire(&[in_word, in_map]) && table.try_acquire(&[in_word, in_map]));
+        assert!(!table.try_upgrade(1) && !table.try_upgrade(2));
+
+        table.release(&[in_word, in_map]);
+        assert!(table.try_upgrade(1) && table.try_upgrade(2));
+        assert_eq!([1, 2, 3].map(|lock| table.is_free(Claim::new(lock, true))), [false, false, true]);
+    }
+
+    #[test]
+    fn threads_exclude_each_other_on_locks_of_one_word() {
+        let table = LockTable::<StdEnv>::new(1);
+        let counters = [0; 3].map(AtomicU64::new);
+        let count = |thread: usize| {
+            for round in 0..3000 {
+                let at = (thread + round) % counters.len();
+                let claims = [Claim::exclusive(1 + at as u64)];
+                assert!(table.try_acquire(&claims) || table.acquire(&claims, &mut || true));
+                counters[at].store(counters[at].load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+                table.release(&claims);
+            }
         };
-        assert!((0..100).filter(|pair| conflict(&pipeline(2 * pair), &pipeline(2 * pair + 1))).count() < 20);
+        std::thread::scope(|scope| {
+            for thread in 0..4 {
+                scope.spawn(move || count(thread));
+            }
+        });
+        assert_eq!(counters.map(AtomicU64::into_inner), [4000; 3]);
     }
 }

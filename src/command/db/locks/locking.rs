@@ -4,6 +4,9 @@
 //! [table](super::lock_table). A running command may need more: a key that it did not name, all keys, or a shared lock for itself. It tries
 //! to get them ([`Reach`]). If that fails, it is undone, and queues again with a [wider](Plan::widen) plan.
 //!
+//! A pipeline waits only for the locks of its first request, and then [adds](Databases::try_extend) the following ones while their keys are
+//! free. So it holds no key of an earlier or later request while it waits.
+//!
 //! **Invariants**
 //! - **Isolation:** a batch holds the lock of each key that it has used, until it has committed. A script or transaction that lists or
 //!   counts keys holds all of them. **Tripped by** `cmd_listing_unlocked`.
@@ -12,13 +15,17 @@
 //! - With the exclusive lock of a key, a batch holds those that it needs to serve the clients blocked on that key.
 //! - Only the holder of all keys locks the layout exclusively, so it waits for no batch there.
 
-use super::lock_table::{Claim, LockTable, RequestId, WHOLE};
-use crate::command::db::{Batch, Databases, Plan, State};
+use super::lock_table::{Claim, LockId, LockTable, RequestId, WHOLE, lock_of};
+use super::releases::Listener;
+use crate::command::db::{Batch, Databases, Plan, State, only_reads};
+use crate::command::model::format::key_hash;
+use crate::command::registry::{EXCLUSIVE, REACHES, Spec};
 use crate::env::Env;
 use crate::planted;
 use lock_api::{RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -73,18 +80,53 @@ impl LockSet {
 
     /// Lists the claims in order.
     #[inline]
-    fn claims<E: Env>(&self, table: &LockTable<E>) -> Vec<Claim> {
-        if self.scope >= Scope::All {
-            return vec![Claim::exclusive(WHOLE)];
+    fn claims<E: Env>(&self, table: &LockTable<E>) -> Claims {
+        let one_key = |hash, is_shared| Claims::OneKey([Claim::new(WHOLE, true), Claim::new(lock_of(hash), is_shared)]);
+        match (&self.written[..], &self.read[..]) {
+            _ if self.scope >= Scope::All => Claims::Listed(vec![Claim::exclusive(WHOLE)]),
+            (&[hash], []) => one_key(hash, false),
+            ([], &[hash]) => one_key(hash, self.scope == Scope::SharedReads),
+            _ => Claims::Listed(self.sorted_claims(table)),
         }
+    }
+
+    fn sorted_claims<E: Env>(&self, table: &LockTable<E>) -> Vec<Claim> {
         let mut claims = Vec::with_capacity(1 + self.written.len() + self.read.len());
         claims.push(Claim::new(WHOLE, true));
-        claims.extend(self.written.iter().map(|hash| Claim::exclusive(table.lock_of(*hash))));
-        claims.extend(self.read.iter().map(|hash| Claim::new(table.lock_of(*hash), self.scope == Scope::SharedReads)));
+        claims.extend(self.written.iter().map(|hash| Claim::exclusive(lock_of(*hash))));
+        claims.extend(self.read.iter().map(|hash| Claim::new(lock_of(*hash), self.scope == Scope::SharedReads)));
         claims.iter().for_each(|claim| table.prefetch(claim.lock()));
         claims.sort_unstable();
         claims.dedup_by_key(|claim| claim.lock());
         claims
+    }
+}
+
+/// The claims of a batch in order, beginning with [`WHOLE`]. Most batches have one key, and then need no allocation and no sort.
+enum Claims {
+    OneKey([Claim; 2]),
+    Listed(Vec<Claim>),
+}
+
+impl Claims {
+    fn list_mut(&mut self) -> &mut Vec<Claim> {
+        if let Claims::OneKey(claims) = self {
+            *self = Claims::Listed(claims.to_vec());
+        }
+        let Claims::Listed(claims) = self else { unreachable!("they were listed above") };
+        claims
+    }
+}
+
+impl Deref for Claims {
+    type Target = [Claim];
+
+    #[inline]
+    fn deref(&self) -> &[Claim] {
+        match self {
+            Claims::OneKey(claims) => claims,
+            Claims::Listed(claims) => claims,
+        }
     }
 }
 
@@ -118,31 +160,35 @@ pub struct KeyLocks<'d, E: Env> {
 /// Holds locks of the table until it is dropped.
 pub(in crate::command::db) struct HeldKeys<'d, E: Env> {
     databases: &'d Databases<E>,
-    /// The planned locks in order, beginning with [`WHOLE`].
-    claims: Vec<Claim>,
+    /// The planned locks.
+    claims: Claims,
     /// The exclusive locks that were added since.
-    reached: BTreeSet<u32>,
-    /// The tick at which the batch has read the clock for a command that may reach keys.
-    clock_tick: u64,
+    reached: BTreeSet<LockId>,
+    /// The locks that others have released since the batch read the clock for a command that may reach keys.
+    listener: Option<Listener<'d, E>>,
 }
 
 impl<E: Env> Drop for HeldKeys<'_, E> {
     fn drop(&mut self) {
-        self.claims.extend(self.reached.iter().copied().map(Claim::exclusive));
+        self.listener = None;
+        if !self.reached.is_empty() {
+            self.claims.list_mut().extend(self.reached.iter().copied().map(Claim::exclusive));
+        }
+        self.databases.releases.note(&self.claims);
         self.databases.locks.release(&self.claims);
     }
 }
 
 impl<'d, E: Env> HeldKeys<'d, E> {
-    fn new(databases: &'d Databases<E>, claims: Vec<Claim>) -> Self {
-        HeldKeys { databases, claims, reached: BTreeSet::new(), clock_tick: u64::MAX }
+    fn new(databases: &'d Databases<E>, claims: Claims) -> Self {
+        HeldKeys { databases, claims, reached: BTreeSet::new(), listener: None }
     }
 
     fn has_all(&self) -> bool {
         !self.claims[0].is_shared()
     }
 
-    fn find(&self, lock: u32) -> Option<usize> {
+    fn find(&self, lock: LockId) -> Option<usize> {
         self.claims.binary_search_by_key(&lock, |claim| claim.lock()).ok()
     }
 
@@ -154,30 +200,53 @@ impl<'d, E: Env> HeldKeys<'d, E> {
 
     /// Returns a number that concurrent batches seldom share.
     pub(in crate::command::db) fn last_lock(&self) -> u32 {
-        self.claims[self.claims.len() - 1].lock()
+        self.claims[self.claims.len() - 1].lock() as u32
     }
 
     /// Tries to take one lock exclusively.
-    fn try_add(&mut self, lock: u32) -> bool {
+    fn try_add(&mut self, lock: LockId) -> bool {
         let table = &self.databases.locks;
         match self.find(lock) {
-            Some(at) if table.try_upgrade(lock) => self.claims[at] = Claim::exclusive(lock),
+            Some(at) if table.try_upgrade(lock) => self.claims.list_mut()[at] = Claim::exclusive(lock),
             None if table.try_acquire(&[Claim::exclusive(lock)]) => _ = self.reached.insert(lock),
             _ => return false,
         }
-        table.is_unused_since(lock, self.clock_tick)
+        self.listener.as_mut().is_none_or(|listener| listener.is_unused(lock))
+    }
+
+    /// Tries to share one lock.
+    fn try_share(&mut self, lock: LockId) -> bool {
+        let claim = Claim::new(lock, true);
+        if self.covers(claim) {
+            return true;
+        }
+
+        let is_taken = self.databases.locks.try_acquire(&[claim]);
+        if is_taken {
+            let at = self.claims.partition_point(|other| *other < claim);
+            self.claims.list_mut().insert(at, claim);
+        }
+        is_taken
     }
 
     /// Tries to lock the keys with the `hashes` from index `from` on. It appends the keys that their blocked clients write.
     fn try_add_keys(&mut self, hashes: &mut Vec<u64>, mut from: usize) -> bool {
-        while let Some(lock) = hashes.get(from).map(|hash| self.databases.locks.lock_of(*hash)) {
-            if !self.covers(Claim::exclusive(lock)) {
-                if !self.try_add(lock) {
-                    return false;
-                }
-                self.databases.watchers.put_targets(lock, hashes);
-            }
+        let mut added = Vec::new();
+        while let Some(lock) = hashes.get(from).map(|hash| lock_of(*hash)) {
             from += 1;
+            if self.covers(Claim::exclusive(lock)) {
+                continue;
+            }
+            if !self.try_add(lock) {
+                // The batch could not serve the clients that are blocked on these keys.
+                added.retain(|claim: &Claim| self.reached.remove(&claim.lock()));
+                self.databases.locks.release(&added);
+                return false;
+            }
+            self.databases.watchers.put_targets(lock, hashes);
+            if from < hashes.len() {
+                added.push(Claim::exclusive(lock));
+            }
         }
         true
     }
@@ -211,7 +280,7 @@ pub(in crate::command::db) trait Reach {
 
 impl<E: Env> Reach for HeldKeys<'_, E> {
     fn holds(&self, key_hash: u64) -> bool {
-        self.covers(Claim::new(self.databases.locks.lock_of(key_hash), true))
+        self.covers(Claim::new(lock_of(key_hash), true))
     }
 
     fn reach(&mut self, key_hash: u64, lacked: &mut LockSet) -> bool {
@@ -247,7 +316,10 @@ impl<E: Env> Future for Ticket<E> {
 
     fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
         let Ticket { table, locks, request } = self.get_mut();
-        table.poll(*request.get_or_insert_with(|| table.enqueue(locks.claims(table), task.waker())), task.waker())
+        table.poll(
+            *request.get_or_insert_with(|| table.enqueue(locks.claims(table).to_vec(), task.waker())),
+            task.waker(),
+        )
     }
 }
 
@@ -269,6 +341,30 @@ impl<E: Env> Databases<E> {
         let claims = plan.locks.claims(&self.locks);
         let keys = self.locks.try_acquire(&claims).then(|| HeldKeys::new(self, claims))?;
         self.complete(keys, &mut plan.locks)
+    }
+
+    /// Tries to add the locks of a further request to those of `plan`, before their batch begins. If it returns true, the batch may execute
+    /// that request. A later wait with `plan` does not include its keys.
+    #[doc(hidden)]
+    pub fn try_extend(&self, held: &mut KeyLocks<'_, E>, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
+        if spec.has(EXCLUSIVE) && plan.locks.scope < Scope::Layout {
+            return false;
+        }
+        if spec.has(REACHES) && plan.locks.scope == Scope::SharedReads {
+            // A script may write every key that its batch holds.
+            if !held.keys.upgrade(&mut LockSet::default()) {
+                return false;
+            }
+            plan.locks.raise(Scope::Keys);
+        }
+
+        let mut hashes = Vec::new();
+        spec.key_positions(args, &mut |at| hashes.push(key_hash(args[at])));
+        if plan.locks.scope == Scope::SharedReads && only_reads(spec) {
+            hashes.iter().all(|hash| held.keys.try_share(lock_of(*hash)))
+        } else {
+            held.keys.try_add_keys(&mut hashes, 0)
+        }
     }
 
     /// Blocks until it has the locks of `plan`. Ten times a second it asks `keeps_waiting`, and otherwise returns `None`.
@@ -333,7 +429,7 @@ impl<E: Env> Databases<E> {
         let granted = ticket.request.take_if(|_| is_valid).and_then(|request| self.locks.pick_up(request));
         drop(ticket);
         let is_enough = |keys: &HeldKeys<'_, E>| plan.locks.claims(&self.locks).iter().all(|claim| keys.covers(*claim));
-        match granted.map(|claims| HeldKeys::new(self, claims)).filter(is_enough) {
+        match granted.map(|claims| HeldKeys::new(self, Claims::Listed(claims))).filter(is_enough) {
             Some(keys) => self.complete(keys, &mut plan.locks),
             None => self.try_hold(plan),
         }
@@ -360,7 +456,7 @@ impl<E: Env> Batch<'_, E> {
     #[inline]
     pub fn read_clock(&mut self, may_reach: bool, now_us: &dyn Fn() -> u64) {
         if may_reach {
-            self.locks.keys.clock_tick = self.databases.locks.tick();
+            self.locks.keys.listener = Some(self.databases.releases.listen());
         }
         let now_us = now_us();
         (self.context.now_ms, self.micros) = (now_us / 1000, (now_us % 1000) as u16);

@@ -4,4 +4,6 @@ pub(super) mod blocked;
 pub(super) mod lock_table;
 pub(super) mod locking;
 pub(super) mod planned;
+pub(super) mod releases;
+pub(super) mod waiters;
 pub(super) mod watchers;

@@ -7,7 +7,8 @@
 //! **Invariants:** a watch or a wait begins under the lock of its key. It ends without that lock, so no slow script delays a timeout. A
 //! raised watch stays raised. A blocked client is in the queue of each of its keys until it is served or leaves.
 
-use super::blocked::BlockedClient;
+use super::lock_table::LockId;
+use super::waiters::Waiters;
 use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::batch::Batch;
@@ -15,9 +16,9 @@ use crate::command::db::batch::observed::Observed;
 use crate::command::db::{Context, Databases, Plan};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::planted;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 const SHARDS: usize = 64;
@@ -53,7 +54,7 @@ pub(super) struct Interested<E: Env> {
     key: Vec<u8>,
     /// Each watch, and whether the key existed when the watch began.
     watches: Vec<(Arc<WatchFlag>, bool)>,
-    pub(super) waiters: VecDeque<Arc<BlockedClient<E>>>,
+    pub(super) waiters: Waiters<E>,
 }
 
 impl<E: Env> Interested<E> {
@@ -63,12 +64,12 @@ impl<E: Env> Interested<E> {
 
     /// Returns whether a client is blocked on the key, and whether its removal would end a wait.
     fn awaited(&self) -> [bool; 2] {
-        [!self.waiters.is_empty(), self.waiters.iter().any(|waiter| waiter.fails)]
+        [!self.waiters.is_empty(), self.waiters.has_failing()]
     }
 }
 
 struct Shard<E: Env> {
-    by_lock: Mutex<E, BTreeMap<u32, Vec<Interested<E>>>>,
+    by_lock: Mutex<E, BTreeMap<LockId, Vec<Interested<E>>>>,
     /// The number of its keys.
     len: AtomicUsize,
 }
@@ -77,12 +78,14 @@ struct Shard<E: Env> {
 pub(in crate::command::db) struct KeyWatchers<E: Env> {
     shards: Vec<Shard<E>>,
     len: AtomicUsize,
+    /// The number of clients that were ever blocked.
+    arrivals: AtomicU64,
 }
 
 impl<E: Env> Default for KeyWatchers<E> {
     fn default() -> Self {
         let shard = |_| Shard { by_lock: Mutex::<E, _>::default(), len: AtomicUsize::new(0) };
-        KeyWatchers { shards: (0..SHARDS).map(shard).collect(), len: AtomicUsize::new(0) }
+        KeyWatchers { shards: (0..SHARDS).map(shard).collect(), len: AtomicUsize::new(0), arrivals: AtomicU64::new(0) }
     }
 }
 
@@ -93,7 +96,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Visits the keys of a lock, which the caller holds.
-    fn visit(&self, lock: u32, visit: &mut dyn FnMut(&Interested<E>)) {
+    fn visit(&self, lock: LockId, visit: &mut dyn FnMut(&Interested<E>)) {
         let shard = &self.shards[lock as usize % SHARDS];
         if shard.len.load(Ordering::Acquire) > 0 {
             shard.by_lock.lock().get(&lock).into_iter().flatten().for_each(visit);
@@ -107,15 +110,22 @@ impl<E: Env> KeyWatchers<E> {
         }
     }
 
-    /// Lists the clients that are blocked on a key, in order.
-    pub(super) fn waiters(&self, lock: u32, db: usize, key: &[u8]) -> Vec<Arc<BlockedClient<E>>> {
-        let mut waiters = Vec::new();
-        self.visit(lock, &mut |known| waiters.extend(known.waiters.iter().filter(|_| known.is(db, key)).cloned()));
-        waiters
+    /// Returns the number of a client that blocks now.
+    pub(super) fn next_arrival(&self) -> u64 {
+        self.arrivals.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Visits the clients that are blocked on a key, if it is watched or awaited.
+    pub(super) fn visit_waiters(&self, lock: LockId, db: usize, key: &[u8], visit: &mut dyn FnMut(&Waiters<E>)) {
+        self.visit(lock, &mut |known| {
+            if known.is(db, key) {
+                visit(&known.waiters);
+            }
+        });
     }
 
     /// Raises the watches of a changed key. An expiry affects only the watches that began while the key existed.
-    pub(in crate::command::db) fn raise(&self, lock: u32, db: usize, key: &[u8], expired: bool) {
+    pub(in crate::command::db) fn raise(&self, lock: LockId, db: usize, key: &[u8], expired: bool) {
         self.visit(lock, &mut |known| {
             let raised = known.watches.iter().filter(|(_, existed)| known.is(db, key) && (*existed || !expired));
             raised.for_each(|(watch, _)| watch.raise());
@@ -136,14 +146,18 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Appends the hashes of the further keys that the clients blocked under a lock write.
-    pub(super) fn put_targets(&self, lock: u32, hashes: &mut Vec<u64>) {
-        self.visit(lock, &mut |known| hashes.extend(known.waiters.iter().flat_map(|waiter| waiter.targets())));
+    pub(super) fn put_targets(&self, lock: LockId, hashes: &mut Vec<u64>) {
+        self.visit(lock, &mut |known| hashes.extend(known.waiters.targets()));
     }
 
     /// Lists the keys of database `db` on which clients are blocked.
     pub(super) fn awaited(&self, db: usize) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
-        self.visit_all(db, &mut |known| keys.extend(known.waiters.front().map(|_| known.key.clone())));
+        self.visit_all(db, &mut |known| {
+            if !known.waiters.is_empty() {
+                keys.push(known.key.clone());
+            }
+        });
         keys
     }
 }
@@ -157,7 +171,7 @@ impl<E: Env> Databases<E> {
         let keys = by_lock.entry(lock).or_default();
         let at = keys.iter().position(|known| known.is(db, key)).unwrap_or_else(|| {
             lens.iter().for_each(|len| _ = len.fetch_add(1, Ordering::AcqRel));
-            keys.push(Interested { db, key: key.to_vec(), watches: Vec::new(), waiters: VecDeque::new() });
+            keys.push(Interested { db, key: key.to_vec(), watches: Vec::new(), waiters: Waiters::default() });
             keys.len() - 1
         });
         let awaited = keys[at].awaited();

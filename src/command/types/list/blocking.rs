@@ -8,7 +8,7 @@ use super::end;
 use super::ends::{log_pop, pop_many, take, transfer};
 use super::handle::List;
 use super::span::End;
-use crate::command::db::{BlockOptions, Ctx, EmptyReply};
+use crate::command::db::{BlockOptions, Ctx, EmptyReply, WaitingLine};
 use crate::command::model::format::Kind;
 use crate::command::model::number::timeout_ms;
 use crate::command::registry::{BLOCKING, DENYOOM, Keys, LIST, NOSCRIPT, WRITE};
@@ -49,6 +49,7 @@ fn pop(ctx: &mut Ctx<'_>, end: End, args: &[&[u8]], out: &mut Encoder) -> Outcom
             return take(ctx, key, list, end, 1, out);
         }
     }
+    ctx.wait_in_line(WaitingLine::List);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
 }
 
@@ -81,6 +82,7 @@ fn transfer_or_wait(
         return Ok(());
     }
     ctx.while_waiting(BlockOptions { fails: true, ..BlockOptions::default() });
+    ctx.wait_in_line(WaitingLine::List);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: true, array: false }))
 }
 
@@ -89,5 +91,6 @@ fn blmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if pop_many(ctx, &args[2..], out)? {
         return Ok(());
     }
+    ctx.wait_in_line(WaitingLine::List);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
 }

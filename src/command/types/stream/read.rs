@@ -12,7 +12,8 @@ use super::format::Pending;
 use super::group::{Group, open};
 use super::handle::Stream;
 use super::id::Id;
-use crate::command::db::{BlockOptions, Ctx, EmptyReply};
+use crate::base::hash::hash64;
+use crate::command::db::{BlockOptions, Ctx, EmptyReply, WaitingLine};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{integer, parse_integer};
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
@@ -260,6 +261,10 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if let Some(min_idle) = asked.min_idle.filter(|_| asked.timeout_ms.is_some() && !ctx.is_served()) {
         let millis = until_idle(ctx, asked.keys, group, min_idle)?;
         ctx.retry_after(millis.max(RETRY_MS_MIN));
+    }
+    // A consumer that claims idle entries may find some where another one finds none.
+    if asked.min_idle.is_none() {
+        ctx.wait_in_line(WaitingLine::Group(hash64(group, 0)));
     }
     asked.nothing(ctx, block_options, out)
 }

@@ -3,7 +3,7 @@
 //! As for lists, a command returns [`Failure::Empty`] if there is nothing, and a change that fills a set serves the blocked clients.
 
 use super::remove::{log_pop, pop, pop_many};
-use crate::command::db::EmptyReply;
+use crate::command::db::{EmptyReply, WaitingLine};
 use crate::command::model::number::timeout_ms;
 use crate::command::registry::{BLOCKING, FAST, Keys, NOSCRIPT, SORTED_SET, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
@@ -42,6 +42,7 @@ fn first(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -
             return Ok(());
         }
     }
+    ctx.wait_in_line(WaitingLine::SortedSet);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
 }
 
@@ -50,5 +51,6 @@ fn bzmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if pop_many(ctx, &args[2..], out)? {
         return Ok(());
     }
+    ctx.wait_in_line(WaitingLine::SortedSet);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
 }

@@ -1,0 +1,142 @@
+//! [`Releases`]: the locks that batches have released while a script runs.
+//!
+//! A script has one time from its start to its end. It may reach a key that it did not name only if no other batch has used that key since,
+//! or time would go back on that key. So batches list their locks here while a script [listens](Listener), before they release them.
+//!
+//! **Invariant:** a listener that holds a lock knows whether another batch has released it since the listener began.
+//!
+//! **Limits:** the list has a million locks for all groups together. A script that falls further behind takes every key for used.
+
+use super::lock_table::{Claim, LockId};
+use crate::base::hash::Set;
+use crate::command::model::slot::SLOTS;
+use crate::env::{Env, Mutex};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+const LOCKS_MAX: usize = 1 << 20;
+const LOCKS_MIN: usize = 1 << 15;
+/// The list keeps the memory for so many locks while no script runs.
+const KEPT_LOCKS: usize = 1024;
+
+/// See the module.
+pub(in crate::command::db) struct Releases<E: Env> {
+    listeners: AtomicUsize,
+    /// The number of locks that were ever listed. It changes under the mutex.
+    end: AtomicU64,
+    /// The last of them, oldest first.
+    latest: Mutex<E, VecDeque<LockId>>,
+    locks_max: usize,
+}
+
+impl<E: Env> Releases<E> {
+    /// Creates the list for the keys of so many hash slots.
+    pub(in crate::command::db) fn new(slots: usize) -> Releases<E> {
+        Releases {
+            listeners: AtomicUsize::new(0),
+            end: AtomicU64::new(0),
+            latest: Mutex::<E, _>::default(),
+            locks_max: (LOCKS_MAX / usize::from(SLOTS) * slots).max(LOCKS_MIN),
+        }
+    }
+
+    /// Begins to listen. The caller reads the clock afterwards.
+    pub(super) fn listen(&self) -> Listener<'_, E> {
+        self.listeners.fetch_add(1, Ordering::SeqCst);
+        Listener { releases: self, next: self.end.load(Ordering::SeqCst), used: Set::default(), has_missed: false }
+    }
+
+    /// Lists the locks of a batch that is about to release them.
+    #[inline]
+    pub(super) fn note(&self, claims: &[Claim]) {
+        if self.listeners.load(Ordering::SeqCst) == 0 {
+            return;
+        }
+
+        let mut latest = self.latest.lock();
+        latest.extend(claims.iter().map(|claim| claim.lock()));
+        let excess = latest.len().saturating_sub(self.locks_max);
+        latest.drain(..excess);
+        self.end.fetch_add(claims.len() as u64, Ordering::SeqCst);
+    }
+}
+
+/// The locks that other batches have released since a moment.
+pub(super) struct Listener<'r, E: Env> {
+    releases: &'r Releases<E>,
+    /// The number of the first listed lock that `used` lacks.
+    next: u64,
+    used: Set<LockId>,
+    has_missed: bool,
+}
+
+impl<E: Env> Listener<'_, E> {
+    /// Returns whether no other batch has released `lock`, which the caller holds.
+    pub(super) fn is_unused(&mut self, lock: LockId) -> bool {
+        if self.releases.end.load(Ordering::SeqCst) > self.next && !self.has_missed {
+            self.catch_up();
+        }
+        !self.has_missed && !self.used.contains(&lock)
+    }
+
+    fn catch_up(&mut self) {
+        let latest = self.releases.latest.lock();
+        let end = self.releases.end.load(Ordering::SeqCst);
+        let unread = usize::try_from(end - self.next).unwrap_or(usize::MAX);
+        self.next = end;
+
+        match latest.len().checked_sub(unread) {
+            Some(first) if self.used.len() <= self.releases.locks_max => self.used.extend(latest.range(first..)),
+            _ => self.has_missed = true,
+        }
+    }
+}
+
+impl<E: Env> Drop for Listener<'_, E> {
+    fn drop(&mut self) {
+        let Releases { listeners, end, latest, .. } = self.releases;
+        let is_last = listeners.fetch_sub(1, Ordering::SeqCst) == 1;
+        let has_heard_any = end.load(Ordering::SeqCst) > self.next || !self.used.is_empty() || self.has_missed;
+        if !is_last || !has_heard_any {
+            return;
+        }
+
+        // A listener that begins after this check needs only later locks.
+        let mut latest = latest.lock();
+        if listeners.load(Ordering::SeqCst) == 0 {
+            latest.clear();
+            latest.shrink_to(KEPT_LOCKS);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+
+    #[test]
+    fn a_listener_knows_exactly_the_later_releases() {
+        let releases = Releases::<StdEnv>::new(1);
+        let mut first = releases.listen();
+        releases.note(&[Claim::exclusive(1)]);
+        let mut second = releases.listen();
+        releases.note(&[Claim::new(2, true)]);
+
+        assert_eq!([1, 2, 3].map(|lock| first.is_unused(lock)), [false, false, true]);
+        drop(first);
+        assert_eq!([1, 2, 3].map(|lock| second.is_unused(lock)), [true, false, true]);
+        drop(second);
+        assert!(releases.latest.lock().is_empty());
+    }
+
+    #[test]
+    fn a_listener_that_falls_behind_takes_every_lock_for_used() {
+        let releases = Releases::<StdEnv>::new(1);
+        let mut listener = releases.listen();
+        releases.note(&[Claim::exclusive(1)]);
+        releases.note(&vec![Claim::exclusive(2); LOCKS_MIN]);
+
+        assert!(!listener.is_unused(1) && !listener.is_unused(3));
+    }
+}

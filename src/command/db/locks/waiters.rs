@@ -1,0 +1,100 @@
+//! [`Waiters`]: the clients that are blocked on one key. No step takes longer with their number.
+//!
+//! Clients stand in *lines*. If one client of a line finds nothing, the later ones would find nothing either, so a batch skips them. All
+//! clients that pop a list are one line, and so are the consumers of one group of a stream. Across lines, clients are served in the order
+//! of their arrival.
+
+use super::blocked::BlockedClient;
+use crate::env::Env;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The clients that wait for the same data of a key; see the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::command) enum WaitingLine {
+    List,
+    SortedSet,
+    /// The hash of the group's name.
+    Group(u64),
+    /// A client that shares its line with no other one, by its number.
+    Alone(u64),
+}
+
+/// The place of a client among the waiters of a key. Later clients have higher numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WaiterPlace {
+    pub(super) line: WaitingLine,
+    pub(super) number: u64,
+}
+
+/// See the module.
+pub(super) struct Waiters<E: Env> {
+    by_place: BTreeMap<WaiterPlace, Arc<BlockedClient<E>>>,
+    /// The number of clients whose wait ends with an error of their command.
+    failing: usize,
+    /// The hashes of the further keys that the clients write, each with the number of such clients.
+    targets: BTreeMap<u64, usize>,
+}
+
+impl<E: Env> Default for Waiters<E> {
+    fn default() -> Self {
+        Waiters { by_place: BTreeMap::new(), failing: 0, targets: BTreeMap::new() }
+    }
+}
+
+impl<E: Env> Waiters<E> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_place.is_empty()
+    }
+
+    pub(super) fn has_failing(&self) -> bool {
+        self.failing > 0
+    }
+
+    pub(super) fn targets(&self) -> impl Iterator<Item = u64> {
+        self.targets.keys().copied()
+    }
+
+    /// Adds a client, unless it is there: a request may name a key twice.
+    pub(super) fn add(&mut self, waiter: &Arc<BlockedClient<E>>) {
+        if self.by_place.insert(waiter.place, waiter.clone()).is_some() {
+            return;
+        }
+        self.failing += usize::from(waiter.fails);
+        for target in waiter.targets() {
+            *self.targets.entry(*target).or_default() += 1;
+        }
+    }
+
+    /// Removes a client, if it is there.
+    pub(super) fn remove(&mut self, waiter: &BlockedClient<E>) {
+        if self.by_place.remove(&waiter.place).is_none() {
+            return;
+        }
+        self.failing -= usize::from(waiter.fails);
+        for target in waiter.targets() {
+            let count = self.targets.get_mut(target).expect("it was counted");
+            *count -= 1;
+            if *count == 0 {
+                self.targets.remove(target);
+            }
+        }
+    }
+
+    /// Lists the first client of each line.
+    pub(super) fn heads(&self) -> impl Iterator<Item = &Arc<BlockedClient<E>>> {
+        std::iter::successors(self.by_place.values().next(), |head| {
+            self.after(WaiterPlace { number: u64::MAX, ..head.place })
+        })
+    }
+
+    /// Returns the client that follows a place in its line.
+    pub(super) fn next_in_line(&self, place: WaiterPlace) -> Option<&Arc<BlockedClient<E>>> {
+        self.after(place).filter(|next| next.place.line == place.line)
+    }
+
+    fn after(&self, place: WaiterPlace) -> Option<&Arc<BlockedClient<E>>> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        self.by_place.range((Excluded(place), Unbounded)).next().map(|(_, waiter)| waiter)
+    }
+}

@@ -1,0 +1,147 @@
+//! `RANDOMKEY`: a key of the database, drawn without a scan of all keys.
+//!
+//! The first key after a random position has a chance in proportion to the gap before it, and gaps differ widely. So a draw goes on for a
+//! random number of keys, around the end if necessary. The chance of a key is then the mean of [`KEYS_PASSED`] gaps. In a database with at
+//! most [`EXACT_KEYS_MAX`] keys, all have the same chance.
+//!
+//! Keys with a common hash tag lie in one slot, with empty slots around it. So the draw chooses a slot first, in the same way.
+//!
+//! **Limits:** a slot's chance does not grow with its keys. Beside single keys, those of a large tag are drawn too seldom.
+
+use crate::command::db::Ctx;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+const EXACT_KEYS_MAX: u64 = 32;
+/// A draw passes fewer keys, and fewer slots with several keys, than these.
+const KEYS_PASSED: u64 = 16;
+const SLOTS_PASSED: u64 = 4;
+
+pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (from, passed) = match ctx.size() {
+        size @ 1..=EXACT_KEYS_MAX => (0, ctx.random() % size),
+        _ => (draw_slot(ctx)? << 32 | ctx.random() >> 32, ctx.random() % KEYS_PASSED),
+    };
+    if !reply_nth(ctx, from, passed, out)? {
+        out.null();
+    }
+    Ok(())
+}
+
+/// Draws a slot that has keys, if there is one.
+fn draw_slot(ctx: &mut Ctx<'_>) -> Result<u64, Failure> {
+    let slots = ctx.slots();
+    let drawn = u64::from(slots.start) + ctx.random() % slots.len().max(1) as u64;
+    let Some((mut slot, has_several)) = next_slot(ctx, drawn)? else { return Ok(drawn) };
+
+    if slot != drawn && has_several {
+        for _ in 0..ctx.random() % SLOTS_PASSED {
+            slot = next_slot(ctx, slot + 1)?.map_or(slot, |(next, _)| next);
+        }
+    }
+    Ok(slot)
+}
+
+/// Finds the first slot with keys from `from` on, around the end. Returns it, and whether it has several keys.
+fn next_slot(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, bool)>, Failure> {
+    for start in [from, 0] {
+        let mut found = None;
+        ctx.walk_keys(start << 32, &mut |position, _, _| match &mut found {
+            None => {
+                found = Some((position >> 32, false));
+                ControlFlow::Continue(())
+            }
+            Some((slot, has_several)) => {
+                *has_several = *slot == position >> 32;
+                ControlFlow::Break(())
+            }
+        })?;
+        if found.is_some() {
+            return Ok(found);
+        }
+    }
+    Ok(None)
+}
+
+/// Passes `passed` keys from position `from` on, around the end, and replies with the next one. Returns false if there is no key.
+fn reply_nth(ctx: &mut Ctx<'_>, mut from: u64, mut passed: u64, out: &mut Encoder) -> Result<bool, Failure> {
+    // The count of the database includes expired keys, so a whole round may find fewer keys than are to be passed.
+    loop {
+        let mut seen = 0;
+        ctx.walk_keys(from, &mut |_, key, _| {
+            seen += 1;
+            if seen <= passed {
+                return ControlFlow::Continue(());
+            }
+            out.bulk(key);
+            ControlFlow::Break(())
+        })?;
+
+        if seen > passed {
+            return Ok(true);
+        }
+        passed = match from {
+            0 if seen == 0 => return Ok(false),
+            0 => passed % seen,
+            _ => passed - seen,
+        };
+        from = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::testing::Counted;
+    use std::collections::BTreeMap;
+
+    /// Returns how often the rarest and the most frequent of `groups` were drawn. The group of a key is its text before a colon.
+    fn extremes(keys: impl Iterator<Item = String>, groups: usize, draws: usize) -> (usize, usize) {
+        let mut client = Counted::new();
+        for key in keys {
+            client.words(&format!("SET {key} v"));
+        }
+
+        let mut counts = BTreeMap::<String, usize>::new();
+        for _ in 0..draws {
+            let reply = client.words("RANDOMKEY").0;
+            *counts.entry(reply.lines().nth(1).unwrap().split(':').next().unwrap().to_owned()).or_default() += 1;
+        }
+        assert_eq!(counts.len(), groups, "{counts:?}");
+        (*counts.values().min().unwrap(), *counts.values().max().unwrap())
+    }
+
+    #[test]
+    fn few_keys_have_the_same_chance() {
+        let (least, most) = extremes((0..10).map(|number| format!("k{number}")), 10, 1000);
+        assert!(least >= 70 && most <= 130, "{least} to {most} of 1000");
+    }
+
+    #[test]
+    fn many_keys_have_similar_chances_with_and_without_a_tag() {
+        for tag in ["", "{user}"] {
+            let (least, most) = extremes((0..60).map(|number| format!("{tag}k{number}")), 60, 2000);
+            assert!(most <= 8 * least, "{tag}: {least} to {most}");
+        }
+    }
+
+    #[test]
+    fn tags_of_one_size_have_similar_chances() {
+        let keys = (0..400).map(|number| format!("{{tag{}}}:{number}", number % 10));
+        let (least, most) = extremes(keys, 10, 1000);
+        assert!(most <= 8 * least, "{least} to {most}");
+    }
+
+    #[test]
+    fn expired_keys_are_not_drawn() {
+        let mut client = Counted::new();
+        for number in 0..40 {
+            client.words(&format!("SET old{number} v PX 1"));
+        }
+        client.context.now_ms += 5;
+        assert_eq!(client.words("RANDOMKEY").0, "$-1\r\n");
+
+        client.words("SET live v");
+        assert!((0..20).all(|_| client.words("RANDOMKEY").0 == "$4\r\nlive\r\n"));
+    }
+}

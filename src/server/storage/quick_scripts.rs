@@ -1,0 +1,59 @@
+//! [`QuickScripts`]: the scripts that were quick when a session last ran them.
+//!
+//! A batch holds the keys of all its requests until it commits. A slow script in a pipeline would so block the clients of keys that it does
+//! not use. Therefore a script gets a batch of its own, unless it is known to be quick. Pipelines of quick scripts still share one write.
+//!
+//! **Limits:** a quick script that turns slow holds the other keys of its batch once.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::base::hash::hash64;
+
+const QUICK: Duration = Duration::from_millis(5);
+const SCRIPTS_MAX: usize = 32;
+
+/// The hashes of their first arguments: the text, the digest or the name of the function. The oldest one comes first.
+#[derive(Debug, Default)]
+pub(crate) struct QuickScripts(VecDeque<u64>);
+
+fn name_of(args: &[&[u8]]) -> u64 {
+    hash64(args.get(1).copied().unwrap_or_default(), 0)
+}
+
+impl QuickScripts {
+    pub(crate) fn contains(&self, args: &[&[u8]]) -> bool {
+        self.0.contains(&name_of(args))
+    }
+
+    /// Records the time of a request that has run a script.
+    pub(crate) fn note(&mut self, args: &[&[u8]], took: Duration) {
+        let name = name_of(args);
+        if took > QUICK {
+            self.0.retain(|other| *other != name);
+        } else if !self.0.contains(&name) {
+            if self.0.len() == SCRIPTS_MAX {
+                self.0.pop_front();
+            }
+            self.0.push_back(name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_is_quick_from_a_quick_run_until_a_slow_one() {
+        let mut scripts = QuickScripts::default();
+        let request: [&[u8]; 3] = [b"FCALL", b"report", b"0"];
+        assert!(!scripts.contains(&request));
+
+        scripts.note(&request, QUICK);
+        assert!(scripts.contains(&request) && !scripts.contains(&[b"FCALL", b"other", b"0"]));
+
+        scripts.note(&request, 2 * QUICK);
+        assert!(!scripts.contains(&request));
+    }
+}
