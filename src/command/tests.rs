@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 mod details;
+mod edited;
 mod events;
 mod footprint;
 mod in_place;

@@ -44,8 +44,10 @@ impl Feature {
     pub(in crate::command) const XNACK: Feature = Feature::new("stream-xnack", 6);
     /// Strings in pieces of 32 KiB.
     pub(in crate::command) const WIDE_PIECES: Feature = Feature::new("wide-pieces", 7);
+    /// Small collections with a stored count, with patches, or split with the order of their members; short strings in a wide piece.
+    pub(in crate::command) const EDITED_COLLECTIONS: Feature = Feature::new("edited-collections", 8);
     /// The features besides whole [types](super::Upkeep::feature).
-    const KNOWN: &[Feature] = &[Feature::XNACK, Feature::WIDE_PIECES];
+    const KNOWN: &[Feature] = &[Feature::XNACK, Feature::WIDE_PIECES, Feature::EDITED_COLLECTIONS];
 
     /// Names a form that nodes read from version `protocol` on.
     pub(in crate::command) const fn new(name: &'static str, protocol: u32) -> Feature {

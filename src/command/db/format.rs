@@ -131,7 +131,7 @@ pub fn decode_counts(bytes: &[u8]) -> Option<(i64, i64)> {
 }
 
 /// Returns the store key that marks the use of a feature.
-pub(super) fn feature_key(name: &str) -> Vec<u8> {
+pub(in crate::command) fn feature_key(name: &str) -> Vec<u8> {
     [FEATURE_PREFIX, name.as_bytes()].concat()
 }
 

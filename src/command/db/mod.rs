@@ -64,6 +64,7 @@ pub use batch::keys::VisitKey;
 #[doc(hidden)]
 pub use batch::observed::{Observed, ObservedCommand, ObservedCommit, Occasion};
 pub use batch::overlay::UndoPoint;
+pub(in crate::command) use batch::payload::RecordPayload;
 pub use batch::rights::Rights;
 pub use batch::{Batch, Commit, CommitFailure, Executed};
 #[doc(hidden)]

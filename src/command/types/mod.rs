@@ -97,6 +97,9 @@ fn sampled_bytes(ctx: &mut Ctx<'_>, SizeQuery { id, len, samples, .. }: SizeQuer
     while seen < samples {
         let Some((raw, value)) = walk.next()? else { return Ok(bytes) };
         bytes += (raw.len() + value.len()) as u64;
+        if packed::is_base_key(raw) {
+            return Ok(bytes);
+        }
         seen += 1;
     }
     Ok(bytes * len.max(seen) / seen.max(1))

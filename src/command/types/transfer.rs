@@ -169,6 +169,10 @@ impl Parts {
         })
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.parts.len()
+    }
+
     /// Lists elements or members.
     pub(super) fn items(&self) -> impl Iterator<Item = &[u8]> {
         self.iter().map(|(name, ..)| name)

@@ -14,6 +14,7 @@ mod golden_backup;
 #[cfg(target_os = "linux")]
 mod golden_cluster;
 mod golden_database;
+mod golden_edited;
 mod golden_encryption;
 mod golden_log;
 mod golden_mark;

@@ -15,6 +15,7 @@ use super::changed_records::{Key, KeyState};
 use super::changes::Class;
 use super::elements::Merged;
 use super::overlay::{BatchOverlay, Memo, Refusal};
+use super::payload::RecordPayload;
 use super::rights::Rights;
 use crate::base::Result;
 use crate::base::hash::scatter;
@@ -37,6 +38,10 @@ use std::ops::Range;
 
 /// Up to this many elements are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
+/// On disk, a small change does not rewrite a longer payload again and again.
+const REWRITTEN_BYTES_MAX: u64 = 1024;
+/// A payload up to this length stays in its record when it gets its first expiry. Most such keys never change again, and need one read.
+const FIRST_EXPIRY_BYTES_MAX: usize = 8 << 10;
 /// One call of a scan passes so many tombstones for each entry of its `COUNT`.
 const TOMBSTONES_EACH: usize = 32;
 
@@ -146,6 +151,24 @@ impl Object<'_> {
         };
         &record[self.header.payload_at..]
     }
+
+    /// Returns false if the batch has changed the record, and so writes it in any case.
+    pub(in crate::command) fn is_stored(&self) -> bool {
+        matches!(self.bytes, Bytes::Store(_))
+    }
+
+    /// Takes the data after the header.
+    #[inline]
+    pub(in crate::command) fn into_payload(self) -> RecordPayload {
+        match self.bytes {
+            Bytes::Batch(record) => RecordPayload::copy_of(&record[self.header.payload_at..]),
+            Bytes::Store(record) => {
+                let mut payload = RecordPayload::from(record);
+                payload.skip(self.header.payload_at);
+                payload
+            }
+        }
+    }
 }
 
 impl<'c> Ctx<'c> {
@@ -253,6 +276,12 @@ impl<'c> Ctx<'c> {
     /// Returns whether elements are changed [in place](super::in_place). Then they can be counted and found by rank, and leave no tombstones.
     pub(in crate::command) fn is_in_place(&self) -> bool {
         self.trees.is_some()
+    }
+
+    /// Returns whether a payload of this length is too long to be written for each small change.
+    #[inline]
+    pub(in crate::command) fn is_dear_to_rewrite(&self, bytes: usize) -> bool {
+        !self.is_in_place() && bytes as u64 > self.internal_limit("cmd.rewritten_bytes", REWRITTEN_BYTES_MAX)
     }
 
     /// Returns whether a [planted bug](crate::command::HANDLER_PLANTED_BUGS) is switched on; never without debug assertions.
@@ -440,8 +469,9 @@ impl<'c> Ctx<'c> {
     /// # Panics
     /// The key is absent.
     pub fn set_expiry(&mut self, key: &[u8], expiry: Option<u64>) -> Result<(), Failure> {
-        let (header, payload) = self.record(key)?.expect("the caller has seen the key");
-        self.put(key, Header { expiry, ..header }, &[&payload])
+        let (header, payload, is_dear) = self.record(key)?;
+        let may_change_again = header.expiry.is_some() || payload.len() > FIRST_EXPIRY_BYTES_MAX;
+        self.put_again(key, Header { expiry, ..header }, &payload, is_dear && may_change_again && expiry.is_some())
     }
 
     /// Sets the expiry of an existing key, and logs that. A time in the past removes the key.
@@ -507,7 +537,7 @@ impl<'c> Ctx<'c> {
 
     /// Puts the record of `from` at `to` of database `to_db`. With `copies` it gets elements of its own.
     fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
-        let (header, payload) = self.record(from)?.expect("the caller has seen the key");
+        let (header, payload, is_dear) = self.record(from)?;
         self.work.output.changes.replaces = true;
         let (db, epoch) = (self.db, self.epoch);
         self.select(to_db);
@@ -515,7 +545,8 @@ impl<'c> Ctx<'c> {
             Some((id, size)) if copies => self.copy_elements(epoch, id, to).map(|id| Some((id, size))),
             split => Ok(split),
         };
-        let result = split.and_then(|split| self.put(to, Header { split, ..header }, &[&payload]));
+        let result =
+            split.and_then(|split| self.put_again(to, Header { split, ..header }, &payload, is_dear && !copies));
         self.select(db);
         result
     }
@@ -817,9 +848,24 @@ impl<'c> Ctx<'c> {
         Ok(Some((value, header)))
     }
 
-    /// Copies a key's record.
-    fn record(&mut self, key: &[u8]) -> Result<Option<(Header, Vec<u8>)>, Failure> {
-        Ok(self.get(key)?.map(|object| (object.header, object.payload().to_vec())))
+    /// Takes the record of a key that exists. Returns also whether it has a long value that the batch does not write yet.
+    fn record(&mut self, key: &[u8]) -> Result<(Header, RecordPayload, bool), Failure> {
+        let object = self.get(key)?.expect("the caller has seen the key");
+        let header = object.header;
+        let is_stored = object.is_stored();
+        let payload = object.into_payload();
+
+        let is_dear = is_stored && header.split.is_none() && self.is_dear_to_rewrite(payload.len());
+        Ok((header, payload, is_dear))
+    }
+
+    /// Writes an unchanged payload with another header or name. With `is_apart` its type may move it out of the record.
+    fn put_again(&mut self, key: &[u8], header: Header, payload: &[u8], is_apart: bool) -> Result<(), Failure> {
+        if is_apart {
+            (self.shared.upkeep(header.kind).put_apart)(self, key, header, payload.to_vec())
+        } else {
+            self.put(key, header, &[payload])
+        }
     }
 
     /// Returns the entry of a key, and creates it if the batch has none.

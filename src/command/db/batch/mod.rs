@@ -18,6 +18,7 @@ pub(super) mod nested;
 pub(super) mod observed;
 pub(super) mod output;
 pub(super) mod overlay;
+pub(super) mod payload;
 pub(super) mod reads;
 pub(super) mod rights;
 

@@ -5,6 +5,7 @@
 
 use super::follow::stream_state;
 use crate::base::Result;
+use crate::base::release::Release;
 use crate::command::db::batch::ctx::BatchServices;
 use crate::command::db::batch::overlay::BatchOverlay;
 use crate::command::db::format::{LAYOUT_KEY, Layout, decode_library, function_keys};
@@ -14,7 +15,7 @@ use crate::command::db::{Context, Ctx, Databases, Db, Plan, State, damaged, read
 use crate::command::model::eviction::Uses;
 use crate::command::model::format::Zone;
 use crate::command::model::limits::Limits;
-use crate::command::store::{EngineSlice, Store};
+use crate::command::store::{EngineSlice, Readers, Store};
 use crate::command::{Failure, Outcome};
 use crate::env::Env;
 use crate::replication::{History, StreamPosition};
@@ -56,6 +57,11 @@ impl BatchServices for Unwritten {
 
     fn last_uses(&self) -> Option<&LastUses> {
         None
+    }
+
+    /// A reader removes expired fields for itself. It must choose no new form for the rest, since that would mark the store.
+    fn readers(&self) -> Readers {
+        Readers { compatible_with: Some(Release::V0_1_1), ..Readers::default() }
     }
 }
 

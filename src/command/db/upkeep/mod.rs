@@ -30,6 +30,9 @@ pub(in crate::command) struct Upkeep {
     pub(in crate::command) feature: Option<Feature>,
     /// Writes a record, whose payload may be too long to stay in it.
     pub(in crate::command) put: Put,
+    /// Writes a record with a long payload whose expiry or name changes. It may move the payload to elements, so that the next such change
+    /// writes little.
+    pub(in crate::command) put_apart: fn(&mut Ctx<'_>, key: &[u8], Header, payload: Vec<u8>) -> Outcome,
     /// Deletes the elements of a value that is removed or replaced.
     pub(in crate::command) delete_elements: fn(&mut Ctx<'_>, id: u64, size: u64) -> Outcome,
     /// Removes up to `limit` expired fields. Returns their number.
@@ -43,6 +46,7 @@ impl Upkeep {
     pub(in crate::command) const PLAIN: Upkeep = Upkeep {
         feature: None,
         put: |ctx, key, header, payload| ctx.put_record(key, header, payload),
+        put_apart: |ctx, key, header, payload| ctx.put(key, header, &[&payload]),
         delete_elements: |ctx, id, _| {
             ctx.delete_collection(id);
             Ok(())

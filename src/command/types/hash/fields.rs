@@ -17,6 +17,7 @@ pub(super) fn set_all(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<i64, Failure>
         return Err(Failure::arity(ctx.command));
     }
     let mut hash = Hash::open_or_new(ctx, args[1])?;
+    hash.expect_members(pairs.len())?;
     let mut new = 0;
     for [field, value] in pairs {
         new += i64::from(hash.set(ctx, field, value)?);

@@ -36,6 +36,7 @@ pub(super) const TYPE: ValueType = ValueType {
     file_form: FileForm::Pieces(value::Kind::Hash),
     commands: &[COMMANDS],
     upkeep: Upkeep {
+        put_apart: member_table::put_apart,
         delete_elements: |ctx, id, size| ctx.delete_members(id, size),
         remove_due_fields: data::remove_due_fields,
         check: member_table::check,

@@ -41,6 +41,7 @@ pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
 /// Adds fields to the hash of a key, which must not have them yet. Expired ones are skipped.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut hash = Hash::open_or_new(ctx, key)?;
+    hash.expect_members(parts.len())?;
     for (field, value, expiry) in parts.fields() {
         if expiry.is_some_and(|expiry| expiry <= ctx.now_ms) {
             continue;

@@ -1,8 +1,8 @@
 //! [`List`]: the list at a key, in any form. Commands see elements and indexes, never positions or bytes.
 //!
 //! A command opens the list, validates its arguments, changes the list, and saves it with [`List::store`]. Every change needs that call. A
-//! list is packed in its record up to 64 elements and 2 KiB, and then split. It is packed again only when it is rewritten, once less than a
-//! quarter of its positions are filled.
+//! list is packed in its record up to 64 elements and 2 KiB, and then split. On disk, a change also splits a stored list above 1 KiB. It is
+//! packed again only when it is rewritten, once less than a quarter of its positions are filled.
 //!
 //! **Cost** of a split list, in reads and writes of the store: a push takes 1 and 2, a pop 2 and 2, an element 2 reads. A range takes one
 //! read and one scan of its elements.
@@ -28,6 +28,8 @@ pub(in crate::command) struct List<'k> {
     form: Form,
     weight: Weight,
     limits: ListLimits,
+    /// Whether the store has it packed, and too long to be rewritten for each change.
+    is_dear: bool,
 }
 
 enum Form {
@@ -51,19 +53,33 @@ impl<'k> List<'k> {
     }
 
     pub(super) fn new_with(key: &'k [u8], limits: ListLimits) -> List<'k> {
-        List { key, expiry: None, form: Form::Packed(0, Vec::new()), weight: Weight::EMPTY, limits }
+        List { key, expiry: None, form: Form::Packed(0, Vec::new()), weight: Weight::EMPTY, limits, is_dear: false }
     }
 
     pub(super) fn open_with(ctx: &mut Ctx<'_>, key: &'k [u8], limits: ListLimits) -> Result<Option<List<'k>>, Failure> {
-        let Some((header, payload)) = ctx.collection(key, Kind::List)? else { return Ok(None) };
+        let Some(object) = ctx.get(key)? else { return Ok(None) };
+        let header = *object.header();
+        if header.kind != Kind::List {
+            return Err(Failure::WRONG_TYPE);
+        }
+        let is_stored = object.is_stored();
+        let payload = object.into_payload();
+
+        let is_dear = is_stored && header.split.is_none() && ctx.is_dear_to_rewrite(payload.len());
         let (form, weight) = match header.split {
             Some(split) => {
                 let payload = Payload::decode(&payload).ok_or_else(|| damaged("an unknown kind of list"))?;
                 (Form::Split(Span::open(split, &payload, limits)), Weight::stored(payload.weight))
             }
-            None => (Form::Packed(packed::count(&payload, 0)?, payload), Weight::EMPTY),
+            None => (Form::Packed(packed::count(&payload, 0)?, payload.to_vec()), Weight::EMPTY),
         };
-        Ok(Some(List { key, expiry: header.expiry, form, weight, limits }))
+        Ok(Some(List { key, expiry: header.expiry, form, weight, limits, is_dear }))
+    }
+
+    /// Writes a packed list in the split form, whose record is short.
+    pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &'k [u8], header: Header, payload: Vec<u8>) -> Outcome {
+        let form = Form::Packed(packed::count(&payload, 0)?, payload);
+        List { expiry: header.expiry, form, is_dear: true, ..List::new(key) }.store(ctx)
     }
 
     /// Returns the number of elements.
@@ -86,6 +102,9 @@ impl<'k> List<'k> {
         }
         if matches!(&self.form, Form::Split(span) if span.is_worn()) {
             self.rewrite(ctx)?;
+        }
+        if self.is_dear && matches!(&self.form, Form::Packed(_, payload) if ctx.is_dear_to_rewrite(payload.len())) {
+            self.split(ctx)?;
         }
         let header = Header { expiry: self.expiry, ..Header::new(Kind::List) };
         match &self.form {

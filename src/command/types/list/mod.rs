@@ -46,7 +46,11 @@ pub(super) const TYPE: ValueType = ValueType {
     file_form: FileForm::Pieces(value::Kind::List),
     commands: &[blocking::COMMANDS, ends::COMMANDS, inside::COMMANDS],
     // Even a short list is deleted as a range, since the tombstones of a long queue may lie before it.
-    upkeep: Upkeep { check: check::check, ..Upkeep::PLAIN },
+    upkeep: Upkeep {
+        put_apart: |ctx, key, header, payload| List::put_apart(ctx, key, header, payload),
+        check: check::check,
+        ..Upkeep::PLAIN
+    },
     encoding: |object| if object.header().encoding == Encoding::ByValue { "listpack" } else { "quicklist" },
     element_bytes: super::sampled_bytes,
     export: transfer::export,

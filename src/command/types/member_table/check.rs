@@ -1,26 +1,28 @@
 //! Checks the invariants of hashes and sets; part of [`Databases::check`](crate::command::Databases::check).
 
-use super::format::{self, Cell, SORT_KEY_AT, decode_element};
-use super::{PackedMember, Sample, Table};
+use super::format::{self, Cell, SORT_KEY_AT, decode_ordered};
+use super::{PackedMember, Sample, Table, cell_items};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind};
 use crate::command::model::number::parse_integer;
-use crate::command::types::packed;
+use crate::command::types::member;
+use crate::command::types::packed::{self, PackedItems};
 use std::collections::BTreeSet;
 
 /// Reports the broken invariants of a value, and of its companion.
 pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     let sample = value.companion::<Sample>();
-    value.check_count(report)?;
     let mut seen = Seen { integers: true, ..Seen::default() };
-    match header.split {
-        Some(_) => seen.elements(value, report)?,
-        None => seen.packed(header, payload, report),
+    match packed::checked_items(value, cell_items(header), report)? {
+        Some(items) => seen.packed(header, items, report),
+        None => seen.elements(value, report)?,
     }
-    let kept =
-        sample.zip(format::decode_removed(payload)).into_iter().flat_map(|(sample, removed)| sample.members(removed));
+    let kept = sample
+        .zip(format::decode_split(payload))
+        .into_iter()
+        .flat_map(|(sample, (removed, _))| sample.members(removed));
     for member in kept.filter(|member| !seen.has(member)) {
         report(format!("{member:?} is in memory, and not in {header:?}"));
     }
@@ -57,8 +59,9 @@ impl Seen {
         self.members.contains(&sort_key)
     }
 
-    fn packed(&mut self, header: &Header, payload: &[u8], report: &mut Report<'_>) {
-        let table = Table::with(&[], *header, payload.to_vec(), 0);
+    fn packed(&mut self, header: &Header, items: Vec<u8>, report: &mut Report<'_>) {
+        let bytes = items.len();
+        let table = Table::with(&[], *header, PackedItems::new(items, 0));
         let mut len = 0;
         for entry in table.entries() {
             match entry {
@@ -67,23 +70,39 @@ impl Seen {
             }
             len += 1;
         }
-        if len != self.members.len() || len == 0 || !packed::may_hold(header.encoding, payload.len(), len) {
+        if len != self.members.len() || len == 0 || !packed::may_hold(header.encoding, bytes, len) {
             report(format!("{len} packed members, {} of them different, of {header:?}", self.members.len()));
         }
     }
 
     fn elements(&mut self, value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
         let (kind, payload) = (value.header.kind, value.payload);
-        if format::decode_removed(payload).is_none() {
+        value.check_count(report)?;
+        let Some((_, next_ordinal)) = format::decode_split(payload) else {
             report(format!("unknown payload {payload:?}"));
-        }
+            return Ok(());
+        };
+
+        let mut ordinals = BTreeSet::new();
         let mut listed = BTreeSet::new();
         value.visit_elements(|raw, stored| {
             let rest = &raw[ELEMENT_PREFIX_BYTES..];
             if rest.first() == Some(&format::MEMBERS) {
                 let sort_key = &raw[SORT_KEY_AT..];
-                match decode_element(kind, sort_key, stored) {
-                    Some((member, cell)) => self.member(member, cell),
+                match decode_ordered(kind, sort_key, stored) {
+                    Some((member, cell, ordinal)) => {
+                        self.member(member, cell);
+                        let is_in_order = match (ordinal, next_ordinal) {
+                            (_, None) => true,
+                            (Some(ordinal), Some(next)) => ordinal < next && ordinals.insert(ordinal),
+                            (None, Some(_)) => kind == Kind::Set && member::is_long(member),
+                        };
+                        if !is_in_order {
+                            report(format!(
+                                "{member:?} has the ordinal {ordinal:?}, and the next one is {next_ordinal:?}"
+                            ));
+                        }
+                    }
                     None => report(format!("unknown element {raw:?}")),
                 }
                 if !self.members.contains(sort_key) {

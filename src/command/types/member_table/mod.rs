@@ -4,10 +4,12 @@
 //! format.
 //!
 //! **Invariants** (checked by `check`)
-//! - A table is either packed into its record or split into elements. A table without members has no record.
+//! - A table is either packed or split into elements. A table without members has no record.
 //! - The record has the number of elements, and the next expiry of a field. [`format::TIMES`] lists exactly the fields with an expiry.
 //! - A split table stays split until it is rewritten. That happens when far more members were removed than remain, so that scans pass few
 //!   tombstones.
+//! - A table that was split because it is edited keeps the order of a packed one while it is small for Redis. Its members have different
+//!   ordinals below the next one. **Tripped by** `cmd_ordinal_renewed`.
 //!
 //! | file | content |
 //! |---|---|
@@ -30,12 +32,13 @@ pub(in crate::command) use sample::Sample;
 pub(in crate::command) use scan::{Options as ScanOptions, scan};
 pub(in crate::command) use walk::{Found, Ordered};
 
-use self::format::{Cell, SORT_KEY_AT, decode_element, encode_element};
-use super::packed;
+use self::format::{Cell, SORT_KEY_AT, decode_element, decode_ordered, encode_ordered};
+use super::packed::{self, Opened, PackedItems};
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::propagation::words;
 use crate::command::{Failure, Outcome};
+use crate::planted;
 use std::ops::{ControlFlow, Range};
 
 /// A table is rewritten when the removed members outnumber the remaining ones by this factor, plus a constant.
@@ -44,6 +47,8 @@ const WORN_BEYOND: u64 = 1024;
 /// Larger tables are left to the store's compactions.
 const ANEW_MEMBERS_MAX: u64 = 4096;
 const ANEW_BYTES_MAX: usize = 4 << 20;
+/// A larger table keeps no order, whatever the limits are: each whole read and each scan sorts all its members in memory.
+const ORDERED_MEMBERS_MAX: u64 = 8192;
 /// Up to this many expiry entries are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
 
@@ -80,9 +85,12 @@ impl<'v> MemberChange<'v> {
 pub(in crate::command) struct Table<'k> {
     key: &'k [u8],
     header: Header,
-    payload: Vec<u8>,
-    /// The number of packed members, once a search has passed all of them.
-    packed_len: Option<u64>,
+    /// The members, unless the table is split.
+    packed: PackedItems,
+    /// Memory for the items of one member.
+    scratch: Vec<u8>,
+    /// The ordinal of the next new member, if the table is split and keeps its order.
+    next_ordinal: Option<u32>,
     /// Elements removed since the table was last written whole.
     removed: u32,
     /// The record differs from the one in the store.
@@ -94,11 +102,21 @@ pub(in crate::command) struct Table<'k> {
 impl<'k> Table<'k> {
     /// Creates an empty table, for a new key or to replace a value.
     pub(in crate::command) fn new(key: &'k [u8], kind: Kind) -> Table<'k> {
-        Table::with(key, Header::new(kind), Vec::new(), 0)
+        Table::with(key, Header::new(kind), PackedItems::default())
     }
 
-    fn with(key: &'k [u8], header: Header, payload: Vec<u8>, removed: u32) -> Table<'k> {
-        Table { key, header, payload, removed, packed_len: None, changed: false, hidden_until: None }
+    #[inline]
+    fn with(key: &'k [u8], header: Header, packed: PackedItems) -> Table<'k> {
+        Table {
+            key,
+            header,
+            packed,
+            scratch: Vec::new(),
+            next_ordinal: None,
+            removed: 0,
+            changed: false,
+            hidden_until: None,
+        }
     }
 
     /// Opens the table of a key; `None` if there is no such key.
@@ -106,12 +124,28 @@ impl<'k> Table<'k> {
     /// # Errors
     /// The key has another type, or the store fails.
     pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8], kind: Kind) -> Result<Option<Table<'k>>, Failure> {
-        let Some((header, payload)) = ctx.collection(key, kind)? else { return Ok(None) };
-        let removed = match header.split {
-            Some(_) => format::decode_removed(&payload).ok_or_else(|| damaged("unknown payload of a hash or set"))?,
-            None => 0,
-        };
-        Ok(Some(Table::with(key, header, payload, removed)))
+        Ok(match packed::open(ctx, key, kind)? {
+            None => None,
+            Some((header, Opened::Packed(packed))) => Some(Table::with(key, header, packed)),
+            Some((header, Opened::Split(payload))) => {
+                let split = format::decode_split(&payload);
+                let (removed, next_ordinal) = split.ok_or_else(|| damaged("unknown payload of a hash or set"))?;
+                Some(Table { removed, next_ordinal, ..Table::with(key, header, PackedItems::default()) })
+            }
+        })
+    }
+
+    /// Prepares for so many changes of members that are mostly new.
+    ///
+    /// # Errors
+    /// The record is damaged.
+    pub(in crate::command) fn expect_members(&mut self, count: usize) -> Outcome {
+        if self.header.split.is_some() { Ok(()) } else { self.packed.expect_searches(self.cell_items(), count) }
+    }
+
+    /// Returns whether whole reads have the order of Redis, and a scan returns all members at once.
+    fn keeps_order(&self) -> bool {
+        self.header.split.is_none() || self.next_ordinal.is_some()
     }
 
     /// Returns the header of the record, including unsaved changes.
@@ -129,7 +163,7 @@ impl<'k> Table<'k> {
     pub(in crate::command) fn len(&self) -> Result<u64, Failure> {
         match self.header.split {
             Some((_, size)) => Ok(size),
-            None => self.packed_len.map_or_else(|| packed::count(&self.payload, self.cell_items()), Ok),
+            None => self.packed.len(self.cell_items()),
         }
     }
 
@@ -141,8 +175,7 @@ impl<'k> Table<'k> {
         read: impl FnOnce(Cell<'_>) -> R,
     ) -> Result<Option<R>, Failure> {
         let Some((id, _)) = self.header.split else {
-            let found = self.locate(member)?.ok();
-            return Ok(found.map(|entry| read(entry.cell)));
+            return Ok(self.locate(member)?.map(|entry| read(entry.cell)));
         };
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
@@ -175,13 +208,13 @@ impl<'k> Table<'k> {
     pub(in crate::command) fn add_unknown(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Outcome {
         let cell = Cell::default();
         let Some((id, _)) = self.header.split else {
-            (self.packed_len, self.changed) = (Some(self.len()? + 1), true);
-            packed::put(&mut self.payload, member);
+            self.put_packed(None, member, cell);
             return self.split_if_large(ctx);
         };
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
-        ctx.put_element(&raw, encode_element(self.header.kind, member, cell));
+        let ordinal = self.new_ordinal();
+        ctx.put_element(&raw, encode_ordered(self.header.kind, member, cell, ordinal));
         self.resize(1);
         Ok(())
     }
@@ -222,40 +255,65 @@ impl<'k> Table<'k> {
             return Ok(());
         }
         self.split_if_large(ctx)?;
-        if self.header.split.map_or(self.payload.is_empty(), |(_, size)| size == 0) {
+        if self.header.split.map_or(self.packed.bytes().is_empty(), |(_, size)| size == 0) {
             return ctx.delete(self.key).map(drop);
         }
-        let Some((_, size)) = self.header.split else { return ctx.put_record(self.key, self.header, &[&self.payload]) };
-        let removed = u64::from(self.removed);
-        let worn = WORN_FACTOR * size + ctx.internal_limit("cmd.hashed_worn", WORN_BEYOND);
-        if size <= ANEW_MEMBERS_MAX && removed > worn {
+        if self.header.split.is_none() && self.packed.is_edited(ctx) {
+            self.next_ordinal = Some(0);
+            self.split(ctx)?;
+        }
+
+        if let Some((_, size)) = self.header.split
+            && size <= ANEW_MEMBERS_MAX
+            && u64::from(self.removed) > WORN_FACTOR * size + ctx.internal_limit("cmd.hashed_worn", WORN_BEYOND)
+        {
             self.write_anew(ctx)?;
         }
-        let removed = format::encode_removed(self.removed);
-        let payload = if self.header.split.is_some() { &removed[..] } else { &self.payload };
-        ctx.put_record(self.key, self.header, &[payload])
+
+        let Some((_, size)) = self.header.split else {
+            return self.packed.save(ctx, self.key, self.header, self.cell_items());
+        };
+        let is_small = self.header.encoding != Encoding::Raw && size <= ORDERED_MEMBERS_MAX;
+        match self.next_ordinal {
+            Some(next) if is_small => {
+                ctx.put_record(self.key, self.header, &[&format::encode_order(self.removed, next)])
+            }
+            _ => ctx.put_record(self.key, self.header, &[&format::encode_removed(self.removed)]),
+        }
     }
 
     // --- packed -------------------------------------------------------------------------------------------------------
 
     fn entries(&self) -> Entries<'_> {
-        Entries { items: packed::items(&self.payload), kind: self.header.kind, timed: self.header.fields.is_some() }
+        Entries {
+            items: packed::items(self.packed.bytes()),
+            kind: self.header.kind,
+            timed: self.header.fields.is_some(),
+        }
     }
 
     /// Returns the number of items after each packed member.
     fn cell_items(&self) -> usize {
-        usize::from(self.header.kind == Kind::Hash) + usize::from(self.header.fields.is_some())
+        cell_items(&self.header)
     }
 
-    /// Finds a member of a packed table, or else counts the members.
-    fn locate(&self, member: &[u8]) -> Result<Result<PackedMember<'_>, u64>, Failure> {
-        match packed::search(&self.payload, self.cell_items(), Some(member))? {
-            Ok(at) => Entries { items: packed::items_from(&self.payload, at), ..self.entries() }
-                .next()
-                .expect("the search has read it")
-                .map(Ok),
-            Err(len) => Ok(Err(len)),
+    /// Finds a member of a packed table.
+    #[inline]
+    fn locate(&self, member: &[u8]) -> Result<Option<PackedMember<'_>>, Failure> {
+        let Some(at) = self.packed.find(self.cell_items(), member)? else { return Ok(None) };
+        Entries { items: packed::items_from(self.packed.bytes(), at), ..self.entries() }.next().transpose()
+    }
+
+    /// Writes the items of a member in place of its `old` ones, or else after all others.
+    fn put_packed(&mut self, old: Option<Range<usize>>, member: &[u8], cell: Cell<'_>) {
+        self.scratch.clear();
+        self.scratch.reserve(member.len() + cell.value.len() + 16);
+        format::put_packed(&mut self.scratch, self.header.kind, self.header.fields.is_some(), member, cell);
+        match old {
+            Some(range) => self.packed.replace(range, &self.scratch),
+            None => self.packed.insert(self.packed.bytes().len(), member, &self.scratch),
         }
+        self.changed = true;
     }
 
     fn update_packed<'v>(
@@ -265,31 +323,33 @@ impl<'k> Table<'k> {
         decide: impl FnOnce(Option<Cell<'_>>) -> Result<MemberChange<'v>, Failure>,
     ) -> Outcome {
         let found = self.locate(member)?;
-        let (len, found) = (found.as_ref().err().copied().or(self.packed_len), found.ok());
-        let (old, mut value) = (found.as_ref().map(|entry| entry.cell), Vec::new());
+        let old = found.as_ref().map(|entry| entry.cell);
+        let old_expiry = old.and_then(|cell| cell.expiry);
+        let mut value = Vec::new();
         let change = decide(old)?.with_value(old, &mut value);
-        let mut sort_key = found.map(|entry| entry.sort_key);
-        let (mut new, mut expiry, old_expiry) = (Vec::new(), None, old.and_then(|cell| cell.expiry));
+        let mut range = found.map(|entry| entry.range);
+
+        let mut expiry = None;
         match change {
             MemberChange::Keep | MemberChange::Expire(_) => return Ok(()),
-            MemberChange::Remove if sort_key.is_none() => return Ok(()),
-            MemberChange::Remove => {}
+            MemberChange::Remove => {
+                let Some(range) = range else { return Ok(()) };
+                self.packed.remove(range);
+                self.changed = true;
+            }
             MemberChange::Put(cell) => {
                 if cell.expiry.is_some() && self.header.fields.is_none() {
                     // Every field gets an expiry item, so the positions change.
-                    self.repack(true, |_| true)?;
-                    sort_key = self.locate(member)?.ok().map(|entry| entry.sort_key);
+                    self.repack(true)?;
+                    range = self.locate(member)?.map(|entry| entry.range);
                 }
+                self.put_packed(range, member, cell);
                 expiry = cell.expiry;
-                format::put_packed(&mut new, self.header.kind, self.header.fields.is_some(), member, cell);
             }
         }
-        let end = self.payload.len();
-        self.packed_len = len.map(|len| len + u64::from(sort_key.is_none()) - u64::from(new.is_empty()));
-        self.payload.splice(sort_key.unwrap_or(end..end), new);
-        self.changed = true;
+
         if old_expiry.is_some() && old_expiry == self.header.fields {
-            self.repack(false, |_| true)?;
+            self.find_next_expiry()?;
         }
         self.header.fields = self.header.fields.into_iter().chain(expiry).min();
         self.split_if_large(ctx)
@@ -298,45 +358,81 @@ impl<'k> Table<'k> {
     fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         // The split reports a damaged payload.
         let len = || self.len().unwrap_or(u64::MAX);
-        let stays = self.header.split.is_some() || packed::fits(ctx, self.header.encoding, self.payload.len(), len);
+        let stays =
+            self.header.split.is_some() || packed::fits(ctx, self.header.encoding, self.packed.bytes().len(), len);
         if stays { Ok(()) } else { self.split(ctx) }
     }
 
-    /// Packs the members for which `keep` returns true. They get expiry items if any has an expiry, or if `timed` is set.
-    fn repack(&mut self, timed: bool, keep: impl Fn(&Cell<'_>) -> bool) -> Outcome {
-        let entries = self.entries().filter(|entry| entry.as_ref().map_or(true, |entry| keep(&entry.cell)));
-        let entries = entries.collect::<Result<Vec<_>, Failure>>()?;
-        let next = entries.iter().filter_map(|entry| entry.cell.expiry).min();
-        let timed = timed || next.is_some();
-        let mut payload = Vec::with_capacity(self.payload.len() + entries.len());
-        for entry in &entries {
-            format::put_packed(&mut payload, self.header.kind, timed, entry.member, entry.cell);
+    /// Sets the next expiry of a packed table from its fields. They lose their expiry items if none is left.
+    fn find_next_expiry(&mut self) -> Outcome {
+        let mut next = None;
+        for entry in self.entries() {
+            next = next.into_iter().chain(entry?.cell.expiry).min();
         }
-        self.packed_len = Some(entries.len() as u64);
-        self.header.fields = next.or(timed.then_some(u64::MAX));
-        self.payload = payload;
+        if next.is_none() {
+            return self.repack(false);
+        }
+        self.header.fields = next;
         Ok(())
+    }
+
+    /// Packs the members anew, with or without expiry items. None of them has an expiry.
+    fn repack(&mut self, timed: bool) -> Outcome {
+        let mut items = Vec::with_capacity(self.packed.bytes().len() + self.len()? as usize);
+        for entry in self.entries() {
+            let PackedMember { member, cell, .. } = entry?;
+            format::put_packed(&mut items, self.header.kind, timed, member, cell);
+        }
+        self.packed.replace(0..self.packed.bytes().len(), &items);
+        self.header.fields = timed.then_some(u64::MAX);
+        Ok(())
+    }
+
+    /// Removes the expired fields of a packed table. Returns their number.
+    fn remove_due_packed(&mut self, ctx: &mut Ctx<'_>) -> Result<usize, Failure> {
+        let mut due = self.entries().collect::<Result<Vec<_>, _>>()?;
+        due.retain(|entry| entry.cell.expiry.is_some_and(|expiry| expiry <= ctx.now_ms));
+        if ctx.is_logged() {
+            ctx.also(&words(b"HDEL", self.key, due.iter().map(|entry| entry.member)));
+        }
+
+        // The last field goes first, so that the other ranges stay valid.
+        let ranges: Vec<_> = due.into_iter().rev().map(|entry| entry.range).collect();
+        for range in &ranges {
+            self.packed.remove(range.clone());
+        }
+        self.find_next_expiry()?;
+        Ok(ranges.len())
     }
 
     // --- split --------------------------------------------------------------------------------------------------------
 
-    /// Converts the packed members into elements under a new id.
+    /// Converts the packed members into elements under a new id. They get ordinals if the table has a next one.
     fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let (id, mut size) = (ctx.new_id(self.key)?, 0);
         for entry in self.entries() {
             let PackedMember { member, cell, .. } = entry?;
             let mut raw = ctx.element_key(id);
             format::put_member_key(&mut raw, member);
-            ctx.put_element(&raw, encode_element(self.header.kind, member, cell));
+            let ordinal = self.next_ordinal.map(|_| size as u32);
+            ctx.put_element(&raw, encode_ordered(self.header.kind, member, cell, ordinal));
             if let Some(expiry) = cell.expiry {
                 ctx.put_element(&time_key(ctx, id, expiry, &raw[SORT_KEY_AT..]), Vec::new());
             }
             size += 1;
         }
-        self.payload = Vec::new();
+        self.packed = PackedItems::default();
         self.header.split = Some((id, size));
+        self.next_ordinal = self.next_ordinal.map(|_| size as u32);
         self.removed = 0;
         Ok(())
+    }
+
+    /// Takes the ordinal for a new member, if the table keeps its order. It loses that when the ordinals are used up.
+    fn new_ordinal(&mut self) -> Option<u32> {
+        let ordinal = self.next_ordinal?;
+        self.next_ordinal = ordinal.checked_add(1);
+        Some(ordinal)
     }
 
     #[inline]
@@ -351,8 +447,9 @@ impl<'k> Table<'k> {
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
         let stored = ctx.element(&raw)?;
-        let old = stored.as_ref().map(|stored| element(kind, &raw[SORT_KEY_AT..], stored)).transpose()?;
-        let old = old.map(|(_, cell)| cell);
+        let old = stored.as_ref().map(|stored| ordered_element(kind, &raw[SORT_KEY_AT..], stored)).transpose()?;
+        let ordinal = old.and_then(|(.., ordinal)| self.next_ordinal.and(ordinal));
+        let old = old.map(|(_, cell, _)| cell);
         let mut value = Vec::new();
         let (change, old) = (decide(old)?.with_value(old, &mut value), old.map(|cell| cell.expiry));
         let new = match change {
@@ -364,7 +461,9 @@ impl<'k> Table<'k> {
                 None
             }
             MemberChange::Put(cell) => {
-                ctx.put_element(&raw, encode_element(kind, member, cell));
+                let ordinal = if old.is_some() { ordinal } else { self.new_ordinal() };
+                planted!(ctx, "cmd_ordinal_renewed" => let ordinal = self.next_ordinal);
+                ctx.put_element(&raw, encode_ordered(kind, member, cell, ordinal));
                 if old.is_none() {
                     self.resize(1);
                 }
@@ -428,8 +527,8 @@ impl<'k> Table<'k> {
             return Ok(());
         }
         self.header.split = None;
-        self.payload = payload;
-        self.packed_len = Some(len);
+        self.next_ordinal = None;
+        self.packed = PackedItems::new(payload, len);
         self.split_if_large(ctx)
     }
 
@@ -467,16 +566,7 @@ impl<'k> Table<'k> {
         let now_ms = ctx.now_ms;
         let Some(next) = self.header.fields.filter(|&next| next <= now_ms) else { return Ok(0) };
         self.changed = true;
-        let Some((id, size)) = self.header.split else {
-            let before = self.len()?;
-            let is_kept = |cell: &Cell<'_>| cell.expiry.is_none_or(|expiry| expiry > now_ms);
-            if ctx.is_logged() {
-                let gone = self.entries().flatten().filter(|entry| !is_kept(&entry.cell));
-                ctx.also(&words(b"HDEL", self.key, gone.map(|entry| entry.member)));
-            }
-            self.repack(false, is_kept)?;
-            return Ok((before - self.len()?) as usize);
-        };
+        let Some((id, size)) = self.header.split else { return self.remove_due_packed(ctx) };
         let mut due = Found::default();
         let (low, high) = (time_key(ctx, id, next, &[]), time_key(ctx, id, now_ms.saturating_add(1), &[]));
         let mut walk = ctx.elements(&low, &high, false)?;
@@ -515,6 +605,16 @@ impl<'k> Table<'k> {
     }
 }
 
+/// Returns the number of items after each member of a packed table.
+fn cell_items(header: &Header) -> usize {
+    usize::from(header.kind == Kind::Hash) + usize::from(header.fields.is_some())
+}
+
+/// See [`packed::put_apart`].
+pub(in crate::command) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: Vec<u8>) -> Outcome {
+    packed::put_apart(ctx, key, header, payload, cell_items(&header))
+}
+
 /// Returns the store key that lists a position under an expiry.
 fn time_key(ctx: &Ctx<'_>, id: u64, expiry: u64, sort_key: &[u8]) -> Vec<u8> {
     let mut raw = ctx.element_key(id);
@@ -541,12 +641,22 @@ fn element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Result<(&'a 
     Ok(decode_element(kind, sort_key, stored).ok_or_else(|| damaged("unknown element of a hash or set"))?)
 }
 
+/// As [`element`], with the member's ordinal.
+#[inline]
+fn ordered_element<'a>(
+    kind: Kind,
+    sort_key: &'a [u8],
+    stored: &'a [u8],
+) -> Result<(&'a [u8], Cell<'a>, Option<u32>), Failure> {
+    Ok(decode_ordered(kind, sort_key, stored).ok_or_else(|| damaged("unknown element of a hash or set"))?)
+}
+
 /// A member of a packed table.
 struct PackedMember<'a> {
     member: &'a [u8],
     cell: Cell<'a>,
     /// Its position in the payload.
-    sort_key: Range<usize>,
+    range: Range<usize>,
 }
 
 /// The members of a packed table.
@@ -568,7 +678,7 @@ impl<'a> Entries<'a> {
         } else {
             None
         };
-        Ok(PackedMember { member, cell: Cell { value, expiry }, sort_key: start..self.items.position() })
+        Ok(PackedMember { member, cell: Cell { value, expiry }, range: start..self.items.position() })
     }
 }
 

@@ -1,10 +1,11 @@
 //! Iterates over the members of tables in order: of one table, or of several in parallel.
 
 use super::format::{self, Cell, SORT_KEY_AT};
-use super::{PackedMember, Table, element};
+use super::{PackedMember, Table, element, ordered_element};
 use crate::command::db::{Ctx, Merged};
 use crate::command::model::format::{Encoding, Kind};
 use crate::command::model::number::parse_integer;
+use crate::command::types::member;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -12,12 +13,12 @@ use std::ops::ControlFlow;
 /// The number of steps that a walk tries before it seeks.
 const STEPS_MAX: usize = 8;
 
-/// Visits a member: its hash, its name, its cell.
+/// Visits a member: its hash, its name, its cell. The hash is 0 in a table that keeps its order.
 pub(in crate::command) type Visit<'v> = dyn FnMut(u32, &[u8], Cell<'_>) -> ControlFlow<()> + 'v;
 
 impl Table<'_> {
-    /// Visits the members whose hash is `from` or greater, until `visit` breaks off. The members of a split table come in the order of
-    /// their hashes, those of a packed one in the order of insertion. Packed integers come in numeric order.
+    /// Visits the members whose hash is `from` or greater, until `visit` breaks off. The members of a table that keeps its order come in
+    /// the order of insertion, and integers in numeric order. Those of any other come in the order of their hashes.
     ///
     /// # Errors
     /// The store fails. Earlier members were visited.
@@ -30,29 +31,19 @@ impl Table<'_> {
 
     /// Returns the hash before which one call of a scan for `count` members has to end, because many tombstones lie ahead of `from`.
     pub(super) fn scan_end(&self, ctx: &Ctx<'_>, from: u32, count: i64) -> Result<Option<u32>, Failure> {
-        let Some((id, _)) = self.header.split else { return Ok(None) };
+        let (Some((id, _)), None) = (self.header.split, self.next_ordinal) else { return Ok(None) };
         let (low, high) = member_keys(ctx, id, from, None);
         Ok(ctx.horizon(&low, &high, count)?.and_then(|raw| format::hash_of(&raw[SORT_KEY_AT..]).checked_add(1)))
     }
 
     /// As [`walk`](Self::walk), with hidden fields. In a split table it ends before the hash `end`.
     pub(super) fn walk_below(&self, ctx: &Ctx<'_>, from: u32, end: Option<u32>, visit: &mut Visit<'_>) -> Outcome {
-        let Some((id, _)) = self.header.split else {
-            let mut entries = self.entries().collect::<Result<Vec<_>, _>>()?;
-            if self.header.kind == Kind::Set && self.header.encoding == Encoding::ByValue {
-                // Redis returns a small set of integers in numeric order, and some programs rely on that.
-                entries.sort_by_cached_key(|entry| parse_integer(entry.member));
-            }
-            for entry in entries {
-                let PackedMember { member, cell, .. } = entry;
-                let hash = crate::command::types::member::hash(member);
-                if hash >= from && visit(hash, member, cell).is_break() {
-                    break;
-                }
-            }
-            return Ok(());
-        };
+        let Some((id, size)) = self.header.split else { return self.walk_packed(from, visit) };
         let (low, high) = member_keys(ctx, id, from, end);
+        if self.keeps_order() {
+            return self.walk_ordered(ctx.elements(&low, &high, false)?, size as usize, visit);
+        }
+
         let mut walk = ctx.elements(&low, &high, false)?;
         while let Some((raw, stored)) = walk.next()? {
             let sort_key = &raw[SORT_KEY_AT..];
@@ -64,20 +55,78 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Lists the members of a packed table in the order of a [`walk`](Self::walk); `None` if it is split.
+    /// Returns whether Redis returns the members in numeric order. Some programs rely on that.
+    fn has_integers(&self) -> bool {
+        self.header.kind == Kind::Set && self.header.encoding == Encoding::ByValue
+    }
+
+    fn walk_packed(&self, from: u32, visit: &mut Visit<'_>) -> Outcome {
+        // A scan may have begun while the table was split.
+        let mut show = |PackedMember { member, cell, .. }| match from == 0 || member::hash(member) >= from {
+            true => visit(0, member, cell),
+            false => ControlFlow::Continue(()),
+        };
+
+        if self.has_integers() {
+            let mut entries = Vec::with_capacity(self.len()? as usize);
+            for entry in self.entries() {
+                entries.push(entry?);
+            }
+            entries.sort_by_cached_key(|entry| parse_integer(entry.member));
+            let _ = entries.into_iter().try_for_each(show);
+            return Ok(());
+        }
+        for entry in self.entries() {
+            if show(entry?).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads up to `len` elements, and visits them in the order that the packed table had.
+    fn walk_ordered(&self, mut walk: Merged<'_>, len: usize, visit: &mut Visit<'_>) -> Outcome {
+        let mut texts = Found::with_capacity(2 * len, 32 * len);
+        let mut order = Vec::with_capacity(len);
+        while let Some((raw, stored)) = walk.next()? {
+            let (member, cell, ordinal) = ordered_element(self.header.kind, &raw[SORT_KEY_AT..], stored)?;
+            let rank = if self.has_integers() { parse_integer(member) } else { ordinal.map(i64::from) };
+            order.push((rank.unwrap_or(i64::MAX), texts.len(), cell.expiry));
+            texts.push(member);
+            texts.push(cell.value);
+        }
+
+        order.sort_unstable_by_key(|(rank, ..)| *rank);
+        for (_, at, expiry) in order {
+            if visit(0, texts.get(at), Cell { value: texts.get(at + 1), expiry }).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the members of each table in the order of a [`walk`](Self::walk); `None` unless all tables keep their order.
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn packed_members(&self, ctx: &Ctx<'_>) -> Result<Option<Vec<Vec<u8>>>, Failure> {
-        if self.header.split.is_some() {
+    pub(in crate::command) fn members_in_order(
+        ctx: &Ctx<'_>,
+        tables: &[&Table<'_>],
+    ) -> Result<Option<Vec<Found>>, Failure> {
+        if !tables.iter().all(|table| table.keeps_order()) {
             return Ok(None);
         }
-        let mut members = Vec::new();
-        self.walk(ctx, 0, &mut |_, member, _| {
-            members.push(member.to_vec());
-            ControlFlow::Continue(())
-        })?;
-        Ok(Some(members))
+
+        let mut lists = Vec::with_capacity(tables.len());
+        for table in tables {
+            let mut members = Found::with_capacity(table.len()? as usize, table.packed.bytes().len());
+            table.walk(ctx, 0, &mut |_, member, _| {
+                members.push(member);
+                ControlFlow::Continue(())
+            })?;
+            lists.push(members);
+        }
+        Ok(Some(lists))
     }
 }
 
@@ -100,6 +149,10 @@ pub(in crate::command) struct Found {
 }
 
 impl Found {
+    fn with_capacity(strings: usize, bytes: usize) -> Found {
+        Found { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(strings) }
+    }
+
     /// Adds a string.
     pub(in crate::command) fn push(&mut self, found: &[u8]) {
         self.bytes.extend_from_slice(found);

@@ -6,13 +6,13 @@
 //! Source: `t_set.c` of Redis 7.4, for the order of checks and the error texts.
 
 use super::data::Set;
+use crate::base::hash;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{at_least, parse_integer};
-use crate::command::types::member_table::{Found, Ordered};
+use crate::command::types::member_table::{Found, Ordered, Table};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
-use std::collections::BTreeSet;
 
 /// The operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,9 +41,8 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: OnMember
         return Ok(());
     }
     let tables: Vec<_> = sets.iter().flatten().map(|set| &**set).collect();
-    let packed = tables.iter().map(|table| table.packed_members(ctx)).collect::<Result<Option<Vec<_>>, _>>()?;
-    if let Some(packed) = packed {
-        combine_packed(how, packed, visit);
+    if let Some(small) = Table::members_in_order(ctx, &tables)? {
+        combine_small(how, small, visit);
         return Ok(());
     }
     match how {
@@ -64,23 +63,26 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: OnMember
 }
 
 /// Visits the result for small sets, in the same order as Redis, since some programs rely on it.
-fn combine_packed(how: SetOperation, mut sets: Vec<Vec<Vec<u8>>>, visit: OnMember<'_>) {
+fn combine_small(how: SetOperation, mut sets: Vec<Found>, visit: OnMember<'_>) {
     if how == SetOperation::Intersection {
-        sets.sort_by_key(Vec::len);
+        sets.sort_by_key(Found::len);
     }
-    let rest = if how == SetOperation::Union { Vec::new() } else { sets.split_off(1) };
-    let others: Vec<BTreeSet<Vec<u8>>> = rest.into_iter().map(BTreeSet::from_iter).collect();
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
-    for member in sets.into_iter().flatten() {
+    let (listed, rest) = sets.split_at(if how == SetOperation::Union { sets.len() } else { 1 });
+    let others: Vec<hash::Set<&[u8]>> = rest.iter().map(|set| set.iter().collect()).collect();
+
+    let mut seen = hash::Set::default();
+    let mut found = Vec::new();
+    for member in listed.iter().flat_map(Found::iter) {
         let is_wanted = match how {
-            SetOperation::Union => seen.insert(member.clone()),
-            SetOperation::Intersection => others.iter().all(|other| other.contains(&member)),
-            SetOperation::Difference => !others.iter().any(|other| other.contains(&member)),
+            SetOperation::Union => seen.insert(member),
+            SetOperation::Intersection => others.iter().all(|other| other.contains(member)),
+            SetOperation::Difference => !others.iter().any(|other| other.contains(member)),
         };
         if is_wanted {
             found.push(member);
         }
     }
+
     if how != SetOperation::Intersection {
         // Redis collects the result in a set, which has integers in numeric order until the first other member.
         let integers = found.iter().take_while(|member| parse_integer(member).is_some()).count();

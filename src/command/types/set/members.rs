@@ -10,6 +10,7 @@ use std::ops::ControlFlow;
 
 pub(super) fn sadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut set = Set::open(ctx, args[1])?.unwrap_or_else(|| Set::new(args[1]));
+    set.expect_members(args.len() - 2)?;
     let mut added = 0;
     for member in &args[2..] {
         added += i64::from(set.add(ctx, member)?);

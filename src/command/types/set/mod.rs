@@ -29,6 +29,7 @@ pub(super) const TYPE: ValueType = ValueType {
     file_form: FileForm::Pieces(value::Kind::Set),
     commands: &[COMMANDS],
     upkeep: Upkeep {
+        put_apart: member_table::put_apart,
         delete_elements: |ctx, id, size| ctx.delete_members(id, size),
         check: member_table::check,
         ..Upkeep::PLAIN

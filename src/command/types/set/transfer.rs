@@ -21,6 +21,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
 /// Adds members to the set of a key, which must not have them yet.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut set = Set::open(ctx, key)?.unwrap_or_else(|| Set::new(key));
+    set.expect_members(parts.len())?;
     for member in parts.items() {
         if !set.add(ctx, member)? {
             return Err(Failure::Text("ERR a set has a member twice"));

@@ -13,6 +13,9 @@
 //! **Wide pieces.** A string of up to 512 KiB that is set whole has pieces of 32 KiB, with every eighth number. Its record has the payload
 //! `08`, and its store the feature `wide-pieces`. The first change of a part divides them all, so that later ones write 4 KiB.
 //!
+//! A string above 1 KiB also moves into one wide piece when it is renamed, or when its expiry changes again, with the feature
+//! `edited-collections`. Further such changes then write only the record.
+//!
 //! **Why not in one piece:** on disk that saves a quarter of a `SET` of 100 KB and half of a `GET` that misses the cache, and in memory
 //! nothing. But `SCAN` would read each value, and `EXPIRE` would write it again.
 //!

@@ -8,6 +8,7 @@ use super::format::{
 use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, Object, Upkeep, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
+use crate::command::model::long_double::LongDouble;
 use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
 use crate::resp::Encoder;
@@ -18,6 +19,8 @@ pub(in crate::command) type OnPart<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow
 
 /// Up to this many pieces are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
+/// Strings up to this length never leave their record.
+const APART_BYTES_MIN: usize = 1024;
 
 /// The bytes of a string.
 #[derive(Clone, Copy, Debug)]
@@ -275,9 +278,25 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcom
     if len > WHOLE_BYTES_MAX { put_pieces(ctx, key, header, parts, len) } else { ctx.put_record(key, header, parts) }
 }
 
+/// Moves a string whose expiry or name changes into one wide piece. A string that commands change in place stays whole: they would read a
+/// piece for each of their accesses. So does a number, since commands expect it in the record.
+fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: Vec<u8>) -> Outcome {
+    let is_opaque = header.kind == Kind::String
+        && header.encoding != Encoding::Raw
+        && bytes.len() > APART_BYTES_MIN
+        && LongDouble::parse(&bytes).is_none();
+    if !is_opaque || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
+        return put(ctx, key, header, &[&bytes]);
+    }
+
+    Feature::EDITED_COLLECTIONS.mark(ctx)?;
+    put_pieces(ctx, key, header, &[&bytes], bytes.len())
+}
+
 /// The upkeep of every type whose values are stored as strings.
 pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
     put,
+    put_apart,
     delete_elements: |ctx, id, len| {
         // The numbers of wide pieces are among these.
         let pieces = Pieces { id, len, width: 1 };

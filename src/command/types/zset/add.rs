@@ -104,6 +104,7 @@ pub(in crate::command) fn add(
 ) -> Outcome {
     let (mut added, mut updated, mut last) = (0, 0, None);
     let mut zset = Zset::open_or_new(ctx, key)?;
+    zset.expect_members(pairs.len())?;
     for &(given, member) in pairs {
         let old = zset.score(member)?;
         last = options.decide(old, given)?;

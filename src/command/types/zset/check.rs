@@ -2,6 +2,7 @@
 
 use super::directory::Directory;
 use super::format::{self, LAST, Page, Part, RANKED_PAGE};
+use super::packed::SCORE_ITEMS;
 use super::pages::{LIVE_MAX, WORN};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
@@ -13,11 +14,13 @@ use std::collections::BTreeMap;
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     let idle = value.companion::<Directory>();
-    value.check_count(report)?;
-    let Some((_, size)) = header.split else {
-        check_packed(header.encoding, payload, report);
+    if let Some(items) = packed::checked_items(value, SCORE_ITEMS, report)? {
+        check_packed(header.encoding, &items, report);
         return Ok(());
-    };
+    }
+
+    value.check_count(report)?;
+    let (_, size) = header.split.unwrap_or_default();
     let Stored { mut members, mut entries, fences } = read(value, report)?;
     if members.len() as u64 != size {
         report(format!("{} members, the record says {size}", members.len()));

@@ -1,7 +1,7 @@
 //! Format of a sorted set in its record and in the store.
 //!
 //! **Packed** sets lie in the record, in ascending order of score and member. Each pair has two items (`packed`): the member, and the score
-//! as 8 bytes of a little-endian f64.
+//! as 8 bytes of a little-endian f64. `packed` has two further forms of these items.
 //!
 //! **Split** sets have the number of the next new page (u32, little-endian) as the payload of the record, and these elements in the store:
 //!
@@ -177,6 +177,11 @@ pub fn member_value(score: f64, name: &[u8]) -> Vec<u8> {
     put_u64(&mut value, (score + 0.0).to_bits());
     value.extend_from_slice(long(name));
     value
+}
+
+/// Returns the item of a score in a packed set. -0 becomes 0.
+pub(super) fn packed_score(score: f64) -> [u8; 8] {
+    (score + 0.0).to_bits().to_le_bytes()
 }
 
 /// Returns the value of an entry.

@@ -8,7 +8,7 @@
 use super::format;
 use super::long::is_in_run;
 use super::members;
-use super::packed::Packed;
+use super::packed::{Packed, SCORE_ITEMS};
 use super::pages::Pages;
 use super::ranked::Ranked;
 use super::span::Span;
@@ -16,9 +16,13 @@ use crate::base::coding::varint_len;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::limits::Limit;
-use crate::command::types::{member, packed};
+use crate::command::types::member;
+use crate::command::types::packed::{self, Opened};
 use crate::command::{Failure, Outcome};
 use std::ops::ControlFlow;
+
+/// A scan returns a split set at once if it is small for Redis, and has at most this many members.
+const SCANNED_AT_ONCE_MAX: u64 = 2048;
 
 /// A score and its member.
 pub(in crate::command) type ScoredMember = (f64, Vec<u8>);
@@ -57,8 +61,8 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// # Errors
     /// The key has another type, or the store fails.
     pub(in crate::command) fn open(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Result<Option<Zset<'a, 'c>>, Failure> {
-        match ctx.collection(key, Kind::Zset)? {
-            Some((header, payload)) => Zset::read(ctx, key, header, payload).map(Some),
+        match packed::open(ctx, key, Kind::Zset)? {
+            Some((header, opened)) => Zset::read(ctx, key, header, opened).map(Some),
             None => Ok(None),
         }
     }
@@ -68,15 +72,22 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// # Errors
     /// As [`open`](Self::open).
     pub(in crate::command) fn open_or_new(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Result<Zset<'a, 'c>, Failure> {
-        let (header, payload) = ctx.collection(key, Kind::Zset)?.unwrap_or((Header::new(Kind::Zset), Vec::new()));
-        Zset::read(ctx, key, header, payload)
+        match packed::open(ctx, key, Kind::Zset)? {
+            Some((header, opened)) => Zset::read(ctx, key, header, opened),
+            None => Ok(Zset::new(ctx, key)),
+        }
     }
 
-    fn read(ctx: &'a mut Ctx<'c>, key: &'a [u8], header: Header, payload: Vec<u8>) -> Result<Zset<'a, 'c>, Failure> {
-        let body = match header.split {
-            None => Body::Packed(Packed::new(payload)?),
-            Some((id, size)) if payload.is_empty() => Body::Ranked(Ranked::new(ctx, id), size),
-            Some((id, size)) => {
+    fn new(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Zset<'a, 'c> {
+        Zset { ctx, key, header: Header::new(Kind::Zset), body: Body::Packed(Packed::default()) }
+    }
+
+    fn read(ctx: &'a mut Ctx<'c>, key: &'a [u8], header: Header, opened: Opened) -> Result<Zset<'a, 'c>, Failure> {
+        let (id, size) = header.split.unwrap_or_default();
+        let body = match opened {
+            Opened::Packed(items) => Body::Packed(Packed::new(items)?),
+            Opened::Split(payload) if payload.is_empty() => Body::Ranked(Ranked::new(ctx, id), size),
+            Opened::Split(payload) => {
                 let next_page = format::parse_split_payload(&payload).ok_or_else(|| damaged("unknown sorted set"))?;
                 Body::Pages(Pages::new(ctx, id, next_page), size)
             }
@@ -89,7 +100,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// # Errors
     /// The store fails.
     pub(super) fn store(ctx: &'a mut Ctx<'c>, key: &'a [u8], entries: &[(f64, &[u8])], event: &'static str) -> Outcome {
-        let mut zset = Zset { ctx, key, header: Header::new(Kind::Zset), body: Body::Packed(Packed::default()) };
+        let mut zset = Zset::new(ctx, key);
         zset.fill(entries)?;
         zset.save(event)
     }
@@ -99,6 +110,11 @@ impl<'a, 'c> Zset<'a, 'c> {
             Body::Packed(packed) => packed.len() as u64,
             Body::Pages(_, size) | Body::Ranked(_, size) => *size,
         }
+    }
+
+    /// Prepares for so many changes of members that are mostly new.
+    pub(super) fn expect_members(&mut self, count: usize) -> Outcome {
+        if let Body::Packed(packed) = &mut self.body { packed.expect_members(count) } else { Ok(()) }
     }
 
     /// Returns the score of a member.
@@ -216,7 +232,7 @@ impl<'a, 'c> Zset<'a, 'c> {
             self.grow(self.len(), name.len());
         }
         if let Body::Packed(packed) = &self.body
-            && !self.fits(packed.payload().len(), self.len(), name.len())
+            && !self.fits(packed.items().bytes().len(), self.len(), name.len())
         {
             let entries = self.entries(Span::ALL)?;
             self.fill(&entries.iter().map(|(score, name)| (*score, &name[..])).collect::<Vec<_>>())?;
@@ -244,11 +260,14 @@ impl<'a, 'c> Zset<'a, 'c> {
             (lengths().map(|len| varint_len(len as u64) + len + 9).sum(), lengths().max().unwrap_or(0));
         self.grow(entries.len() as u64, longest);
         if self.fits(bytes, entries.len() as u64, longest) {
-            let mut packed = Packed::default();
-            entries.iter().for_each(|(score, name)| packed.push(*score, name));
-            self.body = Body::Packed(packed);
+            self.body = Body::Packed(Packed::of(entries, bytes));
             return Ok(());
         }
+        self.split(entries)
+    }
+
+    /// Replaces the content with an element for each of these entries, which are in order.
+    fn split(&mut self, entries: &[(f64, &[u8])]) -> Outcome {
         let (id, size) = (self.ctx.new_id(self.key)?, entries.len() as u64);
         self.body = if self.ctx.is_in_place() {
             let ranked = Ranked::new(self.ctx, id);
@@ -270,12 +289,14 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Visits the members of a large set whose hash is `from` or greater, in the order of their hashes. A small set is visited whole.
     /// `visit` receives hash and score of each, and returns whether to continue. Returns the next cursor of a scan for `count` members.
-    pub(super) fn scan(&self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
+    pub(super) fn scan(&mut self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
+        let len_max = self.ctx.internal_limit("cmd.scanned_at_once", SCANNED_AT_ONCE_MAX);
+        let is_small = self.header.encoding != Encoding::Raw && self.len() <= len_max;
         match &self.body {
-            Body::Packed(packed) => packed.walk(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),
-            Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) => {
+            Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) if !is_small => {
                 members::scan(self.ctx, keys, from, count, visit)
             }
+            _ => self.visit(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),
         }
     }
 
@@ -303,18 +324,24 @@ impl<'a, 'c> Zset<'a, 'c> {
         self.ctx.note(self.key, Class::Zset, event);
         if self.len() == 0 {
             self.ctx.note(self.key, Class::Generic, "del");
-            if let Body::Pages(Pages { id, .. }, _) | Body::Ranked(Ranked { id, .. }, _) = self.body {
-                self.ctx.delete_collection(id);
-            }
+            let (Body::Pages(Pages { id, .. }, _) | Body::Ranked(Ranked { id, .. }, _)) = self.body else {
+                return self.ctx.remove(self.key).map(drop);
+            };
+            self.ctx.delete_collection(id);
             return self.ctx.remove_record(self.key);
         }
         self.put()
     }
 
     /// Writes the record if it has changed. The set must not be empty.
-    pub(super) fn put(self) -> Outcome {
+    pub(super) fn put(mut self) -> Outcome {
+        if matches!(&self.body, Body::Packed(packed) if packed.items().is_edited(self.ctx)) {
+            let entries = self.entries(Span::ALL)?;
+            self.split(&entries.iter().map(|(score, name)| (*score, &name[..])).collect::<Vec<_>>())?;
+        }
+
         match &self.body {
-            Body::Packed(packed) => self.ctx.put_record(self.key, self.header, &[packed.payload()]),
+            Body::Packed(packed) => packed.items().save(self.ctx, self.key, self.header, SCORE_ITEMS),
             Body::Pages(pages, size) => {
                 let header = Header { split: Some((pages.id, *size)), ..self.header };
                 if header.split == self.header.split && pages.next_page == pages.stored_next_page {

@@ -60,6 +60,7 @@ pub(super) const TYPE: ValueType = ValueType {
         super::geo::COMMANDS,
     ],
     upkeep: Upkeep {
+        put_apart: |ctx, key, header, payload| super::packed::put_apart(ctx, key, header, payload, packed::SCORE_ITEMS),
         delete_elements: |ctx, id, size| ctx.delete_members(id, size),
         check: check::check,
         ..Upkeep::PLAIN

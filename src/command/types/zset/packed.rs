@@ -1,20 +1,25 @@
-//! [`Packed`]: a small sorted set, stored whole in its record.
+//! [`Packed`]: a small sorted set, whose pairs are [packed](crate::command::types::packed) in their order.
 //!
-//! It changes the payload in place; see [`format`](super::format). Each access scans all pairs.
+//! See [`format`](super::format). Each access scans the pairs.
 
 use super::format::{self, is_before};
 use super::handle::Visit;
 use super::span::Span;
 use crate::command::db::damaged;
-use crate::command::types::packed;
+use crate::command::types::packed::{self, PackedItems};
 use crate::command::{Failure, Outcome};
 use std::ops::Range;
 
-/// The payload; see the module.
-#[derive(Debug, Default)]
+/// Each member is followed by one item, its score.
+pub(super) const SCORE_ITEMS: usize = 1;
+
+/// See the module.
+#[derive(Default)]
 pub(super) struct Packed {
-    payload: Vec<u8>,
+    items: PackedItems,
     len: usize,
+    /// Memory for the items of one pair.
+    scratch: Vec<u8>,
 }
 
 /// A pair, and its range in the payload.
@@ -40,22 +45,41 @@ fn pairs(payload: &[u8], at: usize) -> impl Iterator<Item = Result<Pair<'_>, Fai
     })
 }
 
+fn put_pair(out: &mut Vec<u8>, score: f64, name: &[u8]) {
+    out.reserve(name.len() + 16);
+    packed::put(out, name);
+    packed::put(out, &format::packed_score(score));
+}
+
 impl Packed {
-    /// Parses a payload.
-    pub(super) fn new(payload: Vec<u8>) -> Result<Packed, Failure> {
-        Ok(Packed { len: packed::count(&payload, 1)? as usize, payload })
+    pub(super) fn new(items: PackedItems) -> Result<Packed, Failure> {
+        Ok(Packed { len: items.len(SCORE_ITEMS)? as usize, items, scratch: Vec::new() })
     }
 
-    pub(super) fn payload(&self) -> &[u8] {
-        &self.payload
+    /// Packs entries that are in order, and need so many `bytes`.
+    pub(super) fn of(entries: &[(f64, &[u8])], bytes: usize) -> Packed {
+        let mut items = Vec::with_capacity(bytes + 16);
+        for (score, name) in entries {
+            put_pair(&mut items, *score, name);
+        }
+        Packed { items: PackedItems::new(items, entries.len() as u64), len: entries.len(), scratch: Vec::new() }
+    }
+
+    pub(super) fn items(&self) -> &PackedItems {
+        &self.items
     }
 
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
+    /// Prepares for so many changes of members that are mostly new.
+    pub(super) fn expect_members(&mut self, count: usize) -> Outcome {
+        self.items.expect_searches(SCORE_ITEMS, count)
+    }
+
     fn find(&self, name: &[u8]) -> Result<Option<Pair<'_>>, Failure> {
-        packed::search(&self.payload, 1, Some(name))?.ok().and_then(|at| pairs(&self.payload, at).next()).transpose()
+        self.items.find(SCORE_ITEMS, name)?.and_then(|at| pairs(self.items.bytes(), at).next()).transpose()
     }
 
     pub(super) fn score(&self, name: &[u8]) -> Result<Option<f64>, Failure> {
@@ -65,31 +89,26 @@ impl Packed {
     /// Adds a new member.
     pub(super) fn insert(&mut self, score: f64, name: &[u8]) -> Outcome {
         let sort_key = format::sort_key(score, name);
-        let mut at = self.payload.len();
-        for pair in pairs(&self.payload, 0) {
+        let mut at = self.items.bytes().len();
+        for pair in pairs(self.items.bytes(), 0) {
             let pair = pair?;
             if pair.score >= score && !is_before(pair.score, pair.name, &sort_key) {
                 at = pair.at.start;
                 break;
             }
         }
-        let end = self.payload.len();
-        self.push(score, name);
-        self.payload[at..].rotate_left(end - at);
-        Ok(())
-    }
 
-    /// Adds a new member that follows all others.
-    pub(super) fn push(&mut self, score: f64, name: &[u8]) {
-        packed::put(&mut self.payload, name);
-        packed::put(&mut self.payload, &format::member_value(score, &[]));
+        self.scratch.clear();
+        put_pair(&mut self.scratch, score, name);
+        self.items.insert(at, name, &self.scratch);
         self.len += 1;
+        Ok(())
     }
 
     /// Removes an existing member.
     pub(super) fn remove(&mut self, name: &[u8]) -> Outcome {
         let at = self.find(name)?.expect("the caller has seen the member").at;
-        self.payload.drain(at);
+        self.items.remove(at);
         self.len -= 1;
         Ok(())
     }
@@ -97,7 +116,7 @@ impl Packed {
     /// Counts the entries before a sort key.
     pub(super) fn count_before(&self, sort_key: &[u8]) -> Result<u64, Failure> {
         let mut count = 0;
-        for pair in pairs(&self.payload, 0) {
+        for pair in pairs(self.items.bytes(), 0) {
             let pair = pair?;
             if !is_before(pair.score, pair.name, sort_key) {
                 break;
@@ -110,22 +129,26 @@ impl Packed {
     /// Visits the entries of a span.
     pub(super) fn walk(&self, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         let (skip, limit) = (span.skip as usize, usize::try_from(span.limit).unwrap_or(usize::MAX));
-        let mut found = Vec::with_capacity(self.len);
-        for pair in pairs(&self.payload, 0) {
-            let pair = pair?;
-            if !is_before(pair.score, pair.name, span.high)
-                || !span.backward && found.len() >= skip.saturating_add(limit)
-            {
+        let mut reversed = Vec::with_capacity(if span.backward { self.len } else { 0 });
+        let mut within = 0;
+        for pair in pairs(self.items.bytes(), 0) {
+            let Pair { score, name, .. } = pair?;
+            if !is_before(score, name, span.high) || !span.backward && within >= skip.saturating_add(limit) {
                 break;
             }
-            if !found.is_empty() || !is_before(pair.score, pair.name, span.low) {
-                found.push(pair);
+            if within == 0 && is_before(score, name, span.low) {
+                continue;
+            }
+
+            within += 1;
+            if span.backward {
+                reversed.push((score, name));
+            } else if within > skip && visit(score, name).is_break() {
+                break;
             }
         }
-        if span.backward {
-            found.reverse();
-        }
-        let _ = found.iter().skip(skip).take(limit).try_for_each(|pair| visit(pair.score, pair.name));
+
+        let _ = reversed.into_iter().rev().skip(skip).take(limit).try_for_each(|(score, name)| visit(score, name));
         Ok(())
     }
 }

@@ -3,6 +3,17 @@
 //! All types use it for collections of up to [`ITEMS_MAX`] items and [`BYTES_MAX`] bytes. Hashes, sets and sorted sets stay packed beyond
 //! that while Redis would keep them small ([`fits`]). Larger ones are split into elements of the store. The type determines the items and
 //! their order. Every release reads packed collections of any size.
+//!
+//! | file | content |
+//! |---|---|
+//! | `handle` | the items during a command; when they leave their record on disk |
+//! | `stored` | the bytes of a stored count, and of patches |
+
+mod handle;
+mod stored;
+
+pub(super) use handle::{Opened, PackedItems, checked_items, open, put_apart};
+pub(super) use stored::is_base_key;
 
 use crate::base::coding::{Decoder, put_slice};
 use crate::command::Failure;
@@ -12,7 +23,7 @@ use crate::command::model::format::Encoding;
 /// Any collection of so many items and bytes is packed. Hashes and sorted sets count pairs.
 pub(super) const ITEMS_MAX: usize = 64;
 pub(super) const BYTES_MAX: usize = 2048;
-/// The most bytes of a collection that is small for Redis. Each change copies all of them, and on disk writes them.
+/// The most bytes of a collection that is small for Redis. Each change copies all of them.
 const SMALL_BYTES_MAX: u64 = 128 << 10;
 const SMALL_BYTES_MAX_ON_DISK: u64 = 16 << 10;
 
@@ -31,7 +42,7 @@ pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
 
 /// Searches a payload in which each member is followed by `further` items. Returns the offset of `wanted`, or else the number of members.
 #[inline]
-pub(super) fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
+fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
     let (mut rest, mut count) = (payload, 0);
     while !rest.is_empty() {
         let at = payload.len() - rest.len();

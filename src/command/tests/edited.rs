@@ -1,0 +1,210 @@
+//! Small collections on disk that are edited: they write little, and reply as if they had stayed packed.
+
+use super::*;
+use crate::base::hash::scatter;
+use crate::command::db::Common;
+use crate::command::model::slot::SLOTS;
+use crate::command::testing::Counted;
+
+/// The command that makes a collection, the words of its member number `#`, and a size at which it is packed with kilobytes.
+const COLLECTIONS: [(&str, &str, u64); 5] = [
+    ("HSET", "/page/of/the/site/# 0", 400),
+    ("SADD", "member/of/the/set/#", 120),
+    ("SADD", "1000000#", 400),
+    ("ZADD", "# member/of/the/set/#", 120),
+    ("RPUSH", "element/of/the/list/#", 60),
+];
+
+fn whole(command: &str, member: &str, size: u64) -> String {
+    let members: Vec<String> = (0..size).map(|at| member.replace('#', &(at * 7 % size).to_string())).collect();
+    format!("{command} k {}", members.join(" "))
+}
+
+/// Returns a small change of a collection, with one of its members or another one.
+fn small_change(command: &str, member: &str, size: u64, step: u64) -> String {
+    let words = member.replace('#', &(scatter(step / 2) % (size + 5)).to_string());
+    let name = words.split(' ').max_by_key(|word| word.len()).unwrap();
+    match (command, step % 4) {
+        ("HSET", 0) => format!("HDEL k {name}"),
+        ("HSET", _) => format!("HINCRBY k {name} 99"),
+        ("SADD", 0 | 2) => format!("SREM k {name}"),
+        ("ZADD", 0) => format!("ZREM k {name}"),
+        ("ZADD", _) => format!("ZINCRBY k 9 {name}"),
+        ("RPUSH", 0 | 2) => "LPOP k".to_owned(),
+        _ => format!("{command} k {words}"),
+    }
+}
+
+fn whole_reads(command: &str) -> &'static [&'static str] {
+    match command {
+        "HSET" => &["HGETALL k", "HSCAN k 0", "HLEN k", "OBJECT ENCODING k"],
+        "SADD" => &["SMEMBERS k", "SSCAN k 0", "SCARD k", "SUNION k nothing", "OBJECT ENCODING k"],
+        "ZADD" => &["ZRANGE k 0 -1 WITHSCORES", "ZSCAN k 0", "ZCARD k", "OBJECT ENCODING k"],
+        _ => &["LRANGE k 0 -1", "OBJECT ENCODING k"],
+    }
+}
+
+/// Returns a client whose collections stay packed, since they are in memory.
+fn in_memory() -> Client {
+    Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()))
+}
+
+fn say(client: &mut Client, request: &str) -> String {
+    client.run(&request.split(' ').collect::<Vec<_>>())
+}
+
+/// Sends a request to the client on disk and to that in memory. Describes the replies if they differ.
+fn compare(clients: &mut [Client; 2], request: &str) -> Option<String> {
+    let [on_disk, packed] = clients.each_mut().map(|client| say(client, request));
+    (on_disk != packed).then(|| format!("{request}: {on_disk} instead of {packed}"))
+}
+
+/// Makes the same changes on disk and in memory. Returns the first difference, or broken invariant.
+fn first_difference(bug: &'static str, (command, member, size): (&str, &str, u64)) -> Option<String> {
+    let mut clients = [Client::new(TestStore::as_on_disk(bug)), in_memory()];
+    let changes = (0..150).map(|step| small_change(command, member, size, step));
+    for (step, change) in [whole(command, member, size)].into_iter().chain(changes).enumerate() {
+        if let Some(difference) = compare(&mut clients, &change) {
+            return Some(difference);
+        }
+        if step >= 4 && step % 30 != 0 {
+            continue;
+        }
+
+        let wrong = clients[0].databases.check().unwrap().pop();
+        let wrong = wrong.or_else(|| whole_reads(command).iter().find_map(|read| compare(&mut clients, read)));
+        if let Some(wrong) = wrong {
+            return Some(format!("after {change}: {wrong}"));
+        }
+    }
+    None
+}
+
+#[test]
+fn every_form_has_the_replies_and_the_order_of_a_packed_collection() {
+    for collection in COLLECTIONS {
+        assert_eq!(first_difference("", collection), None);
+    }
+}
+
+#[test]
+fn planted_bugs_of_the_forms_are_found() {
+    for bug in ["cmd_patch_forgotten", "cmd_ordinal_renewed"] {
+        assert!(first_difference(bug, COLLECTIONS[0]).is_some(), "{bug}");
+    }
+}
+
+#[test]
+fn small_changes_write_400_bytes_on_average_and_the_first_ones_no_more_than_a_rewrite() {
+    for (command, member, size) in COLLECTIONS {
+        let mut client = Counted::new();
+        let packed_bytes = client.words(&whole(command, member, size)).1.bytes;
+        let written: Vec<u64> =
+            (0..300).map(|step| client.words(&small_change(command, member, size, step)).1.bytes).collect();
+
+        let mean = written.iter().sum::<u64>() / 300;
+        assert!(mean <= 400, "{command} {member}: {mean} bytes");
+        let first: u64 = written[..10].iter().sum();
+        assert!(
+            first <= packed_bytes + 10 * 400,
+            "{command} {member}: {first} bytes for ten changes of {packed_bytes}"
+        );
+    }
+}
+
+#[test]
+fn a_new_expiry_or_name_rewrites_no_kilobytes_again() {
+    let text = ("SET", "#text", 1);
+    for (command, member, size) in COLLECTIONS.into_iter().chain([text]) {
+        let create = whole(command, member, size).replace("text", &"text".repeat(1000));
+        let read = if command == "SET" { "GET k" } else { whole_reads(command)[0] };
+        for changes in [["PEXPIRE k 5000", "PEXPIRE k 6000"], ["RENAME k other", "RENAME other k"]] {
+            let mut client = Counted::new();
+            client.words(&create);
+            let before = client.words(read).0;
+
+            let written: Vec<u64> = changes.repeat(3).into_iter().map(|change| client.words(change).1.bytes).collect();
+            assert!(written[2..].iter().all(|bytes| *bytes < 250), "{command} {member}, {changes:?}: {written:?}");
+            assert_eq!(client.words(read).0, before);
+            client.words("COPY k copy");
+            client.check();
+            client.words("DEL k copy");
+            client.check();
+        }
+    }
+}
+
+#[test]
+fn a_collection_that_is_written_whole_and_then_expires_needs_one_read() {
+    let mut client = Counted::new();
+    client.words(&whole("HSET", "field/of/the/hash/# value", 120));
+    client.words("PEXPIRE k 5000");
+    assert_eq!(client.cost("HGETALL k"), [1, 0, 0, 0]);
+
+    // A large change takes it back into its record.
+    client.words("HSET k field/of/the/hash/1 other");
+    assert_eq!(client.cost("HGETALL k"), [2, 0, 0, 0]);
+    client.words(&whole("HSET", "field/of/the/hash/# quite-another-text", 120));
+    assert_eq!(client.cost("HGETALL k"), [1, 0, 0, 0]);
+    client.check();
+}
+
+#[test]
+fn fields_expire_in_every_form() {
+    for edits in [0, 1, 60] {
+        let mut clients = [Client::new(TestStore::as_on_disk("")), in_memory()];
+        let replies = clients.each_mut().map(|client| {
+            say(client, &whole("HSET", "field/of/the/hash/# value", 100));
+            for step in 0..edits {
+                say(client, &format!("HSET k field/of/the/hash/{step} quite-another-text"));
+            }
+            for (field, millis) in [(3, 10), (4, 10), (50, 20), (3, 30)] {
+                say(client, &format!("HPEXPIRE k {millis} FIELDS 1 field/of/the/hash/{field}"));
+            }
+            [0; 3].map(|_| {
+                client.context.now_ms += 10;
+                let reply = say(client, "HGETALL k");
+                assert_eq!(client.databases.check().unwrap(), Vec::<String>::new());
+                reply
+            })
+        });
+        assert_eq!(replies[0], replies[1], "after {edits} edits");
+    }
+}
+
+#[test]
+fn an_emptied_collection_leaves_no_base() {
+    for (create, empty) in
+        [(COLLECTIONS[1], "SPOP k 500"), (COLLECTIONS[3], "ZPOPMIN k 500"), (COLLECTIONS[3], "ZREMRANGEBYRANK k 0 -1")]
+    {
+        let mut client = Counted::new();
+        client.words(&whole(create.0, create.1, create.2));
+        client.words("RENAME k other");
+        client.words("RENAME other k");
+        let usage: u64 = client.words("MEMORY USAGE k SAMPLES 1").0[1..].trim().parse().unwrap();
+        assert!((2000..5000).contains(&usage), "{usage}");
+
+        client.words(empty);
+        assert_eq!(client.words("EXISTS k").0, ":0\r\n");
+        client.check();
+    }
+}
+
+#[test]
+fn beside_an_older_node_no_new_form_is_written() {
+    for (command, member, size) in &COLLECTIONS[..4] {
+        let common = Arc::new(Common::default());
+        common.set_cluster_version(7);
+        let store = Arc::new(TestStore::default());
+        let databases = Databases::open_part(store.clone(), 1, common, 0..SLOTS).unwrap();
+        let mut client = Counted { store, databases, ..Counted::new() };
+
+        client.words(&whole(command, member, *size));
+        for step in 0..50 {
+            client.words(&small_change(command, member, *size, step));
+            client.words("PEXPIRE k 5000");
+        }
+        assert_eq!(client.cost(whole_reads(command)[0])[..2], [1, 0], "{command} {member}");
+        assert!(client.store.get(&crate::command::db::format::feature_key("edited-collections")).unwrap().is_none());
+    }
+}

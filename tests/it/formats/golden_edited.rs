@@ -1,0 +1,104 @@
+//! Golden records and elements of the feature `edited-collections`: counted, detached and ordered collections, and a short string in a
+//! wide piece.
+
+use super::golden::same_as;
+use super::{corpus, rewriting};
+use aidb::command::format::Zone;
+use aidb::command::{Context, Databases, EngineStore, Plan, find_command};
+use aidb::env::StdEnv;
+use aidb::resp::{Encoder, Protocol};
+use aidb::{DB, Options};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+const READS: [&str; 6] = [
+    "SMEMBERS counted",
+    "HGETALL patched",
+    "ZRANGE scores 0 -1 WITHSCORES",
+    "HGETALL ordered",
+    "SMEMBERS members",
+    "GET text",
+];
+
+fn golden() -> PathBuf {
+    corpus("formats/v8").join("edited_collections.txt")
+}
+
+fn open() -> (DB, Databases<StdEnv>) {
+    let engine = DB::open_in_memory(Options::default()).unwrap();
+    (engine.clone(), Databases::open(Arc::new(EngineStore::new(engine)), 1).unwrap())
+}
+
+fn run(databases: &Databases<StdEnv>, request: &str) -> String {
+    let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+    let (command, spec) = find_command(&args).unwrap();
+    let mut plan = Plan::new();
+    plan.add(spec, &args);
+
+    let mut out = Encoder::new(Protocol::Resp2);
+    let mut batch = databases.begin(&mut plan, Context { now_ms: 1, seed: 1 });
+    let _ = batch.execute(0, command, spec, &args, &mut out);
+    batch.commit().unwrap();
+    String::from_utf8(out.bytes().to_vec()).unwrap()
+}
+
+fn written() -> (DB, Databases<StdEnv>) {
+    let (engine, databases) = open();
+    let long = |number: usize| format!("{number:060}");
+    let each = |count: usize, words: &dyn Fn(usize) -> String| (0..count).map(words).collect::<Vec<_>>().join(" ");
+
+    let mut requests = vec![
+        format!("SADD counted {}", each(70, &|at| at.to_string())),
+        format!("HSET patched {}", each(20, &|at| format!("f{at} {}", long(at)))),
+        "HSET patched f3 short".to_owned(),
+        "HDEL patched f7".to_owned(),
+        "HSET patched last one".to_owned(),
+        format!("ZADD first {}", each(20, &|at| format!("{at} {}", long(at)))),
+        "RENAME first scores".to_owned(),
+        format!("ZINCRBY scores 5 {}", long(2)),
+        format!("HSET ordered {}", each(20, &|at| format!("f{at} {}", long(at)))),
+        format!("SADD members {}", each(20, &|at| long(100 - at))),
+        format!("SET first {}", "text".repeat(300)),
+        "RENAME first text".to_owned(),
+    ];
+    for at in 20..34 {
+        requests.push(format!("HSET ordered f{at} {}", long(at)));
+        requests.push(format!("SADD members {}", long(100 - at)));
+    }
+    for request in requests {
+        assert!(!run(&databases, &request).starts_with('-'), "{request}");
+    }
+    (engine, databases)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unhex(text: &str) -> Vec<u8> {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+}
+
+#[test]
+fn edited_collections_are_written_as_before_and_can_be_read() {
+    let (engine, databases) = written();
+    let entries = engine.range([Zone::Record as u8]..[Zone::Expiry as u8]).map(Result::unwrap);
+    let text: String = entries.map(|entry| format!("{}={}\n", hex(&entry.key), hex(&entry.value))).collect();
+    if rewriting() {
+        fs::create_dir_all(corpus("formats/v8")).unwrap();
+        fs::write(golden(), &text).unwrap();
+    }
+    same_as(&golden(), text.as_bytes());
+
+    let (engine, restored) = open();
+    for line in fs::read_to_string(golden()).unwrap().lines() {
+        let (key, value) = line.split_once('=').unwrap();
+        engine.put(unhex(key), unhex(value)).unwrap();
+    }
+    for read in READS {
+        assert_eq!(run(&restored, read), run(&databases, read), "{read}");
+    }
+    assert!(run(&restored, "HKEYS ordered").starts_with("*34\r\n$2\r\nf0\r\n$2\r\nf1\r\n"));
+    assert_eq!(run(&restored, "HMGET patched f7 last"), "*2\r\n$-1\r\n$3\r\none\r\n");
+}
