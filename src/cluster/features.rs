@@ -11,6 +11,7 @@ use crate::base::release::Need;
 use crate::command::db::format::feature_keys;
 use crate::command::need_of_key;
 use crate::env::Env;
+use crate::lsm::unless_full;
 use crate::planted;
 
 /// Keys that belong to a feature, in a store without databases.
@@ -65,7 +66,7 @@ impl<E: Env> ReplicaStore<E> {
                 entry => entry?,
             };
             if let Some(need) = self.need_of(&entry.key[format::GENERATION_BYTES..])? {
-                self.engine.require(need)?;
+                unless_full(self.engine.require(need))?;
             }
         }
         Ok(())

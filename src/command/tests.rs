@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 mod details;
 mod edited;
 mod events;
+mod features;
 mod footprint;
 mod in_place;
 mod large;

@@ -59,7 +59,7 @@ pub use self::{handles::repair_by_copy::DamagedTable, parts::damage::WAY_OUT};
 
 pub(crate) use self::parts::file_names;
 #[cfg(feature = "command")]
-pub(crate) use self::parts::gate::writes_marks;
+pub(crate) use self::parts::gate::{unless_full, writes_marks};
 #[doc(hidden)]
 pub use self::parts::gate::{GateEvent, Mark};
 pub use self::parts::merge;

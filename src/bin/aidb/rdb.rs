@@ -13,7 +13,7 @@ use aidb::command::slot::SLOTS;
 use aidb::command::{Context, Databases, EngineStore, Replayer};
 use aidb::env::{Disk, Env, StdEnv};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
-use aidb::{DB, Options};
+use aidb::{DB, Options, Release};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -39,9 +39,6 @@ pub(crate) struct Data {
     /// Minimum number of databases, as in the server's setting `databases`.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1 << 16))]
     databases: u32,
-    /// Writes only what this earlier release reads, as the server's setting `compatible-with` does.
-    #[arg(long, value_name = "RELEASE")]
-    compatible_with: Option<aidb::Release>,
     #[command(flatten)]
     keys: KeyFile,
 }
@@ -57,7 +54,7 @@ impl Data {
     }
 
     /// Opens the databases; creates a new directory only if `create` is set.
-    fn open(&self, create: bool) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
+    fn open(&self, create: bool, compatible_with: Option<Release>) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
         let dir = self.data_dir.display();
         if self.node().is_some() {
             return Err(format!("{dir} has the data of a node of a cluster: choose another --data-dir"));
@@ -66,7 +63,7 @@ impl Data {
             return Err(format!("{dir} has no data of the server: --data-dir names its directory"));
         }
         let options =
-            Options { create_if_missing: create, compatible_with: self.compatible_with, ..self.keys.options()? };
+            Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
         let engine = DB::open(&self.data_dir, options).map_err(|error| error.to_string())?;
         let store = Arc::new(EngineStore::new(engine));
         // Unlike `Databases::open`, this marks no directory. So an export keeps the way back to an earlier release.
@@ -98,6 +95,9 @@ pub(crate) struct Import {
     /// The source's setting of this name.
     #[arg(long, value_name = "FACTOR", default_value_t = BloomDefaults::USUAL.expansion, value_parser = clap::value_parser!(u32).range(0..=1 << 15))]
     bf_expansion_factor: u32,
+    /// Writes only what this earlier release reads, as the server's setting `compatible-with` does.
+    #[arg(long, value_name = "RELEASE")]
+    compatible_with: Option<Release>,
     #[command(flatten)]
     data: Data,
 }
@@ -109,7 +109,7 @@ fn error_rate(text: &str) -> Result<f64, &'static str> {
 impl Import {
     /// Opens or creates the databases, with the settings of the import.
     fn open(&self) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
-        let (store, databases) = self.data.open(true)?;
+        let (store, databases) = self.data.open(true, self.compatible_with)?;
         let settings = databases.module_settings();
         settings.leave_out(self.leave_out_types.unwrap_or_default());
         settings.set_bloom_defaults(BloomDefaults {
@@ -247,7 +247,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
             data.data_dir.display()
         ));
     }
-    let (store, databases) = data.open(false)?;
+    let (store, databases) = data.open(false, None)?;
     let snapshot = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
     let saved = save(file, vec![snapshot])?;
     data.keys.warn_of_plain(file);

@@ -19,7 +19,7 @@ use crate::command::model::format::Kind;
 use crate::command::store::{Peers, Readers, Store};
 use crate::command::{Failure, Outcome};
 use crate::env::Env;
-use crate::lsm::writes_marks;
+use crate::lsm::{unless_full, writes_marks};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
@@ -158,7 +158,7 @@ impl<E: Env> Databases<E> {
     #[doc(hidden)]
     pub fn mark_features(&self) -> Result<()> {
         for need in stored_needs(&*self.store, self.upkeep_of)? {
-            self.store.require(need)?;
+            unless_full(self.store.require(need))?;
         }
         Ok(())
     }

@@ -134,3 +134,15 @@ impl Gate {
 pub(crate) fn writes_marks(compatible_with: Option<Release>) -> bool {
     compatible_with.is_none_or(|limit| limit >= FIRST_WITH_MARKS)
 }
+
+/// Forgives a mark for data that is stored already, if the disk has no room for it. The store has to open, so that keys can be deleted.
+/// The next write of the feature tries again, and so does the next open.
+pub(crate) fn unless_full(marked: Result<()>) -> Result<()> {
+    match marked {
+        Err(error) if error.is_transient() => {
+            tracing::warn!("earlier releases are not yet kept away from this data: {error}");
+            Ok(())
+        }
+        marked => marked,
+    }
+}
