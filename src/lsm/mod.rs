@@ -58,10 +58,10 @@ pub use self::versions::db_iter::{Cursor, DbIterator, Entry};
 pub use self::{handles::repair_by_copy::DamagedTable, parts::damage::WAY_OUT};
 
 pub(crate) use self::parts::file_names;
-#[cfg(feature = "command")]
-pub(crate) use self::parts::gate::{unless_full, writes_marks};
 #[doc(hidden)]
 pub use self::parts::gate::{GateEvent, Mark};
+#[cfg(feature = "command")]
+pub(crate) use self::parts::gate::{unless_full, writes_marks};
 pub use self::parts::merge;
 
 /// The modules that the server, the simulator and the fuzz targets use. Their layer is no part of their path.

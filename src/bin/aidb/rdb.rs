@@ -54,7 +54,11 @@ impl Data {
     }
 
     /// Opens the databases; creates a new directory only if `create` is set.
-    fn open(&self, create: bool, compatible_with: Option<Release>) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
+    fn open(
+        &self,
+        create: bool,
+        compatible_with: Option<Release>,
+    ) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
         let dir = self.data_dir.display();
         if self.node().is_some() {
             return Err(format!("{dir} has the data of a node of a cluster: choose another --data-dir"));
@@ -62,8 +66,7 @@ impl Data {
         if !create && !self.data_dir.join("CURRENT").is_file() {
             return Err(format!("{dir} has no data of the server: --data-dir names its directory"));
         }
-        let options =
-            Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
+        let options = Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
         let engine = DB::open(&self.data_dir, options).map_err(|error| error.to_string())?;
         let store = Arc::new(EngineStore::new(engine));
         // Unlike `Databases::open`, this marks no directory. So an export keeps the way back to an earlier release.

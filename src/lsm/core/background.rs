@@ -2,7 +2,7 @@
 //! on the log, so that writes wait neither for its files nor for the disk.
 //!
 //! They sleep on `Core::work` and end when the engine closes. After a failure that does not poison the engine, a thread pauses, longer each
-//! time, and tries again, because a full disk may get space again. If an input table is damaged, compaction stops, see `damage`.
+//! time, and tries again, because a full disk may get space again. If an input table is damaged, the compactions of its keyspace stop.
 //!
 //! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get an error.
 
@@ -81,7 +81,7 @@ impl<E: Env> Core<E> {
                     state.flush_error = Some(error);
                     self.progress.notify_all();
                     drop(state);
-                    self.flush_range_deletes();
+                    self.flush_for_space();
                     self.pause(self.state.lock(), &mut pause, |state| state.flush_error.is_none());
                 }
             }
@@ -133,7 +133,7 @@ impl<E: Env> Core<E> {
             // The caller frees its own log some time after the flush that took the reserve.
             self.space.reserve.fill();
         }
-        self.flush_range_deletes();
+        self.flush_for_space();
         self.switch_laggards();
         // A failure poisons the log, and the next write returns it.
         let _ = self.check_log_result(self.log.mark());
@@ -193,7 +193,11 @@ impl<E: Env> Core<E> {
                 }
                 Err(error) => {
                     // Set it under this lock: a repair may drop the damaged input at once, and clear the error.
-                    state.compaction_error = Some(error.clone());
+                    match state.trees.get_mut(&compaction.tree.id) {
+                        Some(of) if error.is_corruption() => of.damage = Some(error.clone()),
+                        None if error.is_corruption() => {}
+                        _ => state.compaction_error = Some(error.clone()),
+                    }
                     drop(compaction);
                     drop(state);
                     self.env.reached("lsm.compaction_failed");
@@ -213,16 +217,16 @@ impl<E: Env> Core<E> {
             if self.stopping() {
                 return None;
             }
-            let damaged = state.compaction_error.as_ref().is_some_and(Error::is_corruption);
             // Without a due time the thread sleeps until it is woken.
             let (mut due, mut wait) = (None, None);
-            if !damaged && !state.manual && (!state.ingesting || state.stopped > 0) {
+            if !state.manual && (!state.ingesting || state.stopped > 0) {
                 wait = Some(IDLE);
                 let oldest = self.oldest_reader();
-                let of = |of: &'_ TreeState<E>| (Arc::clone(&of.tree), Arc::clone(&of.version));
+                let sound =
+                    |of: &'_ TreeState<E>| of.damage.is_none().then(|| (Arc::clone(&of.tree), Arc::clone(&of.version)));
                 let looked_at: Vec<_> = match idle {
-                    true => state.trees.values().map(of).collect(),
-                    false => state.index.to_compact.iter().map(|id| of(&state.trees[id])).collect(),
+                    true => state.trees.values().filter_map(sound).collect(),
+                    false => state.index.to_compact.iter().filter_map(|id| sound(&state.trees[id])).collect(),
                 };
                 let trees: Vec<_> = looked_at
                     .iter()
@@ -269,7 +273,7 @@ impl<E: Env> Core<E> {
     fn pick_for_readers(&self, state: &mut State<E>, wait: &mut Option<Duration>) -> Option<Compaction<E>> {
         let (State { trees, index, busy, .. }, mut due) = (state, None);
         index.indebted.retain(|id| {
-            let Some(of) = trees.get(id) else { return false };
+            let Some(of) = trees.get(id).filter(|of| of.damage.is_none()) else { return false };
             let pick = || picker::pick_for_readers(&picker::PickerInput::new(&self.env, &of.tree, &of.version), busy);
             match of.version.debt().balance(self.env.now()) {
                 Balance::Due => due = due.take().or_else(pick),

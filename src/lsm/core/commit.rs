@@ -811,9 +811,7 @@ impl<E: Env> Core<E> {
         let begun = self.env.now();
         // The cause of an earlier failure may be gone, so retry once for this writer.
         state.flush_error = None;
-        if state.compaction_error.as_ref().is_some_and(|error| !error.is_corruption()) {
-            state.compaction_error = None;
-        }
+        state.compaction_error = None;
         state.stopped += 1;
         self.pressure.stopped.store(state.stopped, Ordering::Relaxed);
         self.work.notify_all();
@@ -826,7 +824,7 @@ impl<E: Env> Core<E> {
             }
             let waiting = state.trees.get(&keyspace).map_or(0, |of| of.immutables.len());
             let flushes_stuck = waiting >= self.options.immutable_memtables_max;
-            let failed = if flushes_stuck { &state.flush_error } else { &state.compaction_error };
+            let failed = if flushes_stuck { &state.flush_error } else { state.compaction_failure(keyspace) };
             if let Some(error) = state.poisoned.as_ref().or(failed.as_ref()) {
                 break Err(error.clone());
             }

@@ -1,8 +1,8 @@
 //! [`SpaceMonitor`]: frees space on a full device, and after many keys were deleted at once.
 //!
 //! A delete in a memtable frees no space, because the data it hides is removed only after a table holds the delete. So the flush thread
-//! regularly checks memtables with range tombstones, and all memtables when there are no writes. It flushes those that free more space than
-//! they need. The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
+//! regularly checks the memtables, and flushes those that free more space than they need. Overwrites count only when there are no writes.
+//! The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
 //!
 //! 1. A write to the log or MANIFEST that finds no space is repeated with space lent by the [`Reserve`]. For the log this applies only to
 //!    writes with range deletes.
@@ -21,7 +21,7 @@
 //! The marks of this file and of `reserve` are not declared, because campaigns rarely fill a device.
 
 use super::commit::Leader;
-use super::compaction::{hidden_by, hidden_bytes};
+use super::compaction::{deleted_by, hidden_by, hidden_bytes};
 use super::state::{Core, State};
 use crate::base::{ErrorKind, Result};
 use crate::env::{Disk, Env};
@@ -34,10 +34,14 @@ use crate::lsm::versions::tree::{ImmutableMemtable, TreeState};
 use crate::lsm::versions::version::Version;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// Minimum space that a flush must free if it runs only for that and the device is not full.
 const WORTH_BYTES: u64 = 1 << 20;
+/// While there are writes, a check reads so many entries on average. With more of them, some checks read none.
+const ENTRIES_PER_CHECK: usize = 1 << 15;
+/// While there are writes, a flush for deleted keys frees at least so many times the memtable's size.
+const DELETED_GAIN_MIN: u64 = 2;
 /// Space for one edit of the MANIFEST, unless keys are very long or tables very numerous.
 const EDIT_BYTES: u64 = 4 << 10;
 
@@ -53,12 +57,15 @@ pub(in crate::lsm) struct SpaceMonitor<E: Env> {
     looked: AtomicU64,
     /// The newest commit at the last check.
     seen: AtomicU64,
+    /// Number of checks so far.
+    checks: AtomicUsize,
 }
 
 impl<E: Env> SpaceMonitor<E> {
     pub(in crate::lsm) fn open(env: &E, dir: &Path) -> SpaceMonitor<E> {
         let (looked, seen) = (AtomicU64::new(0), AtomicU64::new(0));
-        SpaceMonitor { reserve: Reserve::open(env, dir), is_full: AtomicBool::new(false), looked, seen }
+        let checks = AtomicUsize::new(0);
+        SpaceMonitor { reserve: Reserve::open(env, dir), is_full: AtomicBool::new(false), looked, seen, checks }
     }
 
     /// Records whether a write found no space.
@@ -141,7 +148,7 @@ impl<E: Env> Core<E> {
 
     /// Switches memtables that free space once they are in a table. Called by the flush thread, which does not wait for a commit leader but
     /// tries again later.
-    pub(super) fn flush_range_deletes(&self) {
+    pub(super) fn flush_for_space(&self) {
         let visible = self.visible().0;
         if self.space.looked.load(Ordering::Relaxed) == visible && !self.space.is_full() {
             return;
@@ -150,9 +157,12 @@ impl<E: Env> Core<E> {
         let is_idle = self.space.seen.swap(visible, Ordering::Relaxed) == visible;
         let deleting: Vec<_> = {
             let state = self.state.lock();
-            let looked_at = state.trees.values().filter(|of| is_idle || of.memtable.entries.has_ranges());
+            let looked_at = state.trees.values().filter(|of| !of.memtable.entries.is_empty());
             looked_at.map(|of| (of.tree.id, of.memtable.entries.clone(), Arc::clone(&of.version))).collect()
         };
+        let entries: usize = deleting.iter().map(|(_, memtable, _)| memtable.len()).sum();
+        let reads_entries =
+            self.space.checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(1 + entries / ENTRIES_PER_CHECK);
         let worth_bytes = self.env.limit("lsm.space_worth", WORTH_BYTES);
         let bytes = deleting.iter().map(|(_, memtable, _)| memtable).filter(|memtable| memtable.has_ranges());
         let bytes = bytes.map(|memtable| memtable.bytes() as u64).max().filter(|bytes| *bytes >= WORTH_BYTES);
@@ -162,9 +172,16 @@ impl<E: Env> Core<E> {
         }
         let is_worth = |memtable: &AnyMemtable, version: &Version<E>| {
             let least = worth_bytes.max(memtable.bytes() as u64);
-            (self.space.is_full() && memtable.has_ranges())
-                || hidden_bytes(version, memtable) >= least
-                || (is_idle && hidden_by(version, memtable) >= least)
+            if memtable.has_ranges() && (self.space.is_full() || hidden_bytes(version, memtable) >= least) {
+                return true;
+            }
+            if version.tables().map(|(_, table)| table.info().bytes_with_values()).sum::<u64>() < least {
+                return false;
+            }
+            if is_idle {
+                return hidden_by(version, memtable) >= least;
+            }
+            reads_entries && deleted_by(version, memtable) >= least * DELETED_GAIN_MIN
         };
         let worth = deleting.iter().filter(|(_, memtable, version)| is_worth(memtable, version));
         let worth: Vec<u32> = worth.map(|(id, ..)| *id).collect();

@@ -286,7 +286,7 @@ impl<E: Env> Core<E> {
         let was_marked = file.mark().get().is_some();
         if file.mark().read(|| file.verify(&self.env, pace)).is_ok() && was_marked && file.mark().clear() {
             tracing::warn!("{} passes its checks again", file.path_and_bytes().0.display());
-            self.state.lock().compaction_error = None;
+            self.state.lock().forget_compaction_failures();
             self.work.notify_all();
         }
     }

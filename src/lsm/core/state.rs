@@ -119,12 +119,28 @@ pub(in crate::lsm) struct State<E: Env> {
     pub(in crate::lsm) obsolete_values: Vec<Arc<ValueFile<E>>>,
     /// The error of the last flush, until one succeeds.
     pub(in crate::lsm) flush_error: Option<Error>,
-    /// The error of the last compaction, until one succeeds.
+    /// The error of the last compaction, until one succeeds. [Damage](TreeState::damage) stays with its tree.
     pub(in crate::lsm) compaction_error: Option<Error>,
     pub(in crate::lsm) poisoned: Option<Error>,
     /// The log has grown since its thread last checked it.
     pub(super) log_grown: bool,
     pub(in crate::lsm) threads: Vec<E::Join>,
+}
+
+impl<E: Env> State<E> {
+    /// Returns the reason why compactions do not make room in `keyspace`.
+    pub(in crate::lsm) fn compaction_failure(&self, keyspace: u32) -> &Option<Error> {
+        match self.trees.get(&keyspace) {
+            Some(TreeState { damage: damage @ Some(_), .. }) => damage,
+            _ => &self.compaction_error,
+        }
+    }
+
+    /// Lets all trees be compacted again. A compaction finds damage that is left.
+    pub(in crate::lsm) fn forget_compaction_failures(&mut self) {
+        self.compaction_error = None;
+        self.trees.values_mut().for_each(|of| of.damage = None);
+    }
 }
 
 /// Values that the commit leader reads, without a lock, to slow down writes.

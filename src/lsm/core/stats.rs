@@ -362,6 +362,7 @@ impl<E: Env> Core<E> {
             let pending = state.trees.values().map(|of| picker::debt_bytes(&of.version, &of.tree.options())).sum();
             let trees = state.trees.values().map(|of| of.tree.current()).collect();
             let error = state.poisoned.as_ref().or(state.flush_error.as_ref()).or(state.compaction_error.as_ref());
+            let error = error.or_else(|| state.trees.values().find_map(|of| of.damage.as_ref()));
             (trees, pending, error.map(ToString::to_string))
         };
         let full = || trees.iter().flat_map(|tree| &tree.immutables);

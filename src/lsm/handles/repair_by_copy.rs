@@ -144,7 +144,7 @@ impl<E: Env> Engine<E> {
         }
         core.hold_off()?;
         let dropped = core.drop_tables(numbers);
-        core.let_on().compaction_error = None;
+        core.let_on().forget_compaction_failures();
         core.purge_obsolete();
         dropped
     }

@@ -194,3 +194,30 @@ fn memory_is_resized_while_the_engine_runs() {
     assert!(after.flushes > before + 1 && after.cache_capacity_bytes == 64 << 10, "{}", after.flushes - before);
     assert!(db.set_memory(1, 0).is_err());
 }
+
+#[test]
+fn damage_stops_the_writes_of_its_keyspace_only() {
+    let dir = TempDir::new().unwrap();
+    let db = DB::open(dir.path(), Options { block_cache_bytes: 0, ..tiny() }).unwrap();
+    let (cache, orders) = (keyspace(&db, "cache"), keyspace(&db, "orders"));
+    // Each table spans all keys, so it overlaps the former ones.
+    let add_table = |keyspace: &Keyspace| {
+        keyspace.put(key(0), value(0))?;
+        keyspace.put(key(9), value(9))?;
+        keyspace.flush()
+    };
+    add_table(&cache).unwrap();
+    let mut paths = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let table = paths.find(|path| path.extension().is_some_and(|extension| extension == "sst")).unwrap();
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[30] ^= 4;
+    std::fs::write(&table, bytes).unwrap();
+
+    let error = (0..200).find_map(|_| add_table(&cache).err()).expect("level 0 fills up");
+    assert!(error.is_corruption(), "{error}");
+    (0..200).for_each(|_| add_table(&orders).unwrap());
+    assert!(db.statistics().background_error.is_some());
+
+    assert!(db.drop_keyspace("cache").unwrap());
+    assert_eq!(db.statistics().background_error, None);
+}

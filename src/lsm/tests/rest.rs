@@ -1,4 +1,4 @@
-//! The disk space of an idle engine besides its tables: the log is trimmed.
+//! Disk space comes back: the log of an idle engine is trimmed, and deletes free their values whether or not somebody writes.
 
 use super::{key, value};
 use crate::lsm::{DB, Durability, KeyspaceOptions, Options, WriteBatch};
@@ -82,19 +82,46 @@ fn all_bytes(dir: &Path) -> u64 {
     bytes(dir) + bytes(&dir.join("wal"))
 }
 
+/// Returns a value that compression does not shorten.
+fn noise(number: u64, bytes: usize) -> Vec<u8> {
+    let step = |state: &mut u64| {
+        *state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(number);
+        Some((*state >> 56) as u8)
+    };
+    std::iter::repeat_n((), bytes).scan(number + 1, |state, ()| step(state)).collect()
+}
+
+#[test]
+fn deletes_give_their_space_back_beside_a_writer() {
+    let delete_keys = |db: &DB| (0..100).for_each(|number| db.delete(key(number)).unwrap());
+    let delete_range = |db: &DB| db.delete_range(key(0)..key(100)).unwrap();
+    let cases = [None, Some(1000)].map(|values| [(values, delete_keys as fn(&DB)), (values, delete_range)]);
+    std::thread::scope(|scope| {
+        for (separated_value_bytes_min, delete) in cases.into_iter().flatten() {
+            scope.spawn(move || {
+                let dir = TempDir::new().unwrap();
+                let db = DB::open(dir.path(), Options { separated_value_bytes_min, ..options() }).unwrap();
+                (0..100).for_each(|number| db.put(key(number), noise(number, 40_000)).unwrap());
+                db.flush().unwrap();
+                assert!(bytes(dir.path()) > 3 << 20);
+
+                delete(&db);
+                let is_freed = (0..1500).any(|_| {
+                    db.put("heartbeat", "").unwrap();
+                    std::thread::sleep(Duration::from_millis(20));
+                    bytes(dir.path()) < 1 << 20
+                });
+                assert!(is_freed, "{} bytes are left", bytes(dir.path()));
+            });
+        }
+    });
+}
+
 #[test]
 fn few_deletes_of_large_values_give_their_space_back_at_rest() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
-    // No two bytes of it repeat for long: compression would take the size away.
-    let large = |number: u64| -> Vec<u8> {
-        let step = |state: &mut u64| {
-            *state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(number);
-            Some((*state >> 56) as u8)
-        };
-        std::iter::repeat_n((), 320_000).scan(number + 1, |state, ()| step(state)).collect()
-    };
-    (0..20).for_each(|number| db.put(key(number), large(number)).unwrap());
+    (0..20).for_each(|number| db.put(key(number), noise(number, 320_000)).unwrap());
     (20..2000).for_each(|number| db.put(key(number), value(number)).unwrap());
     db.flush().unwrap();
     assert!(all_bytes(dir.path()) > 6 << 20);

@@ -68,7 +68,7 @@ impl<E: Env> Tree<E> {
             dead: Arc::new(SkipRanges::new()),
             merged_by: merge_operator.map_or_else(OnceLock::new, |name| OnceLock::from(Arc::from(name))),
         });
-        TreeState { tree, memtable, immutables, version, flushed }
+        TreeState { tree, memtable, immutables, version, flushed, damage: None }
     }
 
     /// Returns the current super-version, for longer use.
@@ -232,6 +232,8 @@ pub(in crate::lsm) struct TreeState<E: Env> {
     pub(in crate::lsm) version: Arc<Version<E>>,
     /// The tables hold every entry of the tree up to this one.
     pub(in crate::lsm) flushed: SeqNum,
+    /// The damage that a compaction has met. The tree has no compactions until it is mended; other trees go on.
+    pub(in crate::lsm) damage: Option<Error>,
 }
 
 impl<E: Env> TreeState<E> {

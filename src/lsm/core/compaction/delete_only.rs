@@ -130,16 +130,22 @@ fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldes
     covered * 100 / info.file_bytes
 }
 
-/// Returns the approximate number of bytes in tables that can go once the range tombstones of the newer `memtable` are in a table.
+/// Returns the approximate number of bytes in tables and value files that can go once the range tombstones of the newer `memtable` are in a table.
 pub(in crate::lsm) fn hidden_bytes<E: Env>(version: &Version<E>, memtable: &AnyMemtable) -> u64 {
     let sets = memtable.ranges();
     let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None);
     let by_age = by_age(version);
     let under = |range: &Fragment| {
         let tables = by_age.iter().flat_map(|(_, tables)| overlapping(tables, &range.begin, Edge::of_end(&range.end)));
-        tables.map(|table| table.bytes_between(&range.begin, &range.end)).sum::<u64>()
+        tables.map(|table| with_values(table, table.bytes_between(&range.begin, &range.end))).sum::<u64>()
     };
     ranges.iter().take(STRETCHES_MAX).map(under).sum()
+}
+
+/// Adds their share of the table's value files to `bytes` of a table.
+fn with_values<E: Env>(table: &Table<E>, bytes: u64) -> u64 {
+    let info = table.info();
+    (u128::from(bytes) * u128::from(info.bytes_with_values()) / u128::from(info.file_bytes)) as u64
 }
 
 /// Returns true if range tombstones of `above` cover all of `table`. The tables of `above` are ascending and disjoint.

@@ -7,6 +7,7 @@
 //! counts as an average entry. Only some of many keys are looked up.
 
 use super::delete_only::by_age;
+use crate::base::key::ValueKind;
 use crate::env::Env;
 use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::data::ranges::Edge;
@@ -54,8 +55,7 @@ impl<'v, E: Env> Hidden<'v, E> {
         let Some(block) = table.block_of(key) else { return 0 };
         let info = table.info();
         if block.bytes < LARGE_BYTES {
-            let apart: u64 = info.values.iter().map(|used| used.bytes).sum();
-            return (info.file_bytes + apart) / info.entries.max(1);
+            return info.bytes_with_values() / info.entries.max(1);
         }
         let position = Some((info.file_no, block.offset));
         if std::mem::replace(&mut self.last, position) == position { 0 } else { block.bytes }
@@ -70,11 +70,33 @@ impl<'v, E: Env> Hidden<'v, E> {
 
 /// Returns the approximate number of bytes in tables that the entries of the newer `memtable` hide.
 pub(in crate::lsm) fn hidden_by<E: Env>(version: &Version<E>, memtable: &AnyMemtable) -> u64 {
+    hidden_by_keys(version, memtable, |_| true)
+}
+
+/// As [`hidden_by`], for the deleted keys only. A key that is overwritten again and again would count in each memtable.
+pub(in crate::lsm) fn deleted_by<E: Env>(version: &Version<E>, memtable: &AnyMemtable) -> u64 {
+    hidden_by_keys(version, memtable, |kind| kind == ValueKind::Delete)
+}
+
+/// Sums up what the keys hide whose newest entry `counts`.
+fn hidden_by_keys<E: Env>(version: &Version<E>, memtable: &AnyMemtable, counts: impl Fn(ValueKind) -> bool) -> u64 {
     let (mut hidden, mut iter) = (Hidden::under(version, 0), memtable.iter());
+    let mut previous: Option<Vec<u8>> = None;
     let mut moved = iter.seek_to_first();
     while moved.is_ok() && iter.valid() {
-        hidden.note(iter.key());
+        if previous.as_deref() != Some(iter.key()) {
+            iter.key().clone_into(previous.get_or_insert_default());
+            if counts(iter.tag().kind()) {
+                hidden.note(iter.key());
+            }
+        }
         moved = iter.next();
     }
     hidden.take()
+}
+
+/// Returns the share of a table's tombstones in the bytes that it hides.
+pub(super) fn deleted_by_table<E: Env>(table: &Table<E>) -> u64 {
+    let info = table.info();
+    (table.hidden_bytes() / info.entries.max(1)).saturating_mul(info.tombstones)
 }

@@ -40,7 +40,7 @@ impl<E: Env> Core<E> {
         self.purge_obsolete();
         let mut state = self.let_on();
         if result.is_ok() {
-            state.compaction_error = None;
+            state.forget_compaction_failures();
         }
         drop(state);
         result

@@ -21,7 +21,7 @@ mod tiered;
 
 pub(in crate::lsm) use below::Below;
 pub(in crate::lsm) use delete_only::hidden_bytes;
-pub(in crate::lsm) use hidden::{Hidden, hidden_by};
+pub(in crate::lsm) use hidden::{Hidden, deleted_by, hidden_by};
 pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};
 pub(in crate::lsm) use rewrite::{Read, Rewrite};
 pub(in crate::lsm) use running::RunningCompactions;

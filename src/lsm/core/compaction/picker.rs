@@ -5,7 +5,7 @@
 //! 1. Tables that can be dropped unread ([`spent`]).
 //! 2. The level with the highest score, if that is 1 or more. The score of level 0 is its number of tables relative to
 //!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's [`LevelSizes`].
-//! 3. Tables that mostly consist of tombstones or expired values.
+//! 3. Tables that mostly consist of tombstones or expired values, and a level 0 whose tombstones free much for the bytes rewritten.
 //! 4. Tables that refer to files of values which are mostly garbage.
 //! 5. Many small neighbours ([`small_tables`]).
 //! 6. Level 0, if readers have wasted enough on it ([`read_debt`](crate::lsm::versions::read_debt)).
@@ -27,6 +27,7 @@
 //! Sources: LevelDB `db/version_set.cc`; RocksDB `kMinOverlappingRatio`; Pebble `l0_sublevels.go`.
 
 use super::RunningCompactions;
+use super::hidden::deleted_by_table;
 use super::level_sizes::{LevelSizes, bytes};
 use super::plan::{Compaction, Inputs, Work};
 use super::{delete_only, small_tables, tiered};
@@ -44,6 +45,8 @@ use std::sync::Arc;
 /// Percentage of tombstones in a table that triggers a compaction: in general, and in an idle engine.
 const DENSE_PERCENT: u64 = 50;
 const IDLE_PERCENT: u64 = 10;
+/// Level 0 is compacted early if its tombstones free at least one in so many of the bytes that the compaction reads.
+const DELETED_COST_MAX: u64 = 3;
 /// An idle engine compacts level 0 if this rewrites at most this many times its bytes below it.
 const IDLE_COST_MAX: u64 = 10;
 
@@ -61,7 +64,8 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
     let stays = |(level, table): (usize, &Arc<Table<E>>)| {
         let info = table.info();
         let hides = info.tombstones > 0 || table.hidden_bytes() > 0;
-        (level == 0 || !hides) && info.ranges.is_none() && table.expiries().is_none()
+        let is_garbage_low = if level == 0 { !deletes_much([table]) } else { !hides };
+        is_garbage_low && info.ranges.is_none() && table.expiries().is_none()
     };
     options.compaction_style == CompactionStyle::Leveled
         && (0..version.levels().len() - 1).all(|level| shape.score(level) < 1.0)
@@ -96,8 +100,33 @@ pub(in crate::lsm) fn pick<E: Env>(
         _ => one_table(of, level, busy),
     });
     full.or_else(|| trees.iter().find_map(|of| with_tombstones(of, busy, oldest, DENSE_PERCENT)))
+        .or_else(|| trees.iter().filter(|of| !is_tiered(of)).find_map(|of| top_with_deletes(of, busy, oldest)))
         .or_else(|| trees.iter().find_map(|of| with_garbage(of, busy, Urgency::Due)))
         .or_else(|| trees.iter().find_map(|of| small_tables::pick(of, busy)))
+}
+
+/// Picks a part of level 0 whose tombstones free much. It does not wait for more tables, which few writes would take hours to bring.
+fn top_with_deletes<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+) -> Option<Compaction<E>> {
+    let is_seen_by_all = |table: &Arc<Table<E>>| table.info().seq_max <= oldest.seq;
+    if !of.version.levels()[0].iter().any(|table| is_seen_by_all(table) && deletes_much([table])) {
+        return None;
+    }
+    let frees_much = |compaction: &Compaction<E>| deletes_much(compaction.inputs().map(|(_, table)| table));
+    Some(part_of_top(of, busy, frees_much)?.because(CompactionReason::Dirty))
+}
+
+/// Returns whether the tombstones of `tables` pay for reading all of them.
+fn deletes_much<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>) -> bool {
+    let (mut deleted_bytes, mut read_bytes) = (0u64, 0);
+    for table in tables {
+        deleted_bytes = deleted_bytes.saturating_add(deleted_by_table(table));
+        read_bytes += table.info().file_bytes;
+    }
+    deleted_bytes >= read_bytes / DELETED_COST_MAX
 }
 
 /// Picks an optional compaction, for an engine that has been idle for a while. Unless that `is_long`, it must free space.

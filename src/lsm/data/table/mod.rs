@@ -96,6 +96,11 @@ pub struct TableInfo {
 }
 
 impl TableInfo {
+    /// Returns the bytes of the file and of its values in value files.
+    pub(in crate::lsm) fn bytes_with_values(&self) -> u64 {
+        self.file_bytes + self.values.iter().map(|used| used.bytes).sum::<u64>()
+    }
+
     /// Returns the first key of the table's entries and range tombstones.
     #[inline]
     pub(in crate::lsm) fn low(&self) -> &[u8] {

@@ -162,7 +162,7 @@ impl<E: Env> Core<E> {
         let mut state = self.state.lock();
         while state.trees.contains_key(&tree.id) && !self.has_room(&state, tree.id) {
             self.check_open()?;
-            let error = [&state.poisoned, &state.flush_error, &state.compaction_error]
+            let error = [&state.poisoned, &state.flush_error, state.compaction_failure(tree.id)]
                 .into_iter()
                 .flatten()
                 .find(|error| !error.is_repairable());
