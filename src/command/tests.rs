@@ -19,7 +19,6 @@ use std::sync::atomic::Ordering;
 mod details;
 mod edited;
 mod events;
-mod features;
 mod footprint;
 mod in_place;
 mod large;

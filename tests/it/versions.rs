@@ -4,7 +4,13 @@
 use crate::backups::tool;
 use crate::cluster::{Client, Cluster, refusal, until};
 use crate::support::{Process, free_port};
+use aidb::Options;
+use aidb::command::{Databases, EngineStore};
+use aidb::env::StdEnv;
+use aidb::log::test_env::TestEnv;
+use aidb::lsm::Engine;
 use std::path::Path;
+use std::sync::Arc;
 
 const AS_0_1_0: [&str; 2] = ["--compatible-with", "0.1.0"];
 const AS_0_1_1: [&str; 2] = ["--compatible-with", "0.1.1"];
@@ -43,6 +49,21 @@ fn only_a_server_without_the_setting_marks_its_directory() {
 
     Process::start(&dir, &[]).terminate();
     assert!(is_marked(&dir), "the features that 0.1.1 has written count too");
+}
+
+#[test]
+fn data_without_its_mark_opens_on_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Process::start(dir.path(), &AS_0_1_1);
+    server.connect().ask("BF.ADD filter item", ":1\r\n");
+    server.terminate();
+
+    let env = TestEnv::system();
+    let engine = Engine::open_in(env.clone(), dir.path(), Options::default()).unwrap();
+    env.fill_at(env.writes()..u64::MAX);
+    let databases = Databases::<StdEnv>::open(Arc::new(EngineStore::new(engine)), 16).unwrap();
+    assert_eq!(databases.size(0).0, 1);
+    assert!(!is_marked(dir.path()));
 }
 
 #[test]

@@ -32,7 +32,7 @@
 //! leaf without a search, and fills the leaves completely. The engine also lets several threads insert at once; see `shared`.
 //!
 //! **Tests** compare with a sorted vector and the skip list, and run readers beside the writer. Others run under loom with nodes of three
-//! entries: `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::memtable::wide::model`.
+//! entries: `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::data::memtable::wide::model`.
 //!
 //! A split leaves an unused node of 192 bytes behind, for about seven entries. This is the cost of readers without retries.
 

@@ -1,6 +1,6 @@
 //! Tests of the wide memtable under loom: the results of readers at every point of an insert that fills, splits or grows.
 //!
-//! `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::memtable::wide::model`. Each model fills a table
+//! `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::data::memtable::wide::model`. Each model fills a table
 //! without readers, then runs one writer beside one reader in every relevant interleaving. The reader first loads which inserts have
 //! returned. It must find all of those, in order and complete, and may find others. Planted bugs prove that the models detect errors.
 //! Further models run two writers. The whole run takes seconds.
