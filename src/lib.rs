@@ -24,7 +24,7 @@
 //! | `zstd` | yes | compression with the C library; without it such data is still read |
 //! | `async` | with `server` | `LSMStorageEngine` and `async_aof`, for programs on tokio |
 //! | `command` | with `server` | `persistence`, which reads and writes the files of Redis; the server's data commands |
-//! | `json` | with `server` | the commands on JSON documents; makes `serde_json` keep the order of members |
+//! | `json` | with `server` | the commands on JSON documents |
 //! | `replicated` | with `server` | the module `replicated`, on Linux; needs tokio and a C compiler |
 //! | `cluster` | with `replicated` | Raft without a network, on Linux |
 //! | `s3` | no | an archive of the log in S3, `aof::archive::s3` |

@@ -2,9 +2,11 @@
 
 use aidb::command::bloom::format::Chain;
 use aidb::command::db::{Executed, find_command};
+use aidb::command::json::format::Link;
 use aidb::command::replica::{StreamApplier, Target};
 use aidb::command::{Context, Databases, MemoryStore, Plan};
 use aidb::env::StdEnv;
+use aidb::persistence::rdb::module::{Field, ModuleId};
 use aidb::persistence::rdb::{end_payload, read_libraries};
 use aidb::replication::{AnnotatedPosition, Annotation, ReplicationId};
 use aidb::resp::{Encoder, Protocol};
@@ -106,6 +108,35 @@ pub fn json_path(input: &[u8]) {
         execute(&databases, &[name.as_bytes(), b"k", input], 1);
     }
     execute_lines(&databases, b"");
+}
+
+/// Restores `input` as the CBOR of a document.
+pub fn json_cbor(input: &[u8]) {
+    let id = ModuleId::new(b"ReJSON-RL", 4);
+    let mut payload = Vec::new();
+    for field in [Field::Begin(id), Field::Bytes { len: input.len() as u64, at: 0, part: input }, Field::End] {
+        field.put(&mut payload, None, false);
+    }
+    end_payload(&mut payload);
+
+    let databases = open();
+    execute(&databases, &[b"restore", b"k", b"0", &payload], 1);
+    execute_lines(&databases, b"json.get k indent x\njson.resp k");
+}
+
+/// Reads `input` as a page of a document. Then it executes its lines as requests, beside a document `k` in leaves.
+pub fn json_leaves(input: &[u8]) {
+    if let Some(links) = Link::decode_all(&input.to_vec().into()) {
+        assert_eq!(Link::decode_all(&Link::encode_all(&links).into()), Some(links));
+    }
+
+    let padding = "x".repeat(900);
+    let members: Vec<String> = (0..12).map(|number| format!(r#""m{number}":["{padding}",{{"n":{number}}}]"#)).collect();
+    let members = members.join(",");
+    let document = format!(r#"{{"a":{{{members}}},"s":"{}","b":[{{{members}}},true,[]]}}"#, padding.repeat(10));
+    let databases = open();
+    execute(&databases, &[b"json.set", b"k", b"$", document.as_bytes()], 1);
+    execute_lines(&databases, input);
 }
 
 /// Uses `input` as the parameters of a Bloom filter.

@@ -71,6 +71,8 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("restore", data::restore),
     ("json_document", data::json_document),
     ("json_path", data::json_path),
+    ("json_cbor", data::json_cbor),
+    ("json_leaves", data::json_leaves),
     ("bloom", data::bloom),
     ("hyperloglog", data::hyperloglog),
     ("master_stream", data::master),

@@ -30,6 +30,9 @@ pub use model::{eviction, format, glob, limits, long_double, number, slot};
 pub use store::{EngineStore, MemoryStore, Store};
 pub use transfer::replay::Replayer;
 pub use transfer::{append_only, dump, replica};
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub use types::json;
 pub use types::{bloom, hyperloglog, list, member_table, modules, stream, string, zset};
 
 use crate::base::Result;

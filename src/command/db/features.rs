@@ -46,8 +46,11 @@ impl Feature {
     pub(in crate::command) const WIDE_PIECES: Feature = Feature::new("wide-pieces", 7);
     /// Small collections with a stored count, with patches, or split with the order of their members; short strings in a wide piece.
     pub(in crate::command) const EDITED_COLLECTIONS: Feature = Feature::new("edited-collections", 8);
+    /// Long JSON documents in leaves with an index.
+    pub(in crate::command) const JSON_LEAVES: Feature = Feature::new("json-leaves", 8);
     /// The features besides whole [types](super::Upkeep::feature).
-    const KNOWN: &[Feature] = &[Feature::XNACK, Feature::WIDE_PIECES, Feature::EDITED_COLLECTIONS];
+    const KNOWN: &[Feature] =
+        &[Feature::XNACK, Feature::WIDE_PIECES, Feature::EDITED_COLLECTIONS, Feature::JSON_LEAVES];
 
     /// Names a form that nodes read from version `protocol` on.
     pub(in crate::command) const fn new(name: &'static str, protocol: u32) -> Feature {

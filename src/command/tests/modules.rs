@@ -48,6 +48,10 @@ fn paths_select_as_in_redis() {
         JSON.GET k $.u[?(!@.t)].n => ["b7"]
         JSON.GET k INDENT _ NEWLINE | SPACE ~ a-b z => {|_"a-b":~[|__1,|__2,|__3|_],|_"z":~2.0|}
         JSON.GET k $.u[?(@.id*2>1)] => -ERR invalid JSON path at position 11
+        JSON.GET k FORMAT string z => 2.0
+        JSON.GET k FORMAT EXPAND z => -ERR wrong reply format
+        JSON.GET k $.u[?(@n=='Al')].t => [[1,5]]
+        JSON.RESP k $.u[0].t => ((+[ :1 :5))
         JSON.MGET k none $.z => ([2.0] nil)
         JSON.TYPE k $.* => (number array array)
         JSON.ARRINDEX k $.* 3 => (nil :2 :-1)"#,
@@ -65,6 +69,9 @@ fn writes_change_all_matches_or_none() {
         JSON.NUMINCRBY k $.a[*] 9223372036854775801 => -ERR numeric overflow
         JSON.MSET k $.c 1 other $.c 1 => -ERR new objects
         JSON.NUMMULTBY k $.a[*] 0.5 => [3.5,null,1.0]
+        JSON.NUMPOWBY k $.a[1][*] 2 => [49,1]
+        JSON.NUMPOWBY k $.a[1][0] 12 => -ERR numeric overflow
+        JSON.SET k $.a[1][0] 7 FORMAT JSON => +OK
         JSON.STRAPPEND k ..a "y" => :2
         JSON.TOGGLE k c => false
         JSON.SET k $.b.d.e 1 => nil
@@ -95,11 +102,26 @@ fn documents_and_paths_beyond_the_limits_are_refused() {
         JSON.GET k INDENT {long} => -ERR a JSON document or reply has at most
         JSON.GET k => {deep}
         JSON.SET k $ [{zeros}] => +OK
-        JSON.GET k $[?$[?$[*]]] => -ERR this JSON path may take too long
+        JSON.GET k $[?$[*]>$[*]] => -ERR this JSON path may take too long
+        JSON.GET k $[?$[?@>0]] => []
         JSON.GET k $[?@=~"(a?){{9999}}"] => -ERR invalid JSON path
         JSON.SET k $[*] "{long}" => -ERR a JSON document or reply has at most
         JSON.SET k $ [1,] => -ERR invalid JSON"#
     ));
+}
+
+#[test]
+fn the_limits_count_what_a_path_touches() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = engine(&dir);
+    let digits = vec!["7"; 20_000].join(",");
+    client.expect(&format!(r#"JSON.SET k $ {{"digits":[{digits}],"mails":["a@b","none"]}} => +OK"#));
+    client.databases.set_collected_bytes_max(10_000);
+    client.expect(
+        r#"JSON.GET k $.mails[?@=~"^[a-z]{1,64}@[a-z]{1,255}$"] => ["a@b"]
+        JSON.NUMINCRBY k $.digits[12345] 1 => [8]
+        JSON.GET k $.digits[?@>7] => -OOM"#,
+    );
 }
 
 #[test]
@@ -195,7 +217,7 @@ fn both_types_move_to_other_databases() {
 fn other_forms_are_refused_by_name() {
     let early = [0, 1, 4, 2].map(Field::Integer);
     for (name, version, named) in
-        [(b"ReJSON-RL", 4, "ReJSON-RL (version 4)"), (b"bloomfltr", 1, "bloomfltr"), (b"MBbloom--", 4, "options 4")]
+        [(b"ReJSON-RL", 5, "ReJSON-RL (version 5)"), (b"bloomfltr", 1, "bloomfltr"), (b"MBbloom--", 4, "options 4")]
     {
         let (mut client, mut payload) = (memory(), Vec::new());
         let fields = [Field::Begin(ModuleId::new(name, version))].into_iter().chain(early).chain([Field::End]);

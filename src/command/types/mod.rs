@@ -15,7 +15,7 @@ mod geo;
 pub(super) mod hash;
 pub mod hyperloglog;
 #[cfg(feature = "json")]
-mod json;
+pub mod json;
 pub mod list;
 mod member;
 pub mod member_table;

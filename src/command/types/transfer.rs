@@ -26,9 +26,13 @@ pub(in crate::command) struct Module {
     pub(in crate::command) name: &'static str,
     pub(in crate::command) release: u32,
     pub(in crate::command) id: ModuleId,
+    /// The versions of the type that are only imported.
+    pub(in crate::command) other_versions: &'static [(ModuleId, NewImporter)],
     /// Emits the commands that create a value.
     pub(in crate::command) rewrite: fn(&mut Ctx<'_>, key: &[u8], Emit<'_>) -> Outcome,
 }
+
+pub(in crate::command) type NewImporter = fn() -> Box<dyn Importer>;
 
 pub(in crate::command) type Emit<'e> = &'e mut dyn FnMut(&[&[u8]]) -> Result<()>;
 
@@ -99,8 +103,12 @@ impl ValueBuilder {
 
     /// Returns `None` if no type reads this form.
     pub(in crate::command) fn of_module(id: ModuleId, expiry: Option<u64>) -> Option<ValueBuilder> {
-        let of_id = super::ALL.iter().find(|known| known.module().is_some_and(|module| module.id == id))?;
-        Some(ValueBuilder { importer: (of_id.importer)(), expiry, has_begun: false })
+        let importer = super::ALL.iter().find_map(|known| {
+            let module = known.module()?;
+            let other = module.other_versions.iter().find(|(other, _)| *other == id).map(|(_, importer)| *importer);
+            if module.id == id { Some(known.importer) } else { other }
+        })?;
+        Some(ValueBuilder { importer: importer(), expiry, has_begun: false })
     }
 
     pub(in crate::command) fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {

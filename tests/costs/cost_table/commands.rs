@@ -236,7 +236,7 @@ sheets! {
         string_600000 = 600_000;
     COUNTER: counter = 1;
     SKETCH: sketch_10 = 10, sketch_2000 = 2000;
-    JSON: json_10 = 10, json_100 = 100, json_400 = 400;
+    JSON: json_10 = 10, json_100 = 100, json_400 = 400, json_3000 = 3000;
     BLOOM: bloom_100 = 100, bloom_100000 = 100_000;
     KEYSPACE: keyspace_10 = 10, keyspace_300 = 300;
 }

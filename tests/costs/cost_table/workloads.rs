@@ -372,6 +372,7 @@ pub(super) const JSON: Workload = Workload {
         r#"JSON.MERGE key $ {"count":<later>}"#,
         "JSON.NUMINCRBY key $.count 1",
         "JSON.NUMMULTBY key $.count 2",
+        "JSON.NUMPOWBY key $.count 1",
         "JSON.TOGGLE key $.flag",
         r#"JSON.STRAPPEND key $.name "a""#,
         "JSON.ARRAPPEND key $.list 9; JSON.ARRPOP key $.list",

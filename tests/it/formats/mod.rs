@@ -16,6 +16,7 @@ mod golden_cluster;
 mod golden_database;
 mod golden_edited;
 mod golden_encryption;
+mod golden_json;
 mod golden_log;
 mod golden_mark;
 mod golden_merges;

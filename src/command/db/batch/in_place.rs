@@ -164,9 +164,9 @@ impl Ctx<'_> {
     }
 
     /// Prepares the lookups of a few elements of one collection, if they are in memory.
-    pub(in crate::command) fn warm_elements(&self, keys: &[Vec<u8>]) {
+    pub(in crate::command) fn warm_elements(&self, keys: &[impl AsRef<[u8]>]) {
         if let (Some(trees), [first, _, ..]) = (self.trees, keys) {
-            trees.0.read(first, &mut |tree| tree.warm(keys.iter().map(Vec::as_slice)));
+            trees.0.read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));
         }
     }
 

@@ -107,6 +107,17 @@ fn a_successor_of_redis_8_is_an_unknown_source() {
 }
 
 #[test]
+fn a_replica_applies_the_forms_that_only_masters_send() {
+    let mut replica = memory();
+    replica.copy(snapshot(None, b"")).unwrap();
+    replica.apply(EMPTIED).unwrap();
+    let requests = r#"JSON.SET cart $ {"a~b":3,"l":[1,2,3,4],"x":0} NX;JSON.NUMPOWBY cart a~b 2;JSON.ARRPOP cart FORMAT EXPAND $.l 0;
+        JSON.ARRPOP cart $.l last;JSON.DEL cart $.x more;JSON.DEL cart $.l[?@=~"("||@==2];JSON.MERGE cart $ {"y":1} FORMAT JSON"#;
+    replica.apply(&requests.replace("\n        ", "")).unwrap();
+    replica.expect(r#"JSON.GET cart => {"a~b":9,"l":[3],"y":1}"#);
+}
+
+#[test]
 fn an_import_ends_at_a_command_that_does_not_fit_the_data() {
     let client = memory();
     let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);

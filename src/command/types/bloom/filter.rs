@@ -15,6 +15,8 @@ use std::ops::Range;
 
 /// A smaller filter is not worth measuring the free space.
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
+/// The pieces of a larger layer miss the processor's cache, so an add loads them together.
+const WARMED_BYTES_MIN: u64 = 512 << 10;
 /// The most bytes of a chunk in `BF.SCANDUMP` and in exports.
 const CHUNK_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
 pub(super) const TOO_LARGE: Failure =
@@ -40,7 +42,7 @@ impl Hashes {
     }
 
     /// Lists the bits of the item in a layer that begins at byte `start`: piece, byte in it, and mask.
-    fn probes(self, start: u64, layer: Layer) -> impl Iterator<Item = (u64, usize, u8)> {
+    fn probes(self, start: u64, layer: Layer) -> impl Iterator<Item = (u64, usize, u8)> + Clone {
         (0..u64::from(layer.probes)).map(move |probe| {
             let bit = self.0.wrapping_add(probe.wrapping_mul(self.1)) % layer.bits;
             let byte = start + bit / 8;
@@ -127,7 +129,11 @@ impl BloomFilter {
         last.items += 1;
 
         let prefix = ctx.element_prefix(self.id);
-        for (number, at, mask) in Hashes::of(item).probes(end - last.bits / 8, *last) {
+        let probes = Hashes::of(item).probes(end - last.bits / 8, *last);
+        if ctx.is_in_place() && last.bits / 8 >= WARMED_BYTES_MIN {
+            ctx.warm_elements(&probes.clone().map(|(number, ..)| piece_key(prefix, number)).collect::<Vec<_>>());
+        }
+        for (number, at, mask) in probes {
             let piece = match self.changed.entry(number) {
                 Entry::Occupied(changed) => changed.into_mut(),
                 Entry::Vacant(unchanged) => {

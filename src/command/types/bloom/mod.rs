@@ -20,7 +20,13 @@ const FEATURE: Feature = Feature::new("bloom", 7);
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Bloom,
-    file_form: FileForm::Module(Module { name: "bf", release: 20_800, id: transfer::ID, rewrite: transfer::rewrite }),
+    file_form: FileForm::Module(Module {
+        name: "bf",
+        release: 20_800,
+        id: transfer::ID,
+        other_versions: &[],
+        rewrite: transfer::rewrite,
+    }),
     commands: &[commands::COMMANDS],
     upkeep: Upkeep {
         feature: Some(FEATURE),

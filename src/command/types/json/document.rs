@@ -1,154 +1,387 @@
-//! [`Document`]: a parsed document, from its record to the next one.
+//! [`Document`]: finds and changes values in the text of an open document.
 //!
-//! A path yields references, and a change needs the values mutable. So a command notes the addresses of its [`Targets`], and finds them
-//! again in one pass. A value never moves before that pass has reached it.
+//! Every search is one [`pass`](Document::pass) along an array or object. It scans the leaf where it begins and the leaf where it ends. The
+//! links of the leaves and pages in between tell that these have neither the goal nor the closing bracket, so they are not read.
 
-use super::path::{Path, Translated, scan_cost};
-use super::text::{self, Extent};
-use crate::base::hash::Map;
-use crate::command::model::format::{Header, Kind};
-use crate::command::types::string::Text;
-use crate::command::{Class, Ctx, Failure, Outcome};
-use serde_json::Value;
-use serde_json_path::JsonPath;
-use std::cell::Cell;
+use super::format::{Link, MemberName};
+use super::rope::{Rewrite, Rope, STEP_BYTES, TextPosition};
+use super::stored::StoredText;
+use super::text::{self, Compact};
+use super::token;
+use crate::command::{Ctx, Failure, Outcome};
+use std::borrow::Cow;
+use std::ops::ControlFlow;
 
-/// The paths of a command may visit this many values, and besides pass the document [`SCANS_MAX`] times.
-const COST_MAX: f64 = 32e6;
-const SCANS_MAX: f64 = 32.0;
-
-/// Reads the header of a key that must have a document or not exist.
-pub(super) fn header(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Header>, Failure> {
-    let header = ctx.header(key)?;
-    if header.is_some_and(|header| header.kind != Kind::Json) { Err(Failure::WRONG_TYPE) } else { Ok(header) }
+/// A value in a document. Nodes sort in the order of the text.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct JsonNode {
+    /// Its first byte.
+    at: TextPosition,
+    /// The first byte of its name, if it is a member; otherwise the same.
+    entry: TextPosition,
+    /// The number of arrays and objects around it.
+    depth: u32,
 }
 
-/// Reads the text of a document.
-pub(super) fn load(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
-    let Some(object) = ctx.get(key)? else { return Ok(None) };
-    match Text::of_kind(&object, Kind::Json)? {
-        Text::Whole(bytes) => Ok(Some(bytes.to_vec())),
-        Text::Pieces(pieces) => pieces.to_vec(ctx).map(Some),
+impl JsonNode {
+    pub(super) fn root() -> JsonNode {
+        JsonNode::default()
+    }
+
+    /// Fails if `value` would have too many levels in the place of this node, or so many `levels` within it.
+    pub(super) fn check_room(self, levels: usize, value: &Compact) -> Outcome {
+        text::check_depth(self.depth as usize + levels + value.depth)
     }
 }
 
-/// Sets a key to a document. The key keeps its expiry.
-pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], root: &Value) -> Outcome {
-    let (old, text) = (header(ctx, key)?, text::compact(root)?);
-    Extent::of(&text).check()?;
-    if old.is_none() {
-        super::FEATURE.mark(ctx)?;
-    }
-    ctx.put(key, Header { expiry: old.and_then(|old| old.expiry), ..Header::new(Kind::Json) }, &[&text])
+/// Tells whether a visit of nodes goes on.
+pub(super) type Visited = Result<ControlFlow<()>, Failure>;
+pub(super) const GO_ON: Visited = Ok(ControlFlow::Continue(()));
+
+/// The place at which a pass ends before the closing bracket.
+#[derive(Clone, Copy)]
+enum Goal<'n> {
+    /// After this many commas.
+    Commas(usize),
+    /// At this name.
+    Name(&'n MemberName),
+    None,
 }
 
-/// As [`put`], with the event of the running command.
-pub(super) fn store(ctx: &mut Ctx<'_>, key: &[u8], root: &Value) -> Outcome {
-    put(ctx, key, root)?;
-    ctx.note(key, Class::Module, ctx.command);
-    Ok(())
+/// The end of a pass.
+struct Stop {
+    at: TextPosition,
+    /// The commas that it has passed.
+    commas: usize,
+    /// False at the closing bracket.
+    is_at_goal: bool,
+}
+
+/// The state of a pass.
+struct Pass<'n> {
+    goal: Goal<'n>,
+    /// The levels within the array or object.
+    depth: usize,
+    commas: usize,
+}
+
+impl Pass<'_> {
+    /// Passes the text of a link, unless the pass may end there.
+    fn skips(&mut self, link: &Link) -> bool {
+        let summary = &link.summary;
+        if summary.closed > self.depth {
+            return false;
+        }
+        if summary.closed == self.depth {
+            // The floor of the text is the level of the pass.
+            match self.goal {
+                Goal::Commas(count) if self.commas + summary.commas >= count => return false,
+                Goal::Name(name) if link.may_have(name) => return false,
+                _ => self.commas += summary.commas,
+            }
+        }
+        self.depth = self.depth - summary.closed + summary.opened;
+        true
+    }
+
+    /// Passes a text. If the pass ends there, it returns the offset, and whether that is the goal.
+    fn scan(&mut self, text: &[u8]) -> Option<(usize, bool)> {
+        let mut at = 0;
+        while at < text.len() {
+            match text[at] {
+                b'"' => {
+                    if self.depth == 0
+                        && let Goal::Name(name) = self.goal
+                        && text.get(at + name.token.len() - 1) == Some(&b':')
+                        && text[at..].starts_with(&name.token)
+                    {
+                        return Some((at, true));
+                    }
+                    at = token::string_end(text, at);
+                    continue;
+                }
+                b'[' | b'{' => self.depth += 1,
+                b']' | b'}' if self.depth == 0 => return Some((at, false)),
+                b']' | b'}' => self.depth -= 1,
+                b',' if self.depth == 0 => {
+                    self.commas += 1;
+                    if matches!(self.goal, Goal::Commas(count) if count == self.commas) {
+                        return Some((at + 1, true));
+                    }
+                }
+                _ => {}
+            }
+            at += 1;
+        }
+        None
+    }
 }
 
 /// See the module.
-pub(super) struct Document {
-    pub(super) root: Box<Value>,
-    extent: Extent,
-    /// The cost that further paths may have.
-    budget: Cell<f64>,
+pub(super) struct Document<'d, 'c> {
+    rope: Rope<'d, 'c>,
 }
 
-impl Document {
-    pub(super) fn open(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Document>, Failure> {
-        let Some(text) = load(ctx, key)? else { return Ok(None) };
-        let (root, extent) = text::parse(ctx, &text)?;
-        // A replica has to apply what its master has executed.
-        let budget = if ctx.is_replayed() { f64::MAX } else { COST_MAX + SCANS_MAX * scan_cost(extent) };
-        Ok(Some(Document { root: Box::new(root), extent, budget: budget.into() }))
+impl<'d, 'c> Document<'d, 'c> {
+    /// Returns `None` if there is no such key.
+    pub(super) fn open(ctx: &'d mut Ctx<'c>, key: &[u8]) -> Result<Option<Document<'d, 'c>>, Failure> {
+        let Some(stored) = StoredText::read(ctx, key)? else { return Ok(None) };
+        Ok(Some(Document { rope: Rope::new(ctx, stored)? }))
     }
 
-    /// Translates a path, and takes its cost from the budget.
-    pub(super) fn translate(&self, path: Path<'_>) -> Result<Translated, Failure> {
-        let translated = path.translate(self.extent)?;
-        self.budget.set(self.budget.get() - translated.cost);
-        if self.budget.get() >= 0.0 {
-            return Ok(translated);
-        }
-        Err(Failure::Text("ERR this JSON path may take too long in this document: use fewer '..', lists and filters"))
+    pub(super) fn ctx(&self) -> &'d Ctx<'c> {
+        self.rope.ctx
     }
 
-    /// Lists the matches of a translated path, or of its beginning.
-    pub(super) fn query(&self, translated: &str) -> Result<Vec<&Value>, Failure> {
-        let path = JsonPath::parse(translated)
-            .map_err(|error| Failure::Message(format!("ERR invalid JSON path: {}", error.message())))?;
-        Ok(path.query(&self.root).all())
+    /// Counts work, and fails at the limit.
+    pub(super) fn spend(&self, steps: usize) -> Outcome {
+        self.rope.spend(steps)
     }
 
-    /// Lists the matches of a path.
-    pub(super) fn find(&self, path: Path<'_>) -> Result<Vec<&Value>, Failure> {
-        self.query(&self.translate(path)?.text)
-    }
-}
-
-/// The values that a command changes, each with its places in the list of matches.
-pub(super) struct Targets {
-    places: Map<usize, Vec<usize>>,
-    pub(super) count: usize,
-}
-
-fn address(value: &Value) -> usize {
-    std::ptr::from_ref(value).addr()
-}
-
-fn children(value: &mut Value) -> impl Iterator<Item = &mut Value> {
-    let (items, members) = match value {
-        Value::Array(items) => (&mut items[..], None),
-        Value::Object(members) => (&mut [][..], Some(members.values_mut())),
-        _ => (&mut [][..], None),
-    };
-    items.iter_mut().chain(members.into_iter().flatten())
-}
-
-impl Targets {
-    pub(super) fn new(matches: &[&Value]) -> Targets {
-        let mut places = Map::<usize, Vec<usize>>::default();
-        matches.iter().enumerate().for_each(|(place, value)| places.entry(address(value)).or_default().push(place));
-        Targets { places, count: matches.len() }
+    /// Returns whether the document is an empty array or object.
+    pub(super) fn is_empty(&self) -> Result<bool, Failure> {
+        Ok(self.rope.len() == 2 && token::is_container(self.first_byte(JsonNode::root())?))
     }
 
-    fn has(&self, value: &Value) -> bool {
-        self.places.contains_key(&address(value))
-    }
+    /// Moves along an array or object, from a place between its tokens.
+    fn pass(&self, mut at: TextPosition, goal: Goal<'_>) -> Result<Stop, Failure> {
+        let mut pass = Pass { goal, depth: 0, commas: 0 };
+        loop {
+            at = self.rope.skip(at, |link| pass.skips(link))?;
+            let text = self.rope.rest(at)?;
+            let end = pass.scan(text);
 
-    /// Changes each target within `value`, the inner ones first. `change` gets its place among the matches.
-    pub(super) fn change_each(
-        &self,
-        value: &mut Value,
-        change: &mut dyn FnMut(usize, &mut Value) -> Outcome,
-    ) -> Outcome {
-        children(value).try_for_each(|child| self.change_each(child, change))?;
-        self.places.get(&address(value)).into_iter().flatten().try_for_each(|place| change(*place, value))
-    }
-
-    /// Changes the targets that lie within no other one.
-    pub(super) fn change_outermost(&self, value: &mut Value, change: &mut dyn FnMut(&mut Value)) {
-        if self.has(value) {
-            change(value)
-        } else {
-            children(value).for_each(|child| self.change_outermost(child, change))
+            let scanned = end.map_or(text.len(), |(offset, _)| offset);
+            self.spend(1 + scanned / STEP_BYTES)?;
+            at = at.plus(scanned);
+            if let Some((_, is_at_goal)) = end {
+                return Ok(Stop { at: self.rope.normal(at)?, commas: pass.commas, is_at_goal });
+            }
         }
     }
 
-    /// Removes the targets within `value`. Returns the number of the outermost ones.
-    pub(super) fn remove(&self, value: &mut Value) -> usize {
-        let stays: Vec<bool> = children(value).map(|child| !self.has(child)).collect();
-        let removed =
-            children(value).zip(&stays).map(|(child, stays)| if *stays { self.remove(child) } else { 1 }).sum();
-        let mut stays = stays.into_iter();
-        match value {
-            Value::Array(items) => items.retain(|_| stays.next() == Some(true)),
-            Value::Object(members) => members.retain(|_, _| stays.next() == Some(true)),
-            _ => {}
+    fn token(&self, at: TextPosition) -> Result<&[u8], Failure> {
+        let rest = self.rope.rest(at)?;
+        let len = token::end(rest, 0);
+        self.spend(1 + len / STEP_BYTES)?;
+        Ok(&rest[..len])
+    }
+
+    /// Returns the first byte of a value, which tells its type.
+    pub(super) fn first_byte(&self, node: JsonNode) -> Result<u8, Failure> {
+        Ok(self.rope.rest(node.at)?[0])
+    }
+
+    /// Returns the text of a scalar, or the opening bracket of any other value.
+    pub(super) fn first_token(&self, node: JsonNode) -> Result<&[u8], Failure> {
+        self.token(node.at)
+    }
+
+    /// Returns the name of a member, as a token.
+    pub(super) fn name(&self, member: JsonNode) -> Result<&[u8], Failure> {
+        self.token(member.entry)
+    }
+
+    /// Returns the position after a value.
+    fn end(&self, node: JsonNode) -> Result<TextPosition, Failure> {
+        let first = self.first_token(node)?;
+        if !token::is_container(first[0]) {
+            return self.rope.normal(node.at.plus(first.len()));
         }
-        removed
+        self.rope.normal(self.pass(node.at.plus(1), Goal::None)?.at.plus(1))
+    }
+
+    /// Returns the length of a value's text.
+    pub(super) fn bytes(&self, node: JsonNode) -> Result<usize, Failure> {
+        self.rope.distance(node.at, self.end(node)?)
+    }
+
+    /// Appends the text of a value.
+    pub(super) fn copy(&self, node: JsonNode, out: &mut Vec<u8>) -> Outcome {
+        self.rope.copy(node.at, self.end(node)?, out)
+    }
+
+    /// Returns the text of a value.
+    pub(super) fn text(&self, node: JsonNode) -> Result<Cow<'_, [u8]>, Failure> {
+        if !token::is_container(self.first_byte(node)?) {
+            return self.first_token(node).map(Cow::Borrowed);
+        }
+        let mut text = Vec::new();
+        self.copy(node, &mut text)?;
+        self.spend(text.len() / STEP_BYTES)?;
+        Ok(text.into())
+    }
+
+    /// Returns whether a value equals a compact text; see [`token::equal`].
+    pub(super) fn equals(&self, node: JsonNode, other: &[u8]) -> Result<bool, Failure> {
+        let first = self.first_byte(node)?;
+        if token::is_container(first) && first != other[0] {
+            return Ok(false);
+        }
+        let mut scanned = 0;
+        let is_equal = token::equal(&self.text(node)?, other, &mut scanned);
+        self.spend(scanned / STEP_BYTES)?;
+        Ok(is_equal)
+    }
+
+    /// Returns the number of values in an array or object, and the position of its closing bracket.
+    fn extent(&self, container: JsonNode) -> Result<(usize, TextPosition), Failure> {
+        let first = self.rope.normal(container.at.plus(1))?;
+        let stop = self.pass(first, Goal::None)?;
+        Ok((stop.commas + usize::from(stop.at != first), stop.at))
+    }
+
+    /// Returns the number of values in an array or object.
+    pub(super) fn len(&self, container: JsonNode) -> Result<usize, Failure> {
+        Ok(self.extent(container)?.0)
+    }
+
+    /// Returns the node of the entry at a normal position.
+    fn entry(&self, entry: TextPosition, depth: u32, is_member: bool) -> Result<JsonNode, Failure> {
+        let at = if is_member { self.rope.normal(entry.plus(self.token(entry)?.len()))? } else { entry };
+        Ok(JsonNode { at, entry, depth })
+    }
+
+    /// Returns the first value in an array or object; `None` if it is empty, or a scalar.
+    pub(super) fn first_child(&self, node: JsonNode) -> Result<Option<JsonNode>, Failure> {
+        let bracket = self.first_byte(node)?;
+        if !token::is_container(bracket) {
+            return Ok(None);
+        }
+        let first = self.rope.normal(node.at.plus(1))?;
+        if matches!(self.rope.rest(first)?[0], b']' | b'}') {
+            return Ok(None);
+        }
+        self.entry(first, node.depth + 1, bracket == b'{').map(Some)
+    }
+
+    /// Returns the value that lies `count` places after a value of an array or object.
+    pub(super) fn sibling(&self, node: JsonNode, count: usize) -> Result<Option<JsonNode>, Failure> {
+        if count == 0 {
+            return Ok(Some(node));
+        }
+        let stop = self.pass(node.at, Goal::Commas(count))?;
+        stop.is_at_goal.then(|| self.entry(stop.at, node.depth, node.entry != node.at)).transpose()
+    }
+
+    /// Returns the value at an index of an array.
+    pub(super) fn item(&self, array: JsonNode, index: usize) -> Result<Option<JsonNode>, Failure> {
+        match self.first_child(array)? {
+            Some(first) => self.sibling(first, index),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the member with a name; `None` if there is none, or the node is no object.
+    pub(super) fn member(&self, node: JsonNode, name: &MemberName) -> Result<Option<JsonNode>, Failure> {
+        if self.first_byte(node)? != b'{' {
+            return Ok(None);
+        }
+        let stop = self.pass(node.at.plus(1), Goal::Name(name))?;
+        if !stop.is_at_goal {
+            return Ok(None);
+        }
+        let at = self.rope.normal(stop.at.plus(name.token.len()))?;
+        Ok(Some(JsonNode { at, entry: stop.at, depth: node.depth + 1 }))
+    }
+
+    /// Visits the values in an array or object. A scalar has none.
+    pub(super) fn visit_children(&self, node: JsonNode, each: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
+        let mut next = self.first_child(node)?;
+        while let Some(child) = next {
+            if each(child)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            next = self.sibling(child, 1)?;
+        }
+        GO_ON
+    }
+
+    /// Visits a value and all values within it, as far as they are arrays or objects, in the order of the text. Their nodes lack the names.
+    pub(super) fn visit_containers(&self, node: JsonNode, each: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
+        if !token::is_container(self.first_byte(node)?) {
+            return GO_ON;
+        }
+        let mut at = node.at;
+        let mut depth = node.depth;
+        loop {
+            let text = self.rope.rest(at)?;
+            let mut offset = 0;
+            while offset < text.len() && !matches!(text[offset], b'[' | b'{' | b']' | b'}') {
+                offset = if text[offset] == b'"' { token::string_end(text, offset) } else { offset + 1 };
+            }
+            self.spend(1 + offset / STEP_BYTES)?;
+            at = at.plus(offset);
+
+            if let Some(bracket) = text.get(offset) {
+                if token::is_container(*bracket) {
+                    if each(JsonNode { at, entry: at, depth })?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                    depth += 1;
+                } else {
+                    depth -= 1;
+                }
+                if depth == node.depth {
+                    return GO_ON;
+                }
+                at = at.plus(1);
+            }
+            at = self.rope.normal(at)?;
+        }
+    }
+
+    /// Returns the nodes that lie within no other one, each once, from the last to the first.
+    pub(super) fn outermost(&self, mut nodes: Vec<JsonNode>) -> Result<Vec<JsonNode>, Failure> {
+        if nodes.len() < 2 {
+            return Ok(nodes);
+        }
+        nodes.sort_unstable();
+        let mut kept = Vec::new();
+        let mut end = TextPosition::default();
+        for node in nodes {
+            if node.at >= end {
+                end = self.end(node)?;
+                kept.push(node);
+            }
+        }
+        kept.reverse();
+        Ok(kept)
+    }
+
+    // --- changes: each keeps the nodes valid that begin before its own node, or with it ---------------------------------------------
+
+    /// Replaces a value by a compact text.
+    pub(super) fn replace(&mut self, node: JsonNode, text: &[u8]) -> Outcome {
+        self.rope.splice(node.at, self.end(node)?, text)
+    }
+
+    /// Adds `entries`, with commas between them, to the end of an array or object. Returns its former length.
+    pub(super) fn append(&mut self, container: JsonNode, entries: &[u8]) -> Result<usize, Failure> {
+        let (len, close) = self.extent(container)?;
+        let comma: &[u8] = if len > 0 { b"," } else { b"" };
+        self.rope.splice(close, close, &[comma, entries].concat())?;
+        Ok(len)
+    }
+
+    /// Adds `entries`, with commas between them, before a value of an array or object.
+    pub(super) fn insert_before(&mut self, node: JsonNode, entries: &[u8]) -> Outcome {
+        self.rope.splice(node.entry, node.entry, &[entries, b","].concat())
+    }
+
+    /// Removes the values of one array or object from `first` to `last`, both included.
+    pub(super) fn remove(&mut self, first: JsonNode, last: JsonNode) -> Outcome {
+        let end = self.end(last)?;
+        if self.rope.rest(end)?[0] == b',' {
+            return self.rope.splice(first.entry, end.plus(1), b"");
+        }
+        let before = self.rope.before(first.entry)?;
+        let start = if self.rope.rest(before)?[0] == b',' { before } else { first.entry };
+        self.rope.splice(start, end, b"")
+    }
+
+    /// Returns the writes that store the changes.
+    pub(super) fn finish(self) -> Result<Rewrite, Failure> {
+        self.rope.finish()
     }
 }

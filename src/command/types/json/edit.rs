@@ -2,71 +2,113 @@
 //!
 //! With a legacy path they change all matches too, and answer for the last one.
 
-use super::document::{self, Document, Targets};
+use super::document::{Document, JsonNode};
 use super::path::Path;
-use super::read::{encode, expected};
-use super::text::{self, Extent};
-use super::{NO_KEY, nearest, no_path_to};
+use super::read::encode;
+use super::text::{self, Compact};
+use super::token::{self, Number};
+use super::{NO_KEY, expected, nearest, no_path_to};
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
-use crate::command::{Command, Ctx, Failure, Outcome};
+use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
-use serde_json::{Number, Value};
+use std::cmp::Reverse;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("json.arrappend", |ctx, args, out| insert(ctx, args, None, &args[3..], out), "key path (json)+", Keys::FIRST, WRITE | DENYOOM)
-        .docs(JSON, "8.0.0", "O(document)", "Appends values to the arrays at a path.").key_flags(&["RW access insert"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Appends values to the arrays at a path.").key_flags(&["RW access insert"]),
     Command::new("json.arrinsert", |ctx, args, out| insert(ctx, args, Some(integer(args[3])?), &args[4..], out), "key path index:integer (json)+", Keys::FIRST, WRITE | DENYOOM)
-        .docs(JSON, "8.0.0", "O(document)", "Inserts values before an index of the arrays at a path.").key_flags(&["RW access insert"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Inserts values before an index of the arrays at a path.").key_flags(&["RW access insert"]),
     Command::new("json.arrpop", pop, "key [path [index:integer]]", Keys::FIRST, WRITE)
-        .docs(JSON, "8.0.0", "O(document)", "Removes and returns one value of each array at a path.").key_flags(&["RW access delete"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Removes and returns one value of each array at a path.").key_flags(&["RW access delete"]),
     Command::new("json.arrtrim", trim, "key path start:integer stop:integer", Keys::FIRST, WRITE)
-        .docs(JSON, "8.0.0", "O(document)", "Cuts the arrays at a path to a range of indexes.").key_flags(&["RW access delete"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Cuts the arrays at a path to a range of indexes.").key_flags(&["RW access delete"]),
     Command::new("json.numincrby", |ctx, args, out| compute(ctx, args, i128::checked_add, |a, b| a + b, out), "key path number:double", Keys::FIRST, WRITE)
-        .docs(JSON, "8.0.0", "O(document)", "Adds to the numbers at a path.").key_flags(&["RW access update"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Adds to the numbers at a path.").key_flags(&["RW access update"]),
     Command::new("json.nummultby", |ctx, args, out| compute(ctx, args, i128::checked_mul, |a, b| a * b, out), "key path number:double", Keys::FIRST, WRITE)
-        .docs(JSON, "8.0.0", "O(document)", "Multiplies the numbers at a path.").key_flags(&["RW access update"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Multiplies the numbers at a path.").key_flags(&["RW access update"]),
+    Command::new("json.numpowby", |ctx, args, out| compute(ctx, args, |a, b| a.checked_pow(b.try_into().ok()?), f64::powf, out), "key path number:double", Keys::FIRST, WRITE)
+        .docs(JSON, "8.0.0", "O(touched values)", "Raises the numbers at a path to a power.").key_flags(&["RW access update"]),
     Command::new("json.strappend", strappend, "key [path] json", Keys::FIRST, WRITE | DENYOOM)
-        .docs(JSON, "8.0.0", "O(document)", "Appends text to the strings at a path.").key_flags(&["RW access insert"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Appends text to the strings at a path.").key_flags(&["RW access insert"]),
     Command::new("json.toggle", toggle, "key path", Keys::FIRST, WRITE)
-        .docs(JSON, "8.0.0", "O(document)", "Negates the booleans at a path.").key_flags(&["RW access update"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Negates the booleans at a path.").key_flags(&["RW access update"]),
 ];
 
-/// The reply for one match: `None` if it has another type, and null if it stays unchanged.
-type Edited = Option<Value>;
+/// The result for one match.
+#[derive(Clone)]
+enum Edited {
+    OtherType,
+    /// An array had no value to remove.
+    Unchanged,
+    Integer(usize),
+    /// The token of a number.
+    Number(Vec<u8>),
+    Text(Vec<u8>),
+}
 
-/// Changes each match, which grows by `added` at most.
+impl Edited {
+    fn encode(&self, out: &mut Encoder) {
+        match self {
+            Edited::OtherType | Edited::Unchanged => out.null(),
+            Edited::Integer(integer) => out.integer(*integer as i64),
+            Edited::Number(token) => encode(token, out),
+            Edited::Text(text) => out.bulk(text),
+        }
+    }
+
+    /// Returns the number as JSON, and `null` for any other result.
+    fn number_text(&self) -> &[u8] {
+        if let Edited::Number(token) = self { token } else { b"null" }
+    }
+}
+
+type Change<'c> = &'c dyn Fn(&mut Document<'_, '_>, JsonNode) -> Result<Edited, Failure>;
+
+/// Changes each match, the inner ones first. Each may grow by the values `added`.
 fn edit(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     path: Path<'_>,
-    added: Extent,
-    change: &dyn Fn(&mut Value) -> Result<Edited, Failure>,
+    added: &[Compact],
+    change: Change<'_>,
 ) -> Result<Vec<Edited>, Failure> {
     let mut document = Document::open(ctx, key)?.ok_or(NO_KEY)?;
-    let targets = Targets::new(&document.find(path)?);
-    Extent { values: added.values.max(1), ..added }.reserve(ctx, targets.count)?;
-    let mut results = vec![None; targets.count];
-    targets.change_each(&mut document.root, &mut |place, value| change(value).map(|result| results[place] = result))?;
-    if results.iter().flatten().any(|result| !result.is_null()) {
-        document::store(ctx, key, &document.root)?;
+    let matches = document.find(path)?;
+    for value in added {
+        value.reserve(document.ctx(), matches.len())?;
+    }
+
+    // The sort is stable, so a value that matches twice gets its results in order.
+    let mut places: Vec<usize> = (0..matches.len()).collect();
+    places.sort_by_key(|place| Reverse(matches[*place]));
+    let mut results = vec![Edited::OtherType; matches.len()];
+    for place in places {
+        results[place] = change(&mut document, matches[place])?;
+    }
+
+    if results.iter().any(|result| !matches!(result, Edited::OtherType | Edited::Unchanged)) {
+        document.finish()?.put(ctx, key)?;
+        ctx.note(key, Class::Module, ctx.command);
     }
     Ok(results)
 }
 
 fn reply_all(results: &[Edited], out: &mut Encoder) {
     out.array(results.len());
-    results.iter().for_each(|result| encode(result.as_ref().unwrap_or(&Value::Null), out));
+    for result in results {
+        result.encode(out);
+    }
 }
 
-fn last<'r>(results: &'r [Edited], wanted: &str) -> Result<&'r Value, Failure> {
-    results.iter().flatten().next_back().ok_or_else(|| no_path_to(wanted))
+fn last<'r>(results: &'r [Edited], wanted: &str) -> Result<&'r Edited, Failure> {
+    results.iter().rfind(|result| !matches!(result, Edited::OtherType)).ok_or_else(|| no_path_to(wanted))
 }
 
 fn reply(path: Path<'_>, results: &[Edited], wanted: &str, out: &mut Encoder) -> Outcome {
     if path.is_legacy() {
-        encode(last(results, wanted)?, out)
+        last(results, wanted)?.encode(out)
     } else {
         reply_all(results, out)
     }
@@ -80,91 +122,155 @@ fn compute(
     of_floats: fn(f64, f64) -> f64,
     out: &mut Encoder,
 ) -> Outcome {
-    let (path, (operand, _)) = (Path::new(args[2])?, text::parse(ctx, args[3])?);
-    let float = operand.as_f64().ok_or(Failure::Text("ERR bad input number"))?;
-    let results = edit(ctx, args[1], path, Extent::default(), &|value| {
-        let Some(old) = value.as_f64() else { return Ok(None) };
-        *value = match value.as_number().and_then(Number::as_i128).zip(operand.as_i64()) {
-            Some((old, operand)) => {
-                // A signed integer stays signed.
-                let new = of_integers(old, operand.into())
-                    .and_then(Number::from_i128)
-                    .filter(|new| new.is_i64() || !value.is_i64());
-                new.ok_or(Failure::Text("ERR numeric overflow"))?.into()
+    let path = Path::new(ctx, args[2])?;
+    let operand = Number::of(&text::compact(args[3])?.text).ok_or(Failure::Text("ERR bad input number"))?;
+
+    let results = edit(ctx, args[1], path, &[], &|document, node| {
+        let Some(old) = Number::of(document.first_token(node)?) else { return Ok(Edited::OtherType) };
+        let mut token = Vec::new();
+        if let (Number::Integer(integer), Some(operand)) = (old, operand.to_i64()) {
+            // A signed integer stays signed.
+            let max = if old.to_i64().is_some() { i64::MAX.into() } else { u64::MAX.into() };
+            let new = of_integers(integer, operand.into()).filter(|new| (i64::MIN.into()..=max).contains(new));
+            token::put(&mut token, &new.ok_or(Failure::Text("ERR numeric overflow"))?);
+        } else {
+            let new = of_floats(old.to_f64(), operand.to_f64());
+            if !new.is_finite() {
+                return Err(Failure::Text("ERR result is not a number"));
             }
-            None => Number::from_f64(of_floats(old, float)).ok_or(Failure::Text("ERR result is not a number"))?.into(),
-        };
-        Ok(Some(value.clone()))
+            token::put(&mut token, &new);
+        }
+        document.replace(node, &token)?;
+        Ok(Edited::Number(token))
     })?;
+
     match out.protocol {
         Protocol::Resp3 => reply_all(&results, out),
-        Protocol::Resp2 if path.is_legacy() => out.bulk(&text::compact(last(&results, "a number")?)?),
-        Protocol::Resp2 => out.bulk(&text::compact(&results)?),
+        Protocol::Resp2 if path.is_legacy() => out.bulk(last(&results, "a number")?.number_text()),
+        Protocol::Resp2 => {
+            let numbers: Vec<&[u8]> = results.iter().map(Edited::number_text).collect();
+            out.bulk(&[b"[", &numbers.join(&b',')[..], b"]"].concat());
+        }
     }
     Ok(())
 }
 
 fn toggle(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let path = Path::new(args[2])?;
-    let results = edit(ctx, args[1], path, Extent::default(), &|value| {
-        let Value::Bool(truth) = value else { return Ok(None) };
-        *truth ^= true;
-        Ok(Some(if path.is_legacy() { truth.to_string().into() } else { u8::from(*truth).into() }))
+    let path = Path::new(ctx, args[2])?;
+    let results = edit(ctx, args[1], path, &[], &|document, node| {
+        let truth = match document.first_byte(node)? {
+            b't' => false,
+            b'f' => true,
+            _ => return Ok(Edited::OtherType),
+        };
+        let token = truth.to_string().into_bytes();
+        document.replace(node, &token)?;
+        Ok(if path.is_legacy() { Edited::Text(token) } else { Edited::Integer(truth.into()) })
     })?;
     reply(path, &results, "a bool", out)
 }
 
 fn strappend(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let path = Path::or_root(&args[2..args.len() - 1])?;
-    let (Value::String(suffix), added) = text::parse(ctx, args[args.len() - 1])? else {
-        return Err(expected("string"));
-    };
-    let results = edit(ctx, args[1], path, added, &|value| {
-        let Value::String(text) = value else { return Ok(None) };
-        text.push_str(&suffix);
-        Ok(Some(text.len().into()))
+    let path = Path::or_root(ctx, &args[2..args.len() - 1])?;
+    let added = [text::compact(args[args.len() - 1])?];
+    let suffix = added[0].text.strip_prefix(b"\"").ok_or_else(|| expected("string"))?;
+
+    let results = edit(ctx, args[1], path, &added, &|document, node| {
+        let [old @ .., b'"'] = document.first_token(node)? else { return Ok(Edited::OtherType) };
+        document.ctx().collected().add(old.len())?;
+        let new = [old, suffix].concat();
+        document.replace(node, &new)?;
+        Ok(Edited::Integer(token::unquote(&new).len()))
     })?;
     reply(path, &results, "a string", out)
 }
 
-/// Inserts `texts` before `index`, or at the end.
-fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], index: Option<i64>, texts: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (path, added) = (Path::new(args[2])?, Extent::of(&texts.join(&b',')));
-    added.check()?;
-    let values = texts.iter().map(|json| Ok(text::parse(ctx, json)?.0)).collect::<Result<Vec<_>, Failure>>()?;
-    let results = edit(ctx, args[1], path, added, &|value| {
-        let Value::Array(items) = value else { return Ok(None) };
-        let len = items.len() as i64;
-        let at = Some(index.unwrap_or(len))
-            .filter(|at| (-len..=len).contains(at))
-            .ok_or(Failure::Text("ERR index out of bounds"))?;
-        let at = if at < 0 { at + len } else { at } as usize;
-        items.splice(at..at, values.iter().cloned());
-        Ok(Some(items.len().into()))
+/// As [`edit`] for arrays, with the reply.
+fn edit_arrays(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    path: Path<'_>,
+    added: &[Compact],
+    out: &mut Encoder,
+    change: Change<'_>,
+) -> Outcome {
+    let results = edit(ctx, key, path, added, &|document, node| match document.first_byte(node)? {
+        b'[' => change(document, node),
+        _ => Ok(Edited::OtherType),
     })?;
     reply(path, &results, "an array", out)
+}
+
+/// Returns the value at an index that the array has.
+fn item(document: &Document<'_, '_>, array: JsonNode, index: usize) -> Result<JsonNode, Failure> {
+    document.item(array, index)?.ok_or_else(super::stored::malformed)
+}
+
+/// Inserts `texts` before `index`, or at the end.
+fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], index: Option<i64>, texts: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let path = Path::new(ctx, args[2])?;
+    let values = texts.iter().map(|json| text::compact(json)).collect::<Result<Vec<_>, Failure>>()?;
+    let entries = values.iter().map(|value| &value.text[..]).collect::<Vec<_>>().join(&b',');
+
+    edit_arrays(ctx, args[1], path, &values, out, &|document, array| {
+        for value in &values {
+            array.check_room(1, value)?;
+        }
+        let Some(index) = index else { return Ok(Edited::Integer(document.append(array, &entries)? + values.len())) };
+
+        let len = document.len(array)?;
+        let from_start = if index < 0 { index + len as i64 } else { index };
+        match usize::try_from(from_start) {
+            Ok(at) if at < len => document.insert_before(item(document, array, at)?, &entries)?,
+            Ok(at) if at == len => _ = document.append(array, &entries)?,
+            _ => return Err(Failure::Text("ERR index out of bounds")),
+        }
+        Ok(Edited::Integer(len + values.len()))
+    })
 }
 
 fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (path, index) = match &args[2..] {
-        [path, index] => (Path::new(path)?, integer(index)?),
-        rest => (Path::or_root(rest)?, -1),
+    let rest = match &args[2..] {
+        // The option only changes the reply at the master.
+        [option, _, rest @ ..]
+            if ctx.is_replayed() && option.eq_ignore_ascii_case(b"format") && integer(args[3]).is_err() =>
+        {
+            rest
+        }
+        rest => rest,
     };
-    let results = edit(ctx, args[1], path, Extent::default(), &|value| {
-        let Value::Array(items) = value else { return Ok(None) };
-        Ok(Some((!items.is_empty()).then(|| items.remove(nearest(index, items.len())).to_string()).into()))
-    })?;
-    reply(path, &results, "an array", out)
+    let (path, index) = match rest {
+        // Redis takes any other index for the last one.
+        [path, index, ..] if ctx.is_replayed() => (Path::new(ctx, path)?, integer(index).unwrap_or(-1)),
+        [path, index] => (Path::new(ctx, path)?, integer(index)?),
+        rest => (Path::or_root(ctx, rest)?, -1),
+    };
+
+    edit_arrays(ctx, args[1], path, &[], out, &|document, array| {
+        let len = document.len(array)?;
+        if len == 0 {
+            return Ok(Edited::Unchanged);
+        }
+        let popped = item(document, array, nearest(index, len))?;
+        let text = document.text(popped)?.into_owned();
+        document.remove(popped, popped)?;
+        Ok(Edited::Text(text))
+    })
 }
 
 fn trim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (path, start, stop) = (Path::new(args[2])?, integer(args[3])?, integer(args[4])?);
-    let results = edit(ctx, args[1], path, Extent::default(), &|value| {
-        let Value::Array(items) = value else { return Ok(None) };
-        let len = items.len();
-        items.truncate(if start < len as i64 { nearest(stop, len) + 1 } else { 0 });
-        items.drain(..nearest(start, len).min(items.len()));
-        Ok(Some(items.len().into()))
-    })?;
-    reply(path, &results, "an array", out)
+    let path = Path::new(ctx, args[2])?;
+    let (start, stop) = (integer(args[3])?, integer(args[4])?);
+
+    edit_arrays(ctx, args[1], path, &[], out, &|document, array| {
+        let len = document.len(array)?;
+        let end = if start < len as i64 { len.min(nearest(stop, len) + 1) } else { 0 };
+        let first = nearest(start, len).min(end);
+        for removed in [end..len, 0..first] {
+            if !removed.is_empty() {
+                document.remove(item(document, array, removed.start)?, item(document, array, removed.end - 1)?)?;
+            }
+        }
+        Ok(Edited::Integer(end - first))
+    })
 }

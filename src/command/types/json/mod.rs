@@ -1,28 +1,41 @@
 //! JSON documents, with the commands of the module `ReJSON`.
 //!
-//! A document is compact JSON text, stored as a [string](super::string) is: in its record, or in pieces. Members keep their order, and
-//! `2.0` stays a float. A read of the whole document copies the text. Every other command parses it, and a write stores all of it again.
-//! Commands are logged as they arrive.
+//! A document is compact JSON text. Members keep their order, and `2.0` stays a float. A short text lies in its record, and a long one in
+//! leaves with an index. Paths run on that text, and a change replaces a range of it. So a command costs about the size of the values that
+//! it touches, and a read of the whole document only copies. Commands are logged as they arrive.
+//!
+//! **Why no binary form:** each read of a whole document would have to print it. **Why no element for each value:** a whole document would
+//! cost a read or a write of the store for each of them.
 //!
 //! | file | content |
 //! |---|---|
-//! | `text` | measures, parses and prints JSON, within the limits |
-//! | `path`, `compare` | translates paths and bounds their cost; the comparisons in filters |
-//! | `document` | loads a document, finds and changes values in it, and stores it |
+//! | `text`, `token` | makes compact text of a client's JSON, within the limits; reads such text |
+//! | [`format`](mod@format) | the format of leaves and their index |
+//! | `stored` | reads, writes and checks whole documents, in each form |
+//! | `rope`, `document` | the text of an open document, and its changes; the values in that text |
+//! | `path`, `select`, `pattern` | parses paths; finds their matches; regular expressions |
 //! | `read`, `write`, `edit` | commands that read; that replace or remove values; that change values of one type |
+//! | `transfer`, `cbor` | the forms in files and payloads |
 
-mod compare;
+mod cbor;
 mod document;
 mod edit;
+pub mod format;
 mod path;
+mod pattern;
 mod read;
+mod rope;
+mod select;
+mod stored;
+#[cfg(test)]
+mod tests;
 mod text;
+mod token;
 mod transfer;
 mod write;
 
+use super::ValueType;
 use super::transfer::{FileForm, Module};
-use super::{ValueType, string};
-use crate::command::db::Upkeep;
 use crate::command::db::features::Feature;
 use crate::command::model::format::Kind;
 use crate::command::{Ctx, Failure};
@@ -35,14 +48,15 @@ pub(super) const TYPE: ValueType = ValueType {
         name: "ReJSON",
         release: 20_800,
         id: transfer::ID,
+        other_versions: transfer::OTHER_VERSIONS,
         rewrite: transfer::rewrite,
     }),
     commands: &[read::COMMANDS, write::COMMANDS, edit::COMMANDS],
-    upkeep: Upkeep { feature: Some(FEATURE), ..string::UPKEEP },
+    upkeep: stored::UPKEEP,
     encoding: |_| "raw",
-    element_bytes: |_, query| Ok(query.len),
+    element_bytes: stored::element_bytes,
     export: transfer::export,
-    importer: || Box::<transfer::DocumentImporter>::default(),
+    importer: transfer::text_importer,
 };
 
 const NO_KEY: Failure = Failure::Text("ERR could not perform this operation on a key that doesn't exist");
@@ -53,8 +67,12 @@ fn no_path_to(wanted: &str) -> Failure {
     Failure::Message(format!("ERR Path does not exist or not {wanted}"))
 }
 
+fn expected(wanted: &str) -> Failure {
+    Failure::Message(format!("WRONGTYPE wrong type of path value - expected {wanted}"))
+}
+
 fn wrong_arity(ctx: &Ctx<'_>) -> Failure {
-    Failure::Message(format!("ERR wrong number of arguments for '{}' command", ctx.command))
+    Failure::arity(ctx.command)
 }
 
 /// Returns the position in an array of `len` values that is nearest to `index`, which counts from the end if it is negative.

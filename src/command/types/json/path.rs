@@ -1,57 +1,111 @@
-//! [`Path`]: translates the paths of Redis to those of RFC 9535, which `serde_json_path` evaluates.
+//! [`Path`]: parses the paths of Redis.
 //!
-//! | in Redis | translated |
-//! |---|---|
-//! | a legacy path: `.`, `.a`, `a[0]` | the same after `$` |
-//! | a bare name with `-`, `:`, `/` and more; `.[0]` | `["name"]`; `[0]` |
-//! | a comparison, also `=~` | a [function](super::compare) |
-//! | arithmetic, functions and `in` of Redis 8.8 | refused |
+//! They are those of RFC 9535, with these differences:
 //!
-//! The other crate for paths, `jsonpath-rust`, lists the values of `$[*]['a','b']` name by name, and Redis object by object.
-//!
-//! **Cost.** An evaluation cannot be interrupted, and `$..*..*..*` grows with a power of the document's depth. So the translation
-//! estimates the worst case from the document's size and depth, in visits of a value.
+//! - A legacy path, such as `.`, `.a` or `a[0]`, stands for the same after `$`.
+//! - A bare name may have `-`, `:`, `/`, `~` and more. A dot may precede a bracket. In a filter, `@a` is `@.a`.
+//! - A comparison holds if it holds for any values of its sides. `=~` tests a regular expression.
+//! - There are no functions. The arithmetic and `in` of recent Redis releases are refused too.
 
-use super::compare::{self, OPERATORS, PATTERNS_KEPT, STATES_MAX};
-use super::text::Extent;
-use crate::command::Failure;
-use serde_json::Value;
+use super::format::MemberName;
+use super::pattern::{PATTERNS_MAX, Pattern};
+use super::{text, token};
+use crate::command::{Ctx, Failure};
 
-pub(super) const BYTES_MAX: usize = 64 << 10;
-/// The most parentheses around a condition.
+const BYTES_MAX: usize = 64 << 10;
+/// The most parentheses around a condition: for a client, and for a master or a log.
 const NESTING_MAX: usize = 32;
-/// A filter counts as so many, since each filter in a filter quadruples the time of the crate's parser.
+const REPLAYED_NESTING_MAX: usize = 128;
+/// A filter counts as so many, since its evaluation takes more of the stack.
 const FILTER_NESTING: usize = 8;
-/// The cost of compiling a regular expression.
-const COMPILE_COST: f64 = 100_000.0;
+/// No array is that long.
+const INDEX_MAX: i128 = 1 << 40;
 
 /// A path as a client has sent it.
 #[derive(Clone, Copy)]
 pub(super) struct Path<'a>(pub(super) &'a str);
 
-/// A path in the syntax of RFC 9535.
-pub(super) struct Translated {
-    pub(super) text: String,
-    pub(super) cost: f64,
-    /// Whether it has only single names and indexes.
-    pub(super) is_definite: bool,
-    /// The name at its end, with the length of the text before it.
-    pub(super) last_name: Option<(usize, String)>,
+/// A parsed path.
+#[derive(Debug)]
+pub(super) struct ParsedPath {
+    pub(super) segments: Vec<PathSegment>,
+    /// The paths in its filters that begin with `$`.
+    pub(super) absolute: Vec<Vec<PathSegment>>,
+}
+
+#[derive(Debug)]
+pub(super) struct PathSegment {
+    /// Whether the selectors apply at any depth.
+    pub(super) descends: bool,
+    pub(super) selectors: Vec<Selector>,
+}
+
+#[derive(Debug)]
+pub(super) enum Selector {
+    Name(MemberName),
+    Wildcard,
+    Index(i64),
+    Slice { start: Option<i64>, end: Option<i64>, step: i64 },
+    Filter(Test),
+}
+
+/// The condition of a filter.
+#[derive(Debug)]
+pub(super) enum Test {
+    Any(Vec<Test>),
+    All(Vec<Test>),
+    Not(Box<Test>),
+    Constant(bool),
+    Exists(Operand),
+    Compare(Operand, Comparison, Operand),
+    /// `=~` with a pattern in the path.
+    Matches(Operand, Pattern),
+    /// `=~` with patterns in the document.
+    MatchesValue(Operand, Operand),
+}
+
+/// The orders of two values for which a comparison holds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Comparison {
+    pub(super) less: bool,
+    pub(super) equal: bool,
+    pub(super) greater: bool,
+}
+
+/// One side of a comparison.
+#[derive(Debug)]
+pub(super) enum Operand {
+    /// The token of a scalar.
+    Literal(Vec<u8>),
+    Relative(Vec<PathSegment>),
+    /// The index of a path in [`ParsedPath::absolute`].
+    Absolute(usize),
+}
+
+impl ParsedPath {
+    /// Returns whether it has only single names and indexes.
+    pub(super) fn is_definite(&self) -> bool {
+        let is_single =
+            |segment: &PathSegment| matches!(segment.selectors[..], [Selector::Name(_) | Selector::Index(_)]);
+        self.segments.iter().all(|segment| !segment.descends && is_single(segment))
+    }
 }
 
 impl<'a> Path<'a> {
-    pub(super) fn new(text: &'a [u8]) -> Result<Path<'a>, Failure> {
-        if text.len() > BYTES_MAX {
+    pub(super) fn new(ctx: &Ctx<'_>, text: &'a [u8]) -> Result<Path<'a>, Failure> {
+        if text.len() > BYTES_MAX && !ctx.is_replayed() {
             return Err(Failure::Message(format!("ERR a JSON path has at most {BYTES_MAX} bytes")));
         }
         std::str::from_utf8(text).map(Path).map_err(|_| Failure::Text("ERR a JSON path is UTF-8 text"))
     }
 
     /// Takes a path that may be left out.
-    pub(super) fn or_root(rest: &[&'a [u8]]) -> Result<Path<'a>, Failure> {
+    pub(super) fn or_root(ctx: &Ctx<'_>, rest: &[&'a [u8]]) -> Result<Path<'a>, Failure> {
         match rest {
             [] => Ok(Path(".")),
-            [text] => Path::new(text),
+            [text] => Path::new(ctx, text),
+            // Redis ignores further arguments, and replicates them.
+            [text, ..] if ctx.is_replayed() => Path::new(ctx, text),
             _ => Err(Failure::SYNTAX),
         }
     }
@@ -65,71 +119,65 @@ impl<'a> Path<'a> {
         !matches!(self.0.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
-    /// Translates the path for a document of this `extent`.
-    pub(super) fn translate(self, extent: Extent) -> Result<Translated, Failure> {
-        let segments = match self.0 {
-            text if self.is_root() || !self.is_legacy() => text[1..].to_owned(),
-            text if text.starts_with('.') => text.to_owned(),
-            text => format!(".{text}"),
-        };
-        let (size, depth) = (scan_cost(extent), extent.depth as f64);
-        let mut translator = Translator { rest: &segments, size, depth, cost: 0.0, nesting: 0, patterns: 0 };
-        match translator.query('$', Nodes::ROOT).filter(|_| translator.rest.is_empty()) {
-            // A command may pass over each match, and the matches may contain each other.
-            Some((query, nodes)) => {
-                Ok(Translated { cost: query.cost + (nodes.overlap - 1.0).max(0.0) * size, ..query })
+    /// Parses the path. One that `is_replayed` has wider limits, since its source has executed it.
+    pub(super) fn parse(self, is_replayed: bool) -> Result<ParsedPath, Failure> {
+        let dotted;
+        let rest = match self.0 {
+            text if self.is_root() || !self.is_legacy() => &text[1..],
+            text if text.starts_with('.') => text,
+            text => {
+                dotted = format!(".{text}");
+                &dotted
             }
-            None if translator.nesting > NESTING_MAX => {
+        };
+
+        let nesting_max = if is_replayed { REPLAYED_NESTING_MAX } else { NESTING_MAX };
+        let mut parser = Parser { rest, is_replayed, nesting: 0, nesting_max, patterns: 0, absolute: Vec::new() };
+        match parser.segments(Vec::new()) {
+            Some(segments) if parser.rest.is_empty() => Ok(ParsedPath { segments, absolute: parser.absolute }),
+            _ if parser.nesting > nesting_max => {
                 Err(Failure::Text("ERR the filters of this JSON path are nested too deeply"))
             }
-            None => Err(Failure::Message(format!(
+            _ => Err(Failure::Message(format!(
                 "ERR invalid JSON path at position {}: a path has names, indexes, slices, wildcards, and filters that compare values",
-                self.0.len().saturating_sub(translator.rest.len()) + 1
+                self.0.len().saturating_sub(parser.rest.len()) + 1
             ))),
         }
     }
 }
 
-/// Returns the cost of one pass over a document.
-pub(super) fn scan_cost(extent: Extent) -> f64 {
-    (extent.values + extent.bytes / 32) as f64
+fn is_in_bare_name(letter: char) -> bool {
+    letter.is_alphanumeric() || !letter.is_ascii() || "-_`~+#%$^/:@".contains(letter)
 }
 
-/// Upper bounds for the values that a part of a path selects.
-#[derive(Clone, Copy)]
-struct Nodes {
-    count: f64,
-    /// How often one value is among them.
-    repeats: f64,
-    /// How many of them contain one value.
-    overlap: f64,
-}
-
-impl Nodes {
-    const ROOT: Nodes = Nodes { count: 1.0, repeats: 1.0, overlap: 1.0 };
-}
-
-/// One side of a comparison.
-enum Operand {
-    Literal(Value),
-    Query(Translated, Nodes),
+fn name_selector(name: &str) -> Selector {
+    let mut token = Vec::with_capacity(name.len() + 3);
+    token::put(&mut token, name);
+    token.push(b':');
+    Selector::Name(MemberName::new(token))
 }
 
 /// Its methods return `None` at a mistake, which `rest` then begins with.
-struct Translator<'a> {
+struct Parser<'a> {
     rest: &'a str,
-    size: f64,
-    depth: f64,
-    cost: f64,
+    is_replayed: bool,
     nesting: usize,
+    nesting_max: usize,
     /// The regular expressions so far.
     patterns: usize,
+    absolute: Vec<Vec<PathSegment>>,
 }
 
-impl<'a> Translator<'a> {
-    fn eat(&mut self, token: &str) -> bool {
+impl<'a> Parser<'a> {
+    fn eat(&mut self, mark: &str) -> bool {
         self.rest = self.rest.trim_start();
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(mark) else { return false };
+        self.rest = rest;
+        true
+    }
+
+    fn expect(&mut self, mark: &str) -> Option<()> {
+        self.eat(mark).then_some(())
     }
 
     fn word(&mut self, has: impl Fn(char) -> bool) -> &'a str {
@@ -139,10 +187,11 @@ impl<'a> Translator<'a> {
         word
     }
 
-    /// Reads a quoted string. A backslash stays unless it escapes a quote or itself, so that `\d` reaches a regular expression.
+    /// Reads a quoted string. A backslash escapes the quote or itself.
     fn string(&mut self) -> Option<String> {
         let mut letters = self.rest.trim_start().chars();
-        let (quote, mut text) = (letters.next().filter(|quote| matches!(quote, '"' | '\''))?, String::new());
+        let quote = letters.next().filter(|quote| matches!(quote, '"' | '\''))?;
+        let mut text = String::new();
         loop {
             match letters.next()? {
                 '\\' => text.push(letters.next().filter(|letter| [quote, '\\'].contains(letter))?),
@@ -154,158 +203,165 @@ impl<'a> Translator<'a> {
         Some(text)
     }
 
-    /// Reads the segments after `$` or `@`.
-    fn query(&mut self, start: char, mut nodes: Nodes) -> Option<(Translated, Nodes)> {
-        let mut query = Translated { text: start.into(), cost: 0.0, is_definite: true, last_name: None };
+    /// Reads further `segments`.
+    fn segments(&mut self, mut segments: Vec<PathSegment>) -> Option<Vec<PathSegment>> {
         loop {
             let descends = self.eat("..");
-            let (has_dot, has_bracket) = (descends || self.eat("."), self.eat("["));
-            if !has_dot && !has_bracket {
-                return Some((Translated { cost: self.cost, ..query }, nodes));
-            }
-            if descends {
-                nodes = Nodes {
-                    count: nodes.overlap * self.size,
-                    repeats: nodes.overlap,
-                    overlap: nodes.overlap * self.depth,
-                };
-            }
-            let (mut selectors, mut count) = (Vec::new(), 0.0);
-            while selectors.is_empty() || has_bracket && self.eat(",") {
-                let children = Nodes { count: nodes.repeats * self.size, ..nodes };
-                let name = if has_bracket { self.string() } else { self.bare_name() };
-                let (selector, is_single) = match &name {
-                    Some(name) => (Value::from(&**name).to_string(), true),
-                    None if self.eat("*") => ("*".to_owned(), false),
-                    None if !has_bracket => return None,
-                    None if self.eat("?") => (format!("?{}", self.condition(children, FILTER_NESTING)?), false),
-                    None => self.index_or_slice()?,
-                };
-                count += if is_single { nodes.count } else { children.count };
-                self.cost += nodes.count * name.as_ref().map_or(0, |name| name.len() / 32) as f64;
-                query.is_definite &= is_single && !descends && selectors.is_empty();
-                query.last_name = name.map(|name| (query.text.len(), name));
-                selectors.push(selector);
-            }
-            (!has_bracket || self.eat("]")).then_some(())?;
-            query.text += &format!("{}[{}]", if descends { ".." } else { "" }, selectors.join(","));
-            let width = selectors.len() as f64;
-            nodes = Nodes { count, repeats: nodes.repeats * width, overlap: nodes.overlap * width };
-            self.cost += count;
+            let has_dot = descends || self.eat(".");
+            let selectors = if self.eat("[") {
+                self.bracketed()?
+            } else if has_dot {
+                vec![self.bare_selector()?]
+            } else {
+                return Some(segments);
+            };
+            segments.push(PathSegment { descends, selectors });
         }
     }
 
-    fn bare_name(&mut self) -> Option<String> {
-        let name = self.word(|letter| letter.is_alphanumeric() || !letter.is_ascii() || "-_`+#%$^/:@".contains(letter));
-        (!name.is_empty()).then(|| name.to_owned())
+    /// Reads the segments after `$` or `@` in a filter. The first one needs no dot.
+    fn inner_segments(&mut self) -> Option<Vec<PathSegment>> {
+        let mut segments = Vec::new();
+        if self.rest.starts_with(|letter: char| letter == '*' || !letter.is_whitespace() && is_in_bare_name(letter)) {
+            segments.push(PathSegment { descends: false, selectors: vec![self.bare_selector()?] });
+        }
+        self.segments(segments)
     }
 
-    /// Returns the selector, and whether it is an index.
-    fn index_or_slice(&mut self) -> Option<(String, bool)> {
-        const INDEX_MAX: i128 = 1 << 40;
+    fn bare_selector(&mut self) -> Option<Selector> {
+        match self.word(is_in_bare_name) {
+            "" => self.expect("*").map(|()| Selector::Wildcard),
+            name => Some(name_selector(name)),
+        }
+    }
+
+    /// Reads the selectors after an opening bracket.
+    fn bracketed(&mut self) -> Option<Vec<Selector>> {
+        let mut selectors = Vec::new();
+        while selectors.is_empty() || self.eat(",") {
+            let selector = if let Some(name) = self.string() {
+                name_selector(&name)
+            } else if self.eat("*") {
+                Selector::Wildcard
+            } else if self.eat("?") {
+                Selector::Filter(self.condition(FILTER_NESTING)?)
+            } else {
+                self.index_or_slice()?
+            };
+            selectors.push(selector);
+        }
+        self.expect("]")?;
+        Some(selectors)
+    }
+
+    fn index_or_slice(&mut self) -> Option<Selector> {
         let mut bounds = Vec::new();
         while bounds.is_empty() || bounds.len() < 3 && self.eat(":") {
-            let digits = self.word(|letter| letter.is_ascii_digit() || letter == '-');
-            bounds.push(if digits.is_empty() {
-                None
-            } else {
-                Some(digits.parse::<i128>().ok()?.clamp(-INDEX_MAX, INDEX_MAX))
-            });
+            let bound = match self.word(|letter| letter.is_ascii_digit() || letter == '-') {
+                "" => None,
+                digits => Some(digits.parse::<i128>().ok()?.clamp(-INDEX_MAX, INDEX_MAX) as i64),
+            };
+            bounds.push(bound);
         }
-        let is_index = bounds.len() == 1;
         match bounds[..] {
-            [None] => return None,
-            // Within a filter, the crate finds nothing at a negative index.
-            [Some(index @ ..0)] => bounds.push((index < -1).then_some(index + 1)),
-            _ => {}
+            [start, end] | [start, end, None] => Some(Selector::Slice { start, end, step: 1 }),
+            [start, end, Some(step)] => Some(Selector::Slice { start, end, step }),
+            _ => bounds[0].map(Selector::Index),
         }
-        let texts: Vec<String> =
-            bounds.iter().map(|bound| bound.map(|bound| bound.to_string()).unwrap_or_default()).collect();
-        Some((texts.join(":"), is_index))
     }
 
-    /// Reads tests that are joined by `&&` and `||`, for each of the `candidates`.
-    fn condition(&mut self, candidates: Nodes, nesting: usize) -> Option<String> {
+    /// Reads tests that are joined by `&&` and `||`.
+    fn condition(&mut self, nesting: usize) -> Option<Test> {
         self.nesting += nesting;
-        (self.nesting <= NESTING_MAX).then_some(())?;
-        let mut text = self.test(candidates)?;
-        while let Some(joint) = ["&&", "||"].into_iter().find(|joint| self.eat(joint)) {
-            text = text + joint + &self.test(candidates)?;
+        if self.nesting > self.nesting_max {
+            return None;
         }
+
+        let mut alternatives = Vec::new();
+        while alternatives.is_empty() || self.eat("||") {
+            let mut tests = vec![self.test()?];
+            while self.eat("&&") {
+                tests.push(self.test()?);
+            }
+            alternatives.push(if tests.len() == 1 { tests.remove(0) } else { Test::All(tests) });
+        }
+
         self.nesting -= nesting;
-        Some(text)
+        Some(if alternatives.len() == 1 { alternatives.remove(0) } else { Test::Any(alternatives) })
     }
 
-    fn test(&mut self, candidates: Nodes) -> Option<String> {
+    fn test(&mut self) -> Option<Test> {
         let mut is_negated = false;
         while self.eat("!") {
-            is_negated ^= true;
+            is_negated = !is_negated;
         }
-        self.cost += candidates.count;
-        let text = if self.eat("(") {
-            format!("({})", self.condition(candidates, 1).filter(|_| self.eat(")"))?)
+        let test = if self.eat("(") {
+            let inner = self.condition(1)?;
+            self.expect(")")?;
+            inner
         } else {
-            match (self.operand(candidates)?, OPERATORS.iter().position(|operator| self.eat(operator))) {
-                (Operand::Query(query, _), None) => query.text,
-                (Operand::Literal(value), None) => if value == false { "(!@)" } else { "@" }.to_owned(),
-                (left, Some(operator)) => {
-                    let right = self.operand(candidates)?;
-                    self.cost += self.comparison_cost(&left, OPERATORS[operator], &right, candidates)?;
-                    is_negated ^= OPERATORS[operator] == "!=";
-                    let [(left_kind, left), (right_kind, right)] = [left, right].map(|operand| match operand {
-                        Operand::Literal(value) => ("literal", value.to_string()),
-                        Operand::Query(query, _) => ("path", query.text),
-                    });
-                    format!("compare_{left_kind}_{right_kind}({left},{operator},{right})")
-                }
-            }
+            self.comparison()?
         };
-        Some(if is_negated { format!("!{text}") } else { text })
+        Some(if is_negated { Test::Not(test.into()) } else { test })
     }
 
-    fn operand(&mut self, candidates: Nodes) -> Option<Operand> {
-        let count = candidates.count;
-        let (query, nodes) = if self.eat("@") {
-            self.query('@', candidates)?
-        } else if self.eat("$") {
-            self.query('$', Nodes { count, repeats: count, overlap: count })?
-        } else if let Some(text) = self.string() {
-            self.cost += count * (text.len() / 32) as f64;
-            return Some(Operand::Literal(text.into()));
-        } else {
-            return self
-                .word(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter))
-                .parse()
-                .ok()
-                .map(Operand::Literal);
+    /// Reads a comparison, or a single operand.
+    fn comparison(&mut self) -> Option<Test> {
+        let left = self.operand()?;
+        let Some(operator) = ["==", "!=", "<=", ">=", "<", ">", "=~"].into_iter().find(|operator| self.eat(operator))
+        else {
+            return Some(match left {
+                Operand::Literal(token) => Test::Constant(token != b"false"),
+                path => Test::Exists(path),
+            });
         };
-        Some(Operand::Query(query, nodes))
+        let right = self.operand()?;
+        if operator == "=~" {
+            return self.pattern_test(left, right);
+        }
+
+        let comparison = Comparison {
+            less: operator.starts_with('<'),
+            equal: operator.ends_with('='),
+            greater: operator.starts_with('>'),
+        };
+        let test = Test::Compare(left, comparison, right);
+        Some(if operator == "!=" { Test::Not(test.into()) } else { test })
     }
 
-    /// Returns `None` for an invalid regular expression.
-    fn comparison_cost(&mut self, left: &Operand, operator: &str, right: &Operand, candidates: Nodes) -> Option<f64> {
-        // The cost of reading one side for all candidates, and the most values that it has for one of them.
-        let [(left_cost, left_values), (right_cost, right_values)] = [left, right].map(|operand| match operand {
-            Operand::Literal(value) => (candidates.count * (1 + value.as_str().map_or(0, str::len) / 32) as f64, 1.0),
-            Operand::Query(query, nodes) => {
-                (nodes.overlap * self.size, if query.is_definite { 1.0 } else { nodes.count })
-            }
-        });
-        if operator != "=~" {
-            // A comparison ends with its shorter side.
-            return Some(f64::min(left_cost * right_values, right_cost * left_values));
-        }
+    fn pattern_test(&mut self, left: Operand, right: Operand) -> Option<Test> {
         self.patterns += 1;
-        (self.patterns <= PATTERNS_KEPT).then_some(())?;
-        let (compilations, states) = match right {
-            Operand::Literal(Value::String(pattern)) => {
-                compare::compile(pattern).map(|_| (1.0, compare::states(pattern)))?
+        if self.patterns > PATTERNS_MAX && !self.is_replayed {
+            return None;
+        }
+        let pattern = match &right {
+            Operand::Literal(token) if token.starts_with(b"\"") => {
+                String::from_utf8(token::unquote(token).into()).ok()?
             }
-            Operand::Query(query, nodes) if !query.is_definite || query.text.starts_with('@') => {
-                (nodes.count * left_values, STATES_MAX)
-            }
-            _ => (1.0, STATES_MAX),
+            _ => return Some(Test::MatchesValue(left, right)),
         };
-        Some(left_cost * right_values * states as f64 + compilations * COMPILE_COST)
+        if !self.is_replayed {
+            return Some(Test::Matches(left, Pattern::new(&pattern)?));
+        }
+        // In Redis an invalid pattern matches nothing.
+        Some(Pattern::replayed(&pattern).map_or(Test::Constant(false), |pattern| Test::Matches(left, pattern)))
+    }
+
+    fn operand(&mut self) -> Option<Operand> {
+        if self.eat("@") {
+            return self.inner_segments().map(Operand::Relative);
+        }
+        if self.eat("$") {
+            let segments = self.inner_segments()?;
+            self.absolute.push(segments);
+            return Some(Operand::Absolute(self.absolute.len() - 1));
+        }
+        if let Some(text) = self.string() {
+            let mut token = Vec::new();
+            token::put(&mut token, &text);
+            return Some(Operand::Literal(token));
+        }
+        let word = self.word(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
+        text::compact(word.as_bytes()).ok().map(|literal| Operand::Literal(literal.text))
     }
 }

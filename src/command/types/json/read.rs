@@ -1,40 +1,40 @@
 //! The commands that read documents. With a legacy path they answer for its first match.
 
-use super::document::{self, Document};
+use super::document::{Document, GO_ON, JsonNode};
 use super::path::Path;
+use super::stored::StoredText;
 use super::text::{self, Spacing};
-use super::{NO_KEY, NO_PATH, nearest, no_path_to, wrong_arity};
+use super::token::{self, Number};
+use super::{NO_KEY, NO_PATH, expected, nearest, no_path_to, wrong_arity};
 use crate::command::model::format::Kind;
 use crate::command::model::number::integer;
 use crate::command::registry::{JSON, Keys, LOADING, READONLY, STALE, help};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
-use serde::{Serialize, Serializer};
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("json.arrindex", arrindex, "key path json [start:integer [stop:integer]]", Keys::FIRST, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Returns the first index of a value in the arrays at a path."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns the first index of a value in the arrays at a path."),
     Command::new("json.arrlen", arrlen, "key [path]", Keys::FIRST, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Returns the length of the arrays at a path."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns the length of the arrays at a path."),
     Command::container("json.debug", DEBUG)
         .docs(JSON, "8.0.0", "", "Inspects JSON documents."),
     Command::new("json.get", get, "key [INDENT indent] [NEWLINE newline] [SPACE space] [path]+", Keys::FIRST, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Returns a document, or the values at some paths, as JSON text."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns a document, or the values at some paths, as JSON text."),
     Command::new("json.mget", mget, "(key)+ path", Keys::Range { first: 1, last: -2, step: 1 }, READONLY)
-        .docs(JSON, "8.0.0", "O(documents)", "Returns the values at one path in several documents."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns the values at one path in several documents."),
     Command::new("json.objkeys", objkeys, "key [path]", Keys::FIRST, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Returns the member names of the objects at a path."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns the member names of the objects at a path."),
     Command::new("json.objlen", objlen, "key [path]", Keys::FIRST, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Counts the members of the objects at a path."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Counts the members of the objects at a path."),
     Command::new("json.resp", resp, "key [path]", Keys::FIRST, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Returns the values at a path as nested replies."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns the values at a path as nested replies."),
     Command::new("json.strlen", strlen, "key [path]", Keys::FIRST, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Returns the length in bytes of the strings at a path."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns the length in bytes of the strings at a path."),
     Command::new("json.type", kind, "key [path]", Keys::FIRST, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Returns the JSON type of the values at a path."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns the JSON type of the values at a path."),
 ];
 
 #[rustfmt::skip]
@@ -42,49 +42,76 @@ const DEBUG: &[Command] = &[
     Command::new("json.debug|help", |_, _, out| { help(out, DEBUG); Ok(()) }, "", Keys::NONE, LOADING | STALE)
         .docs(JSON, "8.0.0", "O(1)", "Lists the subcommands."),
     Command::new("json.debug|memory", memory, "key [path]", Keys::SECOND, READONLY)
-        .docs(JSON, "8.0.0", "O(document)", "Returns the stored bytes of the values at a path."),
+        .docs(JSON, "8.0.0", "O(touched values)", "Returns the stored bytes of the values at a path."),
 ];
 
-/// The content of a reply to `JSON.GET`.
-enum Selection<'a> {
-    First(&'a Value),
-    All(Vec<&'a Value>),
-    ByPath(Vec<(&'a str, Selection<'a>)>),
+/// Replies with a whole document, or with null.
+fn reply_whole(ctx: &mut Ctx<'_>, key: &[u8], is_legacy: bool, out: &mut Encoder) -> Outcome {
+    let Some(stored) = StoredText::read(ctx, key)? else {
+        out.null();
+        return Ok(());
+    };
+    let (open, close) = if is_legacy { ("", "") } else { ("[", "]") };
+    out.bulk_in_parts(open.len() + stored.len() + close.len(), |out| {
+        out.raw(open.as_bytes());
+        stored.copy_to(ctx, out.buffer())?;
+        out.raw(close.as_bytes());
+        Ok(())
+    })
 }
 
-impl Serialize for Selection<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Selection::First(value) => value.serialize(to),
-            Selection::All(values) => values.serialize(to),
-            Selection::ByPath(parts) => to.collect_map(parts.iter().map(|(path, part)| (path, part))),
+/// Appends the first match of a path, or an array of all matches.
+fn put_matches(document: &Document<'_, '_>, path: Path<'_>, only_first: bool, text: &mut Vec<u8>) -> Outcome {
+    let matches = document.find(path)?;
+    if only_first {
+        return document.copy(*matches.first().ok_or(NO_PATH)?, text);
+    }
+    text.push(b'[');
+    for (place, node) in matches.into_iter().enumerate() {
+        if place > 0 {
+            text.push(b',');
         }
+        document.copy(node, text)?;
     }
+    text.push(b']');
+    Ok(())
 }
 
-/// Returns the text of the values at `paths`; `None` if there is no such key.
-fn select(ctx: &mut Ctx<'_>, key: &[u8], paths: &[Path<'_>], spacing: Spacing<'_>) -> Result<Option<Vec<u8>>, Failure> {
-    let (is_legacy, is_compact) = (paths.iter().all(|path| path.is_legacy()), spacing == Spacing::default());
+/// Replies with the text of the values at `paths`; with null if there is no such key.
+fn reply_text(ctx: &mut Ctx<'_>, key: &[u8], paths: &[Path<'_>], spacing: Spacing<'_>, out: &mut Encoder) -> Outcome {
+    let is_legacy = paths.iter().all(|path| path.is_legacy());
+    let is_compact = spacing == Spacing::default();
     if is_compact && matches!(paths, [path] if path.is_root()) {
-        return Ok(
-            document::load(ctx, key)?.map(|text| if is_legacy { text } else { [b"[", &text[..], b"]"].concat() })
-        );
+        return reply_whole(ctx, key, is_legacy, out);
     }
-    let Some(document) = Document::open(ctx, key)? else { return Ok(None) };
-    let (mut seen, mut parts) = (BTreeSet::new(), Vec::new());
-    for path in paths.iter().filter(|path| seen.insert(path.0)) {
-        let matches = document.find(*path)?;
-        parts.push((
-            path.0,
-            if is_legacy { Selection::First(matches.first().ok_or(NO_PATH)?) } else { Selection::All(matches) },
-        ));
+    let Some(document) = Document::open(ctx, key)? else {
+        out.null();
+        return Ok(());
+    };
+
+    let mut text = Vec::new();
+    if let [path] = paths {
+        put_matches(&document, *path, is_legacy, &mut text)?;
+    } else {
+        let mut seen = BTreeSet::new();
+        for path in paths {
+            if seen.insert(path.0) {
+                text.push(if text.is_empty() { b'{' } else { b',' });
+                token::put(&mut text, path.0);
+                text.push(b':');
+                put_matches(&document, *path, is_legacy, &mut text)?;
+            }
+        }
+        text.push(b'}');
     }
-    let selection = if paths.len() == 1 { parts.remove(0).1 } else { Selection::ByPath(parts) };
-    if is_compact { text::compact(&selection) } else { text::print(&selection, spacing) }.map(Some)
+    out.bulk(&if is_compact { text } else { spacing.apply(&text)? });
+    Ok(())
 }
 
 fn get(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (mut spacing, mut paths, mut rest) = (Spacing::default(), Vec::new(), args[2..].iter().copied());
+    let mut spacing = Spacing::default();
+    let mut paths = Vec::new();
+    let mut rest = args[2..].iter().copied();
     while let Some(word) = rest.next() {
         let mut operand = || rest.next().ok_or_else(|| wrong_arity(ctx));
         match &word.to_ascii_lowercase()[..] {
@@ -92,28 +119,35 @@ fn get(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             b"newline" => spacing.newline = operand()?,
             b"space" => spacing.space = operand()?,
             b"noescape" => {}
-            _ => paths.push(Path::new(word)?),
+            b"format" => {
+                if !operand()?.eq_ignore_ascii_case(b"string") {
+                    return Err(Failure::Text("ERR wrong reply format: JSON.GET has only FORMAT STRING, its default"));
+                }
+            }
+            _ => paths.push(Path::new(ctx, word)?),
         }
     }
-    paths.extend(paths.is_empty().then_some(Path(".")));
-    match select(ctx, args[1], &paths, spacing)? {
-        Some(text) => out.bulk(&text),
-        None => out.null(),
+    if paths.is_empty() {
+        paths.push(Path("."));
     }
-    Ok(())
+    reply_text(ctx, args[1], &paths, spacing, out)
 }
 
 fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (keys, path) = (&args[1..args.len() - 1], Path::new(args[args.len() - 1])?);
+    let keys = &args[1..args.len() - 1];
+    let path = Path::new(ctx, args[args.len() - 1])?;
     out.array(keys.len());
     for key in keys {
         ctx.reads(true);
         let is_document = ctx.header(key)?.is_some_and(|header| header.kind == Kind::Json);
         ctx.reads(false);
-        match if is_document { select(ctx, key, &[path], Spacing::default()) } else { Ok(None) } {
-            Ok(Some(text)) => out.bulk(&text),
-            Err(failure) if failure.text() != NO_PATH.text() => return Err(failure),
-            _ => out.null(),
+        if !is_document {
+            out.null();
+            continue;
+        }
+        match reply_text(ctx, key, &[path], Spacing::default(), out) {
+            Err(failure) if failure.text() == NO_PATH.text() => out.null(),
+            replied => replied?,
         }
     }
     Ok(())
@@ -126,83 +160,107 @@ struct Misses {
     key: Option<Failure>,
     /// For a legacy path without a match.
     path: Option<Failure>,
-    /// For a legacy path whose match has another type.
-    other_type: Option<fn() -> Failure>,
+    /// The first byte of the values that the command is for, and the error for a legacy path whose match has another type.
+    only: Option<(u8, fn() -> Failure)>,
 }
 
-/// Replies for one value. Returns `None`, without a reply, if it has another type.
-type Answer<'a> = &'a dyn Fn(&Value, &mut Encoder) -> Option<()>;
+/// Replies for one value.
+type Answer<'a> = &'a dyn Fn(&Document<'_, '_>, JsonNode, &mut Encoder) -> Outcome;
 
 /// Runs a command with a key and an optional path.
 fn inspect(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, misses: Misses, answer: Answer<'_>) -> Outcome {
-    let path = Path::or_root(&args[2..])?;
+    let path = Path::or_root(ctx, &args[2..])?;
     match Document::open(ctx, args[1])? {
-        Some(document) => reply(path, &document.find(path)?, out, misses, answer),
-        None => null_unless(misses.key.filter(|_| !path.is_legacy()), out),
+        Some(document) => reply(&document, path, out, misses, answer),
+        None if path.is_legacy() => null_unless(None, out),
+        None => null_unless(misses.key, out),
     }
 }
 
-fn reply(path: Path<'_>, matches: &[&Value], out: &mut Encoder, misses: Misses, answer: Answer<'_>) -> Outcome {
+fn reply(
+    document: &Document<'_, '_>,
+    path: Path<'_>,
+    out: &mut Encoder,
+    misses: Misses,
+    answer: Answer<'_>,
+) -> Outcome {
+    let matches = document.find(path)?;
     if path.is_legacy() {
         let Some(first) = matches.first() else { return null_unless(misses.path, out) };
-        return answer(first, out).map_or_else(|| null_unless(misses.other_type.map(|error| error()), out), Ok);
+        return match misses.only {
+            Some((byte, error)) if document.first_byte(*first)? != byte => Err(error()),
+            _ => answer(document, *first, out),
+        };
     }
-    let end_max = out.len() + text::BYTES_MAX;
+
+    let start = out.len();
     out.array(matches.len());
-    matches.iter().try_for_each(|value| {
-        answer(value, out).unwrap_or_else(|| out.null());
-        if out.len() > end_max { Err(text::too_large()) } else { Ok(()) }
-    })
+    for node in matches {
+        match misses.only {
+            Some((byte, _)) if document.first_byte(node)? != byte => out.null(),
+            _ => answer(document, node, out)?,
+        }
+        text::check_size(out.len() - start, 0)?;
+    }
+    Ok(())
 }
 
 fn null_unless(failure: Option<Failure>, out: &mut Encoder) -> Outcome {
-    failure.map_or(Ok(()), Err).map(|()| out.null())
-}
-
-pub(super) fn expected(wanted: &str) -> Failure {
-    Failure::Message(format!("WRONGTYPE wrong type of path value - expected {wanted}"))
+    failure.map_or(Ok(()), Err)?;
+    out.null();
+    Ok(())
 }
 
 fn kind(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if out.protocol == Protocol::Resp3 {
         out.array(1);
     }
-    inspect(ctx, args, out, Misses::default(), &|value, out| {
-        out.bulk(match value {
-            Value::Null => b"null",
-            Value::Bool(_) => b"boolean",
-            Value::Number(number) if number.is_f64() => b"number",
-            Value::Number(_) => b"integer",
-            Value::String(_) => b"string",
-            Value::Array(_) => b"array",
-            Value::Object(_) => b"object",
+    inspect(ctx, args, out, Misses::default(), &|document, node, out| {
+        out.bulk(match document.first_byte(node)? {
+            b'n' => b"null",
+            b't' | b'f' => b"boolean",
+            b'"' => b"string",
+            b'[' => b"array",
+            b'{' => b"object",
+            _ if matches!(Number::of(document.first_token(node)?), Some(Number::Integer(_))) => b"integer",
+            _ => b"number",
         });
-        Some(())
+        Ok(())
     })
 }
 
 fn strlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let misses = Misses { key: Some(NO_KEY), path: Some(NO_PATH), other_type: Some(|| expected("string")) };
-    inspect(ctx, args, out, misses, &|value, out| value.as_str().map(|text| out.integer(text.len() as i64)))
+    let misses = Misses { key: Some(NO_KEY), path: Some(NO_PATH), only: Some((b'"', || expected("string"))) };
+    inspect(ctx, args, out, misses, &|document, string, out| {
+        out.integer(token::unquote(document.first_token(string)?).len() as i64);
+        Ok(())
+    })
+}
+
+fn reply_len(document: &Document<'_, '_>, container: JsonNode, out: &mut Encoder) -> Outcome {
+    out.integer(document.len(container)? as i64);
+    Ok(())
 }
 
 fn arrlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let misses = Misses { key: Some(NO_KEY), path: Some(NO_PATH), other_type: Some(|| no_path_to("an array")) };
-    inspect(ctx, args, out, misses, &|value, out| value.as_array().map(|items| out.integer(items.len() as i64)))
+    let misses = Misses { key: Some(NO_KEY), path: Some(NO_PATH), only: Some((b'[', || no_path_to("an array"))) };
+    inspect(ctx, args, out, misses, &reply_len)
 }
 
 fn objlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let misses = Misses { key: Some(no_path_to("an object")), path: None, other_type: Some(|| expected("object")) };
-    inspect(ctx, args, out, misses, &|value, out| value.as_object().map(|members| out.integer(members.len() as i64)))
+    let misses = Misses { key: Some(no_path_to("an object")), path: None, only: Some((b'{', || expected("object"))) };
+    inspect(ctx, args, out, misses, &reply_len)
 }
 
 fn objkeys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let misses = Misses { key: Some(NO_KEY), path: None, other_type: Some(|| no_path_to("an object")) };
-    inspect(ctx, args, out, misses, &|value, out| {
-        let members = value.as_object()?;
-        out.array(members.len());
-        members.keys().for_each(|name| out.bulk(name.as_bytes()));
-        Some(())
+    let misses = Misses { key: Some(NO_KEY), path: None, only: Some((b'{', || no_path_to("an object"))) };
+    inspect(ctx, args, out, misses, &|document, object, out| {
+        out.array(document.len(object)?);
+        let visited = document.visit_children(object, &mut |member| {
+            out.bulk(&token::unquote(document.name(member)?));
+            GO_ON
+        });
+        visited.map(drop)
     })
 }
 
@@ -210,21 +268,35 @@ fn arrindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if args.len() > 6 {
         return Err(wrong_arity(ctx));
     }
-    let (path, (wanted, _)) = (Path::new(args[2])?, text::parse(ctx, args[3])?);
+    let path = Path::new(ctx, args[2])?;
+    let wanted = text::compact(args[3])?.text;
     let bound = |at: usize| args.get(at).map_or(Ok(0), |text| integer(text));
-    let (start, stop, document) = (bound(4)?, bound(5)?, Document::open(ctx, args[1])?.ok_or(NO_PATH)?);
-    let misses = Misses { key: None, path: Some(NO_PATH), other_type: Some(|| expected("array")) };
-    reply(path, &document.find(path)?, out, misses, &|value, out| {
-        let items = value.as_array()?;
+    let (start, stop) = (bound(4)?, bound(5)?);
+    let document = Document::open(ctx, args[1])?.ok_or(NO_PATH)?;
+
+    let misses = Misses { key: None, path: Some(NO_PATH), only: Some((b'[', || expected("array"))) };
+    reply(&document, path, out, misses, &|document, array, out| {
+        let len = document.len(array)?;
+        let first = nearest(start, len);
         // 0 is the end too.
-        let end = if stop <= 0 { stop + items.len() as i64 } else { stop }.clamp(0, items.len() as i64) as usize;
-        out.integer((nearest(start, items.len())..end).find(|at| items[*at] == wanted).map_or(-1, |at| at as i64));
-        Some(())
+        let end = if stop <= 0 { stop + len as i64 } else { stop }.clamp(0, len as i64) as usize;
+
+        let mut next = document.item(array, first)?;
+        for index in first..end {
+            let Some(item) = next else { break };
+            if document.equals(item, &wanted)? {
+                out.integer(index as i64);
+                return Ok(());
+            }
+            next = document.sibling(item, 1)?;
+        }
+        out.integer(-1);
+        Ok(())
     })
 }
 
 fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let path = Path::or_root(&args[3..])?;
+    let path = Path::or_root(ctx, &args[3..])?;
     let Some(document) = Document::open(ctx, args[2])? else {
         if path.is_legacy() {
             out.integer(0)
@@ -233,41 +305,55 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         return Ok(());
     };
-    let misses = Misses { path: Some(NO_PATH), ..Misses::default() };
-    reply(path, &document.find(path)?, out, misses, &|value, out| {
-        text::compact(value).ok().map(|text| out.integer(text.len() as i64))
+    reply(&document, path, out, Misses { path: Some(NO_PATH), ..Misses::default() }, &|document, node, out| {
+        out.integer(document.bytes(node)? as i64);
+        Ok(())
     })
 }
 
 fn resp(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    inspect(ctx, args, out, Misses { path: Some(NO_PATH), ..Misses::default() }, &|value, out| {
-        encode(value, out);
-        Some(())
+    inspect(ctx, args, out, Misses { path: Some(NO_PATH), ..Misses::default() }, &|document, node, out| {
+        encode(&document.text(node)?, out);
+        Ok(())
     })
 }
 
-/// Writes a value as nested replies.
-pub(super) fn encode(value: &Value, out: &mut Encoder) {
-    match value {
-        Value::Null => out.null(),
-        Value::Bool(truth) => out.simple(&truth.to_string()),
-        Value::Number(number) => match number.as_i64() {
-            Some(integer) => out.integer(integer),
-            None => out.double(number.as_f64().unwrap_or_default()),
-        },
-        Value::String(text) => out.bulk(text.as_bytes()),
-        Value::Array(items) => {
-            out.array(1 + items.len());
-            out.simple("[");
-            items.iter().for_each(|item| encode(item, out));
+/// Counts the names and values in each array and object of a text, in the order of their opening brackets.
+fn count_entries(text: &[u8]) -> Vec<usize> {
+    let mut counts = Vec::new();
+    let mut open: Vec<usize> = Vec::new();
+    for token in token::all(text) {
+        match (token[0], open.last()) {
+            (b']' | b'}', _) => _ = open.pop(),
+            (b',', _) | (_, None) => {}
+            (_, Some(&container)) => counts[container] += 1,
         }
-        Value::Object(members) => {
-            out.array(1 + 2 * members.len());
-            out.simple("{");
-            for (name, member) in members {
-                out.bulk(name.as_bytes());
-                encode(member, out);
+        if token::is_container(token[0]) {
+            open.push(counts.len());
+            counts.push(0);
+        }
+    }
+    counts
+}
+
+/// Writes a value as nested replies.
+pub(super) fn encode(text: &[u8], out: &mut Encoder) {
+    let mut counts = count_entries(text).into_iter();
+    for token in token::all(text) {
+        match token[0] {
+            b']' | b'}' | b',' => {}
+            b'[' | b'{' => {
+                out.array(1 + counts.next().unwrap_or(0));
+                out.simple(if token == b"[" { "[" } else { "{" });
             }
+            b'"' => out.bulk(&token::unquote(token)),
+            b't' => out.simple("true"),
+            b'f' => out.simple("false"),
+            _ => match Number::of(token) {
+                Some(number) if let Some(integer) = number.to_i64() => out.integer(integer),
+                Some(number) => out.double(number.to_f64()),
+                None => out.null(),
+            },
         }
     }
 }

@@ -1,180 +1,319 @@
-//! Measures, parses and prints JSON text.
+//! Checks the JSON of a client and makes it compact; adds white space to a reply.
 //!
-//! **Invariant:** text is measured before it is parsed. So its depth bounds every recursion, and its memory is known before it is used.
+//! The parser builds no tree: it copies tokens to its output, so it needs about the memory of the text. `serde_json` only spells escapes and
+//! floats. Its own parser rounds floats correctly only with a feature, which would apply to the whole program of a user.
+//!
+//! **Invariant:** compact text has one spelling for each string and number, and no name twice in an object.
 
+use super::token;
 use crate::command::{Ctx, Failure, Outcome};
-use serde::{Deserialize, Serialize};
-use serde_json::ser::{CompactFormatter, Formatter};
-use serde_json::{Deserializer, Serializer, Value};
-use std::io::{self, Write};
+use serde::de::IgnoredAny;
+use std::ops::Range;
 
-const DEPTH_MAX: usize = 128;
-const VALUES_MAX: usize = 10_000_000;
+pub(super) const DEPTH_MAX: usize = 128;
+pub(super) const VALUES_MAX: usize = 10_000_000;
 pub(super) const BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 256 << 20 };
+/// An integer of up to this many bytes fits into 64 bits.
+const SHORT_INTEGER_BYTES: usize = 18;
 
-/// The size of a JSON text.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Extent {
-    pub(super) bytes: usize,
+/// Valid JSON in compact form.
+pub(super) struct Compact {
+    pub(super) text: Vec<u8>,
     /// An empty array or object counts twice.
-    pub(super) values: usize,
+    values: usize,
     /// The most arrays and objects around a value.
     pub(super) depth: usize,
 }
 
-impl Extent {
-    /// Measures a text, which need not be valid.
-    pub(super) fn of(text: &[u8]) -> Extent {
-        let (mut extent, mut depth, mut rest) =
-            (Extent { bytes: text.len(), values: 1, depth: 0 }, 0usize, text.iter());
-        while let Some(byte) = rest.next() {
-            match byte {
-                b'"' => {
-                    while rest.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
-                        rest.next();
-                    }
-                }
-                b'[' | b'{' => {
-                    depth += 1;
-                    (extent.values, extent.depth) = (extent.values + 1, extent.depth.max(depth));
-                }
-                b']' | b'}' => depth = depth.saturating_sub(1),
-                b',' => extent.values += 1,
-                _ => {}
+impl Compact {
+    /// Counts the memory for `copies` of the text, and fails if they exceed a limit.
+    pub(super) fn reserve(&self, ctx: &Ctx<'_>, copies: usize) -> Outcome {
+        let bytes = self.text.len().saturating_mul(copies);
+        check_size(bytes, self.values.saturating_mul(copies))?;
+        Ok(ctx.collected().add(bytes)?)
+    }
+}
+
+/// Fails if a document or a reply of this size exceeds a limit.
+pub(super) fn check_size(bytes: usize, values: usize) -> Outcome {
+    if bytes <= BYTES_MAX && values <= VALUES_MAX {
+        return Ok(());
+    }
+    Err(Failure::Message(format!(
+        "ERR a JSON document or reply has at most {BYTES_MAX} bytes and {VALUES_MAX} values: use several keys, or a narrower path"
+    )))
+}
+
+/// Fails if a document with so many levels exceeds the limit.
+pub(super) fn check_depth(depth: usize) -> Outcome {
+    if depth <= DEPTH_MAX {
+        return Ok(());
+    }
+    Err(Failure::Message(format!("ERR recursion limit exceeded: a JSON document has at most {DEPTH_MAX} levels")))
+}
+
+/// Checks a text, and makes it compact. A repeated name keeps its first place and its last value.
+pub(super) fn compact(json: &[u8]) -> Result<Compact, Failure> {
+    check_size(json.len(), 0)?;
+    let json = std::str::from_utf8(json)
+        .map_err(|error| Failure::Message(format!("ERR invalid JSON: no UTF-8 at byte {}", error.valid_up_to())))?;
+
+    // Floats may grow. The spare quarter also lets the write batch of a long document reuse this memory.
+    let out = Compact { text: Vec::with_capacity(json.len() + json.len() / 4), values: 1, depth: 0 };
+    let mut parser = Parser { json, at: 0, out, members: Vec::new() };
+    parser.value(0)?;
+    if parser.peek().is_some() {
+        return Err(parser.invalid("trailing characters"));
+    }
+
+    check_size(parser.out.text.len(), parser.out.values)?;
+    Ok(parser.out)
+}
+
+/// The offsets of a member in the output.
+#[derive(Clone, Copy)]
+struct Member {
+    name: u32,
+    value: u32,
+    end: u32,
+}
+
+impl Member {
+    fn name(self) -> Range<usize> {
+        self.name as usize..self.value as usize
+    }
+
+    fn value(self) -> Range<usize> {
+        self.value as usize..self.end as usize
+    }
+}
+
+struct Parser<'j> {
+    json: &'j str,
+    at: usize,
+    out: Compact,
+    /// The members of all open objects.
+    members: Vec<Member>,
+}
+
+impl Parser<'_> {
+    /// Returns the error for a mistake. Clients know the words of `serde_json`, so `why` only serves where its check of the syntax passes.
+    #[cold]
+    fn invalid(&self, why: &str) -> Failure {
+        let why = match serde_json::from_str::<IgnoredAny>(self.json) {
+            Err(error) => error.to_string(),
+            Ok(_) => format!("{why} at byte {}", self.at),
+        };
+        Failure::Message(format!("ERR invalid JSON: {why}"))
+    }
+
+    fn byte(&self) -> Option<u8> {
+        self.json.as_bytes().get(self.at).copied()
+    }
+
+    /// Skips white space, and returns the next byte.
+    fn peek(&mut self) -> Option<u8> {
+        while matches!(self.byte(), Some(b' ' | b'\n' | b'\r' | b'\t')) {
+            self.at += 1;
+        }
+        self.byte()
+    }
+
+    /// Copies the next byte if it is `mark`.
+    fn eat(&mut self, mark: u8) -> bool {
+        let is_next = self.peek() == Some(mark);
+        if is_next {
+            self.at += 1;
+            self.out.text.push(mark);
+        }
+        is_next
+    }
+
+    /// Copies a value that lies in `depth` arrays and objects.
+    fn value(&mut self, depth: usize) -> Outcome {
+        match self.peek() {
+            Some(b'[') => self.container(*b"[]", depth + 1),
+            Some(b'{') => self.container(*b"{}", depth + 1),
+            Some(b'"') => self.string(),
+            Some(b'-' | b'0'..=b'9') => self.number(),
+            _ => {
+                let rest = &self.json.as_bytes()[self.at..];
+                let word = ["true", "false", "null"].into_iter().find(|word| rest.starts_with(word.as_bytes()));
+                let word = word.ok_or_else(|| self.invalid("expected value"))?;
+                self.at += word.len();
+                self.out.text.extend_from_slice(word.as_bytes());
+                Ok(())
             }
         }
-        extent
     }
 
-    /// Fails if a document of this size would exceed a limit.
-    pub(super) fn check(self) -> Outcome {
-        if self.depth > DEPTH_MAX {
-            return Err(Failure::Message(format!(
-                "ERR recursion limit exceeded: a JSON document has at most {DEPTH_MAX} levels"
-            )));
+    fn container(&mut self, [open, close]: [u8; 2], depth: usize) -> Outcome {
+        check_depth(depth)?;
+        self.out.depth = self.out.depth.max(depth);
+        self.out.values += 1;
+        self.eat(open);
+        if self.eat(close) {
+            return Ok(());
         }
-        if self.bytes > BYTES_MAX || self.values > VALUES_MAX { Err(too_large()) } else { Ok(()) }
-    }
 
-    /// Counts the memory for `copies` of the parsed text, and fails if they exceed a limit.
-    pub(super) fn reserve(self, ctx: &Ctx<'_>, copies: usize) -> Outcome {
-        let all =
-            Extent { bytes: self.bytes.saturating_mul(copies), values: self.values.saturating_mul(copies), ..self };
-        all.check()?;
-        Ok(ctx.collected().add(all.bytes + all.values * size_of::<Value>())?)
-    }
-}
-
-pub(super) fn too_large() -> Failure {
-    Failure::Message(format!(
-        "ERR a JSON document or reply has at most {BYTES_MAX} bytes and {VALUES_MAX} values: use several keys, or a narrower path"
-    ))
-}
-
-/// Parses a text.
-pub(super) fn parse(ctx: &Ctx<'_>, text: &[u8]) -> Result<(Value, Extent), Failure> {
-    let extent = Extent::of(text);
-    extent.reserve(ctx, 1)?;
-    let mut parser = Deserializer::from_slice(text);
-    // Its own limit is one level lower.
-    parser.disable_recursion_limit();
-    let parsed = Value::deserialize(&mut parser).and_then(|value| parser.end().map(|()| (value, extent)));
-    parsed.map_err(|error| Failure::Message(format!("ERR invalid JSON: {error}")))
-}
-
-/// Prints a value without white space.
-pub(super) fn compact(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
-    print(value, CompactFormatter)
-}
-
-/// Prints a value. It stops at [`BYTES_MAX`].
-pub(super) fn print(value: &impl Serialize, formatter: impl Formatter) -> Result<Vec<u8>, Failure> {
-    let mut printer = Serializer::with_formatter(BoundedText(Vec::with_capacity(128)), formatter);
-    value.serialize(&mut printer).map_err(|_| too_large())?;
-    Ok(printer.into_inner().0)
-}
-
-struct BoundedText(Vec<u8>);
-
-impl Write for BoundedText {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write_all(bytes).map(|()| bytes.len())
-    }
-
-    #[inline]
-    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.0.len() + bytes.len() > BYTES_MAX {
-            Err(io::ErrorKind::FileTooLarge.into())
-        } else {
-            self.0.write_all(bytes)
+        let first_member = self.members.len();
+        loop {
+            if open == b'{' {
+                self.member(depth)?;
+            } else {
+                self.value(depth)?;
+            }
+            if !self.eat(b',') {
+                break;
+            }
+            self.out.values += 1;
+            check_size(self.out.text.len(), self.out.values)?;
         }
+        self.close_members(first_member);
+
+        if self.eat(close) { Ok(()) } else { Err(self.invalid("expected a comma or a bracket")) }
     }
 
-    fn flush(&mut self) -> io::Result<()> {
+    fn member(&mut self, depth: usize) -> Outcome {
+        let name = self.out.text.len() as u32;
+        if self.peek() != Some(b'"') {
+            return Err(self.invalid("key must be a string"));
+        }
+        self.string()?;
+        if !self.eat(b':') {
+            return Err(self.invalid("expected a colon"));
+        }
+
+        let value = self.out.text.len() as u32;
+        self.value(depth)?;
+        self.members.push(Member { name, value, end: self.out.text.len() as u32 });
+        Ok(())
+    }
+
+    /// Ends the object whose members begin with number `first`. It is written again if it has a name twice.
+    fn close_members(&mut self, first: usize) {
+        let text = &mut self.out.text;
+        let members = &mut self.members[first..];
+        let Some(start) = members.first().map(|member| member.name as usize) else { return };
+
+        // Most names differ in length, which is the cheaper comparison.
+        members.sort_unstable_by_key(|member| (member.name().len(), &text[member.name()], member.name));
+        let is_same = |a: &Member, b: &Member| text[a.name()] == text[b.name()];
+        if members.windows(2).any(|pair| is_same(&pair[0], &pair[1])) {
+            let mut kept: Vec<_> = members.chunk_by(is_same).map(|same| (same[0], same[same.len() - 1])).collect();
+            kept.sort_unstable_by_key(|(first, _)| first.name);
+            let mut unique = Vec::new();
+            for (first, last) in kept {
+                unique.extend_from_slice(&text[first.name()]);
+                unique.extend_from_slice(&text[last.value()]);
+                unique.push(b',');
+            }
+            unique.pop();
+            text.truncate(start);
+            text.append(&mut unique);
+        }
+        self.members.truncate(first);
+    }
+
+    fn string(&mut self) -> Outcome {
+        let bytes = self.json.as_bytes();
+        let start = self.at;
+        let special = bytes[start + 1..].iter().position(|byte| matches!(byte, b'"' | b'\\' | ..b' '));
+        if let Some(len) = special
+            && bytes[start + 1 + len] == b'"'
+        {
+            self.at += len + 2;
+            self.out.text.extend_from_slice(&bytes[start..self.at]);
+            return Ok(());
+        }
+
+        let end = token::string_end(bytes, start);
+        let decoded: String = serde_json::from_slice(&bytes[start..end]).map_err(|_| self.invalid("invalid escape"))?;
+        token::put(&mut self.out.text, &decoded);
+        self.at = end;
+        Ok(())
+    }
+
+    /// Skips one of `marks`, if it comes next.
+    fn skip_any(&mut self, marks: &[u8]) -> bool {
+        let is_next = self.byte().is_some_and(|byte| marks.contains(&byte));
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    /// Skips one digit or more.
+    fn skip_digits(&mut self) -> Outcome {
+        let start = self.at;
+        while self.byte().is_some_and(|byte| byte.is_ascii_digit()) {
+            self.at += 1;
+        }
+        if self.at > start { Ok(()) } else { Err(self.invalid("invalid number")) }
+    }
+
+    fn number(&mut self) -> Outcome {
+        let start = self.at;
+        self.skip_any(b"-");
+        if !self.skip_any(b"0") {
+            self.skip_digits()?;
+        }
+        let integer_end = self.at;
+        if self.skip_any(b".") {
+            self.skip_digits()?;
+        }
+        if self.skip_any(b"eE") {
+            self.skip_any(b"+-");
+            self.skip_digits()?;
+        }
+
+        // `-0` and integers beyond 64 bits become floats.
+        let digits = &self.json[start..self.at];
+        let fits =
+            || digits.len() <= SHORT_INTEGER_BYTES || digits.parse::<i64>().is_ok() || digits.parse::<u64>().is_ok();
+        if self.at == integer_end && digits != "-0" && fits() {
+            self.out.text.extend_from_slice(digits.as_bytes());
+            return Ok(());
+        }
+        let float = digits.parse::<f64>().ok().filter(|float| float.is_finite());
+        let float = float.ok_or_else(|| self.invalid("number out of range"))?;
+        token::put(&mut self.out.text, &float);
         Ok(())
     }
 }
 
 /// The white space that a client asks for.
-#[derive(Default, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct Spacing<'a> {
     pub(super) indent: &'a [u8],
     pub(super) newline: &'a [u8],
     pub(super) space: &'a [u8],
-    depth: usize,
-    /// Whether the innermost open array or object has no value yet.
-    is_empty: bool,
 }
 
 impl Spacing<'_> {
-    fn open<W: ?Sized + Write>(&mut self, out: &mut W, bracket: &[u8]) -> io::Result<()> {
-        (self.depth, self.is_empty) = (self.depth + 1, true);
-        out.write_all(bracket)
-    }
+    /// Adds the white space to a compact text. It stops at [`BYTES_MAX`].
+    pub(super) fn apply(self, text: &[u8]) -> Result<Vec<u8>, Failure> {
+        let mut out = Vec::with_capacity(text.len());
+        let mut depth = 0_usize;
+        let mut previous = 0;
+        for token in token::all(text) {
+            let closes = matches!(token[0], b']' | b'}');
+            depth = depth.saturating_sub(usize::from(closes));
+            // An empty array or object stays on its line.
+            if previous == b',' || token::is_container(previous) != closes {
+                check_size(out.len() + self.newline.len() + depth * self.indent.len(), 0)?;
+                out.extend_from_slice(self.newline);
+                for _ in 0..depth {
+                    out.extend_from_slice(self.indent);
+                }
+            }
 
-    fn close<W: ?Sized + Write>(&mut self, out: &mut W, bracket: &[u8]) -> io::Result<()> {
-        self.depth -= 1;
-        if !std::mem::take(&mut self.is_empty) {
-            self.break_line(out)?;
+            out.extend_from_slice(token);
+            if token.ends_with(b":") {
+                out.extend_from_slice(self.space);
+            }
+            check_size(out.len(), 0)?;
+            depth += usize::from(token::is_container(token[0]));
+            previous = token[0];
         }
-        out.write_all(bracket)
-    }
-
-    fn break_line<W: ?Sized + Write>(&self, out: &mut W) -> io::Result<()> {
-        out.write_all(self.newline)?;
-        (0..self.depth).try_for_each(|_| out.write_all(self.indent))
-    }
-}
-
-impl Formatter for Spacing<'_> {
-    fn begin_array<W: ?Sized + Write>(&mut self, out: &mut W) -> io::Result<()> {
-        self.open(out, b"[")
-    }
-
-    fn begin_array_value<W: ?Sized + Write>(&mut self, out: &mut W, is_first: bool) -> io::Result<()> {
-        self.is_empty = false;
-        out.write_all(if is_first { b"" } else { b"," })?;
-        self.break_line(out)
-    }
-
-    fn end_array<W: ?Sized + Write>(&mut self, out: &mut W) -> io::Result<()> {
-        self.close(out, b"]")
-    }
-
-    fn begin_object<W: ?Sized + Write>(&mut self, out: &mut W) -> io::Result<()> {
-        self.open(out, b"{")
-    }
-
-    fn begin_object_key<W: ?Sized + Write>(&mut self, out: &mut W, is_first: bool) -> io::Result<()> {
-        self.begin_array_value(out, is_first)
-    }
-
-    fn begin_object_value<W: ?Sized + Write>(&mut self, out: &mut W) -> io::Result<()> {
-        out.write_all(b":")?;
-        out.write_all(self.space)
-    }
-
-    fn end_object<W: ?Sized + Write>(&mut self, out: &mut W) -> io::Result<()> {
-        self.close(out, b"}")
+        Ok(out)
     }
 }

@@ -1,45 +1,200 @@
-//! Exports and imports documents. In version 3 of their module type, the only field is the JSON text.
+//! Exports documents in version 3 of their module type, and imports them in each version.
+//!
+//! | version | written by | fields |
+//! |---|---|---|
+//! | 0 | RedisJSON 1 | a tree: each node is the number of its type, then its scalar, or its length and its children |
+//! | 2 | previews of RedisJSON 2 | the text, then a flag and the names of a search index, which are left out |
+//! | 3 | Redis Stack, Redis up to 8.6 | the text |
+//! | 4 | Redis 8.8 | [CBOR](super::cbor) |
 
-use super::{document, text};
-use crate::command::types::transfer::{Emit, Importer, Receiver};
+use super::{cbor, stored, text, token};
+use crate::command::types::transfer::{Emit, Importer, NewImporter, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::{Field, ModuleId};
 
-pub(super) const ID: ModuleId = ModuleId::new(b"ReJSON-RL", 3);
-const MALFORMED: Failure = Failure::Text("ERR a JSON document has other fields than one text");
+const NAME: &[u8; 9] = b"ReJSON-RL";
+pub(super) const ID: ModuleId = ModuleId::new(NAME, 3);
+pub(super) const OTHER_VERSIONS: &[(ModuleId, NewImporter)] = &[
+    (ModuleId::new(NAME, 0), || Box::<TreeImporter>::default()),
+    (ModuleId::new(NAME, 2), || StringImporter::of(Content::TextAndIndex)),
+    (ModuleId::new(NAME, 4), || StringImporter::of(Content::Cbor)),
+];
+const MALFORMED: Failure = Failure::Text("ERR the fields of a JSON document do not fit its version");
 
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
-    let Some(text) = document::load(ctx, key)? else { return Ok(()) };
-    let fields = [Field::Begin(ID), Field::Bytes { len: text.len() as u64, at: 0, part: &text }, Field::End];
-    Ok(fields.into_iter().try_for_each(|field| to.field(field))?)
+    let Some(text) = stored::load(ctx, key)? else { return Ok(()) };
+    for field in [Field::Begin(ID), Field::Bytes { len: text.len() as u64, at: 0, part: &text }, Field::End] {
+        to.field(field)?;
+    }
+    Ok(())
 }
 
 pub(super) fn rewrite(ctx: &mut Ctx<'_>, key: &[u8], emit: Emit<'_>) -> Outcome {
-    document::load(ctx, key)?.map_or(Ok(()), |text| Ok(emit(&[b"JSON.SET", key, b"$", &text])?))
+    stored::load(ctx, key)?.map_or(Ok(()), |text| Ok(emit(&[b"JSON.SET", key, b"$", &text])?))
 }
 
-/// The text so far.
-#[derive(Default)]
-pub(super) struct DocumentImporter(Vec<u8>);
+pub(super) fn text_importer() -> Box<dyn Importer> {
+    StringImporter::of(Content::Text)
+}
 
-impl Importer for DocumentImporter {
+fn put_json(ctx: &mut Ctx<'_>, key: &[u8], json: Vec<u8>) -> Outcome {
+    let document = text::compact(&json)?;
+    drop(json);
+    document.reserve(ctx, 1)?;
+    stored::put(ctx, key, &document.text)
+}
+
+/// Adds a part of a string field to `bytes`. Returns whether the string is complete.
+fn gather_part(bytes: &mut Vec<u8>, len: u64, part: &[u8]) -> Result<bool, Failure> {
+    text::check_size(usize::try_from(len).unwrap_or(usize::MAX), 0)?;
+    bytes.extend_from_slice(part);
+    Ok(bytes.len() as u64 >= len)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Content {
+    Text,
+    TextAndIndex,
+    Cbor,
+}
+
+/// Imports a document that lies in one string.
+struct StringImporter {
+    content: Content,
+    bytes: Vec<u8>,
+    is_complete: bool,
+}
+
+impl StringImporter {
+    fn of(content: Content) -> Box<dyn Importer> {
+        Box::new(StringImporter { content, bytes: Vec::new(), is_complete: false })
+    }
+}
+
+impl Importer for StringImporter {
     fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
         match field {
             Field::Begin(_) => {}
-            Field::Bytes { len, .. } if len > text::BYTES_MAX as u64 => return Err(text::too_large()),
-            Field::Bytes { at, part, .. } if at == self.0.len() as u64 => self.0.extend_from_slice(part),
-            Field::End if !self.0.is_empty() => {}
+            Field::Bytes { len: len @ 1.., part, .. } if !self.is_complete => {
+                self.is_complete = gather_part(&mut self.bytes, len, part)?;
+            }
+            Field::End if self.is_complete => {}
+            _ if self.is_complete && self.content == Content::TextAndIndex => {}
             _ => return Err(MALFORMED),
         }
         Ok(false)
     }
 
     fn gathered(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
     }
 
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        let (root, _) = text::parse(ctx, &self.0)?;
-        document::put(ctx, key, &root)
+        let mut bytes = std::mem::take(&mut self.bytes);
+        if self.content == Content::Cbor {
+            bytes = cbor::to_json(&bytes)?;
+        }
+        put_json(ctx, key, bytes)
+    }
+}
+
+/// The types of nodes in version 0.
+mod node {
+    pub(super) const NULL: u64 = 0x1;
+    pub(super) const STRING: u64 = 0x2;
+    pub(super) const FLOAT: u64 = 0x4;
+    pub(super) const INTEGER: u64 = 0x8;
+    pub(super) const BOOLEAN: u64 = 0x10;
+    pub(super) const OBJECT: u64 = 0x20;
+    pub(super) const ARRAY: u64 = 0x40;
+    /// A name. The node of its value follows.
+    pub(super) const MEMBER: u64 = 0x80;
+}
+
+/// Imports version 0. It only prints the nodes; the check of that text finds those in a wrong place.
+#[derive(Default)]
+struct TreeImporter {
+    json: Vec<u8>,
+    /// The open arrays and objects: the closing bracket, and the number of missing values.
+    open: Vec<(u8, u64)>,
+    /// The type of the node whose content comes next.
+    node: Option<u64>,
+    /// The parts of a string so far.
+    string: Vec<u8>,
+    is_complete: bool,
+}
+
+impl TreeImporter {
+    /// Ends a value, and each array or object that is complete with it.
+    fn end_value(&mut self) {
+        while let Some((bracket, missing)) = self.open.last_mut() {
+            *missing -= 1;
+            if *missing > 0 {
+                return self.json.push(b',');
+            }
+            self.json.push(*bracket);
+            self.open.pop();
+        }
+        self.is_complete = true;
+    }
+
+    /// Takes the content of a node of this type.
+    fn content(&mut self, node: u64, field: Field<'_>) -> Outcome {
+        match (node, field) {
+            (node::INTEGER, Field::Integer(bits)) => token::put(&mut self.json, &(bits as i64)),
+            (node::FLOAT, Field::Double(float)) => token::put(&mut self.json, &float),
+            (node::BOOLEAN, Field::Bytes { len: 1, part, .. }) => token::put(&mut self.json, &(part == b"1")),
+            (node::STRING | node::MEMBER, Field::Bytes { len, part, .. }) => {
+                if !gather_part(&mut self.string, len, part)? {
+                    self.node = Some(node);
+                    return Ok(());
+                }
+                token::put(&mut self.json, std::str::from_utf8(&self.string).map_err(|_| MALFORMED)?);
+                self.string.clear();
+                if node == node::MEMBER {
+                    self.json.push(b':');
+                    return Ok(());
+                }
+            }
+            (node::OBJECT | node::ARRAY, Field::Integer(len)) => {
+                let [open, close] = if node == node::OBJECT { *b"{}" } else { *b"[]" };
+                self.json.push(open);
+                if len > 0 {
+                    self.open.push((close, len));
+                    return text::check_depth(self.open.len());
+                }
+                self.json.push(close);
+            }
+            _ => return Err(MALFORMED),
+        }
+        self.end_value();
+        Ok(())
+    }
+}
+
+impl Importer for TreeImporter {
+    fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
+        match (self.node.take(), field) {
+            (_, Field::Begin(_)) => {}
+            (_, Field::End) if self.is_complete => {}
+            _ if self.is_complete => return Err(MALFORMED),
+            (Some(node), field) => self.content(node, field)?,
+            (None, Field::Integer(node::NULL)) => {
+                self.json.extend_from_slice(b"null");
+                self.end_value();
+            }
+            (None, Field::Integer(node)) => self.node = Some(node),
+            (None, _) => return Err(MALFORMED),
+        }
+        text::check_size(self.json.len(), 0)?;
+        Ok(false)
+    }
+
+    fn gathered(&self) -> usize {
+        self.json.len()
+    }
+
+    fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        put_json(ctx, key, std::mem::take(&mut self.json))
     }
 }

@@ -1,27 +1,31 @@
 //! The commands that create documents, and replace or remove their values.
 
-use super::document::{self, Document, Targets};
-use super::path::Path;
-use super::{NO_KEY, text, wrong_arity};
+use super::document::{Document, GO_ON, JsonNode};
+use super::format::{LEAF_BYTES, MemberName};
+use super::path::{ParsedPath, Path, Selector};
+use super::rope::STEP_BYTES;
+use super::text::{self, Compact};
+use super::token::{self, Number};
+use super::{NO_KEY, stored, wrong_arity};
+use crate::base::hash::Map;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
-use serde_json::{Map, Value};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("json.clear", clear, "key [path]", Keys::FIRST, WRITE)
-        .docs(JSON, "8.0.0", "O(document)", "Empties the arrays and objects at a path, and sets the numbers to 0.").key_flags(&["RW access update"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Empties the arrays and objects at a path, and sets the numbers to 0.").key_flags(&["RW access update"]),
     Command::new("json.del", del, "key [path]", Keys::FIRST, WRITE)
-        .docs(JSON, "8.0.0", "O(document)", "Deletes the values at a path, and the key if nothing remains.").key_flags(&["RW access delete"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Deletes the values at a path, and the key if nothing remains.").key_flags(&["RW access delete"]),
     Command::new("json.forget", del, "key [path]", Keys::FIRST, WRITE)
-        .docs(JSON, "8.0.0", "O(document)", "Deletes values, as JSON.DEL does.").key_flags(&["RW access delete"]),
-    Command::new("json.merge", merge, "key path json", Keys::FIRST, WRITE | DENYOOM)
-        .docs(JSON, "8.0.0", "O(document)", "Applies a merge patch to the values at a path.").key_flags(&["RW access update"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Deletes values, as JSON.DEL does.").key_flags(&["RW access delete"]),
+    Command::new("json.merge", merge, "key path json [FORMAT JSON|STRING]", Keys::FIRST, WRITE | DENYOOM)
+        .docs(JSON, "8.0.0", "O(touched values)", "Applies a merge patch to the values at a path.").key_flags(&["RW access update"]),
     Command::new("json.mset", mset, "(key path json)+", Keys::Range { first: 1, last: -1, step: 3 }, WRITE | DENYOOM)
-        .docs(JSON, "8.0.0", "O(documents)", "Sets values in several documents at once.").key_flags(&["RW access update"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Sets values in several documents at once.").key_flags(&["RW access update"]),
     Command::new("json.set", set, "key path json [NX|XX] [FPHA BF16|FP16|FP32|FP64]", Keys::FIRST, WRITE | DENYOOM)
-        .docs(JSON, "8.0.0", "O(document)", "Sets a document, or the values at a path.").key_flags(&["RW access update"]),
+        .docs(JSON, "8.0.0", "O(touched values)", "Sets a document, or the values at a path.").key_flags(&["RW access update"]),
 ];
 
 /// The effect of a new value on an existing one.
@@ -35,77 +39,204 @@ enum Mode {
 
 /// Puts a value at a path. Returns whether it did.
 fn put(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], json: &[u8], mode: Mode) -> Result<bool, Failure> {
-    let (path, exists) = (Path::new(path)?, document::header(ctx, key)?.is_some());
-    let (value, extent) = text::parse(ctx, json)?;
-    match mode {
-        Mode::OnlyExisting if !exists => return Ok(false),
-        Mode::OnlyNew if exists && path.is_root() => return Ok(false),
-        Mode::Merge if exists => {}
-        _ if path.is_root() => return document::store(ctx, key, &value).map(|()| true),
-        _ => {}
+    let path = Path::new(ctx, path)?;
+    let mut exists = stored::header(ctx, key)?.is_some();
+    let value = text::compact(json)?;
+
+    // An unknown source may have deleted an emptied document, which was kept here. It replicates only the requests that have an effect.
+    if exists && mode == Mode::OnlyNew && path.is_root() && ctx.is_replayed() && is_empty(ctx, key)? {
+        ctx.remove(key)?;
+        exists = false;
     }
+
+    let is_set = match mode {
+        Mode::OnlyExisting if !exists => false,
+        Mode::OnlyNew if exists && path.is_root() => false,
+        Mode::Merge if exists => put_within(ctx, key, path, &value, mode)?,
+        _ if path.is_root() => {
+            value.reserve(ctx, 1)?;
+            stored::put(ctx, key, &value.text)?;
+            true
+        }
+        _ => put_within(ctx, key, path, &value, mode)?,
+    };
+    if is_set {
+        ctx.note(key, Class::Module, ctx.command);
+    }
+    Ok(is_set)
+}
+
+fn is_empty(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
+    Document::open(ctx, key)?.map_or(Ok(false), |document| document.is_empty())
+}
+
+/// As [`put`], in an existing document.
+fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mode: Mode) -> Result<bool, Failure> {
+    let path = path.parse(ctx.is_replayed());
     let mut document = Document::open(ctx, key)?.ok_or(Failure::Text("ERR new objects must be created at the root"))?;
-    let path = document.translate(path)?;
-    let targets = Targets::new(&document.query(&path.text)?);
-    extent.reserve(ctx, targets.count)?;
-    match (targets.count, mode) {
+    let path = path?;
+    let mut targets = document.select(&path)?;
+    value.reserve(document.ctx(), targets.len().max(1))?;
+
+    match (targets.len(), mode) {
         (0, Mode::OnlyExisting) => return Ok(false),
-        (0, _) | (_, Mode::OnlyNew) if !path.is_definite => {
+        (0, _) | (_, Mode::OnlyNew) if !path.is_definite() => {
             return Err(Failure::Text("ERR wrong static path: a new member needs a path of single names and indexes"));
         }
         (0, _) => {
-            let (parent_end, name) = path.last_name.ok_or(Failure::Text("ERR array index out of range"))?;
-            let parents = document.query(&path.text[..parent_end])?;
-            if !matches!(parents[..], [Value::Object(_)]) {
+            if !add_member(&mut document, path, value)? {
                 return Ok(false);
             }
-            Targets::new(&parents).change_outermost(&mut document.root, &mut |parent| parent[&name] = value.clone());
         }
         (_, Mode::OnlyNew) => return Ok(false),
-        (_, Mode::Merge) => targets.change_each(&mut document.root, &mut |_, old| {
-            apply_patch(old, &value);
-            Ok(())
-        })?,
-        _ => targets.change_outermost(&mut document.root, &mut |old| old.clone_from(&value)),
+        (_, Mode::Merge) => {
+            targets.sort_unstable();
+            for target in targets.into_iter().rev() {
+                target.check_room(0, value)?;
+                apply_patch(&mut document, target, &value.text)?;
+            }
+        }
+        _ => {
+            for target in document.outermost(targets)? {
+                target.check_room(0, value)?;
+                document.replace(target, &value.text)?;
+            }
+        }
     }
-    document::store(ctx, key, &document.root).map(|()| true)
+    document.finish()?.put(ctx, key)?;
+    Ok(true)
+}
+
+/// Adds the member at the end of a definite path. Returns false if the path before it leads to no object.
+fn add_member(document: &mut Document<'_, '_>, mut path: ParsedPath, value: &Compact) -> Result<bool, Failure> {
+    let last = path.segments.pop().and_then(|mut segment| segment.selectors.pop());
+    let Some(Selector::Name(name)) = last else { return Err(Failure::Text("ERR array index out of range")) };
+    let [parent] = document.select(&path)?[..] else { return Ok(false) };
+    if document.first_byte(parent)? != b'{' {
+        return Ok(false);
+    }
+    parent.check_room(1, value)?;
+    document.append(parent, &[&name.token[..], &value.text].concat())?;
+    Ok(true)
 }
 
 /// Source: RFC 7396.
-fn apply_patch(value: &mut Value, patch: &Value) {
-    let Value::Object(patch) = patch else { return value.clone_from(patch) };
-    let mut members = if let Value::Object(members) = value.take() { members } else { Map::new() };
-    members.retain(|name, _| patch.get(name) != Some(&Value::Null));
-    for (name, patch) in patch.iter().filter(|(_, patch)| !patch.is_null()) {
-        apply_patch(members.entry(name).or_insert(Value::Null), patch);
+fn apply_patch(document: &mut Document<'_, '_>, target: JsonNode, patch: &[u8]) -> Outcome {
+    document.spend(patch.len() / STEP_BYTES)?;
+    if !patch.starts_with(b"{") || document.first_byte(target)? != b'{' {
+        let mut value = Vec::new();
+        put_without_nulls(patch, &mut value);
+        return document.replace(target, &value);
     }
-    *value = members.into();
+
+    let changes: Vec<_> = token::entries(patch).collect();
+    let mut added = Vec::new();
+    let mut changed = Vec::new();
+    for ((name, patch), member) in changes.iter().copied().zip(find_members(document, target, &changes)?) {
+        match member {
+            Some(member) => changed.push((member, patch)),
+            None if patch == b"null" => {}
+            None => {
+                added.extend_from_slice(name);
+                put_without_nulls(patch, &mut added);
+                added.push(b',');
+            }
+        }
+    }
+
+    // The changes go from the end of the object to its beginning.
+    if let Some((_, added)) = added.split_last() {
+        document.append(target, added)?;
+    }
+    changed.sort_unstable();
+    for (member, patch) in changed.into_iter().rev() {
+        if patch == b"null" {
+            document.remove(member, member)?;
+        } else {
+            apply_patch(document, member, patch)?;
+        }
+    }
+    Ok(())
+}
+
+/// Finds the member of an object for each of the `changes`.
+fn find_members(
+    document: &Document<'_, '_>,
+    object: JsonNode,
+    changes: &[(&[u8], &[u8])],
+) -> Result<Vec<Option<JsonNode>>, Failure> {
+    // A search by name scans about one leaf.
+    if changes.len() < 2 || changes.len() < document.bytes(object)? / LEAF_BYTES {
+        return changes.iter().map(|(name, _)| document.member(object, &MemberName::new(name.to_vec()))).collect();
+    }
+
+    let places: Map<&[u8], usize> = changes.iter().enumerate().map(|(place, (name, _))| (*name, place)).collect();
+    let mut members = vec![None; changes.len()];
+    let _ = document.visit_children(object, &mut |member| {
+        if let Some(place) = places.get(document.name(member)?) {
+            members[*place] = Some(member);
+        }
+        GO_ON
+    })?;
+    Ok(members)
+}
+
+/// Appends the result of a patch on a value that is no object.
+fn put_without_nulls(patch: &[u8], out: &mut Vec<u8>) {
+    if !patch.starts_with(b"{") {
+        return out.extend_from_slice(patch);
+    }
+    out.push(b'{');
+    let start = out.len();
+    for (name, value) in token::entries(patch).filter(|(_, value)| *value != b"null") {
+        if out.len() > start {
+            out.push(b',');
+        }
+        out.extend_from_slice(name);
+        put_without_nulls(value, out);
+    }
+    out.push(b'}');
 }
 
 fn confirm(is_set: bool, out: &mut Encoder) {
     if is_set { out.ok() } else { out.null() }
 }
 
+/// Returns whether the operand of `FORMAT` means JSON text.
+fn is_text_format(format: &[u8]) -> bool {
+    format.eq_ignore_ascii_case(b"json") || format.eq_ignore_ascii_case(b"string")
+}
+
 fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (mut mode, mut options) = (Mode::Replace, args[4..].iter().map(|word| word.to_ascii_lowercase()));
+    let mut mode = Mode::Replace;
+    let mut options = args[4..].iter().map(|word| word.to_ascii_lowercase());
     while let Some(option) = options.next() {
         match (&option[..], mode) {
             (b"nx", Mode::Replace) => mode = Mode::OnlyNew,
             (b"xx", Mode::Replace) => mode = Mode::OnlyExisting,
             // It lets Redis store floats with fewer bits. Here they keep all of them.
             (b"fpha", _) if matches!(options.next().as_deref(), Some(b"bf16" | b"fp16" | b"fp32" | b"fp64")) => {}
+            (b"format", _) if options.next().is_some_and(|format| is_text_format(&format)) => {}
             _ => return Err(Failure::SYNTAX),
         }
     }
-    put(ctx, args[1], args[2], args[3], mode).map(|is_set| confirm(is_set, out))
+    confirm(put(ctx, args[1], args[2], args[3], mode)?, out);
+    Ok(())
 }
 
 fn merge(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    put(ctx, args[1], args[2], args[3], Mode::Merge).map(|is_set| confirm(is_set, out))
+    match &args[4..] {
+        [] => {}
+        [option, format] if option.eq_ignore_ascii_case(b"format") && is_text_format(format) => {}
+        _ => return Err(Failure::SYNTAX),
+    }
+    confirm(put(ctx, args[1], args[2], args[3], Mode::Merge)?, out);
+    Ok(())
 }
 
 fn mset(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let ((triples, []), mut are_set) = (args[1..].as_chunks(), true) else { return Err(wrong_arity(ctx)) };
+    let (triples, []) = args[1..].as_chunks() else { return Err(wrong_arity(ctx)) };
+    let mut are_set = true;
     for [key, path, json] in triples {
         are_set &= put(ctx, key, path, json, Mode::Replace)?;
     }
@@ -113,50 +244,72 @@ fn mset(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-fn is_empty(value: &Value) -> bool {
-    value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty)
-}
-
 fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, path) = (args[1], Path::or_root(&args[2..])?);
-    let (removed, rest) = if path.is_root() {
-        (usize::from(document::header(ctx, key)?.is_some()), None)
-    } else if let Some(mut document) = Document::open(ctx, key)? {
-        (Targets::new(&document.find(path)?).remove(&mut document.root), Some(document.root))
+    let key = args[1];
+    let path = Path::or_root(ctx, &args[2..])?;
+    let removed = if !path.is_root() {
+        remove_matches(ctx, key, path)?
+    } else if stored::header(ctx, key)?.is_some() {
+        remove_key(ctx, key)?;
+        1
     } else {
-        (0, None)
+        0
     };
     if removed > 0 {
-        // Other programs than Redis 8 keep an empty document, and their later commands need it.
-        let keeps_empty = ctx.is_replayed() && !ctx.is_from_redis_8()?;
-        match rest.filter(|root| keeps_empty || !is_empty(root)) {
-            Some(root) => document::put(ctx, key, &root)?,
-            None => {
-                ctx.remove(key)?;
-                // Earlier releases of Redis keep an empty document.
-                ctx.instead(&[b"JSON.DEL", key]);
-            }
-        }
         ctx.note(key, Class::Module, "json.del");
     }
     out.integer(removed as i64);
     Ok(())
 }
 
+fn remove_key(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+    ctx.remove(key)?;
+    // Each replica deletes the key then, whatever it does with an emptied document.
+    ctx.instead(&[b"JSON.DEL", key]);
+    Ok(())
+}
+
+/// Removes the matches of a path below the root. Returns the number of the outermost ones.
+fn remove_matches(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>) -> Result<usize, Failure> {
+    let Some(mut document) = Document::open(ctx, key)? else { return Ok(0) };
+    let targets = document.outermost(document.find(path)?)?;
+    if targets.is_empty() {
+        return Ok(0);
+    }
+    for target in &targets {
+        document.remove(*target, *target)?;
+    }
+
+    // Other programs than Redis 8 keep an empty document, and their later commands need it.
+    let source = document.ctx();
+    if document.is_empty()? && (!source.is_replayed() || source.is_from_redis_8()?) {
+        remove_key(ctx, key)?;
+    } else {
+        document.finish()?.put(ctx, key)?;
+    }
+    Ok(targets.len())
+}
+
 fn clear(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (path, mut cleared) = (Path::or_root(&args[2..])?, 0);
-    let mut document = Document::open(ctx, args[1])?.ok_or(NO_KEY)?;
-    Targets::new(&document.find(path)?).change_outermost(&mut document.root, &mut |value| {
-        match value {
-            Value::Array(items) if !items.is_empty() => items.clear(),
-            Value::Object(members) if !members.is_empty() => members.clear(),
-            Value::Number(number) if number.as_f64() != Some(0.0) => *number = 0.into(),
-            _ => return,
-        }
+    let key = args[1];
+    let path = Path::or_root(ctx, &args[2..])?;
+    let mut document = Document::open(ctx, key)?.ok_or(NO_KEY)?;
+
+    let mut cleared = 0;
+    for target in document.outermost(document.find(path)?)? {
+        let empty: &[u8] = match document.first_token(target)? {
+            b"[" if document.first_child(target)?.is_some() => b"[]",
+            b"{" if document.first_child(target)?.is_some() => b"{}",
+            scalar if Number::of(scalar).is_some_and(|number| number.to_f64() != 0.0) => b"0",
+            _ => continue,
+        };
+        document.replace(target, empty)?;
         cleared += 1;
-    });
+    }
+
     if cleared > 0 {
-        document::store(ctx, args[1], &document.root)?;
+        document.finish()?.put(ctx, key)?;
+        ctx.note(key, Class::Module, ctx.command);
     }
     out.integer(cleared);
     Ok(())

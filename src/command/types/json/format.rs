@@ -1,0 +1,229 @@
+//! Format of a JSON document.
+//!
+//! **As a string.** A document of up to 16 KiB is its compact text, stored as a [string](crate::command::string::format) is. So is a longer
+//! one that release 0.1.1 has written, or has to read.
+//!
+//! **In leaves,** with the feature `json-leaves`. The text is cut between tokens into leaves of about 8 KiB, so a long string has a leaf of its
+//! own. A page lists up to 64 leaves, and the record lists the pages, both in the order of the text. Leaves and pages are elements with the
+//! keys of a string's pieces, and share their numbers.
+//!
+//! | place | content |
+//! |---|---|
+//! | the size in the record | 4,096 times a bound of the numbers. A string of that length has the same keys, so one function deletes both |
+//! | the payload of the record | the byte `ff`, then a link for each page |
+//! | a page | a link for each leaf |
+//! | a leaf | its text |
+//!
+//! **A link** summarizes a text, so that a search can skip that text without reading it. Depths count from the beginning of the text, and
+//! its *floor* is the lowest depth that it reaches. All commas and names on the floor belong to one array or object. The fields are varints:
+//!
+//! | field | |
+//! |---|---|
+//! | number | of the element |
+//! | bytes | of the text |
+//! | values | its commas and opening brackets |
+//! | closed | the levels from its beginning down to the floor |
+//! | opened | the levels from the floor up to its end |
+//! | commas, names | on the floor |
+//! | length, then bytes | of a leaf: a Bloom filter of the names on the floor, with two bytes for each. Empty for a page |
+//!
+//! The filter takes `h = hash64(name with its quotes and colon, 0)`. Probe `i` of 8 is bit `(h + i * (h >> 32)) mod 2^32 * bits >> 32`.
+//!
+//! **Validity:** no leaf or page is empty, each element has one link, and each link has the summary of its text.
+//!
+//! Example: the leaf `2],"b":[3` with number 5 has the link `05 09 02 01 01 01 01 02 07 f8`.
+
+use super::text::{BYTES_MAX, DEPTH_MAX};
+use super::token;
+use crate::base::coding::{Decoder, put_slice, put_varint};
+use crate::base::hash::hash64;
+use bytes::Bytes;
+
+/// The most bytes of a new leaf with several tokens. It is small in tests, so that short documents have many leaves and pages.
+pub(super) const LEAF_BYTES: usize = if cfg!(test) { 32 } else { 8 << 10 };
+/// The leaves of a new page. It is divided when it has more than twice as many.
+pub(super) const PAGE_LEAVES: usize = if cfg!(test) { 3 } else { 32 };
+/// Begins the payload of a document in leaves.
+pub(super) const IN_LEAVES: u8 = 0xff;
+const FILTER_BYTES_PER_NAME: usize = 2;
+const PROBES: u32 = 8;
+
+/// The structure of a part of a text; see the module.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Summary {
+    pub(super) bytes: usize,
+    pub(super) values: usize,
+    pub(super) closed: usize,
+    pub(super) opened: usize,
+    pub(super) commas: usize,
+    pub(super) names: usize,
+}
+
+impl Summary {
+    /// Returns the summary of this text followed by the `next` one.
+    pub(super) fn then(self, next: Summary) -> Summary {
+        let mut both = Summary { bytes: self.bytes + next.bytes, values: self.values + next.values, ..self };
+        if next.closed > self.opened {
+            return Summary {
+                bytes: both.bytes,
+                values: both.values,
+                closed: self.closed + next.closed - self.opened,
+                ..next
+            };
+        }
+        if next.closed == self.opened {
+            both.commas += next.commas;
+            both.names += next.names;
+        }
+        both.opened = self.opened - next.closed + next.opened;
+        both
+    }
+
+    /// Returns the summary of the texts of `links`.
+    pub(super) fn of_all(links: &[Link]) -> Summary {
+        links.iter().fold(Summary::default(), |all, link| all.then(link.summary))
+    }
+}
+
+/// The name of a member, as a token.
+#[derive(Debug)]
+pub(super) struct MemberName {
+    pub(super) token: Vec<u8>,
+    hash: u64,
+}
+
+impl MemberName {
+    pub(super) fn new(token: Vec<u8>) -> MemberName {
+        MemberName { hash: hash64(&token, 0), token }
+    }
+}
+
+/// Lists the bits of a name in a filter of `bytes`: the byte, and the mask.
+fn probes(hash: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
+    (0..PROBES).map(move |probe| {
+        let mixed = (hash as u32).wrapping_add(probe.wrapping_mul((hash >> 32) as u32));
+        let bit = (u64::from(mixed) * (8 * bytes as u64)) >> 32;
+        ((bit / 8) as usize, 1 << (bit % 8))
+    })
+}
+
+/// Refers to a leaf or a page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Link {
+    pub(super) number: u32,
+    pub(super) summary: Summary,
+    filter: Bytes,
+}
+
+impl Link {
+    /// Summarizes a leaf.
+    pub(super) fn to_leaf(number: u32, text: &[u8]) -> Link {
+        let mut summary = Summary { bytes: text.len(), ..Summary::default() };
+        let mut names = Vec::new();
+        let mut at = 0;
+        while at < text.len() {
+            match text[at] {
+                b'"' => {
+                    let end = token::end(text, at);
+                    if summary.opened == 0 && text[end - 1] == b':' {
+                        names.push(&text[at..end]);
+                    }
+                    at = end;
+                    continue;
+                }
+                b'[' | b'{' => {
+                    summary.values += 1;
+                    summary.opened += 1;
+                }
+                b']' | b'}' if summary.opened > 0 => summary.opened -= 1,
+                b']' | b'}' => {
+                    // The floor sinks.
+                    summary.closed += 1;
+                    summary.commas = 0;
+                    names.clear();
+                }
+                b',' => {
+                    summary.values += 1;
+                    summary.commas += usize::from(summary.opened == 0);
+                }
+                _ => {}
+            }
+            at += 1;
+        }
+        summary.names = names.len();
+
+        let mut filter = vec![0; names.len() * FILTER_BYTES_PER_NAME];
+        for name in names {
+            for (at, mask) in probes(hash64(name, 0), filter.len()) {
+                filter[at] |= mask;
+            }
+        }
+        Link { number, summary, filter: filter.into() }
+    }
+
+    /// Summarizes a page.
+    pub(super) fn to_page(number: u32, leaves: &[Link]) -> Link {
+        Link { number, summary: Summary::of_all(leaves), filter: Bytes::new() }
+    }
+
+    /// Returns false if the floor of the text lacks this name.
+    pub(super) fn may_have(&self, name: &MemberName) -> bool {
+        if self.filter.is_empty() {
+            return self.summary.names > 0;
+        }
+        probes(name.hash, self.filter.len()).all(|(at, mask)| self.filter[at] & mask != 0)
+    }
+
+    /// Returns a page, or the payload of a record after its first byte.
+    pub fn encode_all(links: &[Link]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(links.iter().map(|link| 16 + link.filter.len()).sum());
+        for link in links {
+            let Summary { bytes, values, closed, opened, commas, names } = link.summary;
+            for field in [link.number as usize, bytes, values, closed, opened, commas, names] {
+                put_varint(&mut out, field as u64);
+            }
+            put_slice(&mut out, &link.filter);
+        }
+        out
+    }
+
+    /// Reads one link or more; `None` if they are malformed.
+    pub fn decode_all(encoded: &Bytes) -> Option<Vec<Link>> {
+        let mut from = Decoder::new(encoded);
+        let mut links = Vec::with_capacity(PAGE_LEAVES);
+        while links.is_empty() || !from.is_empty() {
+            let number = from.varint()?.try_into().ok()?;
+            let mut field = |max: usize| usize::try_from(from.varint()?).ok().filter(|field| *field <= max);
+            let bytes = field(BYTES_MAX).filter(|bytes| *bytes > 0)?;
+            let summary = Summary {
+                bytes,
+                values: field(bytes)?,
+                closed: field(DEPTH_MAX)?,
+                opened: field(DEPTH_MAX)?,
+                commas: field(bytes)?,
+                names: field(bytes)?,
+            };
+            links.push(Link { number, summary, filter: encoded.slice_ref(from.slice()?) });
+        }
+        Some(links)
+    }
+}
+
+/// Cuts a text that begins with a token into leaves.
+pub(super) fn cut(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        if text.is_empty() {
+            return None;
+        }
+        let mut len = token::end(text, 0);
+        while len < LEAF_BYTES.min(text.len()) {
+            let end = token::end(text, len);
+            // A leaf fits its size class of the allocator. A long string stays alone, so that no change beside it writes it again.
+            if end > LEAF_BYTES {
+                break;
+            }
+            len = end;
+        }
+        text.split_off(..len)
+    })
+}

@@ -1,0 +1,487 @@
+//! [`Rope`]: the text of an open document, as pages of leaves that are read when a command needs them.
+//!
+//! Changes stay in the rope until [`finish`](Rope::finish) lists the elements to write. A document that is stored as a string is a rope too,
+//! with all its leaves in memory.
+//!
+//! **Invariants** (the check of the databases sees them in the stored document)
+//! - No leaf and no page is empty, and no token spans two leaves.
+//! - A [`splice`](Rope::splice) keeps every position up to its start valid. So a command changes its targets from the last to the first.
+//!
+//! **Work.** The rope counts the steps of its command, and fails at the limit. A step is one visit of a value, or [`STEP_BYTES`] of text.
+
+use super::format::{LEAF_BYTES, Link, PAGE_LEAVES, Summary, cut};
+use super::stored::{self, Parts, RECORD_BYTES_MAX, StoredText, malformed};
+use super::text;
+use crate::command::db::features::Feature;
+use crate::command::{Ctx, Failure, Outcome};
+use crate::lsm::Value;
+use std::cell::{Cell, OnceCell};
+use std::ops::Range;
+
+/// A leaf that a change makes longer is divided.
+const LEAF_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
+/// A leaf that a change makes shorter joins a neighbour.
+const LEAF_BYTES_MIN: usize = LEAF_BYTES / 4;
+/// A document that has used more numbers is written anew, long before they run out.
+const NUMBERS_MAX: u32 = 1 << 30;
+
+/// A command may take this many steps, and besides pass its document [`PASSES_MAX`] times.
+const STEPS_MAX: usize = if cfg!(test) { 200_000 } else { 16_000_000 };
+const PASSES_MAX: usize = 16;
+pub(super) const STEP_BYTES: usize = 16;
+const TOO_LONG: Failure =
+    Failure::Text("ERR this JSON path may take too long in this document: use fewer '..', lists and filters");
+
+/// A place in the text. Its [normal](Rope::normal) form is unique, and only those compare as the text does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TextPosition {
+    page: u32,
+    leaf: u32,
+    offset: u32,
+}
+
+impl TextPosition {
+    /// Moves on within the leaf, up to its end.
+    pub(super) fn plus(self, bytes: usize) -> TextPosition {
+        TextPosition { offset: self.offset + bytes as u32, ..self }
+    }
+
+    fn next_leaf(self) -> TextPosition {
+        TextPosition { leaf: self.leaf + 1, offset: 0, ..self }
+    }
+
+    fn next_page(self) -> TextPosition {
+        TextPosition { page: self.page + 1, leaf: 0, offset: 0 }
+    }
+
+    fn shares_leaf(self, other: TextPosition) -> bool {
+        (self.page, self.leaf) == (other.page, other.leaf)
+    }
+}
+
+/// A leaf or a page, with its `Content` once that was read.
+struct Part<Content> {
+    /// The number of its element, if it has one.
+    number: Option<u32>,
+    /// `None` after a change. Then it has its content.
+    link: Option<Link>,
+    content: OnceCell<Content>,
+}
+
+type Page = Part<Vec<Leaf>>;
+type Leaf = Part<LeafText>;
+
+enum LeafText {
+    Shared(Value),
+    Own(Vec<u8>),
+}
+
+impl LeafText {
+    fn bytes(&self) -> &[u8] {
+        match self {
+            LeafText::Shared(text) => text,
+            LeafText::Own(text) => text,
+        }
+    }
+}
+
+impl<Content> Part<Content> {
+    fn stored(link: Link) -> Part<Content> {
+        Part { number: Some(link.number), link: Some(link), content: OnceCell::new() }
+    }
+
+    fn new(content: Content) -> Part<Content> {
+        Part { number: None, link: None, content: content.into() }
+    }
+
+    /// Returns the content, which must have been read, for a change.
+    fn change(&mut self) -> &mut Content {
+        self.link = None;
+        self.content.get_mut().expect("the caller has read it")
+    }
+}
+
+impl Leaf {
+    fn len(&self) -> usize {
+        match &self.link {
+            Some(link) => link.summary.bytes,
+            None => self.content.get().map_or(0, |text| text.bytes().len()),
+        }
+    }
+
+    /// As [`change`](Part::change), with a copy of shared text.
+    fn change_text(&mut self) -> &mut Vec<u8> {
+        let text = self.change();
+        if let LeafText::Shared(shared) = text {
+            *text = LeafText::Own(shared.to_vec());
+        }
+        let LeafText::Own(text) = text else { unreachable!("it was just copied") };
+        text
+    }
+
+    fn has_shrunk(&self) -> bool {
+        self.link.is_none() && self.len() < LEAF_BYTES_MIN
+    }
+}
+
+/// Groups leaves into new pages.
+fn paginate(leaves: impl IntoIterator<Item = Leaf>) -> Vec<Page> {
+    let mut leaves = leaves.into_iter().peekable();
+    let mut pages = Vec::new();
+    while leaves.peek().is_some() {
+        pages.push(Page::new(leaves.by_ref().take(PAGE_LEAVES).collect()));
+    }
+    pages
+}
+
+/// See the module.
+pub(super) struct Rope<'r, 'c> {
+    pub(super) ctx: &'r Ctx<'c>,
+    /// `None` if the document is stored as a string.
+    parts: Option<Parts>,
+    pages: Vec<Page>,
+    bytes: usize,
+    /// The numbers of removed elements.
+    removed: Vec<u32>,
+    steps_left: Cell<usize>,
+}
+
+impl<'r, 'c> Rope<'r, 'c> {
+    pub(super) fn new(ctx: &'r Ctx<'c>, stored: StoredText) -> Result<Rope<'r, 'c>, Failure> {
+        let mut parts = None;
+        let mut whole = Summary::default();
+        let pages = match stored {
+            StoredText::Leaves(of_pages, links) => {
+                parts = Some(of_pages);
+                whole = Summary::of_all(&links);
+                links.into_iter().map(Page::stored).collect()
+            }
+            StoredText::Whole(text) if text.len() <= RECORD_BYTES_MAX => {
+                whole.bytes = text.len();
+                vec![Page::new(vec![Leaf::new(LeafText::Own(text))])]
+            }
+            StoredText::Whole(text) => {
+                ctx.collected().add(text.len())?;
+                paginate(cut(&text).map(|text| {
+                    let link = Link::to_leaf(0, text);
+                    whole = whole.then(link.summary);
+                    Leaf { link: Some(link), ..Leaf::new(LeafText::Own(text.to_vec())) }
+                }))
+            }
+        };
+
+        // A replica has to apply what its master has executed.
+        let pass = whole.values + whole.bytes / STEP_BYTES;
+        let steps = if ctx.is_replayed() { usize::MAX } else { STEPS_MAX + PASSES_MAX * pass };
+        Ok(Rope { ctx, parts, pages, bytes: whole.bytes, removed: Vec::new(), steps_left: steps.into() })
+    }
+
+    /// Counts work, and fails at the limit.
+    #[inline]
+    pub(super) fn spend(&self, steps: usize) -> Outcome {
+        let Some(left) = self.steps_left.get().checked_sub(steps) else { return Err(TOO_LONG) };
+        self.steps_left.set(left);
+        Ok(())
+    }
+
+    /// Returns the length of the text.
+    pub(super) fn len(&self) -> usize {
+        self.bytes
+    }
+
+    #[inline]
+    fn leaves(&self, page: u32) -> Result<&[Leaf], Failure> {
+        let page = self.pages.get(page as usize).ok_or_else(malformed)?;
+        match page.content.get() {
+            Some(leaves) => Ok(leaves),
+            None => self.read_page(page),
+        }
+    }
+
+    fn read_page<'p>(&self, page: &'p Page) -> Result<&'p [Leaf], Failure> {
+        let (parts, link) = self.parts.zip(page.link.as_ref()).expect("a page without content is stored");
+        let links = parts.read_page(self.ctx, link)?;
+        Ok(page.content.get_or_init(|| links.into_iter().map(Leaf::stored).collect()))
+    }
+
+    #[inline]
+    fn text<'l>(&self, leaf: &'l Leaf) -> Result<&'l [u8], Failure> {
+        match leaf.content.get() {
+            Some(text) => Ok(text.bytes()),
+            None => self.read_leaf(leaf),
+        }
+    }
+
+    fn read_leaf<'l>(&self, leaf: &'l Leaf) -> Result<&'l [u8], Failure> {
+        let (parts, link) = self.parts.zip(leaf.link.as_ref()).expect("a leaf without content is stored");
+        self.ctx.collected().add(link.summary.bytes)?;
+        let text = parts.read_leaf(self.ctx, link)?;
+        Ok(leaf.content.get_or_init(|| LeafText::Shared(text)).bytes())
+    }
+
+    /// Moves a position at the end of a leaf or page to the beginning of the next one. It reads no leaf.
+    #[inline]
+    pub(super) fn normal(&self, mut at: TextPosition) -> Result<TextPosition, Failure> {
+        if at.leaf == 0 && at.offset == 0 {
+            return Ok(at);
+        }
+        let leaves = self.leaves(at.page)?;
+        if leaves.get(at.leaf as usize).is_some_and(|leaf| at.offset as usize >= leaf.len()) {
+            at = at.next_leaf();
+        }
+        Ok(if at.leaf as usize >= leaves.len() { at.next_page() } else { at })
+    }
+
+    /// Returns the text from a normal position to the end of its leaf. It is not empty.
+    #[inline]
+    pub(super) fn rest(&self, at: TextPosition) -> Result<&[u8], Failure> {
+        let leaf = self.leaves(at.page)?.get(at.leaf as usize).ok_or_else(malformed)?;
+        self.text(leaf)?.get(at.offset as usize..).filter(|rest| !rest.is_empty()).ok_or_else(malformed)
+    }
+
+    /// Returns the position of the byte before a normal position, which is not the first.
+    pub(super) fn before(&self, at: TextPosition) -> Result<TextPosition, Failure> {
+        if at.offset > 0 {
+            return Ok(TextPosition { offset: at.offset - 1, ..at });
+        }
+        let page = if at.leaf > 0 { at.page } else { at.page - 1 };
+        let leaves = self.leaves(page)?;
+        let leaf = if at.leaf > 0 { at.leaf } else { leaves.len() as u32 } - 1;
+        Ok(TextPosition { page, leaf, offset: leaves[leaf as usize].len() as u32 - 1 })
+    }
+
+    /// Moves past whole pages and leaves, as long as `skips` accepts their links. Returns a normal position.
+    #[inline]
+    pub(super) fn skip(&self, at: TextPosition, mut skips: impl FnMut(&Link) -> bool) -> Result<TextPosition, Failure> {
+        let mut at = self.normal(at)?;
+        while at.offset == 0 {
+            self.spend(1)?;
+            let page = self.pages.get(at.page as usize).ok_or_else(malformed)?;
+            if at.leaf == 0 && page.link.as_ref().is_some_and(&mut skips) {
+                at = at.next_page();
+            } else if self.leaves(at.page)?[at.leaf as usize].link.as_ref().is_some_and(&mut skips) {
+                at = self.normal(at.next_leaf())?;
+            } else {
+                break;
+            }
+        }
+        Ok(at)
+    }
+
+    /// Visits each leaf from `from` to below `to`, with its range between them.
+    fn visit(
+        &self,
+        from: TextPosition,
+        to: TextPosition,
+        mut each: impl FnMut(&Leaf, Range<usize>) -> Outcome,
+    ) -> Outcome {
+        let mut at = self.normal(from)?;
+        let to = self.normal(to)?;
+        while at < to {
+            self.spend(1)?;
+            let leaf = &self.leaves(at.page)?[at.leaf as usize];
+            let end = if at.shares_leaf(to) { to.offset as usize } else { leaf.len() };
+            each(leaf, at.offset as usize..end)?;
+            at = self.normal(at.next_leaf())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of bytes from `from` to below `to`. It reads no leaf.
+    pub(super) fn distance(&self, from: TextPosition, to: TextPosition) -> Result<usize, Failure> {
+        let mut bytes = 0;
+        self.visit(from, to, |_, range| {
+            bytes += range.len();
+            Ok(())
+        })?;
+        Ok(bytes)
+    }
+
+    /// Appends the text from `from` to below `to`. It fails if `out` gets too long for a reply.
+    pub(super) fn copy(&self, from: TextPosition, to: TextPosition, out: &mut Vec<u8>) -> Outcome {
+        self.visit(from, to, |leaf, range| {
+            text::check_size(out.len() + range.len(), 0)?;
+            out.extend_from_slice(&self.text(leaf)?[range]);
+            Ok(())
+        })
+    }
+
+    /// Returns the leaves of a page, for a change.
+    fn change_page(&mut self, page: u32) -> Result<&mut Vec<Leaf>, Failure> {
+        self.leaves(page)?;
+        Ok(self.pages[page as usize].change())
+    }
+
+    /// Returns the text of the leaf at a normal position, for a change.
+    fn change_leaf(&mut self, at: TextPosition) -> Result<&mut Vec<u8>, Failure> {
+        self.rest(at)?;
+        Ok(self.change_page(at.page)?[at.leaf as usize].change_text())
+    }
+
+    /// Replaces the tokens from `from` to below `to` by the tokens `new`.
+    pub(super) fn splice(&mut self, from: TextPosition, to: TextPosition, new: &[u8]) -> Outcome {
+        let from = self.normal(from)?;
+        let to = self.normal(to)?;
+        self.bytes = self.bytes + new.len() - self.distance(from, to)?;
+        text::check_size(self.bytes, 0)?;
+
+        let end = if from.shares_leaf(to) { Some(to.offset as usize) } else { None };
+        if end.is_none() {
+            self.remove_after_leaf(from, to)?;
+        }
+        let text = self.change_leaf(from)?;
+        let range = from.offset as usize..end.unwrap_or(text.len());
+        text.splice(range, new.iter().copied());
+
+        if text.is_empty() {
+            self.remove_leaves(from.page, from.leaf as usize..from.leaf as usize + 1)?;
+            self.remove_empty_pages(from.page..from.page + 1);
+        } else if text.len() > LEAF_BYTES_MAX && self.bytes > RECORD_BYTES_MAX {
+            self.divide(from)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the text from the end of the leaf of `from` to below `to`.
+    fn remove_after_leaf(&mut self, from: TextPosition, to: TextPosition) -> Outcome {
+        if to.offset > 0 {
+            self.change_leaf(to)?.drain(..to.offset as usize);
+        }
+        for page in from.page..=to.page {
+            let first = if page == from.page { from.leaf as usize + 1 } else { 0 };
+            let end = if page == to.page { to.leaf as usize } else { self.leaves(page)?.len() };
+            if first < end {
+                self.remove_leaves(page, first..end)?;
+            }
+        }
+        if from.page < to.page {
+            self.remove_empty_pages(from.page + 1..to.page);
+        }
+        Ok(())
+    }
+
+    fn remove_leaves(&mut self, page: u32, range: Range<usize>) -> Outcome {
+        let numbers: Vec<u32> = self.change_page(page)?.drain(range).filter_map(|leaf| leaf.number).collect();
+        self.removed.extend(numbers);
+        Ok(())
+    }
+
+    fn remove_empty_pages(&mut self, range: Range<u32>) {
+        let range = range.start as usize..range.end as usize;
+        let empty = self.pages.extract_if(range, |page| page.content.get().is_some_and(Vec::is_empty));
+        self.removed.extend(empty.filter_map(|page| page.number));
+    }
+
+    /// Divides a long leaf, and its page if that gets too long. The text before `at` stays in its place.
+    fn divide(&mut self, at: TextPosition) -> Outcome {
+        let text = self.change_leaf(at)?;
+        let tail = text.split_off(at.offset as usize);
+        let mut parts = cut(&tail);
+        if text.len() < LEAF_BYTES_MIN
+            && let Some(first) = cut(&tail).next()
+            && (text.is_empty() || text.len() + first.len() <= LEAF_BYTES_MAX)
+        {
+            text.extend_from_slice(first);
+            parts.next();
+        }
+        text.shrink_to(LEAF_BYTES_MAX);
+
+        let leaves = self.change_page(at.page)?;
+        let next = at.leaf as usize + 1;
+        leaves.splice(next..next, parts.map(|text| Leaf::new(LeafText::Own(text.to_vec()))));
+        if leaves.len() > 2 * PAGE_LEAVES {
+            let pages = paginate(leaves.split_off(next.max(PAGE_LEAVES)));
+            let next = at.page as usize + 1;
+            self.pages.splice(next..next, pages);
+        }
+        Ok(())
+    }
+
+    /// Joins the leaves of a page that have become short with their neighbours.
+    fn join_short_leaves(&mut self, page: u32) -> Outcome {
+        let mut at = TextPosition { page, leaf: 0, offset: 0 };
+        while let [leaf, next, ..] = &self.leaves(page)?[at.leaf as usize..] {
+            let is_short = leaf.has_shrunk() || next.has_shrunk();
+            if !is_short || leaf.len() + next.len() > LEAF_BYTES_MAX {
+                at = at.next_leaf();
+                continue;
+            }
+            let text = self.text(next)?.to_vec();
+            self.change_leaf(at)?.extend_from_slice(&text);
+            self.remove_leaves(page, at.leaf as usize + 1..at.leaf as usize + 2)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the writes that store the changed text.
+    pub(super) fn finish(mut self) -> Result<Rewrite, Failure> {
+        // The bound for leaves is lower here than for a new document, so that no document changes its form back and forth.
+        let stays_in_leaves = self.bytes > LEAF_BYTES && Feature::JSON_LEAVES.is_usable(self.ctx);
+        let mut parts = match self.parts {
+            Some(parts) if stays_in_leaves && parts.numbers < NUMBERS_MAX => parts,
+            _ => {
+                self.steps_left.set(usize::MAX);
+                let mut text = Vec::with_capacity(self.bytes);
+                let end = TextPosition { page: self.pages.len() as u32, leaf: 0, offset: 0 };
+                self.copy(TextPosition::default(), end, &mut text)?;
+                return Ok(Rewrite::Whole(text));
+            }
+        };
+
+        for page in 0..self.pages.len() {
+            if self.pages[page].link.is_none() {
+                self.join_short_leaves(page as u32)?;
+            }
+        }
+
+        let mut elements = Vec::new();
+        let mut pages = Vec::with_capacity(self.pages.len());
+        for mut page in self.pages {
+            if let Some(link) = page.link {
+                pages.push(link);
+                continue;
+            }
+            let mut leaves = Vec::new();
+            for mut leaf in page.change().drain(..) {
+                if let Some(link) = leaf.link {
+                    leaves.push(link);
+                    continue;
+                }
+                let number = leaf.number.unwrap_or_else(|| parts.new_number());
+                let text = std::mem::take(leaf.change_text());
+                leaves.push(Link::to_leaf(number, &text));
+                elements.push((number, text));
+            }
+            let number = page.number.unwrap_or_else(|| parts.new_number());
+            pages.push(Link::to_page(number, &leaves));
+            elements.push((number, Link::encode_all(&leaves)));
+        }
+        text::check_size(self.bytes, 1 + Summary::of_all(&pages).values)?;
+        Ok(Rewrite::Leaves { parts, pages, elements, removed: self.removed })
+    }
+}
+
+/// The writes for a changed document.
+pub(super) enum Rewrite {
+    Whole(Vec<u8>),
+    Leaves { parts: Parts, pages: Vec<Link>, elements: Vec<(u32, Vec<u8>)>, removed: Vec<u32> },
+}
+
+impl Rewrite {
+    /// Stores the document at its key, which keeps its expiry.
+    pub(super) fn put(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        match self {
+            Rewrite::Whole(text) => stored::put(ctx, key, &text),
+            Rewrite::Leaves { parts, pages, elements, removed } => {
+                for number in removed {
+                    parts.set(ctx, number, None::<&[u8]>);
+                }
+                for (number, content) in elements {
+                    parts.set(ctx, number, Some(content));
+                }
+                let expiry = ctx.header(key)?.and_then(|header| header.expiry);
+                parts.put_record(ctx, key, expiry, &pages)
+            }
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Finds the matches of a path in a document, in the order of RFC 9535.
+//!
+//! The search goes depth first, so it holds no list but that of the matches, and a test ends at its first witness. Its recursion is bounded by
+//! the depth of the document and the nesting of filters. The document counts each step against the limit of work.
+
+use super::document::{Document, GO_ON, JsonNode, Visited};
+use super::path::{Comparison, Operand, ParsedPath, Path, PathSegment, Selector, Test};
+use super::pattern::{COMPILE_STEPS, Pattern};
+use super::rope::STEP_BYTES;
+use super::token;
+use crate::base::hash::Map;
+use crate::command::Failure;
+use std::cell::{OnceCell, RefCell};
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+
+/// A match is charged with so many steps, which bounds the memory of the list.
+const MATCH_STEPS: usize = 4;
+
+type OnNode<'e> = &'e mut dyn FnMut(JsonNode) -> Visited;
+
+impl Document<'_, '_> {
+    /// Lists the matches of a path.
+    pub(super) fn find(&self, path: Path<'_>) -> Result<Vec<JsonNode>, Failure> {
+        self.select(&path.parse(self.ctx().is_replayed())?)
+    }
+
+    /// As [`find`](Self::find), for a parsed path.
+    pub(super) fn select(&self, path: &ParsedPath) -> Result<Vec<JsonNode>, Failure> {
+        let absolute = vec![OnceCell::new(); path.absolute.len()];
+        Search { document: self, path, absolute, patterns: RefCell::default() }.list(&path.segments)
+    }
+}
+
+/// A value in a comparison.
+#[derive(Clone, Copy)]
+enum Side<'s> {
+    Scalar(&'s [u8]),
+    Container(JsonNode),
+}
+
+struct Search<'s, 'c> {
+    document: &'s Document<'s, 'c>,
+    path: &'s ParsedPath,
+    /// The matches of the absolute paths in filters, which are the same for each candidate.
+    absolute: Vec<OnceCell<Vec<JsonNode>>>,
+    /// The patterns that were found in the document, by their tokens.
+    patterns: RefCell<Map<&'s [u8], Option<Pattern>>>,
+}
+
+fn break_if(is_found: bool) -> ControlFlow<()> {
+    if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+}
+
+impl Search<'_, '_> {
+    /// Lists the matches of segments that begin at the root.
+    fn list(&self, segments: &[PathSegment]) -> Result<Vec<JsonNode>, Failure> {
+        let mut matches = Vec::new();
+        let _ = self.follow(JsonNode::root(), segments, &mut |node| {
+            self.document.spend(MATCH_STEPS)?;
+            self.document.ctx().collected().add(size_of::<JsonNode>())?;
+            matches.push(node);
+            GO_ON
+        })?;
+        Ok(matches)
+    }
+
+    /// Visits the matches of segments that begin at `node`.
+    fn follow(&self, node: JsonNode, segments: &[PathSegment], found: OnNode<'_>) -> Visited {
+        let Some((segment, rest)) = segments.split_first() else { return found(node) };
+        let mut select_in = |parent| {
+            for selector in &segment.selectors {
+                if self.apply(selector, parent, &mut |child| self.follow(child, rest, found))?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            GO_ON
+        };
+        if segment.descends { self.document.visit_containers(node, &mut select_in) } else { select_in(node) }
+    }
+
+    /// Visits the values that a selector chooses in `parent`.
+    fn apply(&self, selector: &Selector, parent: JsonNode, found: OnNode<'_>) -> Visited {
+        let document = self.document;
+        document.spend(1)?;
+        match selector {
+            Selector::Name(name) => document.member(parent, name)?.map_or(GO_ON, found),
+            Selector::Wildcard => document.visit_children(parent, found),
+            Selector::Filter(test) => document
+                .visit_children(parent, &mut |child| if self.holds(test, child)? { found(child) } else { GO_ON }),
+            _ if document.first_byte(parent)? != b'[' => GO_ON,
+            Selector::Index(index) => {
+                let index = if *index < 0 { index + document.len(parent)? as i64 } else { *index };
+                let Ok(index) = usize::try_from(index) else { return GO_ON };
+                document.item(parent, index)?.map_or(GO_ON, found)
+            }
+            Selector::Slice { start, end, step } => self.slice(parent, *start, *end, *step, found),
+        }
+    }
+
+    /// Source: RFC 9535, 2.3.4.2.2.
+    fn slice(&self, array: JsonNode, start: Option<i64>, end: Option<i64>, step: i64, found: OnNode<'_>) -> Visited {
+        let len = self.document.len(array)? as i64;
+        let from_start = |bound: i64| if bound < 0 { bound + len } else { bound };
+        let (start, end) = (start.map(from_start), end.map(from_start));
+        let stride = step.abs();
+        match step.cmp(&0) {
+            Ordering::Equal => GO_ON,
+            Ordering::Greater => {
+                let low = start.unwrap_or(0).clamp(0, len);
+                let high = end.unwrap_or(len).clamp(0, len);
+                self.visit_items(array, low, high, stride, found)
+            }
+            Ordering::Less => {
+                let last = start.unwrap_or(len).clamp(-1, len - 1);
+                let below = end.unwrap_or(-1).clamp(-1, len - 1);
+                if last <= below {
+                    return GO_ON;
+                }
+
+                // The text can only be read forward.
+                let mut items = Vec::new();
+                let first = last - (last - below - 1) / stride * stride;
+                let _ = self.visit_items(array, first, last + 1, stride, &mut |item| {
+                    items.push(item);
+                    GO_ON
+                })?;
+                for item in items.into_iter().rev() {
+                    if found(item)?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
+                GO_ON
+            }
+        }
+    }
+
+    /// Visits the values of an array from index `low` to below `high`, at a distance of `stride`.
+    fn visit_items(&self, array: JsonNode, low: i64, high: i64, stride: i64, found: OnNode<'_>) -> Visited {
+        let mut index = low;
+        let mut previous = None;
+        while index < high {
+            let next = match previous {
+                None => self.document.item(array, low as usize)?,
+                Some(previous) => self.document.sibling(previous, stride as usize)?,
+            };
+            let Some(item) = next else { break };
+            if found(item)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            previous = next;
+            index += stride;
+        }
+        GO_ON
+    }
+
+    /// Returns whether a test holds for the `current` value.
+    fn holds(&self, test: &Test, current: JsonNode) -> Result<bool, Failure> {
+        self.document.spend(1)?;
+        match test {
+            Test::Any(tests) | Test::All(tests) => {
+                let decisive = matches!(test, Test::Any(_));
+                for test in tests {
+                    if self.holds(test, current)? == decisive {
+                        return Ok(decisive);
+                    }
+                }
+                Ok(!decisive)
+            }
+            Test::Not(test) => Ok(!self.holds(test, current)?),
+            Test::Constant(truth) => Ok(*truth),
+            Test::Exists(operand) => self.any_node(operand, current, &mut |_| Ok(ControlFlow::Break(()))),
+            Test::Compare(left, comparison, right) => self.any_value(left, current, &mut |left| {
+                self.any_value(right, current, &mut |right| self.compare(left, *comparison, right))
+            }),
+            Test::Matches(left, pattern) => self.any_value(left, current, &mut |left| self.matches(left, pattern)),
+            Test::MatchesValue(left, right) => self.any_node(right, current, &mut |right| {
+                let Some(pattern) = self.pattern_at(right)? else { return GO_ON };
+                self.any_value(left, current, &mut |left| self.matches(left, &pattern)).map(break_if)
+            }),
+        }
+    }
+
+    /// Returns whether `accepts` breaks off at any match of an operand. A literal has none.
+    fn any_node(&self, operand: &Operand, current: JsonNode, accepts: OnNode<'_>) -> Result<bool, Failure> {
+        match operand {
+            Operand::Literal(_) => Ok(false),
+            Operand::Relative(segments) => Ok(self.follow(current, segments, accepts)?.is_break()),
+            Operand::Absolute(index) => {
+                let known = &self.absolute[*index];
+                let nodes = match known.get() {
+                    Some(nodes) => nodes,
+                    None => {
+                        let nodes = self.list(&self.path.absolute[*index])?;
+                        known.get_or_init(|| nodes)
+                    }
+                };
+                for node in nodes {
+                    if accepts(*node)?.is_break() {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            }
+        }
+    }
+
+    /// Returns whether `accepts` holds for any value of an operand.
+    fn any_value(
+        &self,
+        operand: &Operand,
+        current: JsonNode,
+        accepts: &mut dyn FnMut(Side<'_>) -> Result<bool, Failure>,
+    ) -> Result<bool, Failure> {
+        if let Operand::Literal(token) = operand {
+            return accepts(Side::Scalar(token));
+        }
+        self.any_node(operand, current, &mut |node| {
+            let first = self.document.first_token(node)?;
+            let side = if token::is_container(first[0]) { Side::Container(node) } else { Side::Scalar(first) };
+            accepts(side).map(break_if)
+        })
+    }
+
+    fn compare(&self, left: Side<'_>, comparison: Comparison, right: Side<'_>) -> Result<bool, Failure> {
+        let document = self.document;
+        let order = match (left, right) {
+            (Side::Scalar(left), Side::Scalar(right)) => {
+                document.spend(1 + (left.len() + right.len()) / STEP_BYTES)?;
+                token::order(left, right)
+            }
+            (Side::Container(left), Side::Container(right)) if comparison.equal => {
+                let is_equal = left == right || document.equals(left, &document.text(right)?)?;
+                is_equal.then_some(Ordering::Equal)
+            }
+            _ => None,
+        };
+        Ok(match order {
+            Some(Ordering::Less) => comparison.less,
+            Some(Ordering::Equal) => comparison.equal,
+            Some(Ordering::Greater) => comparison.greater,
+            None => false,
+        })
+    }
+
+    fn matches(&self, value: Side<'_>, pattern: &Pattern) -> Result<bool, Failure> {
+        let Side::Scalar(string @ [b'"', ..]) = value else { return Ok(false) };
+        let text = token::unquote(string);
+        self.document.spend(pattern.steps(&text))?;
+        Ok(pattern.is_match(&text))
+    }
+
+    /// Compiles a string of the document; `None` for another value, or an invalid pattern.
+    fn pattern_at(&self, node: JsonNode) -> Result<Option<Pattern>, Failure> {
+        let document = self.document;
+        let string @ [b'"', ..] = document.first_token(node)? else { return Ok(None) };
+        if let Some(known) = self.patterns.borrow().get(string) {
+            return Ok(known.clone());
+        }
+        document.spend(COMPILE_STEPS)?;
+        let pattern = Pattern::new(&String::from_utf8_lossy(&token::unquote(string)));
+        self.patterns.borrow_mut().insert(string, pattern.clone());
+        Ok(pattern)
+    }
+}

@@ -1,0 +1,282 @@
+//! Reads, writes and checks documents in the store, in each of their [forms](super::format).
+
+use super::format::{IN_LEAVES, LEAF_BYTES, Link, PAGE_LEAVES, Summary, cut};
+use super::text;
+use crate::base::Result;
+use crate::command::db::features::Feature;
+use crate::command::db::{Report, StoredValue, Upkeep, damaged};
+use crate::command::model::format::{Header, Kind};
+use crate::command::types::SizeQuery;
+use crate::command::types::string::format::{PIECE_BYTES, parse_number, put_number};
+use crate::command::types::string::{self, Text};
+use crate::command::{Ctx, Failure, Outcome};
+use crate::lsm::Value;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// A longer text is stored in leaves.
+pub(super) const RECORD_BYTES_MAX: usize = 2 * LEAF_BYTES;
+/// Up to this many leaves are read one by one, and more by a walk.
+const SINGLE_READS_MAX: usize = 4;
+/// Up to this many elements are deleted one by one, and more as a range.
+const SINGLE_DELETES_MAX: u32 = 64;
+
+pub(super) const UPKEEP: Upkeep = Upkeep {
+    feature: Some(super::FEATURE),
+    put: |ctx, key, header, payload| match header.split {
+        // The payload describes elements, however long it is.
+        Some(_) => ctx.put_record(key, header, payload),
+        None => (string::UPKEEP.put)(ctx, key, header, payload),
+    },
+    check,
+    ..string::UPKEEP
+};
+
+pub(super) fn malformed() -> Failure {
+    damaged("the parts of a JSON document do not fit together").into()
+}
+
+/// The elements of a document in leaves.
+#[derive(Clone, Copy)]
+pub(super) struct Parts {
+    id: u64,
+    /// All their numbers are below this.
+    pub(super) numbers: u32,
+}
+
+impl Parts {
+    /// Returns `None` for a document that is stored as a string.
+    fn of(header: &Header, payload: &[u8]) -> Option<Parts> {
+        let (id, size) = header.split?;
+        payload.starts_with(&[IN_LEAVES]).then_some(Parts { id, numbers: (size / PIECE_BYTES as u64) as u32 })
+    }
+
+    fn key(self, ctx: &Ctx<'_>, number: u32) -> Vec<u8> {
+        let mut raw = ctx.element_key(self.id);
+        put_number(&mut raw, number);
+        raw
+    }
+
+    /// Returns a number that no element has.
+    pub(super) fn new_number(&mut self) -> u32 {
+        self.numbers += 1;
+        self.numbers - 1
+    }
+
+    pub(super) fn read_page(self, ctx: &Ctx<'_>, page: &Link) -> Result<Vec<Link>, Failure> {
+        let encoded = ctx.element(&self.key(ctx, page.number))?.ok_or_else(malformed)?;
+        let leaves = Link::decode_all(&encoded.into_bytes());
+        leaves.filter(|leaves| Summary::of_all(leaves) == page.summary).ok_or_else(malformed)
+    }
+
+    pub(super) fn read_leaf(self, ctx: &Ctx<'_>, leaf: &Link) -> Result<Value, Failure> {
+        let text = ctx.element(&self.key(ctx, leaf.number))?;
+        text.filter(|text| text.len() == leaf.summary.bytes).ok_or_else(malformed)
+    }
+
+    /// Appends the texts of leaves with consecutive numbers.
+    fn read_run(self, ctx: &Ctx<'_>, run: &[Link], out: &mut Vec<u8>) -> Outcome {
+        if run.len() <= SINGLE_READS_MAX {
+            for leaf in run {
+                out.extend_from_slice(&self.read_leaf(ctx, leaf)?);
+            }
+            return Ok(());
+        }
+
+        let first = run[0].number;
+        let mut walk = ctx.elements(&self.key(ctx, first), &self.key(ctx, first + run.len() as u32), false)?;
+        for leaf in run {
+            match walk.next()? {
+                Some((_, text)) if text.len() == leaf.summary.bytes => out.extend_from_slice(text),
+                _ => return Err(malformed()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets an element, or removes it.
+    pub(super) fn set(self, ctx: &mut Ctx<'_>, number: u32, content: Option<impl AsRef<[u8]> + Into<Vec<u8>>>) {
+        let raw = self.key(ctx, number);
+        ctx.set_element(&raw, content);
+    }
+
+    /// Writes the record that lists these `pages`.
+    pub(super) fn put_record(self, ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>, pages: &[Link]) -> Outcome {
+        let split = Some((self.id, u64::from(self.numbers) * PIECE_BYTES as u64));
+        let header = Header { expiry, split, ..Header::new(Kind::Json) };
+        ctx.put_record(key, header, &[&[IN_LEAVES], &Link::encode_all(pages)])
+    }
+}
+
+/// A document as its record has it.
+pub(super) enum StoredText {
+    Whole(Vec<u8>),
+    /// With the links to its pages.
+    Leaves(Parts, Vec<Link>),
+}
+
+impl StoredText {
+    /// Returns `None` if there is no such key.
+    pub(super) fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<StoredText>, Failure> {
+        let Some(object) = ctx.get(key)? else { return Ok(None) };
+        if object.header().kind == Kind::Json
+            && let Some(parts) = Parts::of(object.header(), object.payload())
+        {
+            let pages = Link::decode_all(&Bytes::copy_from_slice(&object.payload()[1..])).ok_or_else(malformed)?;
+            return Ok(Some(StoredText::Leaves(parts, pages)));
+        }
+        let text = match Text::of_kind(&object, Kind::Json)? {
+            Text::Whole(bytes) => bytes.to_vec(),
+            Text::Pieces(pieces) => pieces.to_vec(ctx)?,
+        };
+        Ok(Some(StoredText::Whole(text)))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        match self {
+            StoredText::Whole(text) => text.len(),
+            StoredText::Leaves(_, pages) => Summary::of_all(pages).bytes,
+        }
+    }
+
+    /// Appends the whole text, of [`len`](Self::len) bytes.
+    pub(super) fn copy_to(&self, ctx: &Ctx<'_>, out: &mut Vec<u8>) -> Outcome {
+        match self {
+            StoredText::Whole(text) => out.extend_from_slice(text),
+            StoredText::Leaves(parts, pages) => {
+                out.reserve(self.len());
+                for page in pages {
+                    let leaves = parts.read_page(ctx, page)?;
+                    for run in leaves.chunk_by(|leaf, next| leaf.number.checked_add(1) == Some(next.number)) {
+                        parts.read_run(ctx, run, out)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads the header of a key that must have a document or not exist.
+pub(super) fn header(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Header>, Failure> {
+    let header = ctx.header(key)?;
+    if header.is_some_and(|header| header.kind != Kind::Json) { Err(Failure::WRONG_TYPE) } else { Ok(header) }
+}
+
+/// Reads the text of a document.
+pub(super) fn load(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+    match StoredText::read(ctx, key)? {
+        None => Ok(None),
+        Some(StoredText::Whole(text)) => Ok(Some(text)),
+        Some(leaves) => {
+            let mut text = Vec::new();
+            leaves.copy_to(ctx, &mut text)?;
+            Ok(Some(text))
+        }
+    }
+}
+
+/// Sets a key to a compact text. The key keeps its expiry.
+pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
+    let (expiry, old_parts) = match ctx.get(key)? {
+        Some(old) if old.header().kind != Kind::Json => return Err(Failure::WRONG_TYPE),
+        Some(old) => (old.header().expiry, Parts::of(old.header(), old.payload())),
+        None => {
+            super::FEATURE.mark(ctx)?;
+            (None, None)
+        }
+    };
+    if text.len() <= RECORD_BYTES_MAX || !Feature::JSON_LEAVES.is_usable(ctx) {
+        // Each value but the first takes a byte or more.
+        if text.len() >= text::VALUES_MAX {
+            text::check_size(text.len(), 1 + Link::to_leaf(0, text).summary.values)?;
+        }
+        return ctx.put(key, Header { expiry, ..Header::new(Kind::Json) }, &[text]);
+    }
+
+    // The new elements replace the old ones of their numbers, so that these need no tombstones.
+    let old_parts = match old_parts {
+        Some(parts) => parts,
+        None => {
+            Feature::JSON_LEAVES.mark(ctx)?;
+            Parts { id: ctx.new_id(key)?, numbers: 0 }
+        }
+    };
+    let mut parts = Parts { numbers: 0, ..old_parts };
+    let mut pages = Vec::new();
+    let mut texts = cut(text).peekable();
+    while texts.peek().is_some() {
+        let mut leaves = Vec::with_capacity(PAGE_LEAVES);
+        for leaf in texts.by_ref().take(PAGE_LEAVES) {
+            let number = parts.new_number();
+            leaves.push(Link::to_leaf(number, leaf));
+            parts.set(ctx, number, Some(leaf));
+        }
+        let number = parts.new_number();
+        pages.push(Link::to_page(number, &leaves));
+        parts.set(ctx, number, Some(Link::encode_all(&leaves)));
+    }
+    text::check_size(text.len(), 1 + Summary::of_all(&pages).values)?;
+
+    if old_parts.numbers > parts.numbers + SINGLE_DELETES_MAX {
+        let (low, high) = (parts.key(ctx, parts.numbers), parts.key(ctx, old_parts.numbers));
+        ctx.delete_elements(&low, &high);
+    } else {
+        for number in parts.numbers..old_parts.numbers {
+            parts.set(ctx, number, None::<&[u8]>);
+        }
+    }
+    parts.put_record(ctx, key, expiry, &pages)
+}
+
+/// Returns the bytes of a document's text outside its record.
+pub(super) fn element_bytes(ctx: &mut Ctx<'_>, query: SizeQuery<'_>) -> Result<u64, Failure> {
+    let has_leaves = ctx.get(query.key)?.is_some_and(|object| Parts::of(object.header(), object.payload()).is_some());
+    if !has_leaves {
+        return Ok(query.len);
+    }
+    Ok(StoredText::read(ctx, query.key)?.map_or(0, |stored| stored.len() as u64))
+}
+
+fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
+    let Some(parts) = Parts::of(value.header, value.payload) else { return (string::UPKEEP.check)(value, report) };
+    let mut elements = BTreeMap::new();
+    value.visit_elements(|raw, content| match parse_number(raw) {
+        Some(number) if number < parts.numbers => {
+            elements.insert(number, Bytes::copy_from_slice(content));
+        }
+        _ => report(format!("an element beyond the numbers of its document: {raw:?}")),
+    })?;
+    if let Err(wrong) = check_leaves(&value.payload[1..], elements) {
+        report(wrong.to_owned());
+    }
+    Ok(())
+}
+
+/// Checks that the links reach each element once and summarize it, and that the leaves make compact text.
+fn check_leaves(links: &[u8], mut elements: BTreeMap<u32, Bytes>) -> Result<(), &'static str> {
+    let pages = Link::decode_all(&Bytes::copy_from_slice(links)).ok_or("a record with malformed links")?;
+    let mut text = Vec::new();
+    for page in &pages {
+        let encoded = elements.remove(&page.number).ok_or("a link to no page")?;
+        let leaves = Link::decode_all(&encoded).ok_or("a malformed page")?;
+        if Link::to_page(page.number, &leaves) != *page || leaves.len() > 2 * PAGE_LEAVES {
+            return Err("a page that is too long, or differs from its link");
+        }
+        for leaf in leaves {
+            let part = elements.remove(&leaf.number).ok_or("a link to no leaf")?;
+            if Link::to_leaf(leaf.number, &part) != leaf {
+                return Err("a leaf that differs from its link");
+            }
+            text.extend_from_slice(&part);
+        }
+    }
+
+    if !elements.is_empty() {
+        return Err("an element without a link");
+    }
+    if Link::to_leaf(0, &text).summary != Summary::of_all(&pages) {
+        return Err("a leaf that ends within a token");
+    }
+    if text::compact(&text).is_ok_and(|compact| compact.text == text) { Ok(()) } else { Err("no compact JSON") }
+}
