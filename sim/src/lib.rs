@@ -129,9 +129,9 @@ mod world;
 pub use archive::SimArchive;
 pub use chooser::{Chooser, ChooserConfig, Draw, Explorer, Stream, roll};
 pub use config::{Damage, Outcome, Schedule, Switch, Violation, WorldConfig};
-#[doc(hidden)]
-pub use disk::Harm;
 pub use disk::{FileContent, SimDirLock, SimDisk, SimFile};
+#[doc(hidden)]
+pub use disk::{Harm, Spell};
 pub use env::SimEnv;
 pub use fault::{At, Cut, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, LossMode, Rate};
 pub use harness::{Exit, Harness, run};

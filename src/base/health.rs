@@ -93,6 +93,18 @@ pub fn stall(age: Duration) -> Option<String> {
     (age >= STALL_TIME).then(|| format!("an operation of the disk has not ended for {} s", age.as_secs()))
 }
 
+/// The state of a repair. Its words name no file and no key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct RepairStatus {
+    /// The work under way, or the reason for a wait with the way out.
+    pub words: &'static str,
+    /// The groups that still need a copy. A replica counts as one.
+    pub groups_left: usize,
+    /// The bytes that have arrived for this repair.
+    pub copied_bytes: u64,
+}
+
 /// The recent repairs of a disk. They set the pause before the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RepairHistory {

@@ -166,6 +166,10 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         self.note_room(room);
     }
 
+    fn is_stalled(&self) -> bool {
+        !self.is_later && self.engine.is_overdrawn()
+    }
+
     fn lost(&self, lead: LeaderTerm) {
         self.end(lead);
     }

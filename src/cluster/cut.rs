@@ -16,7 +16,8 @@
 //! **A cut divides a log once.** The question may reach a later leader after the replies have left, and a second entry would be a later
 //! state. So a leader does not mark the cut that its group has last, and a replica keeps the first snapshot.
 //!
-//! Several nodes may save at the same time, each with a cut of its own. A snapshot that nobody takes is dropped after [`KEEP_TIME`].
+//! Several nodes may save at the same time, each with a cut of its own. A snapshot that nobody takes is dropped after [`KEEP_TIME`],
+//! and sooner if it may hold up a repair.
 //!
 //! **The entry** puts the cut's number at one key, which every released program applies as any other.
 //!
@@ -38,6 +39,8 @@ pub const MARK_TIME: Duration = Duration::from_millis(150);
 pub const HOLD_TIME: Duration = Duration::from_millis(200);
 /// How long a node keeps the snapshots of a cut for the one that saves.
 pub const KEEP_TIME: Duration = Duration::from_secs(60);
+/// The same at a node with damage. A snapshot keeps the damaged tables on the disk, and the node that saves may have failed for them.
+const KEEP_TIME_WITH_DAMAGE: Duration = Duration::from_secs(5);
 const _: () = assert!(HOLD_TIME.as_millis() > MARK_TIME.as_millis());
 
 /// The number of a cut, drawn by the node that saves.
@@ -146,7 +149,9 @@ impl<E: Env> Node<E> {
     /// Drops the snapshots that nobody has taken in time. Call it now and then.
     pub fn forget_old_cuts(&self) {
         let now = self.cuts().env.now();
-        self.cuts().state.lock().wanted.retain(|_, (until, _)| now < *until);
+        let has_damage = !self.engine().damaged_tables().is_empty();
+        let earlier = if has_damage { KEEP_TIME - KEEP_TIME_WITH_DAMAGE } else { Duration::ZERO };
+        self.cuts().state.lock().wanted.retain(|_, (until, _)| now.after(earlier) < *until);
     }
 
     /// Marks a cut in each group that this node leads, and holds back their replies. `done` gets the groups in which it has committed. It

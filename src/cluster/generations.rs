@@ -71,8 +71,14 @@ impl<E: Env> SnapshotReader for GenerationReader<E> {
         let mut entries =
             self.data.range(format::engine_key(self.generation, from)..format::engine_end(self.generation));
         planted!(self.env, "raft_part_begins_late" => if !from.is_empty() { entries.next(); });
+        let empty_bytes = part.len();
         for entry in &mut entries {
-            let entry = entry?;
+            let entry = match entry {
+                Ok(entry) => entry,
+                // The next part begins at the damage, so another replica has to give no more than that.
+                Err(error) if error.damaged_file().is_some() && part.len() > empty_bytes => break,
+                Err(error) => return Err(error),
+            };
             format::put_write(&mut part, Write::Put(&entry.key[GENERATION_BYTES..], &entry.value));
             if part.len() >= self.part_bytes {
                 break;

@@ -11,11 +11,12 @@
 //! | `bootstrap` | the data with which a cluster begins |
 //! | [`cut`] | one state of all groups, for a backup |
 //! | [`bus`] | the frames between nodes |
-//! | `stopped` | reads the data of a stopped node |
+//! | `stopped`, `spliced` | read the data of stopped nodes, around the damage of each |
 //! | `sealed` | encrypts small files of a node |
 //! | `apply` | applies committed entries to the engine |
 //! | `generations` | copies of the data: the current one, and those sent to or received from other nodes |
 //! | `repair` | finds the groups in damaged tables, and drops those once all are replaced |
+//! | `take_back` | brings back an engine that was set aside, and opens after all |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
 //! | [`metadata`] | the nodes of the cluster, and the replicas that each group should have |
 //!
@@ -40,7 +41,10 @@ pub mod node;
 #[cfg(feature = "replicated")]
 pub(crate) mod repair;
 pub mod replica;
+mod spliced;
 mod stopped;
+#[cfg(feature = "replicated")]
+pub(crate) mod take_back;
 #[cfg(test)]
 mod tests;
 mod walk;

@@ -34,6 +34,16 @@ impl DamageSurvey {
         self.tables.is_empty()
     }
 
+    /// Returns whether a damaged table has no live data any more.
+    pub(crate) fn has_replaced(&self) -> bool {
+        !self.replaced.is_empty()
+    }
+
+    /// Counts the groups whose current data lies in damaged tables.
+    pub(crate) fn damaged_groups<E: Env>(&self, node: &Node<E>) -> usize {
+        (0..node.groups()).filter(|group| self.generations.contains(&node.store(*group).generation())).count()
+    }
+
     /// Looks at the marks of the engine. It reads no file.
     pub(crate) fn update<E: Env>(&mut self, node: &Node<E>) {
         let before = std::mem::take(self);

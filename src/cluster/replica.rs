@@ -55,6 +55,8 @@ pub struct ReplicaStore<E: Env> {
     pub(super) tabled: Mutex<E, FlushedIndex>,
     /// The index of the group.
     pub(super) group: usize,
+    /// The group has the state of the cluster itself. Its entries are few and urgent, so no write stall puts them off.
+    pub(super) is_later: bool,
     pub(super) cuts: Arc<Cuts<E>>,
     pub(crate) on_applied: OnceLock<Box<OnApplied>>,
     pub(super) feature_keys: OnceLock<FeatureKeys>,
@@ -118,6 +120,15 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// Shows the writes of `entries`, for a stopped node. Returns false if a later version has written one.
+    pub(super) fn show(&mut self, entries: &[Entry]) -> bool {
+        for write in entries.iter().flat_map(|entry| format::writes(&entry.data)) {
+            let Some(write) = write else { return false };
+            self.see(write);
+        }
+        true
+    }
+
     fn begin(&mut self, phase: Phase) {
         *self = Pending { phase, ended: self.ended, full: self.full.take(), ..Pending::default() };
     }
@@ -212,6 +223,7 @@ impl<E: Env> ReplicaStore<E> {
             received: Mutex::<E, _>::default(),
             tabled: Mutex::<E, _>::default(),
             group: index,
+            is_later: index >= groups - later,
             cuts: cuts.clone(),
             on_applied: OnceLock::new(),
             feature_keys: OnceLock::new(),
@@ -253,10 +265,7 @@ impl<E: Env> ReplicaStore<E> {
         self.generation.store(generation.0, Ordering::Release);
         let mut pending = self.pending.write();
         pending.phase = Phase::Leading(LeaderTerm(u64::MAX));
-        for write in entries.iter().flat_map(|entry| format::writes(&entry.data)) {
-            pending.see(write.ok_or_else(|| self.damaged("an entry that a later version has written"))?);
-        }
-        Ok(())
+        if pending.show(entries) { Ok(()) } else { Err(self.damaged("an entry that a later version has written")) }
     }
 
     /// Takes a snapshot of the data as this node has applied it, whichever node leads.

@@ -5,20 +5,19 @@
 //! outcome. Nothing is changed, and the node can be started again.
 //!
 //! A node may have only some groups. Several nodes together give the [`Latest`] copy of each: by Raft's election rule, that one has every
-//! committed entry that any of them has.
+//! committed entry that any of them has. The other copies are brought to the same entry, and stand in where that one is damaged.
 
+use super::frozen::Frozen;
 use super::metadata::stored;
 use super::node::LOG_DIR;
-use super::replica::ReplicaStore;
+use super::replica::{Pending, ReplicaStore};
+use super::spliced::SplicedStore;
 use crate::base::{Error, Result};
-use crate::command::Databases;
 use crate::command::db::DatabaseSnapshot;
-use crate::command::db::format::{LAYOUT_KEY, Layout};
-use crate::command::slot::slots_of;
 use crate::command::store::Store;
 use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::{Durability, Engine, Options};
-use crate::raft::{EntryId, StoppedLog};
+use crate::raft::{EntryId, StoppedGroup, StoppedLog};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,13 +27,23 @@ const NODE_DIR: &str = "cluster";
 /// The data of a stopped node, see the module.
 pub struct Stopped<E: Env> {
     engine: Engine<E>,
-    /// The copy of each group with its last entry, if the node has one.
-    groups: Vec<Option<(Arc<ReplicaStore<E>>, EntryId)>>,
+    log: StoppedLog<E>,
+    /// The copy of each group, if the node has one.
+    groups: Vec<Option<GroupCopy<E>>>,
     /// How many of them have slots.
     with_slots: usize,
     /// The number of the cluster, if it has metadata.
     cluster: Option<u64>,
     lacks_past: bool,
+}
+
+/// The copy of one group.
+struct GroupCopy<E: Env> {
+    /// The data with all entries of the log.
+    store: Arc<ReplicaStore<E>>,
+    /// The last entry in the engine, and the last one in the log.
+    applied: u64,
+    last: EntryId,
 }
 
 /// The latest copy of each group that some nodes have.
@@ -83,9 +92,9 @@ impl<E: Env> Stopped<E> {
                 cluster = stored::read(&*store)?.map(|metadata| metadata.cluster);
             }
             lacks_past |= index < with_slots && group.is_new();
-            groups.push(Some((store, group.last())));
+            groups.push(Some(GroupCopy { store, applied, last: group.last() }));
         }
-        Ok(Stopped { engine, groups, with_slots, cluster, lacks_past })
+        Ok(Stopped { engine, log, groups, with_slots, cluster, lacks_past })
     }
 
     /// Takes a snapshot of the latest copy of each group that one of `nodes` has.
@@ -95,33 +104,68 @@ impl<E: Env> Stopped<E> {
     pub fn latest(nodes: &[Stopped<E>], now_ms: u64) -> Result<Latest> {
         Stopped::check_alike(nodes)?;
         let with_slots = nodes.first().map_or(0, |node| node.with_slots);
-        let freeze = |index: usize| {
-            let (store, _) = Stopped::latest_copy(nodes.iter(), index)?;
-            let slots = if index < with_slots { slots_of(index, with_slots) } else { 0..0 };
-            Some(store.get(LAYOUT_KEY).and_then(|layout| {
-                let count = layout.and_then(|layout| Layout::decode(&layout)).map_or(1, |layout| layout.epochs.len());
-                Databases::<E>::open_part(store.clone(), count, Arc::default(), slots)?.freeze(now_ms)
-            }))
-        };
-        let snapshots = (0..=with_slots).filter_map(freeze);
-        let last =
-            (0..with_slots).map(|index| Stopped::latest_copy(nodes.iter(), index).map(|(_, last)| *last)).collect();
-        Ok(Latest { moments: snapshots.collect::<Result<_>>()?, last })
+        let all: Vec<&Stopped<E>> = nodes.iter().collect();
+        let mut latest = Latest { moments: Vec::new(), last: Vec::new() };
+        for group in 0..=with_slots {
+            let copy = Stopped::latest_copy(&all, group);
+            if group < with_slots {
+                latest.last.push(copy.as_ref().map(|(_, last)| *last));
+            }
+            if let Some((store, _)) = copy {
+                latest.moments.push(DatabaseSnapshot::of(store, now_ms)?);
+            }
+        }
+        Ok(latest)
     }
 
     /// Returns the latest copy of a group with its last index, among those of `nodes` that have got all data.
     #[cfg(feature = "replicated")]
     pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
         Stopped::check_alike(nodes)?;
-        let complete = nodes.iter().filter(|node| !node.lacks_past);
-        Ok(Stopped::latest_copy(complete, group).map(|(store, last)| (store.clone() as _, last.index)))
+        let complete: Vec<&Stopped<E>> = nodes.iter().filter(|node| !node.lacks_past).collect();
+        Ok(Stopped::latest_copy(&complete, group).map(|(store, last)| (store, last.index)))
     }
 
-    fn latest_copy<'n>(
-        nodes: impl Iterator<Item = &'n Stopped<E>>,
-        group: usize,
-    ) -> Option<&'n (Arc<ReplicaStore<E>>, EntryId)> {
-        nodes.filter_map(|node| node.groups.get(group)?.as_ref()).max_by_key(|(_, last)| (last.term, last.index))
+    /// Returns the latest data of a group with its last entry. It reads from the other copies where that one is damaged.
+    fn latest_copy(nodes: &[&Stopped<E>], group: usize) -> Option<(Arc<dyn Store>, EntryId)> {
+        let mut copies: Vec<_> =
+            nodes.iter().filter_map(|node| Some((*node, node.groups.get(group)?.as_ref()?))).collect();
+        copies.sort_by_key(|(_, copy)| (copy.last.term, copy.last.index));
+        let (node, latest) = copies.pop()?;
+        if copies.is_empty() {
+            return Some((latest.store.clone(), latest.last));
+        }
+
+        let log = &node.log.groups()[group];
+        let mut stores: Vec<Arc<dyn Store>> = vec![latest.store.clone()];
+        stores.extend(copies.iter().filter_map(|(other, _)| other.brought_to_end_of(log, group)));
+        Some((Arc::new(SplicedStore(stores)), latest.last))
+    }
+
+    /// Returns this node's copy of a group with all entries up to the end of the log `latest`; none if the two logs lack some.
+    fn brought_to_end_of(&self, latest: &StoppedGroup<E>, group: usize) -> Option<Arc<dyn Store>> {
+        let GroupCopy { store, applied, .. } = self.groups[group].as_ref()?;
+        let own = &self.log.groups()[group];
+        let base = latest.base();
+
+        let mut entries = Vec::new();
+        if *applied < base.index {
+            // Logs that have the same entry agree in all before it.
+            if !own.has(base) {
+                return None;
+            }
+            entries = own.behind(*applied).ok()?;
+            entries.retain(|entry| entry.mark.index <= base.index);
+        }
+        if *applied < latest.last().index {
+            entries.extend(latest.behind(*applied).ok()?);
+        }
+
+        let mut pending = Pending::default();
+        if *applied > latest.last().index || !pending.show(&entries) {
+            return None;
+        }
+        Some(Arc::new(Frozen { data: self.engine.snapshot(), generation: store.generation(), pending }))
     }
 
     fn check_alike(nodes: &[Stopped<E>]) -> Result<()> {

@@ -55,7 +55,10 @@ pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry};
 #[doc(hidden)]
-pub use self::{handles::repair_by_copy::DamagedTable, parts::damage::WAY_OUT};
+pub use self::{
+    handles::repair_by_copy::DamagedTable, parts::damage::WAY_OUT, parts::damage::WAY_OUT_BY_FAILOVER,
+    parts::second_look,
+};
 
 pub(crate) use self::parts::file_names;
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 //!
 //! | state | found by |
 //! |---|---|
-//! | stalled | the age of the oldest round under way. **Tripped by** `health_stall_unnoticed` |
+//! | stalled | the age of the oldest round, read or probe under way. **Tripped by** `health_stall_unnoticed` |
 //! | damaged | the marks of engine and log, see `repair` |
 //! | full | the space of the log |
 //! | catching up | the members of its groups, and the applied indexes that their leaders report |
@@ -118,7 +118,12 @@ impl<P: Platform> Membership<P> {
         let fastest =
             others.filter(|other| other.health.state.is_ready() && other.sync_us > 0).map(|other| other.sync_us).min();
         watch.syncs.sample(now, self.node.syncs(), fastest.map(Duration::from_micros));
-        raft.set_slow(now < watch.syncs.leads_from);
+        let hanging = stall(self.node.engine().device_wait());
+        if hanging.is_some() {
+            // A bad sector hangs only the reads that meet it, so the pause lasts beyond this one.
+            watch.syncs.leads_from = now.after(SLOW_PAUSE);
+        }
+        raft.set_slow(now < watch.syncs.leads_from, hanging.is_some());
 
         let applied: Vec<u64> = (0..self.node.groups()).map(|group| self.node.progress(group).0).collect();
         let leaders: Vec<Option<u64>> = (0..applied.len()).map(|group| self.applied_by_leader(group)).collect();
@@ -134,7 +139,7 @@ impl<P: Platform> Membership<P> {
         watch.was_complete |= lack.is_none();
         self.has_caught_up.store(lack.is_none(), Ordering::Relaxed);
         planted!(env, "health_ready_without_copies" => let lack = None);
-        let stall = stall(raft.round_age());
+        let stall = stall(raft.round_age()).or(hanging);
         planted!(env, "health_stall_unnoticed" => let stall = None);
 
         let mean = watch.syncs.mean;
@@ -179,11 +184,17 @@ impl<P: Platform> Membership<P> {
     /// Describes the copies that this node should have and has not.
     fn lacking_copies(&self, was_complete: bool) -> Option<String> {
         let metadata = self.metadata();
+        // A node without copies of slots only learns in the meta group.
+        let is_spare = metadata.as_ref().is_some_and(|metadata| {
+            !metadata.groups[..self.groups()].iter().any(|placement| placement.is_on(self.number))
+        });
         let lacks = |group: &usize| {
             let is_placed = metadata.as_ref().is_none_or(|metadata| metadata.groups[*group].is_on(self.number));
             let votes = || {
                 let members = self.node.members(*group);
-                members.votes(self.node.replica(*group)) && !members.is_joint() && !self.node.is_recovering(*group)
+                let own = self.node.replica(*group);
+                let has_role = members.votes(own) || is_spare && members.contains(own);
+                has_role && !members.is_joint() && !self.node.is_recovering(*group)
             };
             is_placed
                 && self.node.has_begun(*group)

@@ -84,7 +84,7 @@ pub fn rewrite_joining(text: &str) -> Option<String> {
 
 /// A process that looks for a cluster.
 pub struct Applicant<'g, P: Platform> {
-    settings: Arc<dyn NodeSettings>,
+    pub(super) settings: Arc<dyn NodeSettings>,
     pub guard: &'g Guard<P>,
     pub passwords: Passwords,
     /// A random number, which tells the repetition of a request from a new one.
@@ -199,9 +199,14 @@ impl<'g, P: Platform> Applicant<'g, P> {
 
     /// Returns whether the node at `address` has metadata; `None` if it is silent. The nodes of a new cluster have none.
     pub async fn has_cluster_at(&self, address: &ListedNode) -> Option<bool> {
+        self.cluster_at(address).await.map(|cluster| cluster != 0)
+    }
+
+    /// Returns the number of the cluster of the node at `address`, 0 for none; `None` if it is silent.
+    pub(super) async fn cluster_at(&self, address: &ListedNode) -> Option<u64> {
         let asked = async {
             let (wire, _) = connect(&Sockets::<P>::default(), self.guard, address).await.ok()?;
-            Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other.greeting.cluster != 0)
+            Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other.greeting.cluster)
         };
         timeout::<P, _>(SEARCH_TIME, asked).await.ok()?
     }
@@ -317,7 +322,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Returns whether this node has stopped to join the cluster as a new one, which the next start does.
+    /// Returns whether this node has stopped to open again, as when it has to join the cluster as a new one.
     pub fn is_replaced(&self) -> bool {
         *self.is_replaced.lock()
     }

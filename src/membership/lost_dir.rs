@@ -5,6 +5,8 @@
 //! **Invariant:** no file moves before a majority has admitted the new node. So when most directories are damaged, all stay as they are,
 //! and no empty cluster takes their place.
 //!
+//! A finding counts only if it comes again after a pause. So a node whose log fails while it runs opens that once more first.
+//!
 //! The file `LOST` carries the finding to the next start. It begins with `for good` if no later open would notice the damage.
 
 use std::sync::Arc;
@@ -14,11 +16,13 @@ use super::bus::peer_ids;
 use super::join::{Applicant, unless_stopped};
 use super::node_dir::{CHECKED, NodeDir, NodeFile, checked_text};
 use super::node_list::Admission;
+use super::recovery::RECOVERED;
 use super::{Failure, Membership, NodeSettings};
 use crate::base::Error;
 use crate::cluster::node::LOG_DIR;
-use crate::env::{Disk, insist};
+use crate::env::Disk;
 use crate::failure;
+use crate::lsm::second_look::open_patiently;
 use crate::lsm::set_aside::SetAside;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking};
@@ -33,7 +37,7 @@ pub(super) fn is_of_log<P: Platform>(dir: &NodeDir<P>, error: &Error) -> bool {
 }
 
 /// Returns why the directory is lost, if it is.
-pub(super) fn finding<P: Platform>(dir: &NodeDir<P>) -> Option<String> {
+pub(super) fn finding<P: Platform>(dir: &NodeDir<P>, stopping: &Latch) -> Option<String> {
     if dir.has(NodeFile::Lost) {
         let text = dir.read(NodeFile::Lost, |text| Some(text.to_owned()));
         return text.unwrap_or_else(|why| Some(format!("{FOR_GOOD}{why}")));
@@ -51,20 +55,24 @@ pub(super) fn finding<P: Platform>(dir: &NodeDir<P>) -> Option<String> {
     }
     CHECKED
         .into_iter()
-        .find(|file| is_damaged(dir, *file))
+        .find(|file| is_damaged(dir, *file, stopping))
         .map(|file| format!("{} is damaged", dir.path(file).display()))
 }
 
-fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile) -> bool {
+fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile, stopping: &Latch) -> bool {
     let is_valid = |text: &str| match file {
         NodeFile::Member | NodeFile::Addresses => Admission::parse(text).is_some(),
-
         _ => peer_ids::parse(text).is_some_and(|lines| !lines.is_empty()),
     };
-    match insist(|| dir.read_bytes(file)) {
-        Ok(bytes) => bytes.is_some_and(|bytes| !checked_text(&bytes).is_some_and(is_valid)),
-        Err(error) => Error::io("read", &dir.path(file), error).damaged_file().is_some(),
-    }
+    let path = dir.path(file);
+    let check = || match dir.read_bytes(file) {
+        Ok(Some(bytes)) if !checked_text(&bytes).is_some_and(is_valid) => {
+            Err(Error::corruption(&path, 0, "its check fails"))
+        }
+        Ok(_) => Ok(()),
+        Err(error) => Err(Error::io("read", &path, error)),
+    };
+    open_patiently(&P::current(), || stopping.is_set(), check).is_err_and(|error| error.damaged_file().is_some())
 }
 
 /// Lists the addresses of the other nodes, as far as the directory and the settings still tell them.
@@ -108,7 +116,9 @@ pub(super) fn replace<P: Platform>(
     })?;
     dir.write(NodeFile::Lost, format!("{FOR_GOOD}{why}"))?;
     drop(lock);
-    aside.move_all(|name| [NodeFile::Lost, NodeFile::Repairs].iter().all(|kept| name != kept.name()))?;
+    aside.move_all(|name| {
+        [NodeFile::Lost.name(), NodeFile::Repairs.name(), RECOVERED].iter().all(|kept| name != *kept)
+    })?;
     admission.write(dir)?;
     dir.remove(NodeFile::Lost)?;
     P::current().reached("server.lost_directory_replaced");
@@ -116,14 +126,19 @@ pub(super) fn replace<P: Platform>(
 }
 
 impl<P: Platform> Membership<P> {
-    /// Makes the node join anew at its next start, if damage of its log has stopped it.
+    /// Makes the node open again, if damage of its log has stopped it. It joins anew if the damage is still there then.
     pub(super) fn check_log(&self) {
         let Some(error) = self.node.failure().filter(|error| is_of_log(&self.dir, error)) else { return };
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced && self.links.cluster() != 0 && self.links.members().len() > 1 {
             // A log that has lost its end names no file, and opens as after a crash.
-            let prefix = if error.damaged_file().is_some_and(|file| file.ends_with(LOG_DIR)) { FOR_GOOD } else { "" };
-            *is_replaced = run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, format!("{prefix}{error}"))).is_ok();
+            if error.damaged_file().is_some_and(|file| file.ends_with(LOG_DIR)) {
+                let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, format!("{FOR_GOOD}{error}")));
+                *is_replaced = written.is_ok();
+            } else {
+                tracing::error!("{error}; this node reads its log again");
+                *is_replaced = true;
+            }
         }
         if *is_replaced {
             self.stopping.set();

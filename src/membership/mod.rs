@@ -13,6 +13,7 @@
 //! | `reconciler` | follows the metadata, and takes the steps of the plan |
 //! | `health` | the state of this node: slow, stalled, full, damaged or catching up |
 //! | `repair`, `lost_dir` | damaged data is replaced by copies; a node with a damaged log or small file joins anew |
+//! | `recovery` | one survivor founds its cluster anew |
 //! | `addresses` | the place of a node after a restart or a move |
 //! | `bus/` | connections to the other nodes, checks of their identity, and their common clock |
 //! | `signatures` | the methods that all TLS verifiers share |
@@ -28,6 +29,8 @@ mod signatures;
 
 pub use error::Failure;
 
+#[cfg(target_os = "linux")]
+pub(crate) use node::STALL_PAUSE;
 #[cfg(target_os = "linux")]
 pub use {
     node::{Membership, Place},
@@ -53,6 +56,8 @@ mod node;
 pub mod node_list;
 #[cfg(target_os = "linux")]
 mod reconciler;
+#[cfg(target_os = "linux")]
+pub mod recovery;
 #[cfg(target_os = "linux")]
 mod repair;
 #[cfg(target_os = "linux")]

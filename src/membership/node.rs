@@ -19,7 +19,8 @@ use super::health::HealthWatch;
 use super::node_dir::NodeDir;
 use super::node_list::NodeList;
 use super::reconciler::Reconciler;
-use super::repair::{Repairs, open_despite_damage};
+use super::recovery;
+use super::repair::Repairs;
 use super::rivals::{self, Rivals};
 use super::{Failure, NodeSettings, Service, join, lost_dir};
 use crate::cluster::Node;
@@ -31,7 +32,7 @@ use crate::env::{Mutex, NodeId};
 use crate::lsm::Options;
 use crate::lsm::set_aside::SetAside;
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
-use crate::runtime::tasks::{Changes, Instant, Latch, timeout, unblock};
+use crate::runtime::tasks::{Changes, Instant, Latch, sleep, timeout, unblock};
 use crate::runtime::{Platform, Runtime};
 use crate::{failure, planted};
 
@@ -41,6 +42,8 @@ const OUTCOME_TIME: Duration = Duration::from_secs(5);
 const OUTCOME_BYTES: u64 = 4 << 20;
 /// The pause between two checks whether a pending write still can commit.
 const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
+/// The pause between two checks whether a write stall has ended.
+pub(crate) const STALL_PAUSE: Duration = Duration::from_millis(10);
 /// A node has a Raft worker for this many threads of its runtime, up to a limit. Each further worker makes the frames and packets smaller.
 const THREADS_PER_WORKER: u64 = 4;
 const WORKERS_MAX: usize = 4;
@@ -65,7 +68,7 @@ impl Place {
         stopping: &Latch,
     ) -> Result<Place, Failure> {
         rivals::check(settings.program(), dir)?;
-        let admission = match lost_dir::finding(dir) {
+        let admission = match lost_dir::finding(dir, stopping) {
             Some(finding) => {
                 let aside = SetAside::of(P::current(), &dir.0, options);
                 let applicant = join::Applicant::new(settings.clone(), guard, passwords()?);
@@ -103,11 +106,13 @@ pub struct Membership<P: Platform> {
     /// The reason for that is logged.
     has_logged_end: AtomicBool,
     pub(super) reconciler: Reconciler<P>,
-    /// The directory is marked as replaced, see `join`.
+    /// The node stops, and has to open again: its directory is replaced (see `join`), or needs a second look.
     pub(super) is_replaced: Mutex<P, bool>,
     pub(super) rivals: Rivals<P>,
     pub(super) repairs: Repairs<P>,
     pub(super) has_caught_up: AtomicBool,
+    /// The clusters before a recovery at this node, until the metadata names them.
+    pub(super) former_clusters: Vec<u64>,
 }
 
 impl<P: Platform> Membership<P> {
@@ -128,9 +133,10 @@ impl<P: Platform> Membership<P> {
             P::Runtime::threads() / P::current().limit("cluster.threads_per_worker", THREADS_PER_WORKER) as usize;
         let member = NodeConfig { number, nodes, lanes: workers.min(WORKERS_MAX).min(groups).max(1), log_bytes };
         let open = || Node::open_with_later(P::current(), &dir.0, options.clone(), (groups, 1), member, links.clone());
-        let (aside, has_copies) = (SetAside::of(P::current(), &dir.0, &options), links.members().len() > 1);
-        let node = if has_copies { open_despite_damage(&dir, &aside, open)? } else { open()? };
+        let has_copies = links.members().len() > 1;
+        let (node, repairs) = Repairs::open_node(&dir, &options, has_copies, &stopping, open)?;
         links.bound_versions(Versions { compatible_with: options.compatible_with, needs: node.engine().needs() });
+        node.engine().allow_overdraft();
         node.engine().set_has_copies(has_copies);
         node.engine().scrub_log(node.raft().shared_log().clone());
         node.engine().watch_damage()?;
@@ -140,7 +146,8 @@ impl<P: Platform> Membership<P> {
         }
         Ok(Arc::new(Membership {
             node: Arc::new(node),
-            repairs: Repairs::open(&dir, aside),
+            repairs,
+            former_clusters: if cluster == 0 { recovery::former_clusters(&dir) } else { Vec::new() },
             has_caught_up: AtomicBool::new(false),
             links,
             number,
@@ -294,10 +301,40 @@ impl<P: Platform> Membership<P> {
         self.node.holds(group, lead)
     }
 
-    /// Returns whether this node is connected to a majority of the nodes, itself included.
+    /// Returns whether this node is connected to a majority of the nodes that vote, itself included.
     pub fn has_majority(&self) -> bool {
-        let members = self.links.members();
-        members.all().filter(|node| self.answers(*node)).count() > members.len() / 2
+        let voters = self.voting_nodes();
+        voters.iter().filter(|node| self.answers(**node)).count() > voters.len() / 2
+    }
+
+    /// Lists the nodes that vote in the meta group; all nodes while this one does not know them.
+    pub fn voting_nodes(&self) -> Vec<NodeId> {
+        let [voters, _] = self.own_voters(self.meta_group());
+        let is_known = !voters.is_empty() && !self.node.raft().lacks_data_of(GroupId::at(self.meta_group()));
+        if is_known { voters } else { self.links.members().all().collect() }
+    }
+
+    /// Returns whether new writes have to [wait](Self::admit_writes) for the disks.
+    pub fn holds_writes_back(&self) -> bool {
+        self.is_stalled() || !self.node.engine().write_delay().is_zero()
+    }
+
+    /// Returns whether the groups that this node leads cannot take more writes until flushes or compactions have ended.
+    pub(crate) fn is_stalled(&self) -> bool {
+        let is_overdrawn =
+            self.node.engine().is_overdrawn() && (0..self.groups).any(|group| self.lead(group).is_some());
+        (is_overdrawn || self.node.raft().awaits_stalled_follower()) && !self.stopping.is_set()
+    }
+
+    /// Waits until the disks take more writes. Commits do not wait for a write stall, so every writer has to call this first.
+    pub async fn admit_writes(&self) {
+        let delay = self.node.engine().write_delay();
+        if !delay.is_zero() {
+            sleep::<P>(delay).await;
+        }
+        while self.is_stalled() {
+            sleep::<P>(STALL_PAUSE).await;
+        }
     }
 
     /// Lists the voters of a group as this node has applied them, and the former ones in a joint state.
@@ -379,7 +416,7 @@ impl<P: Platform> Membership<P> {
     /// Returns why the node had to stop, if it had to. A node that was removed while it ran has not failed.
     pub fn failure(&self) -> Option<Failure> {
         if self.is_replaced() {
-            return Some("the other nodes have a cluster already: start this one again, and it joins them".into());
+            return Some("this node has to open its directory anew: start it again, and it joins the others".into());
         }
         if let Some(why) = self.rivals.verdict.get() {
             return Some(why.as_str().into());
@@ -421,6 +458,10 @@ impl<P: Platform> LinkOwner for Membership<P> {
 
     fn has_met_rival(&self, hello: &Hello, address: &ListedNode) -> bool {
         self.note_rival(hello, address)
+    }
+
+    fn is_former_cluster(&self, cluster: u64) -> bool {
+        self.succeeds(cluster)
     }
 
     fn node_ended(&self, node: NodeId) {

@@ -22,11 +22,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::Membership;
 use super::bus::clock::Reading;
 use super::bus::link::{VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS};
 use super::bus::request::REQUEST_BYTES_MAX;
 use super::changes::Unchanged;
+use super::{Membership, recovery};
 use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::bus::format::{LedGroup, Status};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
@@ -411,7 +411,8 @@ impl<P: Platform> Membership<P> {
         let (store, mut writes, Some(service)) = (&**self.node.store(group), WriteBatch::new(), self.service()) else {
             return false;
         };
-        if let Err(why) = service.first_settings(&mut metadata, store) {
+        let inherited = recovery::inherit(&mut metadata, store);
+        if let Err(why) = inherited.and_then(|()| service.first_settings(&mut metadata, store)) {
             tracing::warn!("the cluster cannot begin yet: {why}");
             return false;
         }

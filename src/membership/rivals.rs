@@ -65,6 +65,10 @@ impl<P: Platform> Membership<P> {
             self.join_anew(address);
             return true;
         }
+        if is_formed && self.known_metadata().is_none() {
+            // Only the metadata tells a rival from a node before a recovery. A rival connects again.
+            return false;
+        }
         let mut met = self.rivals.met.lock();
         met.insert(hello.node);
         if !is_alone && met.len() < 2 {

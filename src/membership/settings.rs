@@ -29,6 +29,9 @@ pub(crate) struct SettingNames {
     pub(crate) alike: &'static str,
     /// The way to save the data of a minority.
     pub(crate) rescue: &'static str,
+    /// The setting of a recovery, and the one for its further directories.
+    pub(crate) recover: &'static str,
+    pub(crate) recover_with: &'static str,
 }
 
 impl Program {
@@ -73,6 +76,8 @@ impl Program {
                 secret: "--cluster-secret-file",
                 alike: "list of --cluster-nodes, or other --cluster-groups",
                 rescue: "`aidb export`",
+                recover: "cluster-recover",
+                recover_with: "--cluster-recover-with",
             },
             Program::Library => SettingNames {
                 dir: "directory",
@@ -81,6 +86,8 @@ impl Program {
                 secret: "Cluster::secret_file",
                 alike: "list of nodes",
                 rescue: "`replicated::rescue`",
+                recover: "Cluster::recover",
+                recover_with: "Cluster::recover_with",
             },
         }
     }

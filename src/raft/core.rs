@@ -513,7 +513,8 @@ impl<E: Env> RaftCore<E> {
     fn offered(&self, replica: ReplicaId) -> Option<u64> {
         planted!(self.node.store().log, "raft_snapshot_awaited_for_ever" => return None);
         let progress = self.node.raft.prs().get(replica.0).filter(|_| self.awaits_snapshot(replica));
-        progress.map(|progress| progress.pending_snapshot)
+        // The crate does not know that the snapshot of an anchor is older than the applied data.
+        progress.map(|progress| progress.pending_snapshot.min(self.anchor().map_or(u64::MAX, |anchor| anchor.index)))
     }
 
     /// Returns whether the node was elected, even if it does not [lead](Self::lead) yet.
@@ -842,11 +843,11 @@ impl<E: Env> RaftCore<E> {
         PendingReady { ready, restored, early }
     }
 
-    /// Sends a message of the crate. A snapshot is one of the current data, however old the message is.
+    /// Sends a message of the crate. A snapshot is one of the anchor, or else of the current data, however old the message is.
     fn send(&self, message: proto::Message, send: &mut dyn FnMut(Message)) {
         let mut message = message_from_proto(message);
         if message.kind == MessageKind::InstallSnapshot {
-            message.index = self.applied_to();
+            message.index = self.anchor().map_or(self.applied_to(), |anchor| anchor.index);
             message.log_term = self.term_at(message.index).unwrap_or(message.log_term);
         }
         self.tell_condition(&mut message);

@@ -14,12 +14,17 @@
 //! work in this term. The leader first commits the work in flight and waits for its [pins](super::pin), and then sends TimeoutNow to the other node. If that node does not get
 //! elected, this one goes on leading. After each transfer the preferred leader must be reachable for twice as long, so a flapping node
 //! causes few elections.
+//!
+//! **Write stalls.** No round waits for one. A leader applies its entries all the same, and its owner admits no more writes. A follower
+//! puts its entries off, and tells the leader. Writers then wait too, if no majority is left without such followers.
 
 mod repair;
+mod splice;
 
 use self::repair::RepairFlags;
 #[cfg(feature = "replicated")]
 pub(crate) use self::repair::RepairOrder;
+use self::splice::Splice;
 use super::core::{Committed, PendingReady, RaftCore, ReplicaConfig};
 use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
 use super::members::{MemberEvent, Members, TargetMembership, is_change, without_change};
@@ -77,6 +82,8 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) is_new: AtomicBool,
     /// The node has no space for more entries.
     pub(super) is_full: AtomicBool,
+    /// This leader has no majority without a follower that has a write stall.
+    pub(super) awaits_stalled: AtomicBool,
     /// The last index in the log of each other member, as the leader knows it.
     pub(super) copied: [AtomicU64; COPIED_MAX],
     pub(super) members: Mutex<E, Members>,
@@ -123,6 +130,7 @@ impl<E: Env> GroupShared<E> {
             has_begun: AtomicBool::new(core.has_begun()),
             is_new: AtomicBool::new(core.is_new()),
             is_full: AtomicBool::new(false),
+            awaits_stalled: AtomicBool::new(false),
             copied: Default::default(),
             members: Mutex::<E, _>::new(core.members().clone()),
             target: Mutex::<E, _>::new(None),
@@ -210,6 +218,7 @@ pub(super) struct GroupDriver<E: Env> {
     /// Ticks for which the preferred leader could have led, and how many it needs.
     preferred_ticks: u32,
     patience: u32,
+    splice: Splice,
 }
 
 impl<E: Env> GroupDriver<E> {
@@ -234,6 +243,7 @@ impl<E: Env> GroupDriver<E> {
             leaving: None,
             preferred_ticks: 0,
             patience: PATIENCE_MIN,
+            splice: Splice::default(),
         }
     }
 
@@ -255,6 +265,7 @@ impl<E: Env> GroupDriver<E> {
         planted!(group.env, "raft_replica_number_reused" => let replica = self.core.own());
         self.end();
         group.snapshots.withdraw();
+        group.snapshots.drop_anchor();
         group.snapshots.end(None);
         let log = self.core.log().successor(frame, replica, group.machine.new_life());
         let config = ReplicaConfig { replica, nodes: 0, members: Members::default(), preferred: self.preferred };
@@ -341,6 +352,11 @@ impl<E: Env> GroupDriver<E> {
         self.stuck.as_ref()
     }
 
+    /// Returns the bytes of the committed entries that are not applied yet.
+    pub(super) fn unapplied_bytes(&self) -> usize {
+        self.committed.iter().map(|entry| entry.data.len()).sum()
+    }
+
     /// Records whether the node has space for more entries, and tells the state machine whether writes can commit.
     pub(super) fn look_at_room(&mut self, full: Option<&Error>) {
         self.group.is_full.store(full.is_some(), Ordering::Relaxed);
@@ -370,6 +386,7 @@ impl<E: Env> GroupDriver<E> {
             None => self.look_for_leader(ends, keeps_lead),
         }
         self.offer_repairs();
+        self.tend_splice();
         self.change_members();
         Ok(())
     }
@@ -400,6 +417,9 @@ impl<E: Env> GroupDriver<E> {
         planted!(self.group.env, "repair_unfit_leader_stays" => let has_fitter = false);
         let to = if ends || is_unwanted || is_full || self.core.is_of_the_past() || !has_vote || has_fitter {
             best
+        } else if self.core.anchor().is_some() {
+            // A transfer would end the spliced snapshot.
+            None
         } else if self.core.strands_follower() {
             // Another damaged replica may still have the entries.
             self.preferred_ticks += 1;
@@ -488,6 +508,7 @@ impl<E: Env> GroupDriver<E> {
         let copied = self.core.others().map(|other| self.core.match_index(other)).chain(std::iter::repeat(0));
         group.copied.iter().zip(copied).for_each(|(seen, now)| seen.store(now, Ordering::Relaxed));
         group.is_new.store(self.core.is_new(), Ordering::Release);
+        group.awaits_stalled.store(self.core.needs_stalled_follower(), Ordering::Relaxed);
         if changed > 0 {
             group.watch.notify();
         }
@@ -538,7 +559,8 @@ impl<E: Env> GroupDriver<E> {
 
     /// Sends TimeoutNow to the next leader once all entries of this one are committed and applied, and all callers know it.
     pub(super) fn leave(&mut self) {
-        let is_idle = self.asked.is_empty() && self.core.applied_to() == self.core.last() && self.group.pins.is_empty();
+        let is_unpinned = self.group.pins.is_empty() || self.group.repair.is_hanging.load(Ordering::Relaxed);
+        let is_idle = self.asked.is_empty() && self.core.applied_to() == self.core.last() && is_unpinned;
         if let Some(leaving) = self.leaving.as_mut().filter(|leaving| is_idle && leaving.ticks > 0 && !leaving.is_told)
         {
             leaving.is_told = true;
@@ -567,13 +589,20 @@ impl<E: Env> GroupDriver<E> {
         Ok(())
     }
 
-    /// Applies committed entries to the state machine. If the disk is full, a later tick tries again.
+    /// Applies committed entries to the state machine. If the disk is full, or a follower has a write stall, a later tick tries again.
     fn apply(&mut self) -> Result<()> {
+        let is_stalled = self.group.machine.is_stalled();
+        self.core.set_stalled(is_stalled);
+        if is_stalled && !self.core.is_leader() {
+            return Ok(());
+        }
+
         while self.apply_in == 0 && !self.committed.is_empty() {
-            // A change of the members takes effect before the next entry.
-            let change = self.committed.iter().position(|entry| is_change(&entry.data));
-            let count = change.map_or(self.committed.len(), |at| at + 1);
+            // A change of the members takes effect before the next entry, and an anchor is held before it.
+            let stop = self.committed.iter().position(|entry| is_change(&entry.data) || self.is_anchor(entry));
+            let count = stop.map_or(self.committed.len(), |at| at + 1);
             let last = &self.committed[count - 1];
+            let anchor = self.is_anchor(last).then_some(last.mark);
             let (index, changed) = (last.mark.index, self.core.changed_by(last)?);
             let applied = match &changed {
                 None => self.group.machine.apply_with(&self.committed[..count], self.core.members()),
@@ -595,6 +624,9 @@ impl<E: Env> GroupDriver<E> {
             self.core.applied(index, changed);
             self.group.applied.store(index, Ordering::Relaxed);
             self.publish_members();
+            if let Some(anchor) = anchor {
+                self.hold_anchor(anchor);
+            }
         }
         Ok(())
     }
@@ -632,10 +664,9 @@ impl<E: Env> GroupDriver<E> {
             self.publish_members();
         }
         self.committed.extend(settled.committed);
-        let bytes = || self.committed.iter().map(|entry| entry.data.len()).sum::<usize>();
         let has_change = self.committed.iter().any(|entry| is_change(&entry.data));
         let is_awaited = self.core.is_leader() || self.group.is_prompt.load(Ordering::Relaxed);
-        if is_awaited || has_change || self.committed.len() >= HELD_ENTRIES || bytes() >= HELD_BYTES {
+        if is_awaited || has_change || self.committed.len() >= HELD_ENTRIES || self.unapplied_bytes() >= HELD_BYTES {
             self.apply()?;
         }
         let applied = self.core.applied_to();

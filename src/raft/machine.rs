@@ -114,6 +114,12 @@ pub trait StateMachine: Send + Sync + 'static {
     /// free space. Any thread may call it.
     fn has_room(&self, _: Result<()>) {}
 
+    /// Returns whether the data takes further entries only at the cost of memory. A follower then puts them off, and tells its leader.
+    #[doc(hidden)]
+    fn is_stalled(&self) -> bool {
+        false
+    }
+
     /// Reports that the leadership `lead` is lost. Discard the writes staged since; entries of other leaders may follow.
     fn lost(&self, lead: LeaderTerm);
 }
@@ -123,7 +129,7 @@ pub trait SnapshotReader: Send + Sync {
     /// Reads about 1 MiB from the position that [`StateMachine::restore`] returned, or from the beginning if `from` is empty.
     ///
     /// # Errors
-    /// The device fails, or the data is damaged.
+    /// The device fails, or the data at that position is damaged. Damage further on only ends the part early.
     fn read(&self, from: &[u8]) -> Result<Bytes>;
 }
 

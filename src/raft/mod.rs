@@ -13,6 +13,7 @@
 //! | `bootstrap` | the log of the node that has the data with which a cluster begins |
 //! | `recovering` | recovery of a replica that has lost its log, or never had one |
 //! | `core/repair`, `group/repair` | a replica with damaged data gets a copy, while it goes on logging and voting |
+//! | `group/splice`, `snapshot/relay` | a snapshot from the readable parts of several damaged replicas |
 //! | `log`, `replay`, `entries`, [`mod@format`] | durable state: terms, votes and entries of all groups, in one log |
 //! | `stopped` | reads the log of a stopped node |
 //! | `snapshot` | sends snapshots to nodes that are too far behind for entries |

@@ -60,6 +60,8 @@ const TICK: Duration = Duration::from_millis(100);
 const GATHER: Duration = Duration::from_millis(1);
 /// The most bytes of messages that wait for a round.
 const INBOX_BYTES_MAX: usize = 64 << 20;
+/// A worker takes no more entries while so many bytes of committed ones wait for the end of a write stall.
+const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// The most snapshot messages that wait for the background thread.
 const COPIES_MAX: usize = 256;
 /// Entries of this size may take longer to write than an election timeout.
@@ -712,7 +714,7 @@ impl<E: Env> Node<E> {
         Ok(())
     }
 
-    /// Passes messages to their groups. Without space, messages with entries are dropped, and their sender repeats them.
+    /// Passes messages to their groups. Without space or memory, messages with entries are dropped, and their sender repeats them.
     fn hear(&self, state: &mut WorkerState<E>, messages: Vec<(GroupId, Message)>, ticks: bool) -> Result<()> {
         let entries = messages.iter().flat_map(|(_, message)| &message.entries);
         let bytes = entries.map(|entry| ENTRY_HEAD_BYTES + entry.data.len()).sum::<usize>();
@@ -780,7 +782,7 @@ impl<E: Env> Node<E> {
             None => self.room_for(bytes)?,
         };
         state.parts.iter_mut().for_each(|part| part.look_at_room(full.as_ref()));
-        Ok(takes_entries)
+        Ok(takes_entries && state.parts.iter().map(GroupDriver::unapplied_bytes).sum::<usize>() < UNAPPLIED_BYTES_MAX)
     }
 
     fn outbox(&self) -> Outbox<'_> {

@@ -15,6 +15,9 @@
 //!
 //! **Limits:** a group receives one snapshot at a time, the latest one offered.
 
+mod relay;
+
+use self::relay::Anchored;
 use super::machine::{SnapshotReader, StateMachine};
 use super::members::MemberEvent;
 use super::node::bear;
@@ -26,7 +29,7 @@ use crate::planted;
 use ::bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The time after which an unanswered offer or request is repeated.
@@ -42,6 +45,9 @@ pub(super) struct Snapshots<E: Env> {
     machine: Arc<dyn StateMachine>,
     given: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
     taken: Mutex<E, Option<IncomingSnapshot>>,
+    anchored: Mutex<E, Option<Anchored>>,
+    /// The bytes of all parts that have arrived.
+    pub(super) received_bytes: AtomicU64,
     /// A read of the whole data has met damage.
     pub(super) is_unreadable: AtomicBool,
     /// A transfer to this node has failed for lack of space.
@@ -80,6 +86,8 @@ impl<E: Env> Snapshots<E> {
             machine,
             given: Mutex::<E, _>::new(BTreeMap::new()),
             taken: Mutex::<E, _>::new(None),
+            anchored: Mutex::<E, _>::new(None),
+            received_bytes: AtomicU64::new(0),
             is_unreadable: AtomicBool::new(false),
             lacks_space: AtomicBool::new(false),
         }
@@ -95,11 +103,12 @@ impl<E: Env> Snapshots<E> {
         self.net.send(message.receiver().node(), bytes.into());
     }
 
-    /// Offers the current data. The group's rounds call it while the state machine has applied exactly the entries up to the offer's index.
+    /// Offers the data of the anchor, or the current data. For that, the state machine has applied exactly the entries up to the offer's
+    /// index. The group's rounds call it.
     pub(super) fn offer(&self, offer: &Message) {
         let now = self.env.now();
-        let given =
-            OutgoingSnapshot { offer: offer.clone(), data: self.machine.hold(), offered_at: now, heard_at: now };
+        let data = self.data_at_anchor(offer.index).unwrap_or_else(|| self.machine.hold());
+        let given = OutgoingSnapshot { offer: offer.clone(), data, offered_at: now, heard_at: now };
         self.given.lock().insert(offer.receiver(), given);
         self.env.reached("raft.snapshot_offered");
         self.send(offer);
@@ -154,6 +163,7 @@ impl<E: Env> Snapshots<E> {
         match message.kind {
             MessageKind::InstallSnapshot => self.accept(message),
             MessageKind::FetchSnapshot => self.give(&message),
+            _ if self.pass_part_on(&message) || message.refuses => {}
             _ => self.take(&message)?,
         }
         Ok(())
@@ -211,11 +221,14 @@ impl<E: Env> Snapshots<E> {
                 given.heard_at = self.env.now();
                 given.data.clone()
             });
-        let Some(data) = data else { return };
+        let Some(data) = data else { return self.give_to_leader(pull) };
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
         match data.read(&pull.context) {
             Ok(part) => self.send(&answer(pull, MessageKind::SnapshotChunk, pull.context.clone(), part)),
-            Err(error) if error.is_repairable() => self.is_unreadable.store(true, Ordering::Relaxed),
+            Err(error) if error.is_repairable() => {
+                self.is_unreadable.store(true, Ordering::Relaxed);
+                self.ask_holders(pull);
+            }
             Err(error) => tracing::error!(%error, "cannot read what another node lacks"),
         }
     }
@@ -228,6 +241,7 @@ impl<E: Env> Snapshots<E> {
         };
         let Some(current) = taken.as_mut().filter(is_next) else { return Ok(()) };
         current.heard_at = self.env.now();
+        self.received_bytes.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
         match self.take_part(current, &chunk.data) {
             Ok(None) => {
                 self.env.observe(&(self.group, MemberEvent::Restored(chunk.receiver())));

@@ -93,6 +93,11 @@ impl<E: Env> StoppedGroup<E> {
         self.0.entries().last()
     }
 
+    /// Returns whether the log has this entry, or begins behind it.
+    pub(crate) fn has(&self, entry: EntryId) -> bool {
+        self.0.entries().term(entry.index) == Some(entry.term)
+    }
+
     /// Reads the entries after the one at `index`. Those that change the members have no data here.
     ///
     /// # Errors

@@ -46,6 +46,8 @@ pub struct Cluster {
     seed: Option<String>,
     pub(super) secret_file: Option<PathBuf>,
     pub(super) backup: Option<PathBuf>,
+    /// The directories of further survivors, if this node is to recover.
+    pub(super) recovery: Option<Vec<PathBuf>>,
     pub(super) commands: BTreeMap<String, Arc<Command>>,
     pub(super) queries: BTreeMap<String, Arc<Query>>,
     pub(super) timeout: Duration,
@@ -81,6 +83,7 @@ impl Cluster {
             seed: None,
             secret_file: None,
             backup: None,
+            recovery: None,
             commands: BTreeMap::new(),
             queries: BTreeMap::new(),
             timeout: Duration::from_secs(10),
@@ -117,6 +120,25 @@ impl Cluster {
     /// there is a cluster, the setting has no effect. Keys that expire keep their deadlines.
     pub fn founded_on(self, backup: impl Into<PathBuf>) -> Cluster {
         Cluster { backup: Some(backup.into()), ..self }
+    }
+
+    /// Founds the cluster anew with the data of this node, after a majority is lost for ever. Start all other nodes of the list with empty
+    /// directories, and without this setting. The list may differ from the former one.
+    ///
+    /// Writes that only the lost nodes had are missing, and calls whose outcome was unknown may be there. The former data stays in the
+    /// directory, as `node.former`, so the disk needs space for both. The new cluster refuses nodes of the former one.
+    ///
+    /// [`Replicated::open`](super::Replicated::open) fails while a majority answers, or if this node has no copy of the data. After a
+    /// recovery the setting has no effect, until the node has been opened once without it.
+    pub fn recover(self) -> Cluster {
+        Cluster { recovery: Some(self.recovery.unwrap_or_default()), ..self }
+    }
+
+    /// As [`recover`](Self::recover), and also reads the directory of another stopped node. The latest data counts, and each copy fills the
+    /// damaged parts of the others. Call it once for each such node.
+    pub fn recover_with(mut self, other: impl Into<PathBuf>) -> Cluster {
+        self.recovery.get_or_insert_default().push(other.into());
+        self
     }
 
     /// Adds a command for [`call`](super::Replicated::call). Give all nodes the same commands, since any of them may lead.

@@ -14,6 +14,7 @@ use super::leader::Leader;
 use super::node::{GROUP, MapNode};
 use crate::base::ErrorKind;
 use crate::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
+use crate::membership::STALL_PAUSE;
 use crate::planted;
 use crate::raft::Confirmation;
 use crate::runtime::Platform;
@@ -24,6 +25,8 @@ const SESSIONS_PAUSE: Duration = Duration::from_secs(60);
 const BATCH_PAUSE: Duration = Duration::from_millis(2);
 /// A node gets word of the turns once it has waited so long.
 const LONG_WAIT: Duration = Duration::from_millis(20);
+/// The interval of such words during a write stall.
+const STALL_WORD: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 struct Queue {
@@ -64,13 +67,16 @@ impl<P: Platform> Executor<P> {
         self.filled.notify_one();
     }
 
-    /// Executes attempts until it is closed. With `expires` it removes expired keys in between.
+    /// Executes attempts until it is closed. With `expires` they are writes, and it removes expired keys in between.
     pub(super) fn run(&self, node: &Arc<MapNode<P>>, expires: bool) {
         let env = P::current();
         let pause = (node.cluster.memory / 4).clamp(Duration::from_millis(100), SESSIONS_PAUSE);
         let (mut sessions_at, mut wait) = (env.now().after(pause), pause);
         while let Some(next) = self.next(wait) {
             if let Some((from, body, _)) = next {
+                if expires {
+                    self.await_disks(node, from, &body);
+                }
                 answer(node, from, &body);
                 self.reassure(node);
             }
@@ -84,6 +90,27 @@ impl<P: Platform> Executor<P> {
                         env.now().after(if leader.expire_sessions().unwrap_or(false) { BATCH_PAUSE } else { pause });
                 }
                 wait = due_in.min(sessions_at.since(env.now())).max(BATCH_PAUSE);
+            }
+        }
+    }
+
+    /// Holds the attempt of `from` back during a write stall. The nodes that wait get word meanwhile, so that their calls only become slow.
+    fn await_disks(&self, node: &MapNode<P>, from: NodeId, body: &[u8]) {
+        let env = P::current();
+        let delay = node.membership.node.engine().write_delay();
+        if !delay.is_zero() {
+            env.sleep(delay);
+        }
+
+        let mut word_at = env.now().after(STALL_WORD);
+        while node.membership.is_stalled() && !self.queue.lock().is_closed {
+            env.sleep(STALL_PAUSE);
+            if env.now() >= word_at {
+                word_at = env.now().after(STALL_WORD);
+                if let Some((attempt, _)) = split_number(body) {
+                    tell_queued(node, from, attempt);
+                }
+                self.reassure(node);
             }
         }
     }

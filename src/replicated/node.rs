@@ -28,7 +28,9 @@ use crate::lsm::{Durability, Options};
 use crate::membership::address::ListedNode;
 use crate::membership::bus::passwords::Passwords;
 use crate::membership::bus::transport::{Guard, Sockets};
+use crate::membership::join::Applicant;
 use crate::membership::node_dir::{NodeDir, NodeFile};
+use crate::membership::recovery::{self, Recovery};
 use crate::membership::{Failure, Membership, NodeSettings, Place, Program, Service};
 use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
 use crate::runtime::tasks::{Instant, Latch, sleep};
@@ -96,6 +98,21 @@ impl<P: Platform> MapNode<P> {
         check_dir::<P>(&shared.dir)?;
         let guard = cluster.secret_file.as_ref().map(|file| Guard::open(Program::Library, file));
         let guard = guard.transpose().map_err(invalid)?.unwrap_or_default();
+        recovery::tidy_up(&dir, cluster.recovery.is_some()).map_err(refused)?;
+        if let Some(others) = &cluster.recovery {
+            let members = cluster.find_own().map_err(invalid)?;
+            let members =
+                members.ok_or_else(|| Error::invalid_argument("Cluster::recover needs the list of Cluster::new"))?;
+            let recovery = Recovery {
+                dir: &dir,
+                others: others.iter().map(|other| node_dir::<P>(other).0).collect(),
+                options: shared.options.clone(),
+                members,
+                log_bytes: cluster.log_bytes,
+                applicant: &Applicant::new(cluster.clone(), &guard, Passwords::default()),
+            };
+            recovery.run().map_err(refused)?;
+        }
         let founders = || cluster.find_own()?.ok_or_else(|| failure!("{dir} is of a first node: use Cluster::new"));
         let place = Place::find(
             cluster.clone(),

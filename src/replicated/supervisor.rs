@@ -76,8 +76,12 @@ impl<P: Platform> Shared<P> {
     /// Returns the open node.
     pub(super) fn node(&self) -> Result<Arc<MapNode<P>>> {
         let state = self.state.lock();
-        let why =
-            || state.setback.as_ref().map_or("to join its cluster anew".to_owned(), |error| format!("after: {error}"));
+        let why = || {
+            state
+                .setback
+                .as_ref()
+                .map_or("to repair it or to join its cluster anew".to_owned(), |error| format!("after: {error}"))
+        };
         let opens = || Error::timed_out(format_args!("this node opens its directory again, {}", why()));
         state.failure.clone().map_or_else(|| state.node.clone().ok_or_else(opens), Err)
     }

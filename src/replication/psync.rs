@@ -5,7 +5,7 @@
 //! PING                                       +PONG, or an error that asks for a password
 //! AUTH [user] password                       +OK                                           only with a password
 //! REPLCONF listening-port 6380               +OK, or an error, which has no effect
-//! REPLCONF capa eof capa psync2              the same
+//! REPLCONF capa eof capa psync2 capa condition   the same; aikv may append its condition: +OK [restore=<number>] [damaged]
 //! REPLCONF version 9.0.0                     the same
 //! REPLCONF ip-address 10.0.0.7               the same                                      only with an announced address
 //! PSYNC <id> <next offset> [FAILOVER] | PSYNC ? -1
@@ -46,6 +46,38 @@ pub struct Greeting {
     pub known: Option<(String, u64)>,
     /// Whether the other server is a replica that has to become the master.
     pub promotes: bool,
+}
+
+/// The things that a master tells a replica about its data. Other servers than `aikv` tell nothing, which counts as the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct MasterCondition {
+    /// The number of the last restore of a backup in the past of its data, 0 for none.
+    pub restore: u64,
+    /// It has damaged files, so its copy may break off.
+    pub is_damaged: bool,
+}
+
+impl MasterCondition {
+    /// The capability by which a replica asks for it.
+    pub const CAPABILITY: &str = "condition";
+
+    /// Returns the text of the reply to that.
+    pub fn reply(self) -> String {
+        let restore = if self.restore == 0 { String::new() } else { format!(" restore={:016x}", self.restore) };
+        format!("OK{restore}{}", if self.is_damaged { " damaged" } else { "" })
+    }
+
+    /// Takes the words that it knows from a reply to an option.
+    fn read(&mut self, line: &[u8]) {
+        let Some(words) = line.strip_prefix(b"+OK ") else { return };
+        for word in String::from_utf8_lossy(words).split(' ') {
+            self.is_damaged |= word == "damaged";
+            if let Some(digits) = word.strip_prefix("restore=") {
+                self.restore = u64::from_str_radix(digits, 16).unwrap_or(u64::MAX);
+            }
+        }
+    }
 }
 
 /// The end of a snapshot.
@@ -95,6 +127,7 @@ pub struct Handshake {
     greeting: Greeting,
     output: Vec<u8>,
     awaited: Awaited,
+    condition: MasterCondition,
 }
 
 impl Handshake {
@@ -102,7 +135,13 @@ impl Handshake {
     pub fn new(greeting: Greeting) -> Handshake {
         let mut output = Vec::new();
         put_command(&mut output, &["PING"]);
-        Handshake { greeting, output, awaited: Awaited::Pong }
+        Handshake { greeting, output, awaited: Awaited::Pong, condition: MasterCondition::default() }
+    }
+
+    /// Returns the condition that the master has told.
+    #[doc(hidden)]
+    pub fn condition(&self) -> MasterCondition {
+        self.condition
     }
 
     /// Takes the bytes to send now.
@@ -147,6 +186,7 @@ impl Handshake {
                 return Err(format!("it refuses the login: {}; {advice}", text(line)));
             }
             Awaited::Options(left) if matches!(line[0], b'+' | b'-') => {
+                self.condition.read(line);
                 *left -= 1;
                 if *left == 0 {
                     self.ask();
@@ -186,7 +226,10 @@ impl Handshake {
     fn put_options(&mut self) -> usize {
         let Greeting { port, address, .. } = &self.greeting;
         put_command(&mut self.output, &["REPLCONF", "listening-port", &port.to_string()]);
-        put_command(&mut self.output, &["REPLCONF", "capa", "eof", "capa", "psync2"]);
+        put_command(
+            &mut self.output,
+            &["REPLCONF", "capa", "eof", "capa", "psync2", "capa", MasterCondition::CAPABILITY],
+        );
         put_command(&mut self.output, &["REPLCONF", "version", VALKEY_VERSION]);
         if address.is_empty() {
             return 3;
@@ -287,8 +330,7 @@ mod tests {
         let mark = format!("$EOF:{ID}\r\n");
         let (sent, outcome) =
             talk(greeting, &["+PONG\r\n", "+OK\r\n+OK\r\n-ERR no such option\r\n", "\n\n", &answer, "\n", &mark]);
-        let asked =
-            "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 ; REPLCONF version 9.0.0 ; PSYNC ? -1";
+        let asked = "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 capa condition ; REPLCONF version 9.0.0 ; PSYNC ? -1";
         assert_eq!(sent, asked);
         let end = SnapshotEnd::Before(ID.as_bytes().try_into().unwrap());
         assert_eq!(outcome, Ok(Some(Outcome::Copy { id: ID.to_owned(), offset: 14, end })));
@@ -310,6 +352,17 @@ mod tests {
         assert!(sent.starts_with("; PING ; AUTH copier secret ; REPLCONF listening-port 7"), "{sent}");
         assert!(sent.ends_with(&format!("; REPLCONF ip-address 10.0.0.7 ; PSYNC {ID} 91")), "{sent}");
         assert_eq!(outcome, Ok(Some(Outcome::Continue { id: None })));
+    }
+
+    #[test]
+    fn the_condition_of_the_master_arrives_with_the_options() {
+        for condition in [MasterCondition::default(), MasterCondition { restore: 0xab, is_damaged: true }] {
+            let mut handshake = Handshake::new(Greeting::default());
+            handshake
+                .receive(format!("+PONG\r\n+OK\r\n+{}\r\n-ERR damaged\r\n", condition.reply()).as_bytes())
+                .unwrap();
+            assert_eq!(handshake.condition(), condition);
+        }
     }
 
     #[test]

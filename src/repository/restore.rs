@@ -20,6 +20,9 @@ use std::sync::Arc;
 
 /// The file in which a server keeps the origin of its backups. It begins with that number, in hexadecimal digits.
 pub const ORIGIN_FILE: &str = "backup-origin";
+/// The file that tells one restore from another, by a random number in hexadecimal digits. Replicas compare it with their master's.
+#[doc(hidden)]
+pub const RESTORE_FILE: &str = "restore-id";
 /// The file with the settings by which a restored directory holds its data. Each line has a name, a blank and a value.
 pub const SETTINGS_FILE: &str = "restored-settings";
 /// The first line of that file, until a server has started there.
@@ -48,9 +51,18 @@ pub struct RestorePlan<'p> {
     pub allows_others: bool,
 }
 
+/// Draws the [`RESTORE_FILE`] for a [`RestorePlan`].
+#[doc(hidden)]
+pub fn restore_mark<E: Env>(env: &E) -> (&'static str, Vec<u8>) {
+    (RESTORE_FILE, format!("{:016x}\n", env.rand_u64().max(1)).into())
+}
+
 /// Returns whether a backup may choose this name for a file of its directory.
 pub fn is_free_name(name: &str) -> bool {
-    let is_taken = ["", ".", "..", ORIGIN_FILE, SETTINGS_FILE, WORK_DIR].iter().chain(&TRACES).any(|own| name == *own);
+    let is_taken = ["", ".", "..", ORIGIN_FILE, RESTORE_FILE, SETTINGS_FILE, WORK_DIR]
+        .iter()
+        .chain(&TRACES)
+        .any(|own| name == *own);
     !is_taken && !is_of_engine(name.as_ref()) && !name.contains(['/', '\\']) && !name.contains(char::is_control)
 }
 

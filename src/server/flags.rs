@@ -103,6 +103,7 @@ pub fn parse_with_variables<E: Env>(
             values.extend(std::iter::from_fn(|| rest.next_if(|word| !word.starts_with("--"))).map(str::to_owned));
         }
         match name {
+            "cluster-recover" if values.is_empty() => flags.push((name, vec!["yes".to_owned()])),
             _ if values.is_empty() && name != "save" => {
                 return Err(format!("--{name} needs a value, as in --{name} VALUE; see --help"));
             }

@@ -2,8 +2,7 @@
 //!
 //! It waits for no device, so probes get an answer while the disk hangs.
 
-use crate::base::health::{HealthState, NodeHealth, stall};
-use crate::lsm::{Engine, WAY_OUT};
+use crate::base::health::{HealthState, NodeHealth, RepairStatus, stall};
 use crate::server::Server;
 
 impl Server {
@@ -13,11 +12,9 @@ impl Server {
             return cluster.own_health();
         }
         let is_full = self.backend.refuses_writes() || self.syncer.is_failing();
+        let engine_wait = self.backend.engine().map(|engine| engine.log_wait().max(engine.device_wait()));
         let findings = [
-            (
-                HealthState::Stalled,
-                stall(self.syncer.age().max(self.backend.engine().map(Engine::log_wait).unwrap_or_default())),
-            ),
+            (HealthState::Stalled, stall(self.syncer.age().max(engine_wait.unwrap_or_default()))),
             (HealthState::Damaged, self.damage()),
             (HealthState::Full, is_full.then(|| "the disk refuses writes".to_owned())),
             (HealthState::CatchingUp, self.replication.lag().map(str::to_owned)),
@@ -36,10 +33,16 @@ impl Server {
             self.backend.aside.lock().as_ref().map(|aside| format!("damaged files wait in {}", aside.path().display()))
         };
         let what = self.backend.engine()?.damage().first().map(ToString::to_string).or_else(aside)?;
-        Some(format!(
-            "{what}; {}",
-            if self.replication.follows() { "the repair copies the data of the master" } else { WAY_OUT }
-        ))
+        Some(format!("{what}; {}", self.replication.repair_status().words))
+    }
+
+    /// Returns the state of the repair, or the way out where none can run; `None` without damage.
+    pub(super) fn repair_status(&self) -> Option<RepairStatus> {
+        if let Some(cluster) = &self.cluster {
+            return cluster.repair_status();
+        }
+        let is_damaged = !self.backend.engine()?.damage().is_empty() || self.backend.aside.lock().is_some();
+        is_damaged.then(|| self.replication.repair_status())
     }
 
     /// Returns whether other servers have data that this one lacks, so that clients should read there.

@@ -1,16 +1,18 @@
 //! The server as the whole of a process: from its start, through signals and the steps of a new node, to its exit.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::env::Env;
+use crate::lsm::second_look;
 use crate::server::backups::restore;
 use crate::server::cluster::Cluster;
 use crate::server::cluster::idle::{Idle, Introductions};
 use crate::server::commands::{COMMANDS, task};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
-use crate::server::host::{Host, HostEnv, Latch, Runtime, timeout, unblock};
+use crate::server::host::{Host, HostEnv, Latch, Runtime, sleep, timeout, unblock};
 use crate::server::net::probes::Probes;
 use crate::server::os::daemon::Service;
 use crate::server::os::log_format::log_line;
@@ -18,6 +20,10 @@ use crate::server::os::signals::Signals;
 use crate::server::os::version;
 use crate::server::storage::loading::Loading;
 use crate::server::{Server, tls};
+
+/// The pause between two tests of a disk that fails. It doubles.
+const DISK_PAUSE_MIN: Duration = Duration::from_millis(100);
+const DISK_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// Runs the server until a signal or `SHUTDOWN` stops it; prints its addresses and how to connect.
 ///
@@ -38,6 +44,51 @@ async fn prepare_dir(config: &Config) -> Result<Config, ServerError> {
     let prepared = unblock("restore", move || restore::prepare_dir(&COMMANDS, config, &loading)).await;
     probes.close().await;
     prepared?
+}
+
+/// Returns whether the disk of the data fails all reads.
+async fn is_disk_out(config: &Config) -> bool {
+    let dirs = ["", "wal", "cluster", "cluster/raft"].map(|name| config.data_dir.join(name));
+    let is_out = move || dirs.iter().any(|dir| second_look::is_out(&HostEnv, dir));
+    config.engine == EngineKind::Aidb && unblock("disk", is_out).await.unwrap_or(false)
+}
+
+/// Waits while the disk fails all reads. The ports answer probes meanwhile: the server is alive, and not ready.
+async fn await_disk(config: &Config) -> Result<(), ServerError> {
+    if !is_disk_out(config).await {
+        return Ok(());
+    }
+    tracing::error!("the disk of {} fails all reads: this server waits until it answers", config.data_dir.display());
+    let loading = Arc::new(Loading::begin(&HostEnv, false));
+    loading.awaits_disk.store(true, Ordering::Relaxed);
+    let probes = Probes::answer(config, &loading)?;
+
+    let mut pause = DISK_PAUSE_MIN;
+    loop {
+        sleep(pause).await;
+        if !is_disk_out(config).await {
+            break;
+        }
+        pause = (pause * 2).min(DISK_PAUSE_MAX);
+    }
+    tracing::info!("the disk answers again");
+    probes.close().await;
+    Ok(())
+}
+
+/// As [`open_unless_stopped`], once the disk answers.
+async fn open_with_disk(config: &Config, signals: &mut Signals) -> Result<Option<Arc<Server>>, ServerError> {
+    loop {
+        tokio::select! {
+            biased;
+            answers = await_disk(config) => answers?,
+            _ = signals.received() => return Ok(None),
+        }
+        match open_unless_stopped(config, signals).await {
+            Err(why) if is_disk_out(config).await => tracing::warn!("{why}"),
+            opened => return opened,
+        }
+    }
 }
 
 /// Opens the server. Returns `None` after a signal: a node that joins may wait a minute for its cluster.
@@ -89,7 +140,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
             _ = signals.received() => return Ok(()),
             () = Cluster::wait_for_name(&COMMANDS, &config) => {}
         }
-        let Some(server) = open_unless_stopped(&config, &mut signals).await? else { return Ok(()) };
+        let Some(server) = open_with_disk(&config, &mut signals).await? else { return Ok(()) };
         let outcome = || server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err);
         let is_replaced = || server.cluster.as_ref().is_some_and(|cluster| cluster.is_replaced());
         let loading = server.clone();
@@ -123,7 +174,9 @@ async fn serve(config: Config) -> Result<(), ServerError> {
             return if is_replaced() { Ok(()) } else { outcome() };
         }
         HostEnv.reached("server.directory_replaced");
-        tracing::info!("this node starts again, and joins its cluster in place of the directory that was here before");
+        tracing::info!(
+            "this node starts again, to repair its directory or to join its cluster in place of the one before"
+        );
         server.stopped().await;
     }
 }

@@ -2,9 +2,10 @@
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
 use crate::cluster::until;
-use crate::support::{Process, Raw};
+use crate::support::{Process, Raw, free_port};
 use aidb::{DB, Options};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 /// Flips a bit in the first file in `dir` whose name has `part`.
@@ -71,4 +72,62 @@ fn a_replica_replaces_damaged_files_by_a_full_copy() {
         assert!(!second.path().join("damaged").exists());
         assert_eq!(replica.terminate(), Some(0));
     }
+}
+
+/// Starts a master with 40 keys in its tables, and a replica that has them. Returns the port of the master too.
+fn master_with_replica(first: &Path, second: &Path, flags: &[&str]) -> (Process, Process, String) {
+    let port = free_port().port().to_string();
+    let flags = [&["--port", &port, "--memtable-bytes", "65536"], flags].concat();
+    let master = Process::start(first, &flags);
+    let mut writer = master.connect();
+    for key in 0..40 {
+        writer.ask(&format!("SET {key} {}", noise(key)), "+OK\r\n");
+    }
+    until(|| (!text_after(&mut writer, "INFO disk").contains("aidb_disk_table_bytes:0\r")).then_some(()));
+
+    let replica = Process::start(second, &["--replicaof", &format!("127.0.0.1 {port}")]);
+    until_info(&mut replica.connect(), "master_link_status:up");
+    (master, replica, port)
+}
+
+#[test]
+fn a_replica_goes_back_to_a_backup_only_when_told() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().join("backups");
+    let flags = ["--backup-target", target.to_str().unwrap(), "--backup-restore-if-empty", "yes"];
+    let (master, replica, port) = master_with_replica(&dir.path().join("lost"), &dir.path().join("replica"), &flags);
+    let mut writer = master.connect();
+    writer.ask("BACKUP", "+OK\r\n");
+    writer.ask("SET later 1", "+OK\r\n");
+    writer.ask("WAIT 1 0", ":1\r\n");
+    master.kill();
+
+    let _master = Process::start(&dir.path().join("empty"), &[&["--port", &port], &flags[..]].concat());
+    let mut reader = replica.connect();
+    until_info(&mut reader, "the master has restored a backup");
+    reader.ask("DBSIZE", ":41\r\n");
+
+    reader.line_after(&format!("REPLICAOF 127.0.0.1 {port}"));
+    until_info(&mut reader, "master_link_status:up");
+    reader.ask("DBSIZE", ":40\r\n");
+}
+
+#[test]
+fn a_damaged_master_advises_a_failover_and_its_repair_reaches_the_replica() {
+    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (master, replica, port) = master_with_replica(first.path(), second.path(), &[]);
+    flip(first.path(), ".sst");
+    let mut client = master.connect();
+    client.ask("CONFIG SET scrub-every 1s", "+OK\r\n");
+    until_info(&mut client, "send FAILOVER");
+    assert_eq!(master.terminate(), Some(0));
+
+    let repair = Command::new(env!("CARGO_BIN_EXE_aidb")).arg("repair").arg(first.path()).output().unwrap();
+    assert_eq!(repair.status.code(), Some(1), "{repair:?}");
+    let master = Process::start(first.path(), &["--port", &port]);
+    let mut client = master.connect();
+    let left = (0..40).filter(|key| client.line_after(&format!("EXISTS {key}")).starts_with(":1")).count();
+    assert!(left < 40);
+    client.ask("DBSIZE", &format!(":{left}\r\n"));
+    until_info(&mut replica.connect(), &format!("db0:keys={left},"));
 }

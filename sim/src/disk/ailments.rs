@@ -1,10 +1,13 @@
-//! Faults that a test aims at the disk of one node, while that runs: damaged files, and syncs that crawl or hang.
+//! Faults that a test aims at the disk of one node, while that runs: damaged files, syncs that crawl or hang, and troubles that pass.
 
+use super::DiskState;
+use super::state::SECTOR_BYTES;
 use crate::SimEnv;
 use crate::host::world;
 use crate::scheduler::{Process, Reason};
 use crate::world::World;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::time::Duration;
 
 /// The damage of a file, at some position.
@@ -18,11 +21,38 @@ pub enum Harm {
     BadSector,
 }
 
+/// A trouble with the tables of a disk. It passes, and leaves all files sound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Spell {
+    /// All reads fail.
+    ReadsFail,
+    /// All reads wait for its end.
+    ReadsHang,
+    /// One read returns a wrong bit.
+    OneReadGarbled,
+    /// Each write takes seconds.
+    WritesCrawl,
+}
+
+const CRAWLING_WRITE_NS: u64 = 4_000_000_000;
+
+/// The damage of one file.
+#[derive(Clone, Debug)]
+struct Wound {
+    inode: u32,
+    /// The bytes whose read shows it.
+    bytes: Range<u64>,
+    /// The times of the first and of the last such read.
+    met_ns: Option<Range<u64>>,
+}
+
 /// The ailments of a disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ailments {
-    /// The inodes of the damaged files.
-    harmed: Vec<u32>,
+    harmed: Vec<Wound>,
+    /// The present spell, and the time of the world at its end.
+    spell: Option<(Spell, u64)>,
+    has_failed_reads: bool,
     /// Each sync takes so long, but ends by that time of the world.
     sync_ns: u64,
     until_ns: u64,
@@ -37,9 +67,75 @@ impl Ailments {
     pub(crate) fn has_harmed(&self) -> bool {
         !self.harmed.is_empty()
     }
+
+    pub(crate) fn has_failed_reads(&self) -> bool {
+        self.has_failed_reads
+    }
+
+    /// Returns the longest time between two reads of the same damage.
+    pub(crate) fn watched_ns(&self) -> u64 {
+        let spans = self.harmed.iter().filter_map(|wound| wound.met_ns.as_ref());
+        spans.map(|met_ns| met_ns.end - met_ns.start).max().unwrap_or(0)
+    }
+
+    /// Records a read, or with an empty range an open, of a file.
+    pub(super) fn note_read(&mut self, inode: u32, read: Range<u64>, now_ns: u64) {
+        for wound in self.harmed.iter_mut().filter(|wound| wound.inode == inode) {
+            if wound.bytes.start <= read.end && read.start < wound.bytes.end {
+                wound.met_ns.get_or_insert(now_ns..now_ns).end = now_ns;
+            }
+        }
+    }
+}
+
+impl DiskState {
+    /// Returns whether the disk still has damage that was read before `time_ns`.
+    pub(crate) fn has_damage_known_at(&self, time_ns: u64) -> bool {
+        let is_known = |wound: &Wound| wound.met_ns.as_ref().is_some_and(|met_ns| met_ns.start < time_ns);
+        let is_wounded = |inode| self.ailments.harmed.iter().any(|wound| wound.inode == inode && is_known(wound));
+        self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
+    }
+
+    /// Gives a file new content, which only the cache of the system has.
+    pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) {
+        let inode = self.open(path.as_ref()).or_else(|_| self.create(path.as_ref())).expect("its directory exists");
+        self.write(inode, 0, bytes);
+    }
 }
 
 impl World {
+    /// Returns the spell that strikes a file now, and the nanoseconds until its end.
+    fn spell(&self, process: Process, inode: u32) -> Option<(Spell, u64)> {
+        let disk = self.disk(process).borrow();
+        let (spell, until_ns) = disk.ailments.spell?;
+        let left_ns = until_ns.checked_sub(self.core.borrow().now_ns).filter(|ns| *ns > 0)?;
+        disk.path_of(inode).ends_with(".sst").then_some((spell, left_ns))
+    }
+
+    /// Holds up a read or a write of the calling fiber, if the present spell is `slowing`.
+    pub(super) fn delay_by(&self, slowing: Spell, process: Process, inode: u32) {
+        if let Some((spell, left_ns)) = self.spell(process, inode)
+            && spell == slowing
+            && let Some(me) = self.running()
+        {
+            self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
+            let ns = if spell == Spell::WritesCrawl { left_ns.min(CRAWLING_WRITE_NS) } else { left_ns };
+            self.block_for(me, ns, Reason::Disk);
+        }
+    }
+
+    /// Lets the present spell strike the `bytes` of a read. Returns whether the read fails.
+    pub(super) fn spoil_read(&self, process: Process, inode: u32, bytes: &mut [u8]) -> bool {
+        let Some((spell, _)) = self.spell(process, inode) else { return false };
+        let ailments = &mut self.disk(process).borrow_mut().ailments;
+        if spell == Spell::OneReadGarbled && !bytes.is_empty() {
+            bytes[bytes.len() / 2] ^= 1;
+            ailments.spell = None;
+        }
+        ailments.has_failed_reads |= spell == Spell::ReadsFail;
+        spell == Spell::ReadsFail
+    }
+
     pub(super) fn delay_sync(&self, process: Process, me: Option<u32>) {
         let Ailments { sync_ns, until_ns, .. } = self.disk(process).borrow().ailments;
         let ns = sync_ns.min(until_ns.saturating_sub(self.core.borrow().now_ns));
@@ -56,7 +152,7 @@ impl SimEnv {
     /// thousandths of its length. Returns whether there is such a file.
     pub fn harm(&self, node: u8, part: &str, harm: Harm, thousandths: u16) -> bool {
         let world = world();
-        let mut disk = world.disks[usize::from(node)].borrow_mut();
+        let disk = world.disks[usize::from(node)].borrow();
         let is_chosen = |(path, inode): &(String, u32)| {
             part.split('*').all(|piece| path.contains(piece))
                 && !path.contains("/damaged/")
@@ -65,10 +161,37 @@ impl SimEnv {
         let files = disk.all_paths().into_iter().filter(is_chosen);
         let Some((path, inode)) = files.max_by_key(|(_, inode)| disk.durable_bytes(*inode)) else { return false };
         let offset = disk.durable_bytes(inode) * u64::from(thousandths % 1000) / 1000;
+        drop(disk);
+        self.harm_at(node, (&path, inode), offset, harm);
+        true
+    }
+
+    /// Flips a bit in the durable table of a node that has `text` most often, at so many thousandths of its occurrences. So the damage is
+    /// in known keys, however the tables of the nodes differ. Returns whether there is such a table.
+    pub fn harm_text(&self, node: u8, text: &[u8], thousandths: u16) -> bool {
+        let world = world();
+        let disk = world.disks[usize::from(node)].borrow();
+        let places = |inode| -> Vec<u64> {
+            let windows = (0..).zip(disk.file(inode).durable.windows(text.len()));
+            windows.filter(|(_, bytes)| *bytes == text).map(|(offset, _)| offset).collect()
+        };
+        let tables = disk.all_paths().into_iter().filter(|(path, _)| path.ends_with(".sst"));
+        let found = tables.map(|(path, inode)| (path, inode, places(inode))).max_by_key(|(.., places)| places.len());
+        drop(disk);
+
+        let Some((path, inode, places)) = found else { return false };
+        let Some(offset) = places.get(places.len() * usize::from(thousandths) / 1000) else { return false };
+        self.harm_at(node, (&path, inode), *offset, Harm::Flip);
+        true
+    }
+
+    fn harm_at(&self, node: u8, (path, inode): (&str, u32), offset: u64, harm: Harm) {
+        let world = world();
+        let mut disk = world.disks[usize::from(node)].borrow_mut();
         match harm {
             Harm::Flip => {
                 let byte = disk.file(inode).durable[offset as usize] ^ 1;
-                disk.overlay((&path, inode), offset, &[byte], "bit rot");
+                disk.overlay((path, inode), offset, &[byte], "bit rot");
             }
             Harm::Cut => {
                 disk.truncate(inode, offset);
@@ -77,10 +200,22 @@ impl SimEnv {
             }
             Harm::BadSector => disk.mark_bad(inode, offset, 1),
         }
-        disk.ailments.harmed.push(inode);
+        let bytes = match harm {
+            Harm::Flip => offset..offset + 1,
+            Harm::Cut => 0..u64::MAX,
+            Harm::BadSector => offset - offset % SECTOR_BYTES..(offset + 1).next_multiple_of(SECTOR_BYTES),
+        };
+        disk.ailments.harmed.push(Wound { inode, bytes, met_ns: None });
         drop(disk);
         self.tell(|| format!("node {node}: {path} is damaged at offset {offset}: {harm:?}"));
-        true
+    }
+
+    /// Puts the tables of a node under a spell, until `time` is over.
+    pub fn cast(&self, node: u8, spell: Spell, time: Duration) {
+        self.tell(|| format!("node {node}: {spell:?}, for {time:?}"));
+        let world = world();
+        let until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
+        world.disks[usize::from(node)].borrow_mut().ailments.spell = Some((spell, until_ns));
     }
 
     /// Lists the damaged files that a node still has.
@@ -89,7 +224,7 @@ impl SimEnv {
         let disk = world.disks[usize::from(node)].borrow();
         disk.all_paths()
             .into_iter()
-            .filter(|(_, inode)| disk.ailments.harmed.contains(inode))
+            .filter(|(_, inode)| disk.ailments.harmed.iter().any(|wound| wound.inode == *inode))
             .map(|(path, _)| path)
             .collect()
     }

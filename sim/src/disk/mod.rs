@@ -24,7 +24,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use ailments::Harm;
+pub use ailments::{Harm, Spell};
 pub(crate) use state::DiskState;
 pub use state::FileContent;
 
@@ -257,6 +257,7 @@ impl Disk for SimDisk {
         }
         observe(self.process, |world, _| {
             let inode = world.disk(self.process).borrow_mut().open(path)?;
+            world.disk(self.process).borrow_mut().ailments.note_read(inode, 0..0, world.core.borrow().now_ns);
             let named = || path.display().to_string();
             world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, named);
             Ok(self.file(inode, mode != OpenMode::Read))
@@ -389,6 +390,7 @@ impl DiskFile for SimFile {
             return Err(io::Error::from_raw_os_error(EBADF));
         }
         mutate(self.process, |world, mutation| {
+            world.delay_by(Spell::WritesCrawl, self.process, self.inode);
             let (fitting, error) = self.fits(world, bytes.len() as u64, offset, mutation);
             let written = &bytes[..fitting as usize];
             world.disk(self.process).borrow_mut().write(self.inode, offset, written);
@@ -402,6 +404,7 @@ impl DiskFile for SimFile {
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         observe(self.process, |world, op| {
+            world.delay_by(Spell::ReadsHang, self.process, self.inode);
             let wanted = bytes.len();
             let available =
                 world.disk(self.process).borrow().file_bytes(self.inode).saturating_sub(offset).min(wanted as u64)
@@ -418,11 +421,17 @@ impl DiskFile for SimFile {
                 }
                 _ => {}
             }
-            let disk = world.disk(self.process).borrow();
-            if op.is_some() && disk.is_bad(self.inode, offset, count as u64) {
+            let now_ns = world.core.borrow().now_ns;
+            world.disk(self.process).borrow_mut().ailments.note_read(self.inode, offset..offset + count as u64, now_ns);
+            if op.is_some() && world.disk(self.process).borrow().is_bad(self.inode, offset, count as u64) {
                 return Err(io_error());
             }
-            disk.read(self.inode, offset, &mut bytes[..count]);
+            world.disk(self.process).borrow().read(self.inode, offset, &mut bytes[..count]);
+            if op.is_some() && world.spoil_read(self.process, self.inode, &mut bytes[..count]) {
+                return Err(io_error());
+            }
+
+            let disk = world.disk(self.process).borrow();
             let site = mix(offset, count as u64);
             world.core.borrow_mut().event_named(Event::Read, u64::from(self.inode), site, || {
                 format!("{} {count} of {wanted} bytes at {offset}", disk.path_of(self.inode))

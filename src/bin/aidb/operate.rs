@@ -150,6 +150,9 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     let options = RepairOptions { dry_run, options: keys.options()? };
     let report = aidb::repair(dir, options).map_err(|error| error.to_string())?;
     say(&report.to_string())?;
+    if !dry_run {
+        crate::rdb::recount(dir, keys, report.loses_entries())?;
+    }
     match report.loses_entries() {
         true => Err(format!("entries of {} are lost", dir.display())),
         false => Ok(()),

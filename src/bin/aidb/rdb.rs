@@ -7,12 +7,14 @@ use crate::output::tell;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use aidb::cluster;
 use aidb::command::db::DatabaseSnapshot;
+use aidb::command::db::format::LAYOUT_KEY;
 use aidb::command::dump::{self, Saved};
 use aidb::command::module_settings::{BloomDefaults, ForeignTypes, LeftOut, ModuleSettings};
 use aidb::command::slot::SLOTS;
 use aidb::command::{Context, Databases, EngineStore, Replayer};
 use aidb::env::{Disk, Env, StdEnv};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
+use aidb::replication::ReplicationId;
 use aidb::{DB, Options, Release};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
@@ -293,6 +295,25 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let (file, last) = (file.display(), last.collect::<Vec<_>>().join(" "));
     say(&format!("{file}: exported {} keys of {of} of a cluster, {} bytes", saved.keys, saved.bytes))?;
     say(&format!("its groups of slots go up to these entries: {last}"))
+}
+
+/// Corrects the counts of keys after a repair, if `dir` has the data of a server. `has_lost` says whether entries are lost.
+pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), String> {
+    let options = Options { create_if_missing: false, ..keys.options()? };
+    // The database of another program may need options that this one lacks.
+    let layout = DB::open_read_only(dir, options.clone()).and_then(|db| db.get(LAYOUT_KEY));
+    if !layout.is_ok_and(|layout| layout.is_some()) {
+        return Ok(());
+    }
+
+    let recount = || {
+        let store = EngineStore::new(DB::open(dir, options)?);
+        let count = aidb::command::db::recount(&store, has_lost, ReplicationId::random(|| StdEnv.rand_u64()))?;
+        store.engine().close().map(|()| count)
+    };
+    let count = recount().map_err(|error| format!("cannot count the keys: {error}; run the repair again"))?;
+    let replicas = if has_lost { "; its next link to a master or replica begins with a full copy" } else { "" };
+    say(&format!("the server has {count} keys{replicas}"))
 }
 
 /// Writes databases whose keys are in these snapshots to a file.

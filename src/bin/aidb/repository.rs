@@ -9,6 +9,7 @@ use aidb::env::{Disk, Env, StdDisk, StdEnv};
 use aidb::repository::format::BackupManifest;
 use aidb::repository::restore::{
     DUMP_FILE, ORIGIN_FILE, RECORDED_SETTINGS, RestorePlan, SETTINGS_FILE, UNUSED_LINE, USERS_FILE, is_free_name,
+    restore_mark,
 };
 use aidb::repository::{ListedBackup, Repository, is_repository};
 use aidb::{Error, ErrorKind, Result};
@@ -97,6 +98,7 @@ pub(crate) fn restore(
             (&users, backup.users.clone()),
             (SETTINGS_FILE, (UNUSED_LINE.to_owned() + &lines).into()),
             (ORIGIN_FILE, origin.into()),
+            restore_mark(&StdEnv),
         ],
         allows_others: false,
     };

@@ -3,13 +3,13 @@
 //!
 //! The copy may be out of date. It then never drops a replica that a later revision has named, since it does not know that number.
 //!
-//! **Tripped by** `cluster_copy_dropped_early`.
+//! **Tripped by** `cluster_copy_dropped_early` and `cluster_spares_vote`.
 
 use super::{ClusterMetadata, NODES_MIN};
 use crate::cluster::Node;
 use crate::env::{Env, NodeId};
 use crate::planted;
-use crate::raft::{ReplicaId, TargetMembership};
+use crate::raft::{Members, ReplicaId, TargetMembership};
 use std::collections::BTreeMap;
 
 impl<E: Env> Node<E> {
@@ -19,7 +19,7 @@ impl<E: Env> Node<E> {
         self.follow_metadata_without(metadata, &BTreeMap::new());
     }
 
-    /// Does the same while some nodes are `silent`. Each has true if it is lost: silent for so long that its copies are made anew.
+    /// Does the same while some nodes are `silent`. Only the keys of that map count.
     #[doc(hidden)]
     pub fn follow_metadata_without(&self, metadata: &ClusterMetadata, silent: &BTreeMap<NodeId, bool>) {
         for (group, placement) in metadata.groups.iter().enumerate().take(self.groups()) {
@@ -49,20 +49,62 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Returns the target for the meta group. A lost node without copies of slots only learns there, until it answers again.
     fn meta_target(&self, metadata: &ClusterMetadata, silent: &BTreeMap<NodeId, bool>) -> TargetMembership {
-        let group = metadata.meta_group();
-        let (mut target, members) = (metadata.target(group), self.members(group));
-        for replica in target.voters.clone() {
-            let Some(is_lost) = silent.get(&replica.node()) else { continue };
-            let has_copies = metadata.groups[..group].iter().any(|placement| placement.is_on(replica.node()));
-            // A silent learner cannot catch up, so a target with its vote would hold up later changes.
-            let learns = members.contains(replica) && !members.votes(replica) && target.voters.len() > 1;
-            if !has_copies && (learns || (*is_lost && target.voters.len() > NODES_MIN)) {
-                target.voters.retain(|voter| *voter != replica);
-                target.learners.push(replica);
-            }
+        planted!(self.engine().env(), "cluster_spares_vote" => return metadata.target(metadata.meta_group()));
+        meta_target(metadata, &self.members(metadata.meta_group()), |node| silent.contains_key(&node))
+    }
+}
+
+/// Returns the target for the meta group, whose present `members` are given. Nodes with copies of slots vote, and the others only learn.
+/// So the loss of a spare node never costs the majority.
+fn meta_target(metadata: &ClusterMetadata, members: &Members, is_silent: impl Fn(NodeId) -> bool) -> TargetMembership {
+    let group = metadata.meta_group();
+    let mut target = metadata.target(group);
+    let has_copies = |node| metadata.groups[..group].iter().any(|placement| placement.is_on(node));
+
+    // A silent learner cannot catch up, so a target with its vote would hold up later changes.
+    let mut ranked = target.voters.clone();
+    ranked.retain(|replica| members.votes(*replica) || !is_silent(replica.node()));
+    ranked.sort_by_key(|replica| (!has_copies(replica.node()), is_silent(replica.node()), !members.votes(*replica)));
+
+    // While fewer nodes have copies, spares fill up the votes that survive one death.
+    let holders = ranked.iter().filter(|replica| has_copies(replica.node())).count();
+    ranked.truncate(holders.max(NODES_MIN));
+    if !ranked.is_empty() {
+        (target.voters, target.learners) = target.voters.iter().partition(|replica| ranked.contains(replica));
+    }
+    target
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{candidate, members};
+    use super::*;
+    use crate::cluster::metadata::Change;
+    use crate::raft::GroupId;
+
+    #[test]
+    fn only_nodes_with_copies_vote_in_the_meta_group() {
+        let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 1);
+        for token in [4, 5] {
+            metadata.join(candidate(&format!("db{token}:6379"), token), 0, |_| false).unwrap();
         }
-        target
+        let place = |metadata: &mut ClusterMetadata, group, nodes: &[u64]| {
+            let nodes = nodes.iter().copied().map(NodeId).collect();
+            metadata.change(&Change::Wish { group: GroupId(group), home: NodeId(1), nodes });
+        };
+        let voters = |metadata: &ClusterMetadata, silent: u64| {
+            let target = meta_target(metadata, &Members::initial(3), |node| node.0 == silent);
+            assert_eq!(target.voters.len() + target.learners.len(), 5);
+            target.voters.iter().map(|voter| voter.node().0).collect::<Vec<_>>()
+        };
+
+        place(&mut metadata, 2, &[1, 2, 3, 4, 5]);
+        assert_eq!(voters(&metadata, 0), [1, 2, 3]);
+        assert_eq!(voters(&metadata, 3), [1, 2, 3], "a silent node keeps its vote with its copy");
+
+        place(&mut metadata, 1, &[1, 2, 5]);
+        assert_eq!(voters(&metadata, 3), [1, 2, 5], "the vote follows the copy");
+        assert_eq!(voters(&metadata, 5), [1, 2, 3], "a silent learner cannot catch up");
     }
 }

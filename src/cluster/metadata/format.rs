@@ -8,6 +8,7 @@
 //! | `00 "rostersetting"`, name | its value, as text without a length |
 //! | `00 "rosterusers"`, if the nodes share their users | revision of their last change (8), then the lines of an ACL file |
 //! | `00 "firstusers"`, if the cluster began with a backup | the lines of an ACL file, which the first metadata takes over |
+//! | `00 "firstformer"`, then a key above, if the cluster began by a recovery | that value of the former cluster. The first metadata takes over settings and users |
 //!
 //! **Validity.** Groups have the numbers from 1 on, without a gap. Each has a target replica on its preferred leader, and replicas on known
 //! nodes only. Any other value was written by a later version, or is damage that a
@@ -32,6 +33,11 @@ pub const FIRST_USERS: &[u8] = b"\x00firstusers";
 /// The same for the origin of the backups of a restored cluster, in hexadecimal digits.
 #[doc(hidden)]
 pub const FIRST_ORIGIN: &[u8] = b"\x00firstorigin";
+/// The beginning of all such keys, and the one in front of each key of the metadata before a recovery.
+#[cfg(feature = "replicated")]
+pub(crate) const FIRST: &[u8] = b"\x00first";
+#[cfg(feature = "replicated")]
+pub(crate) const FIRST_FORMER: &[u8] = b"\x00firstformer";
 /// The range of all keys.
 pub const KEYS: (&[u8], &[u8]) = (HEAD, b"\x00roster\xff");
 

@@ -14,9 +14,9 @@
 //! stays in the metadata, so that its old directory is refused by name. The metadata names a replica until its group has done without it
 //! (D16).
 //!
-//! **The meta group** has a voter on every node. That survives as many deaths as three or five voters would, and no vote has to move
-//! when a node dies. Its entries are rare, so their cost does not matter. Nodes serve only while this group has a majority. So a dead node
-//! whose copies are made anew becomes a learner, and the others survive one more death.
+//! **The meta group** has a replica on every node. Its entries are rare, so their cost does not matter. Nodes serve only while this group
+//! has a majority, so only nodes with copies of slots vote there. A spare node only learns, and so does a dead one whose copies are made
+//! anew.
 
 mod follow;
 pub mod format;

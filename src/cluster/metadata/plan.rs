@@ -3,7 +3,8 @@
 //! It is a pure function, which the leader of the meta group calls again and again. The first rule that applies decides:
 //!
 //! 1. a group whose members match the target releases its former replicas, and a draining node without replicas is removed;
-//! 2. a new node gets a copy of the metadata. A draining node has that copy as long as any other, since it needs it to follow the targets;
+//! 2. a new node gets a copy of the metadata, but votes only once it has copies of slots. A draining node has the
+//!    metadata as long as any other copy, since it needs it to follow the targets;
 //! 3. a copy on a node that is removed, or was silent for too long, is made on another node. A node that has just joined is waited for,
 //!    since it may be the replacement;
 //! 4. a group with too few copies gets one more, a draining node gives one away, and a group with too many drops one;
@@ -185,10 +186,12 @@ impl<'p> Planner<'p> {
             return Some(self.retarget(group, Move { from: Some(gone), to }));
         }
         let may_go = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
-        // The others must keep a majority that answers. Draining nodes count, since they vote until their turn comes.
+        // The others must keep a majority that answers. A silent node without copies has no vote.
+        let counted =
+            placement.nodes().filter(|node| self.seen.answering.contains_key(node) || !is_empty(node)).count();
         let leaves_majority = |node: &NodeId| {
             let others = placement.nodes().filter(|other| other != node && self.seen.answering.contains_key(other));
-            2 * others.count() >= placement.replicas.len()
+            2 * others.count() >= counted.max(NODES_MIN)
         };
         let from = placement.nodes().filter(may_go).find(leaves_majority);
         (self.is_settled(group) && from.or(to).is_some()).then(|| self.retarget(group, Move { from, to }))

@@ -78,6 +78,8 @@ pub(in crate::command) use upkeep::collection_cache::Companion;
 pub use upkeep::counts::stored_sizes;
 pub use upkeep::maintain::Maintained;
 pub use upkeep::maxmemory::{Eviction, bytes_of};
+#[doc(hidden)]
+pub use upkeep::recount::recount;
 pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 
 use self::batch::changed_records::Delta;

@@ -21,7 +21,7 @@
 //!
 //! Before the next group, full memtables are switched, and so are memtables of any keyspace that hold back too much of the log. The switch
 //! waits while there are too many full memtables or too many runs in level 0. Long before that, each group sleeps in proportion to its
-//! bytes and the debt, 10 ms at most, without reading a clock.
+//! bytes and the debt, 10 ms at most, without reading a clock. The engine of a node leaves both to its owner: see `overdraft`.
 
 use super::isolation::recent_commits::RecentCommits;
 use super::isolation::validation::Validation;
@@ -750,7 +750,9 @@ impl<E: Env> Core<E> {
             self.counters.stall_delays.add(1);
             self.counters.stall_delay_nanos.add(delay.as_nanos() as u64);
             self.timings.note(Timed::Stall, delay);
-            self.env.sleep(delay);
+            if !self.pass_delay_on(delay) {
+                self.env.sleep(delay);
+            }
         }
     }
 
@@ -758,7 +760,7 @@ impl<E: Env> Core<E> {
     pub(in crate::lsm) fn switch_memtable(&self, leader: &mut Leader<E>, keyspace: u32) -> Result<()> {
         let end = self.end_of(leader);
         let mut state = self.state.lock();
-        if !(self.has_room(&state, keyspace) || self.is_way_out(&state, keyspace)) {
+        if !(self.has_room(&state, keyspace) || self.is_way_out(&state, keyspace) || self.overdraw(&state, keyspace)) {
             state = self.wait_for_room(state, keyspace)?;
         }
         self.put_empty_memtable(leader, end, keyspace, state);
@@ -795,8 +797,26 @@ impl<E: Env> Core<E> {
 
     pub(in crate::lsm) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
         let of = state.trees.get(&keyspace).expect("only a leader drops a keyspace");
-        of.immutables.len() < self.options.immutable_memtables_max
-            && (of.version.runs().len() < self.options.l0_stall_files || self.cache.damage().awaits_copy())
+        of.immutables.len() < self.options.immutable_memtables_max && self.takes_more_runs(of)
+    }
+
+    pub(super) fn takes_more_runs(&self, tree: &TreeState<E>) -> bool {
+        tree.version.runs().len() < self.options.l0_stall_files || self.cache.damage().awaits_copy()
+    }
+
+    /// Returns the failure that keeps background work from making room in `keyspace`.
+    pub(super) fn obstacle<'s>(&self, state: &'s State<E>, keyspace: u32) -> Option<&'s Error> {
+        let waiting = state.trees.get(&keyspace).map_or(0, |of| of.immutables.len());
+        let flushes_stuck = waiting >= self.options.immutable_memtables_max;
+        let failed = if flushes_stuck { &state.flush_error } else { state.compaction_failure(keyspace) };
+        state.poisoned.as_ref().or(failed.as_ref())
+    }
+
+    pub(super) fn note_end_of_stall(&self, begun: Mono) {
+        let stopped = self.env.now().since(begun);
+        self.counters.stall_stop_nanos.add(stopped.as_nanos() as u64);
+        self.timings.note(Timed::Stall, stopped);
+        self.events.tell(|| Event::StallEnded { duration: stopped });
     }
 
     #[cold]
@@ -822,20 +842,14 @@ impl<E: Env> Core<E> {
             if let Err(error) = self.check_open() {
                 break Err(error);
             }
-            let waiting = state.trees.get(&keyspace).map_or(0, |of| of.immutables.len());
-            let flushes_stuck = waiting >= self.options.immutable_memtables_max;
-            let failed = if flushes_stuck { &state.flush_error } else { state.compaction_failure(keyspace) };
-            if let Some(error) = state.poisoned.as_ref().or(failed.as_ref()) {
+            if let Some(error) = self.obstacle(&state, keyspace) {
                 break Err(error.clone());
             }
             self.progress.wait(&mut state);
         };
         state.stopped -= 1;
         self.pressure.stopped.store(state.stopped, Ordering::Relaxed);
-        let stopped = self.env.now().since(begun);
-        self.counters.stall_stop_nanos.add(stopped.as_nanos() as u64);
-        self.timings.note(Timed::Stall, stopped);
-        self.events.tell(|| Event::StallEnded { duration: stopped });
+        self.note_end_of_stall(begun);
         result.map(|()| state)
     }
 }

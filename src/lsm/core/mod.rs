@@ -6,6 +6,7 @@
 //! | `commit`, `pipeline` | how batches become visible and durable |
 //! | `isolation`, `snapshots` | the state of open transactions and snapshots |
 //! | `background`, `flush`, `compaction`, `separate`, `wal_trim` | the threads and their work |
+//! | `overdraft` | write stalls that the owner passes on to its writers |
 //! | `disk_full` | freeing space on a full device |
 //! | `scrub`, `integrity` | checks of the files, in the background and on request |
 //! | `stats` | counters and their report |
@@ -17,6 +18,7 @@ pub(super) mod disk_full;
 pub(super) mod flush;
 pub mod integrity;
 pub(super) mod isolation;
+pub(super) mod overdraft;
 pub(super) mod pipeline;
 pub(super) mod recovery;
 pub(super) mod scrub;

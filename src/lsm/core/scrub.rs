@@ -2,7 +2,10 @@
 //!
 //! A pass checks the tables and value files in the order of their numbers, the MANIFEST, and the sealed segments of the logs. It aims to
 //! end in half of its period. The engine repairs the MANIFEST and its own log from memory. Other files get a [`DamageMark`], and lose it
-//! once they pass a check.
+//! once they pass a check. The thread checks marked files again: unreadable ones at each look, others after growing pauses.
+//!
+//! If the owner asks for the age of operations, the thread also probes the device at each look. It reads one block, and an idle engine
+//! syncs one small file. So a disk that hangs shows without a client.
 //!
 //! The file `SCRUB` carries a pass and the marks over a restart. It has one line of decimal numbers: the fields of [`Progress`]. A file that
 //! is missing or malformed only makes a pass begin.
@@ -10,8 +13,9 @@
 //! **Limit:** only on Linux do the reads bypass the system's cache.
 
 use super::state::Core;
+use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, OpenMode, insist, read_file, write_file_atomic};
+use crate::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, Mono, OpenMode, insist, read_file, write_file_atomic};
 use crate::log::Log;
 use crate::log::scrub::Pace;
 use crate::lsm::data::manifest::{read_current, read_manifest};
@@ -32,6 +36,8 @@ const STEP_BYTES: u64 = 64 << 10;
 const EVICTED_BYTES: u64 = 2 << 20;
 /// The interval at which the thread looks for work, and records its progress.
 const LOOK: Duration = Duration::from_secs(5);
+/// The longest pause between two checks of a file that has failed one.
+const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// No pass begins so soon after the open, unless its period is shorter.
 const WARM_UP: Duration = Duration::from_secs(60);
 
@@ -55,6 +61,8 @@ pub(in crate::lsm) struct Scrub<E: Env> {
     changed: OnceLock<Condvar<E>>,
     /// The log that the engine's owner keeps.
     other_log: OnceLock<Log<E>>,
+    /// The owner watches the age of operations, so probes have a use.
+    pub(in crate::lsm) is_probing: AtomicBool,
     is_running: AtomicBool,
     bytes: AtomicU64,
     ended_ms: AtomicU64,
@@ -67,6 +75,7 @@ impl<E: Env> Default for Scrub<E> {
             every_ms,
             changed: OnceLock::new(),
             other_log: OnceLock::new(),
+            is_probing: false.into(),
             is_running: false.into(),
             bytes,
             ended_ms,
@@ -104,6 +113,16 @@ impl Progress {
         let numbers = [self.began_ms, self.ended_ms, self.left.start, self.left.end];
         numbers.iter().chain(&self.damaged).map(u64::to_string).collect::<Vec<_>>().join(" ") + "\n"
     }
+}
+
+/// The schedule of the work beside the passes.
+struct Looks {
+    /// The next check of the files that have failed one, and the pause after it.
+    recheck_at: Mono,
+    recheck_pause: Duration,
+    /// The last probe, and the last commit before it.
+    probed_at: Mono,
+    probed_seq: SeqNum,
 }
 
 /// A file that never changes.
@@ -219,6 +238,8 @@ impl<E: Env> Core<E> {
         self.check_again(
             self.data_files().into_iter().filter(|file| stored.damaged.contains(&file.number())).collect(),
         );
+        let mut looks =
+            Looks { recheck_at: opened, recheck_pause: LOOK, probed_at: opened, probed_seq: self.visible() };
         while !self.stopping() {
             let (every, now_ms) = (Duration::from_millis(self.scrub.every_ms.load(Relaxed)), self.env.wall().0 / 1000);
             let is_due = Duration::from_millis(now_ms.abs_diff(progress.began_ms)) >= every
@@ -234,12 +255,54 @@ impl<E: Env> Core<E> {
             } else {
                 self.rest(if every.is_zero() { LOOK } else { LOOK.min(every / 4) });
             }
-            let is_unreadable = |file: &DataFile<E>| file.mark().get().is_some_and(|error| !error.is_corruption());
-            self.check_again(self.damaged_files().into_iter().filter(is_unreadable).collect());
+            self.recheck(&mut looks, &progress.damaged);
+            self.probe(&mut looks, &stored);
             progress.damaged = self.damaged_files().iter().map(DataFile::number).collect();
             if progress != stored && write_file_atomic(self.env.disk(), &path, progress.text().as_bytes()).is_ok() {
                 stored = progress.clone();
             }
+        }
+    }
+
+    /// Checks the marked files again. Those with the numbers `known` were marked at the last look already.
+    fn recheck(&self, looks: &mut Looks, known: &[u64]) {
+        let mut files = self.damaged_files();
+        if files.is_empty() {
+            return;
+        }
+
+        let now = self.env.now();
+        if files.iter().any(|file| !known.contains(&file.number())) {
+            looks.recheck_at = now;
+            looks.recheck_pause = LOOK;
+        }
+        if now >= looks.recheck_at {
+            looks.recheck_at = now.after(looks.recheck_pause);
+            looks.recheck_pause = (looks.recheck_pause * 2).min(RECHECK_PAUSE_MAX);
+        } else {
+            files.retain(|file| file.mark().get().is_some_and(|error| !error.is_corruption()));
+        }
+        self.check_again(files);
+    }
+
+    /// Gives the device some work, if a probe is due. `stored` is the content of the file.
+    fn probe(&self, looks: &mut Looks, stored: &Progress) {
+        if !self.scrub.is_probing.load(Relaxed) || self.stopping() || self.env.now().since(looks.probed_at) < LOOK {
+            return;
+        }
+        looks.probed_at = self.env.now();
+
+        let table = self.tree.current().version.tables().next().map(|(_, table)| Arc::clone(table));
+        if let Some(table) = table {
+            table.probe();
+        }
+
+        // A busy engine syncs anyway, and one more sync would wait behind all its writes.
+        let seq = self.visible();
+        if std::mem::replace(&mut looks.probed_seq, seq) == seq && self.state.lock().compacting == 0 {
+            let write = || write_file_atomic(self.env.disk(), &self.dir.join(SCRUB), stored.text().as_bytes());
+            // Ignore the result: only the time counts.
+            let _ = self.cache.damage().device.during(0, write);
         }
     }
 
@@ -275,7 +338,7 @@ impl<E: Env> Core<E> {
         }
     }
 
-    fn check_again(&self, files: Vec<DataFile<E>>) {
+    pub(in crate::lsm) fn check_again(&self, files: Vec<DataFile<E>>) {
         files
             .into_iter()
             .for_each(|file| self.check_file(&file, &|bytes| self.pace_scrub(bytes, BYTES_PER_SECOND_MAX)));
@@ -284,7 +347,9 @@ impl<E: Env> Core<E> {
     /// Sets or clears the mark of a file.
     fn check_file(&self, file: &DataFile<E>, pace: Pace<'_>) {
         let was_marked = file.mark().get().is_some();
-        if file.mark().read(|| file.verify(&self.env, pace)).is_ok() && was_marked && file.mark().clear() {
+        // The check evicts the file by itself.
+        let is_sound = file.mark().confirm(|| file.verify(&self.env, pace), || ()).is_ok();
+        if is_sound && was_marked && file.mark().clear() {
             tracing::warn!("{} passes its checks again", file.path_and_bytes().0.display());
             self.state.lock().forget_compaction_failures();
             self.work.notify_all();

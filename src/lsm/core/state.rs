@@ -152,6 +152,7 @@ pub(in crate::lsm) struct Pressure {
     pub(super) last_memtable: AtomicBool,
     /// Number of writers that are stopped, as in `State::stopped`.
     pub(in crate::lsm) stopped: AtomicUsize,
+    pub(in crate::lsm) overdraft: super::overdraft::Overdraft,
 }
 
 /// The error for user code that would wait for the flush or compaction that has called it.

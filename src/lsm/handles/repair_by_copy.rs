@@ -15,6 +15,7 @@ use crate::lsm::core::state::{Change, Core};
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::TableInfo;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A table that is damaged, or refers to a damaged value file.
@@ -77,10 +78,53 @@ impl<E: Env> Engine<E> {
         self.core().space.is_full()
     }
 
+    /// Makes commits go on during a write stall. The caller holds its writers back instead, while the engine [is
+    /// overdrawn](Self::is_overdrawn) or asks for a delay.
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub(crate) fn allow_overdraft(&self) {
+        use crate::planted;
+
+        planted!(self.core().env, "cluster_stall_in_round" => return);
+        self.core().pressure.overdraft.is_allowed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether commits have gone beyond a write stall, which has not ended yet.
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.core().is_overdrawn()
+    }
+
+    /// Returns for how long new writes should sleep, so that compactions keep up.
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub(crate) fn write_delay(&self) -> Duration {
+        self.core().write_delay()
+    }
+
     /// Returns for how long the present background write or sync of the log has been under way.
     #[doc(hidden)]
     pub fn log_wait(&self) -> Duration {
         self.core().log_underway.age(self.core().env.now())
+    }
+
+    /// Returns for how long the oldest read or probe of the device is known to be under way. Call it once a second or more often. From the
+    /// first call on, the thread of the scrub probes the device.
+    #[doc(hidden)]
+    pub fn device_wait(&self) -> Duration {
+        let core = self.core();
+        core.scrub.is_probing.store(true, Ordering::Relaxed);
+        core.cache.damage().device.age(core.env.now())
+    }
+
+    /// Reads the damaged files again from the device, and clears the marks of those that pass. Blocks.
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub(crate) fn check_damage_again(&self) {
+        self.core().check_again(self.core().damaged_files());
+    }
+
+    /// Says whether replicas follow this server, so that errors name a failover as the way out.
+    #[doc(hidden)]
+    pub fn set_has_replicas(&self, has_replicas: bool) {
+        self.core().cache.damage().has_replicas.store(has_replicas, Ordering::Relaxed);
     }
 
     /// Says whether other servers have the same data, from which the caller repairs it.

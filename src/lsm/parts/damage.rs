@@ -1,10 +1,14 @@
-//! Damage in an open engine: each table and value file has a [`DamageMark`], which the first read that meets damage sets.
+//! Damage in an open engine: each table and value file has a [`DamageMark`], which a read that meets damage sets.
 //!
 //! Readers, compactions and the scrub set marks, on any thread and without a lock. The first one is logged, with the way out.
+//!
+//! **Invariant:** one wrong read sets no mark. The bytes leave the system's cache, and are read again from the device.
 
 use super::cache::BlockCache;
+use super::device_watch::DeviceWatch;
 use crate::base::{Error, Result};
-use crate::env::insist;
+use crate::env::{DiskFile, insist};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -12,12 +16,25 @@ use std::sync::{Arc, OnceLock};
 pub const WAY_OUT: &str =
     "restore a backup, or stop the program and run `aidb repair`, which keeps all that can be read";
 const WAY_OUT_BY_COPY: &str = "the repair takes a healthy copy from another server";
+/// The way out at a master with replicas.
+pub const WAY_OUT_BY_FAILOVER: &str =
+    "if a replica is healthy, send FAILOVER: this server then copies its data, and nothing is lost";
+
+/// The system caches files in pieces of up to this size, and evicts only whole ones.
+const CACHED_PIECE_BYTES: u64 = 2 << 20;
+
+/// Drops a range of a file from the system's cache, so that its next read comes from the device.
+pub(in crate::lsm) fn evict_around(file: &impl DiskFile, range: Range<u64>) {
+    file.evict(range.start - range.start % CACHED_PIECE_BYTES, (range.end + 1).next_multiple_of(CACHED_PIECE_BYTES));
+}
 
 /// The marks of all files of an engine.
 #[derive(Default)]
 pub(in crate::lsm) struct DamageCount {
     marks: AtomicUsize,
     has_copies: AtomicBool,
+    pub(in crate::lsm) has_replicas: AtomicBool,
+    pub(in crate::lsm) device: DeviceWatch,
     /// A failed read counts as damage, since the scrub's thread clears the mark if the device recovers.
     pub(in crate::lsm) is_watched: AtomicBool,
 }
@@ -49,14 +66,35 @@ impl DamageMark {
         DamageMark { count: cache.damage().clone(), is_set: AtomicBool::new(false), first: OnceLock::new() }
     }
 
-    /// Runs a read of the file, and [notes](Self::note) its error. A device may fail for a moment, so it gets further attempts.
+    /// Runs a read of `range` of `file`, and [notes](Self::note) its error. A device may fail for a moment, so it gets further attempts.
     #[inline]
-    pub(in crate::lsm) fn read<T>(&self, mut read: impl FnMut() -> Result<T>) -> Result<T> {
-        match read() {
-            Err(error) if error.is_corruption() => Err(self.note(error)),
-            Err(_) if self.count.is_watched.load(Ordering::Relaxed) => insist(read).map_err(|error| self.note(error)),
-            read => read,
+    pub(in crate::lsm) fn read<T>(
+        &self,
+        file: &impl DiskFile,
+        range: Range<u64>,
+        mut read: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
+        let offset = range.start;
+        self.confirm(|| self.watched(offset, &mut read), || evict_around(file, range))
+    }
+
+    /// Runs `check`. After a failure it calls `evict`, checks again, and notes the error that remains.
+    #[inline]
+    pub(in crate::lsm) fn confirm<T>(&self, mut check: impl FnMut() -> Result<T>, evict: impl FnOnce()) -> Result<T> {
+        match check() {
+            Err(error) if error.is_corruption() => {
+                evict();
+                check().map_err(|error| self.note(error))
+            }
+            Err(_) if self.count.is_watched.load(Ordering::Relaxed) => insist(check).map_err(|error| self.note(error)),
+            checked => checked,
         }
+    }
+
+    /// Runs one read at `offset`, so that the owner of the engine notices if it hangs.
+    #[inline]
+    pub(in crate::lsm) fn watched<T>(&self, offset: u64, read: impl FnOnce() -> T) -> T {
+        if self.count.is_watched.load(Ordering::Relaxed) { self.count.device.during(offset, read) } else { read() }
     }
 
     /// Sets the mark if `error` is damage, and returns it with the way out.
@@ -66,7 +104,12 @@ impl DamageMark {
             return error;
         }
         let has_copies = self.count.has_copies.load(Ordering::Relaxed);
-        let told = error.with_way_out(if has_copies { WAY_OUT_BY_COPY } else { WAY_OUT }, has_copies);
+        let way_out = match has_copies {
+            true => WAY_OUT_BY_COPY,
+            false if self.count.has_replicas.load(Ordering::Relaxed) => WAY_OUT_BY_FAILOVER,
+            false => WAY_OUT,
+        };
+        let told = error.with_way_out(way_out, has_copies);
         self.first.get_or_init(|| error);
         if !self.is_set.swap(true, Ordering::AcqRel) {
             self.count.marks.fetch_add(1, Ordering::AcqRel);

@@ -7,7 +7,7 @@
 //! | `cold`, `reserve`, `set_aside` | a second directory; space for a full device; files that wait for a repair |
 //! | `cache`, `value` | blocks in memory, and the values that reads return |
 //! | `gate` | the mark that keeps earlier releases away |
-//! | `damage` | the marks that reads leave on damaged files |
+//! | `damage`, `second_look`, `device_watch` | the marks on damaged files; damage or a passing error at an open; reads that hang |
 //! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | counters, latencies, a cell for readers, the pace of writers |
 
 pub mod cache;
@@ -16,6 +16,7 @@ pub(super) mod compaction_filter;
 pub(super) mod counters;
 pub mod crypt;
 pub(super) mod damage;
+pub(super) mod device_watch;
 pub(super) mod events;
 pub(crate) mod file_names;
 pub(super) mod file_writer;
@@ -23,6 +24,8 @@ pub(super) mod gate;
 pub mod merge;
 pub mod options;
 pub(super) mod reserve;
+#[doc(hidden)]
+pub mod second_look;
 pub mod set_aside;
 pub(super) mod striped;
 pub(super) mod swap_cell;

@@ -1,17 +1,22 @@
 //! [`SetAside`]: the files of a directory that cannot be opened. They wait in `damaged/N/` until a healthy copy has replaced them.
 //!
 //! **Invariant:** after a crash, a half moved engine does not open. The MANIFEST goes first, and `CURRENT` last.
+//!
+//! An engine that opens after all [comes back](SetAside::bring_back). An empty file in its directory carries that over a crash: under
+//! `CHOSEN` the engine that stood in for it is deleted, and under `RETURNING` its own files move.
 
 use super::file_names::{FileType, RESERVE, is_of_engine};
 use super::options::Options;
 use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, Env};
+use crate::env::{DirEntry, Disk, Env, write_file_atomic};
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// The name of the directory.
 pub const DAMAGED_DIR: &str = "damaged";
+const CHOSEN: &str = "CHOSEN";
+const RETURNING: &str = "RETURNING";
 
 /// See the module.
 pub struct SetAside<E: Env> {
@@ -65,9 +70,7 @@ impl<E: Env> SetAside<E> {
         };
         let run = || {
             let _lock = self.env.disk().lock_dir(&self.dirs[0])?;
-            let last =
-                self.list(&self.path())?.iter().filter_map(|entry| entry.name.to_str()?.parse::<u32>().ok()).max();
-            let target = Path::new(DAMAGED_DIR).join((u64::from(last.unwrap_or(0)) + 1).to_string());
+            let target = place_of(self.numbers()?.first().map_or(1, |last| last + 1));
             for (now, dir) in (0..4).flat_map(|now| self.dirs.iter().map(move |dir| (now, dir))) {
                 self.move_entries(dir, &dir.join(&target), &|entry| moves(entry) && turn(&entry.name) == now)?;
             }
@@ -87,6 +90,87 @@ impl<E: Env> SetAside<E> {
             if entry.is_dir { self.move_entries(&from, &to, &|_| true)? } else { disk.rename(&from, &to)? }
         }
         disk.sync_dir(to).and_then(|()| disk.sync_dir(from))
+    }
+
+    /// Lists the numbers of the directories, the newest first.
+    fn numbers(&self) -> io::Result<Vec<u64>> {
+        let entries = self.list(&self.path())?;
+        let mut numbers: Vec<u64> = entries.iter().filter_map(|entry| entry.name.to_str()?.parse().ok()).collect();
+        numbers.sort_unstable_by(|one, other| other.cmp(one));
+        Ok(numbers)
+    }
+
+    /// Lists the numbers of the engines there, the newest first. It ends before a whole directory, which was that of another node.
+    pub fn engines(&self) -> Result<Vec<u64>> {
+        let failed = |error| Error::io("list", &self.path(), error);
+        let mut engines = Vec::new();
+        for number in self.numbers().map_err(failed)? {
+            let entries = self.list(&self.dirs[0].join(place_of(number))).map_err(failed)?;
+            if entries.iter().any(|entry| entry.is_dir && !is_of_engine(&entry.name)) {
+                break;
+            }
+            if !entries.is_empty() {
+                engines.push(number);
+            }
+        }
+        Ok(engines)
+    }
+
+    /// Returns the directory of one of those engines, and the options that open it there.
+    pub fn locate(&self, number: u64, options: &Options) -> (PathBuf, Options) {
+        let mut options = Options { create_if_missing: false, error_if_exists: false, ..options.clone() };
+        if let Some(cold) = &mut options.cold {
+            cold.dir.push(place_of(number));
+        }
+        (self.dirs[0].join(place_of(number)), options)
+    }
+
+    /// Puts one of those engines in place of the present one, which is deleted. Neither may be open.
+    pub fn bring_back(&self, number: u64) -> Result<()> {
+        let mark = self.dirs[0].join(place_of(number)).join(CHOSEN);
+        write_file_atomic(self.env.disk(), &mark, b"").map_err(|error| Error::io("write", &mark, error))?;
+        self.finish_return()
+    }
+
+    /// Completes a [return](Self::bring_back), if one is under way. Call it before the engine opens.
+    pub fn finish_return(&self) -> Result<()> {
+        let finished = self.numbers().and_then(|all| all.into_iter().try_for_each(|number| self.finish(number)));
+        finished.map_err(|error| Error::io("take back the files in", &self.path(), error))
+    }
+
+    fn finish(&self, number: u64) -> io::Result<()> {
+        let disk = self.env.disk();
+        let place = place_of(number);
+        let source = self.dirs[0].join(&place);
+        let entries = self.list(&source)?;
+        let has = |name: &str| entries.iter().any(|entry| entry.name == name);
+        if !has(CHOSEN) && !has(RETURNING) {
+            return Ok(());
+        }
+        let _lock = disk.lock_dir(&self.dirs[0])?;
+        let is_data = |entry: &DirEntry| is_of_engine(&entry.name) && entry.name != RESERVE && entry.name != "LOCK";
+
+        if has(CHOSEN) {
+            for dir in &self.dirs {
+                for entry in self.list(dir)?.into_iter().filter(is_data) {
+                    let path = dir.join(entry.name);
+                    if entry.is_dir { self.remove_tree(&path)? } else { disk.remove(&path)? }
+                }
+                disk.sync_dir(dir)?;
+            }
+            disk.rename(&source.join(CHOSEN), &source.join(RETURNING))?;
+            disk.sync_dir(&source)?;
+        }
+
+        for dir in &self.dirs {
+            self.move_entries(&dir.join(&place), dir, &is_data)?;
+        }
+        for dir in self.dirs.iter().rev() {
+            self.remove_tree(&dir.join(&place))?;
+            // Ignore the result: other engines may still wait there.
+            let _ = disk.remove_empty_dir(&dir.join(DAMAGED_DIR));
+        }
+        Ok(())
     }
 
     /// Deletes them.
@@ -111,4 +195,9 @@ impl<E: Env> SetAside<E> {
             listed => listed,
         }
     }
+}
+
+/// Returns the path of a directory there, from that of the engine.
+fn place_of(number: u64) -> PathBuf {
+    Path::new(DAMAGED_DIR).join(number.to_string())
 }

@@ -9,6 +9,7 @@
 //! | a node with a higher number than all known ones, of this cluster | accepted: it has joined while this node was away |
 //! | a known node with an empty log | accepted until the meta group has had an election. Later it has to join as a new node |
 //! | a node of another cluster | refused. A first node may have to stop, see `rivals` |
+//! | a node of the cluster before a [recovery](crate::membership::recovery) | refused |
 //! | a node that is gone, or [older than the data](super::versions) | told so |
 //! | without the [password](super::passwords) | refused, and told no identity |
 
@@ -111,6 +112,9 @@ impl<P: Platform> Links<P> {
         if !self.trusts(other) {
             return Err(broken("it lacks the password of this node: give it the same --requirepass or users"));
         }
+        if self.is_of_former_cluster(greeting) {
+            return Err(broken(format!("it has the data from before the recovery: start it with an empty {dir}")));
+        }
         planted!(P::current(), "link_stranger_admitted" => let hello = &Hello { list: self.members().hash(), ..*hello });
         if hello.list != self.members().hash() {
             return Err(broken(format!("it was started with another {alike}")));
@@ -156,11 +160,16 @@ impl<P: Platform> Links<P> {
         Ok(node)
     }
 
+    fn is_of_former_cluster(&self, greeting: &Greeting) -> bool {
+        ![0, self.cluster()].contains(&greeting.cluster)
+            && self.owner().is_some_and(|owner| owner.is_former_cluster(greeting.cluster))
+    }
+
     /// Checks whether a trusted peer that has connected from `ip` is of another cluster, for which this node has to stop.
     pub(super) fn check_rival(&self, other: &Handshake, ip: IpAddr) -> io::Result<()> {
         let Handshake { hello, greeting, credentials } = other;
         let is_rival = match self.cluster() {
-            _ if greeting.cluster == 0 => false,
+            _ if greeting.cluster == 0 || self.is_of_former_cluster(greeting) => false,
             0 => ![0, self.identities().own].contains(&hello.receiver),
             own => own != greeting.cluster,
         };

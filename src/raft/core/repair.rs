@@ -44,7 +44,11 @@ const RELAY_TICKS: u64 = 100;
 pub(super) struct Repair {
     /// The fitness of this replica, unless it is empty.
     fitness: Fitness,
-    /// The followers that are not fit.
+    /// Its state machine has a write stall.
+    is_stalled: bool,
+    /// The entry at which this replica holds its data for a spliced snapshot.
+    anchor: Option<EntryId>,
+    /// The followers that are not fit, or are stalled.
     followers: BTreeMap<ReplicaId, Condition>,
     /// The leader, since this replica has not been fit.
     source: Option<Source>,
@@ -63,6 +67,7 @@ pub(super) struct Repair {
 struct Source {
     term: u64,
     fitness: Option<Fitness>,
+    anchor: u64,
     first_tick: u64,
     last_tick: u64,
 }
@@ -74,6 +79,50 @@ impl<E: Env> RaftCore<E> {
 
     pub(in crate::raft) fn set_fitness(&mut self, fitness: Fitness) {
         self.repair.fitness = fitness;
+    }
+
+    pub(in crate::raft) fn set_stalled(&mut self, is_stalled: bool) {
+        self.repair.is_stalled = is_stalled;
+    }
+
+    /// Returns whether this replica leads, and no majority commits without a follower that has a write stall.
+    pub(in crate::raft) fn needs_stalled_follower(&self) -> bool {
+        let is_stalled = |replica: &ReplicaId| self.condition_of(*replica).is_stalled;
+        let present = || self.others().filter(|replica| self.is_there(*replica));
+        self.is_leader()
+            && self.repair.followers.values().any(|condition| condition.is_stalled)
+            && self.is_majority(present())
+            && !self.is_majority(present().filter(|replica| !is_stalled(replica)))
+    }
+
+    pub(in crate::raft) fn anchor(&self) -> Option<EntryId> {
+        self.repair.anchor
+    }
+
+    pub(in crate::raft) fn set_anchor(&mut self, anchor: Option<EntryId>) {
+        self.repair.anchor = anchor;
+    }
+
+    /// Returns the anchor of this follower's leader, 0 for none, if that leader is heard and cannot read all its data.
+    pub(in crate::raft) fn anchor_of_unreadable_leader(&self) -> Option<u64> {
+        let source = self.repair.source.filter(|source| self.is_heard(*source))?;
+        (source.fitness == Some(Fitness::Unreadable)).then_some(source.anchor)
+    }
+
+    /// Applies no entry after the anchor, and asks for the snapshot there.
+    pub(in crate::raft) fn pause_at_anchor(&mut self) {
+        self.repair.asked = Some(self.node.raft.term);
+        self.repair.rests_until = 0;
+        self.committed.clear();
+    }
+
+    /// Lists the followers that were heard recently, each with its condition.
+    pub(in crate::raft) fn conditions(&self) -> impl Iterator<Item = (ReplicaId, Condition)> + '_ {
+        self.others().filter(|other| self.is_there(*other)).map(|other| (other, self.condition_of(other)))
+    }
+
+    fn is_heard(&self, source: Source) -> bool {
+        source.term == self.node.raft.term && (self.ticks - source.last_tick <= ANSWER_TICKS || self.patience > 0)
     }
 
     /// Returns the condition that a follower has told last.
@@ -130,9 +179,14 @@ impl<E: Env> RaftCore<E> {
 
     /// Adds the data for repairs to a message.
     pub(super) fn tell_condition(&self, message: &mut Message) {
-        let own = Condition { fitness: self.fitness(), asks_for_snapshot: self.repair.asked == Some(message.term) };
+        let own = Condition {
+            fitness: self.fitness(),
+            asks_for_snapshot: self.repair.asked == Some(message.term),
+            is_stalled: self.repair.is_stalled,
+            anchor: self.repair.anchor.map_or(0, |anchor| anchor.index),
+        };
         match message.kind {
-            MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply if own.fitness != Fitness::Fit => {
+            MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply if own != Condition::default() => {
                 message.data = own.encode()
             }
             MessageKind::Heartbeat if self.repair.followers.contains_key(&message.receiver()) => {
@@ -162,12 +216,11 @@ impl<E: Env> RaftCore<E> {
             MessageKind::Heartbeat if self.fitness() == Fitness::Fit => self.repair.source = None,
             MessageKind::Heartbeat => {
                 let known = self.repair.source.filter(|source| source.term == term);
-                let fitness = Condition::decode(&message.data)
-                    .map(|leader| leader.fitness)
-                    .or(known.and_then(|known| known.fitness));
+                let told = Condition::decode(&message.data);
                 self.repair.source = Some(Source {
                     term,
-                    fitness,
+                    fitness: told.map(|leader| leader.fitness).or(known.and_then(|known| known.fitness)),
+                    anchor: told.map(|leader| leader.anchor).or(known.map(|known| known.anchor)).unwrap_or(0),
                     first_tick: known.map_or(now, |known| known.first_tick),
                     last_tick: now,
                 });
@@ -203,12 +256,14 @@ impl<E: Env> RaftCore<E> {
     /// Asks for a snapshot while the replica `wants` one and the leader can give it. Returns whether the algorithm has restarted.
     pub(in crate::raft) fn ask_for_snapshot(&mut self, wants: bool) -> Result<bool> {
         let (leader, term) = self.leader();
+        let is_at_anchor = self.repair.anchor.is_some_and(|anchor| anchor.index == self.applied_to());
         let can_give = |source: Source| {
-            let is_heard = source.term == term && (self.ticks - source.last_tick <= ANSWER_TICKS || self.patience > 0);
-            is_heard
-                && source
-                    .fitness
-                    .map_or(source.last_tick - source.first_tick >= ANSWER_TICKS, |fitness| fitness <= Fitness::Damaged)
+            self.is_heard(source)
+                && match source.fitness {
+                    None => source.last_tick - source.first_tick >= ANSWER_TICKS,
+                    Some(Fitness::Unreadable) => is_at_anchor || self.lacks_data() && source.anchor != 0,
+                    Some(fitness) => fitness <= Fitness::Damaged,
+                }
         };
         let asks = wants
             && leader.is_some()

@@ -4,6 +4,7 @@ use super::GroupDriver;
 use crate::base::Result;
 use crate::env::{Env, NodeId};
 use crate::raft::log::BASE;
+use crate::raft::types::{EntryId, ReplicaId};
 use crate::raft::wire::format::{Fitness, Message, MessageKind};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 
@@ -25,7 +26,11 @@ pub(in crate::raft) struct RepairFlags {
     pub(in crate::raft) damaged: AtomicU32,
     pub(in crate::raft) order: AtomicU8,
     pub(in crate::raft) is_slow: AtomicBool,
+    /// Reads of the device hang, so work under the leadership may never end.
+    pub(in crate::raft) is_hanging: AtomicBool,
     pub(in crate::raft) lacks_data: AtomicBool,
+    /// The replica holds an anchor, see `splice`.
+    pub(in crate::raft) is_splicing: AtomicBool,
 }
 
 impl RepairFlags {
@@ -79,15 +84,18 @@ impl<E: Env> GroupDriver<E> {
     /// Offers a snapshot to each follower that asks for one.
     pub(super) fn offer_repairs(&self) {
         let (core, snapshots) = (&self.core, &self.group.snapshots);
-        let Some(term) = core.lead().filter(|_| self.leaving.is_none() && core.fitness() <= Fitness::Damaged) else {
+        if core.lead().is_none() || self.leaving.is_some() || core.fitness() > Fitness::Damaged {
             return;
-        };
-        for to in core.askers().filter(|to| !snapshots.is_offered(*to)) {
-            let (offer, applied) = (
-                Message::new(MessageKind::InstallSnapshot, NodeId(core.own().0), NodeId(to.0), term),
-                core.applied_entry(),
-            );
-            snapshots.offer(&Message { index: applied.index, log_term: applied.term, ..offer });
         }
+        for follower in core.askers().filter(|follower| !snapshots.is_offered(*follower)) {
+            self.offer_to(follower, core.applied_entry());
+        }
+    }
+
+    /// Offers the snapshot at `entry`, which is the applied one or the anchor.
+    pub(super) fn offer_to(&self, follower: ReplicaId, entry: EntryId) {
+        let term = self.core.leader().1;
+        let offer = Message::new(MessageKind::InstallSnapshot, NodeId(self.core.own().0), NodeId(follower.0), term);
+        self.group.snapshots.offer(&Message { index: entry.index, log_term: entry.term, ..offer });
     }
 }

@@ -29,9 +29,27 @@ impl<E: Env> Node<E> {
         self.groups.iter().filter(|group| group.snapshots.lacks_space.swap(false, Relaxed)).count() > 0
     }
 
-    /// Says whether faster nodes should lead.
-    pub(crate) fn set_slow(&self, is_slow: bool) {
-        self.groups.iter().for_each(|group| group.repair.is_slow.store(is_slow, Relaxed));
+    /// Says whether faster nodes should lead. While reads hang, a transfer does not wait for the work under the leadership.
+    pub(crate) fn set_slow(&self, is_slow: bool, is_hanging: bool) {
+        for group in &self.groups {
+            group.repair.is_slow.store(is_slow, Relaxed);
+            group.repair.is_hanging.store(is_hanging, Relaxed);
+        }
+    }
+
+    /// Returns whether a group that this node leads has no majority without a follower that has a write stall.
+    pub(crate) fn awaits_stalled_follower(&self) -> bool {
+        self.groups.iter().any(|group| group.awaits_stalled.load(Relaxed))
+    }
+
+    /// Returns whether a replica takes part in a snapshot from several damaged ones.
+    pub(crate) fn is_splicing(&self) -> bool {
+        self.groups.iter().any(|group| group.repair.is_splicing.load(Relaxed))
+    }
+
+    /// Returns the bytes of snapshots that have arrived since the start.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.groups.iter().map(|group| group.snapshots.received_bytes.load(Relaxed)).sum()
     }
 
     /// Names the generation of a group that lies in a damaged file, and gives the order for a damaged or empty replica.

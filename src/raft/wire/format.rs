@@ -22,9 +22,11 @@
 //!
 //! | message | data |
 //! |---|---|
-//! | a reply to a leader, from a replica that is not fit | its fitness (1): 1 slow, 2 damaged, 3 unreadable, 4 empty; 1 if it asks for a snapshot (1) |
+//! | a reply to a leader, from a replica that is not fit or is stalled | its fitness (1): 1 slow, 2 damaged, 3 unreadable, 4 empty; 1 if it asks for a snapshot (1). From 0.2.0 on: 1 during a write stall (1), the index of its anchor or 0 (8) |
 //! | a HEARTBEAT to such a replica | the same of the leader, where 0 is fit |
 //! | a PRE_VOTE | index and term of the last applied entry, index of the last change of the members (8 each); each member: replica (8), roles (1) |
+//!
+//! A leader may send FETCH_SNAPSHOT to a replica that has named an anchor. Its SNAPSHOT_CHUNK is a refusal if that part is damaged there.
 //!
 //! **Validity.** The receiver checks all bytes of a message before it uses any. A message that it cannot parse ends the connection, and has
 //! no other effect: Raft repeats lost messages.
@@ -177,17 +179,28 @@ pub(crate) enum Fitness {
 pub(crate) struct Condition {
     pub(crate) fitness: Fitness,
     pub(crate) asks_for_snapshot: bool,
+    /// Its state machine has a write stall.
+    pub(crate) is_stalled: bool,
+    /// The index at which it holds its data for a spliced snapshot, 0 for none.
+    pub(crate) anchor: u64,
 }
 
 impl Condition {
     pub(crate) fn encode(self) -> Bytes {
-        vec![self.fitness as u8, self.asks_for_snapshot.into()].into()
+        let mut out = vec![self.fitness as u8, self.asks_for_snapshot.into(), self.is_stalled.into()];
+        put_u64(&mut out, self.anchor);
+        out.into()
     }
 
     pub(crate) fn decode(data: &[u8]) -> Option<Condition> {
-        let [fitness, asks] = *data.first_chunk()?;
         let all = [Fitness::Fit, Fitness::Slow, Fitness::Damaged, Fitness::Unreadable, Fitness::Empty];
-        Some(Condition { fitness: *all.get(usize::from(fitness))?, asks_for_snapshot: asks == 1 })
+        let mut from = Decoder::new(data);
+        Some(Condition {
+            fitness: *all.get(usize::from(from.u8()?))?,
+            asks_for_snapshot: from.u8()? == 1,
+            is_stalled: from.u8() == Some(1),
+            anchor: from.u64().unwrap_or(0),
+        })
     }
 }
 
@@ -387,6 +400,16 @@ mod tests {
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
         let example = "01000000 06 00 0000 0200000000000000 0100000000000000 0500000000000000";
         assert_eq!(hex, example.replace(' ', ""));
+    }
+
+    #[test]
+    fn a_condition_of_an_earlier_release_has_no_stall_and_no_anchor() {
+        let earlier = Condition { fitness: Fitness::Damaged, asks_for_snapshot: true, ..Condition::default() };
+        assert_eq!(Condition::decode(&[2, 1]), Some(earlier));
+
+        let condition = Condition { is_stalled: true, anchor: 7, ..earlier };
+        assert_eq!(condition.encode()[..], [2, 1, 1, 7, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(Condition::decode(&condition.encode()), Some(condition));
     }
 
     #[test]

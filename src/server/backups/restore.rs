@@ -13,7 +13,7 @@ use super::origin::Origin;
 use super::write_file;
 use crate::command::dump::Loaded;
 use crate::env::{Disk, Env};
-use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine};
+use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine, restore_mark};
 use crate::repository::{INCOMPLETE, OpenBackup, Repository};
 use crate::server::auth;
 use crate::server::cluster::Cluster;
@@ -29,6 +29,7 @@ use crate::server::user::DEFAULT;
 pub(crate) fn may_fill(config: &Config) -> bool {
     config.value(setting::BACKUP_RESTORE_IF_EMPTY) && config.value(setting::REPLICAOF).is_none()
         || !config.value(setting::CLUSTER_LOAD).is_empty()
+        || config.value(setting::CLUSTER_RECOVER)
 }
 
 /// Gives an empty directory the data that the settings name, before a server opens it. Returns the settings of that server. Blocks.
@@ -42,6 +43,9 @@ pub(crate) fn prepare_dir(
 ) -> Result<Config, ServerError> {
     config.read_passwords(&HostEnv)?;
     config.adopt_restored()?;
+    if config.is_in_cluster() {
+        Cluster::recover_at_start(commands, &config)?;
+    }
     if may_fill(&config) && config.is_in_cluster() {
         Cluster::load_at_start(commands, &config, &mut loading.reporter())?;
     } else if may_fill(&config) {
@@ -81,6 +85,7 @@ fn restore_if_empty(
     restore_users(commands, config, &backup.users)?;
     let files = vec![
         (ORIGIN_FILE, Origin::after(&backup.manifest)),
+        restore_mark(&HostEnv),
         (SETTINGS_FILE, format!("engine {}\n", config.engine_name()).into()),
     ];
     if config.engine == EngineKind::Memory {

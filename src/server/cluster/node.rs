@@ -308,7 +308,13 @@ impl Cluster {
     /// As [`confirm_writes`](Self::confirm_writes), for a thread that may block.
     pub(crate) fn confirm_blocking(self: &Arc<Self>, leads: Vec<(usize, LeaderTerm)>) -> Vec<usize> {
         let (cluster, all) = (self.clone(), leads.iter().map(|(group, _)| *group).collect());
-        self.block_on(async move { cluster.confirm_writes(&leads).await }).unwrap_or(all)
+        let confirm = async move {
+            let lost = cluster.confirm_writes(&leads).await;
+            // Such a thread writes on as soon as this returns.
+            cluster.admit_writes().await;
+            lost
+        };
+        self.block_on(confirm).unwrap_or(all)
     }
 
     /// Returns how a client has reached this node.

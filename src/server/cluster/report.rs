@@ -101,6 +101,7 @@ impl Cluster {
             link_port,
             node_port,
             connected: is_own || self.links.is_up(node),
+            is_spare: !self.voting_nodes().contains(&node),
             is_behind_broken_link: self.links.is_behind_broken_link(node),
             since_ms: self.links.since_ms(node),
             health: self.links.vitals(node).map(|vitals| (vitals.health, vitals.behind)),
@@ -212,8 +213,8 @@ impl Cluster {
             _ if self.node.is_new() => {
                 format!("this node is new, and has to meet all others first: waiting for {absent_names}")
             }
-            _ if leaderless > 0 && absent.len() * 2 >= members.len() => {
-                format!("waiting for {absent_names}; a majority of {} nodes has to run", members.len())
+            _ if leaderless > 0 && !self.has_majority() => {
+                format!("waiting for {absent_names}; a majority of {} nodes has to run", self.voting_nodes().len())
             }
             _ if leaderless > 0 => {
                 format!("the nodes choose leaders for {leaderless} of {} groups of slots{missing}", leaders.len())
@@ -222,7 +223,10 @@ impl Cluster {
                 format!("waiting for all {} nodes to take part for the first time{missing}", members.len())
             }
             _ if self.lease_state() != LeaseState::Held => {
-                format!("waiting for a majority of {} nodes to confirm the users and functions{missing}", members.len())
+                format!(
+                    "waiting for a majority of {} nodes to confirm the users and functions{missing}",
+                    self.voting_nodes().len()
+                )
             }
             Some(metadata) => self.change_in_words(&metadata, members, name) + &missing,
             None if self.has_one_group() => {

@@ -55,6 +55,10 @@ impl Cluster {
         Ok(())
     }
 
+    pub(crate) fn recover_at_start(_: &CommandTable, _: &Config) -> Result<(), ServerError> {
+        Ok(())
+    }
+
     pub(crate) fn bootstrap_listener(_: &Config) -> Result<Option<BootstrapListener>, ServerError> {
         Ok(None)
     }
@@ -62,6 +66,7 @@ impl Cluster {
     pub(crate) async fn wait_for_name(_: &CommandTable, _: &Config) {}
 
     unreachable_methods! {
+        async fn admit_writes() -> ();
         fn backup_origin() -> Result<u64, ServerError>;
         fn close() -> crate::Result<()>;
         fn common_among(&[(&str, &str)], &Config) -> Vec<(&'static str, String)>;
@@ -79,6 +84,7 @@ impl Cluster {
         fn has_one_group() -> bool;
         fn has_shared_users() -> bool;
         fn health() -> Health;
+        fn holds_writes_back() -> bool;
         fn ignores_a_password() -> bool;
         fn invite(&ListedNode) -> Result<(), ReplyError>;
         fn is_complete() -> bool;
@@ -98,6 +104,7 @@ impl Cluster {
         fn now_us() -> u64;
         fn own_health() -> crate::base::health::NodeHealth;
         fn pin_lead(usize) -> Option<(LeaderTerm, LeadPin)>;
+        fn repair_status() -> Option<crate::base::health::RepairStatus>;
         fn repairs() -> u64;
         fn report() -> Report;
         fn share_libraries(&dyn Fn() -> Result<WriteBatch, ReplyError>) -> Result<(), ReplyError>;

@@ -113,7 +113,8 @@ impl Report {
 
     /// Returns whether this node is connected to a majority, itself included.
     pub(crate) fn has_majority(&self) -> bool {
-        self.nodes.iter().filter(|node| node.connected).count() * 2 > self.nodes.len()
+        let voters = || self.nodes.iter().filter(|node| !node.is_spare);
+        voters().filter(|node| node.connected).count() * 2 > voters().count()
     }
 
     /// Lists the slots of one node.
@@ -140,6 +141,8 @@ pub(crate) struct Peer {
     /// The port of the node itself; 0 for none.
     pub(crate) node_port: u16,
     pub(crate) connected: bool,
+    /// It has no vote, so it counts for no majority.
+    pub(crate) is_spare: bool,
     /// Only other nodes are connected to it.
     pub(crate) is_behind_broken_link: bool,
     /// The time of the connection to it, in milliseconds since 1970.

@@ -6,6 +6,7 @@ use crate::command::registry::{
     ADMIN, ALLOW_BUSY, Flags, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE,
 };
 use crate::replication::ReplicationId;
+use crate::replication::psync::MasterCondition;
 use crate::server::Server;
 use crate::server::error::ReplyError;
 use crate::server::replication::master::sender::SyncRequest;
@@ -73,11 +74,12 @@ fn psync(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 }
 
-fn replconf(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let (pairs, rest) = args[1..].as_chunks::<2>();
     if !rest.is_empty() {
         return state.refuse(SYNTAX);
     }
+    let mut asks_for_condition = false;
     for [option, value] in pairs {
         let replica = &mut state.replica;
         match option.to_ascii_lowercase().as_slice() {
@@ -97,6 +99,7 @@ fn replconf(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             b"capa" => {
                 replica.takes_eof |= value.eq_ignore_ascii_case(b"eof");
                 replica.knows_ids |= value.eq_ignore_ascii_case(b"psync2");
+                asks_for_condition |= value.eq_ignore_ascii_case(MasterCondition::CAPABILITY.as_bytes());
             }
             b"version" => replica.is_valkey = value.split(|byte| *byte == b'.').next().and_then(integer) >= Some(9),
             // A replica acknowledges without a reply. Before PSYNC that has no meaning.
@@ -117,6 +120,10 @@ fn replconf(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             }
             _ => return state.refuse([&b"ERR Unrecognized REPLCONF option: "[..], option].concat()),
         }
+    }
+    if asks_for_condition {
+        state.out.simple(&server.replication.own_condition().reply());
+        return Flow::Continue;
     }
     state.ok()
 }

@@ -27,6 +27,7 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         Ok(master) => master,
         Err(text) => return state.refuse(text),
     };
+    server.replication.guard.consent();
     let followed = match &server.cluster {
         Some(cluster) => server.replication.order(cluster, master.as_ref()).map(|()| true),
         None => server.replication.follow(master.clone()),

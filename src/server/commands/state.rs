@@ -78,6 +78,8 @@ pub(crate) struct SessionState {
     pub(crate) wrote: bool,
     /// Groups of slots whose election the session has awaited in vain.
     pub(crate) leaderless: Vec<usize>,
+    /// The next requests have waited for a write stall, and need not wait for another one.
+    pub(crate) has_awaited_disks: bool,
     /// The group of slots of the running session command.
     pub(crate) group: usize,
     /// Whether the reply to the running command must wait until everything written so far is on disk.
@@ -107,6 +109,8 @@ pub(crate) enum Flow {
     Elect(usize),
     /// Retry the request once this node holds a lease, or after a timeout.
     Lease,
+    /// Retry the request once the disks of the cluster take more writes.
+    Stalled,
     /// Retry the request when it has got its [`Turn`].
     Queue,
     /// Retry the request after `CLIENT PAUSE`.
@@ -137,6 +141,7 @@ impl SessionState {
             seed,
             wrote: false,
             leaderless: Vec::new(),
+            has_awaited_disks: false,
             group: 0,
             syncs: false,
             written_offset: 0,

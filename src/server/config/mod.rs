@@ -480,6 +480,14 @@ impl Config {
         if self.value(setting::CLUSTER_NODES).is_empty() && !self.value(setting::CLUSTER_LOAD).is_empty() {
             return Err("cluster-load: a cluster begins with that data; --cluster-nodes lists its nodes".to_owned());
         }
+        if self.value(setting::CLUSTER_RECOVER) && self.value(setting::CLUSTER_NODES).is_empty() {
+            return Err("cluster-recover: a new cluster begins here; --cluster-nodes lists its nodes".to_owned());
+        }
+        if !self.value(setting::CLUSTER_RECOVER) && !self.value(setting::CLUSTER_RECOVER_WITH).is_empty() {
+            return Err(
+                "cluster-recover-with: only a recovery reads those directories; add --cluster-recover".to_owned()
+            );
+        }
         if in_cluster && self.engine == EngineKind::Memory {
             return Err(
                 "a cluster has its data on disk: leave out --engine memory, or add --engine aidb to a redis.conf"

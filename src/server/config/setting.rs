@@ -128,6 +128,10 @@ settings! {
         "initial data of a new cluster: a server's directory, an RDB file, an AOF directory or a backup-target";
     CLUSTER_LOAD_BACKUP: u64 = cluster "cluster-load-backup", number(0, ANY), AtStart, "0",
         "number of the backup that cluster-load restores, 0 = the newest";
+    CLUSTER_RECOVER: bool = cluster "cluster-recover", Flag, AtStart, "no",
+        "found the cluster anew with this node's data, after a majority is lost for ever";
+    CLUSTER_RECOVER_WITH: String = cluster "cluster-recover-with", Text, AtStart, "",
+        "directories of further stopped nodes for cluster-recover, as DIR,...";
     CLUSTER_JOIN: String = cluster "cluster-join", Text, AtStart, "",
         "join the cluster of the node at HOST:PORT";
     CLUSTER_ENABLED: bool = compat "cluster-enabled", Flag, AtStart, "no",

@@ -122,9 +122,18 @@ fn show_replicas(text: &mut Exposition, fields: &FigureList) {
         ("connected_slave_lag_seconds", "lag", "Seconds since the last acknowledgement of a replica."),
     ] {
         text.head(name, help, GAUGE);
+        let mut seen: BTreeMap<_, usize> = BTreeMap::new();
         for (_, replica) in fields.numbered("slave") {
-            let labels = [("slave_ip", "ip"), ("slave_port", "port"), ("slave_state", "state")];
-            text.series(name, &borrowed(&labels.map(|(label, part)| (label, replica.part(part)))), replica.count(part));
+            let names = [("slave_ip", "ip"), ("slave_port", "port"), ("slave_state", "state")];
+            let mut labels = names.map(|(label, part)| (label, replica.part(part))).to_vec();
+
+            // Replicas behind a proxy share their address, and Prometheus keeps only one of two equal series.
+            let count = seen.entry(labels.clone()).or_default();
+            *count += 1;
+            if *count > 1 {
+                labels.push(("slave_number", count.to_string()));
+            }
+            text.series(name, &borrowed(&labels), replica.count(part));
         }
     }
 }

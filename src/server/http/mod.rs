@@ -97,11 +97,14 @@ pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
 
 /// Serves a connection while a restore fills the directory, and there is no server yet.
 pub(crate) async fn serve_restoring(stream: TcpStream, loading: &Loading) {
-    let percent = loading.percent();
+    let why = match loading.awaits_disk.load(std::sync::atomic::Ordering::Relaxed) {
+        true => "the disk fails all reads".to_owned(),
+        false => format!("the data is being restored: {}%", loading.percent()),
+    };
     let respond = move |request: Request<Incoming>| {
         std::future::ready(match request.uri().path() {
             "/healthz" => line(StatusCode::OK, "ok"),
-            _ => line(StatusCode::SERVICE_UNAVAILABLE, &format!("the data is being restored: {percent}%")),
+            _ => line(StatusCode::SERVICE_UNAVAILABLE, &why),
         })
     };
     serve(stream, respond).await;

@@ -4,7 +4,7 @@
 
 use super::health;
 use super::units::{count, latency, size, time};
-use crate::base::health::HealthState;
+use crate::base::health::{HealthState, RepairStatus};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::server::Server;
 use crate::server::cluster::view::{Peer, Report};
@@ -12,6 +12,7 @@ use crate::server::cluster::view::{Peer, Report};
 use crate::server::config::schedule::Schedule;
 use crate::server::config::setting;
 use crate::server::metrics::figures::{FigureList, FigureValue};
+use crate::server::replication::replica::guard::MASTER_IS_RESTORED;
 use crate::server::user::DEFAULT;
 
 const STYLE: &str = include_str!("page.css");
@@ -100,6 +101,7 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
         (number("aidb_backup_late") > 0.0, "a backup is late"),
         (number("aidb_backup_last_damaged_pieces") > 0.0, "the last backup has found damage in earlier ones"),
         (fields.text("master_link_status") == "down", "the link to the master is down"),
+        (server.replication.guard.refuses_restored(), MASTER_IS_RESTORED),
         (number("aidb_disk_failing") > 0.0, "this disk damages data again and again: replace it"),
         (number("aidb_cluster_copies_missing") > 0.0, "copies are missing"),
         (number("aidb_cluster_settings_differing") > 0.0, "the settings of the nodes differ"),
@@ -112,7 +114,19 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
         .iter()
         .flat_map(|report| &report.nodes)
         .filter_map(|node| Some(format!("{} {}", address(node), trouble(node)?)));
-    nodes.chain(health::serves_all(server).err().into_iter().chain(found).map(str::to_owned)).chain(expiring).collect()
+    let mut problems: Vec<String> = nodes.collect();
+    problems.extend(health::serves_all(server).err().map(str::to_owned));
+    problems.extend(server.repair_status().map(repair_in_words));
+    problems.extend(found.map(str::to_owned).chain(expiring));
+    problems
+}
+
+fn repair_in_words(RepairStatus { words, groups_left, copied_bytes }: RepairStatus) -> String {
+    match (groups_left, copied_bytes) {
+        (0, _) | (1, 0) => words.to_owned(),
+        (1, _) => format!("{words} ({} copied)", size(copied_bytes as f64)),
+        _ => format!("{words} ({} copied, {groups_left} groups left)", size(copied_bytes as f64)),
+    }
 }
 
 fn nodes(report: &Report, now_ms: u64) -> String {

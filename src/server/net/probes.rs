@@ -1,4 +1,4 @@
-//! [`Probes`]: answers at the ports of a server that cannot open yet, since its data is being restored.
+//! [`Probes`]: answers at the ports of a server that cannot open yet, since its data is being restored or its disk fails.
 //!
 //! A supervisor would otherwise end a long restore again and again. The HTTP port is alive and not ready. The port for clients answers
 //! `LOADING` and closes the connection. The port for TLS only accepts connections.

@@ -21,6 +21,7 @@
 //! | `replica/cluster` | the links of a node of a cluster, for the groups of slots that it leads |
 //! | `replica/status` | the groups of slots that one link fills, and its progress |
 //! | `replica/link` | the connection to the master |
+//! | `replica/guard` | refuses a copy that is known to be worse than the data |
 //! | `replica/spool` | bytes that have arrived and are not applied yet |
 //! | `replica/apply` | loads the snapshot, and applies the stream |
 
@@ -58,6 +59,7 @@ pub(crate) struct Replication {
     settings: Arc<Settings>,
     backend: Arc<Backend>,
     pub(crate) repair: replica::repair::ReplicaRepair,
+    pub(crate) guard: replica::guard::CopyGuard,
     cluster: Option<Arc<Cluster>>,
     publisher: Arc<Publisher>,
     clients: Arc<Clients>,
@@ -91,6 +93,7 @@ impl Replication {
             settings: publisher.notifier.settings.clone(),
             backend: publisher.backend.clone(),
             repair: Default::default(),
+            guard: Default::default(),
             cluster: publisher.cluster.clone(),
             publisher,
             clients,
@@ -118,6 +121,7 @@ impl Replication {
     /// # Errors
     /// The storage fails, or the key file cannot be read.
     pub(crate) fn resume(self: &Arc<Self>) -> Result<(), ServerError> {
+        self.read_restore()?;
         self.prepare_stream()?;
         self.follow_at_start()?;
         self.lead_at_start()

@@ -33,6 +33,13 @@ pub(super) fn admit<'r>(
     let first = parsed.list[..free].first().ok_or(Flow::Paused)?;
     // The lease comes before the rights: a node renews it after it has taken over new users.
     let has_lease = cluster_routing::has_lease(server, first).ok_or(Flow::Lease)?;
+    if let Some(cluster) = &server.cluster
+        && !std::mem::take(&mut state.has_awaited_disks)
+        && cluster.holds_writes_back()
+        && parsed.list[..free].iter().any(|request| writes(server, state, request, parsed.args))
+    {
+        return Err(Flow::Stalled);
+    }
     state.begin_reply();
     if !state.renew_rights() {
         // The user was deleted.
@@ -132,12 +139,15 @@ pub(super) fn is_permitted(state: &SessionState, request: &Request, args: &[&[u8
 
 /// Returns true if a request has to wait for the end of a pause.
 fn is_held(server: &Server, state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
+    server.pause.holds(&server.env, || writes(server, state, request, args))
+}
+
+/// Returns true if a request may change data.
+fn writes(server: &Server, state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
     let scripts = &*server.scripts;
-    server.pause.holds(&server.env, || {
-        let queued = state.queue.as_ref().filter(|_| request.command.is_some_and(|command| command.name == "exec"));
-        queued.is_some_and(|queue| queue.changes_data(scripts))
-            || request.command.is_some_and(|command| changes_data(scripts, command, &args[request.args.clone()]))
-    })
+    let queued = state.queue.as_ref().filter(|_| request.command.is_some_and(|command| command.name == "exec"));
+    queued.is_some_and(|queue| queue.changes_data(scripts))
+        || request.command.is_some_and(|command| changes_data(scripts, command, &args[request.args.clone()]))
 }
 
 /// Replies with the reason why a request calls no command.

@@ -281,6 +281,10 @@ impl Session {
             Flow::Lease => {
                 self.server.cluster.as_ref().expect("only nodes of a cluster have leases").wait_for_lease().await
             }
+            Flow::Stalled => {
+                self.server.cluster.as_ref().expect("a single server waits in its engine").admit_writes().await;
+                self.state.has_awaited_disks = true;
+            }
             Flow::Elect(group) => {
                 let cluster = self.server.cluster.as_ref().expect("only nodes of a cluster wait for a leader");
                 if !cluster.wait_for_leaders(&[group]).await {
@@ -288,7 +292,7 @@ impl Session {
                 }
             }
         }
-        let is_put_off = flow == Flow::Paused || executed == 0 && flow == Flow::Queue;
+        let is_put_off = flow == Flow::Paused || executed == 0 && matches!(flow, Flow::Queue | Flow::Stalled);
         let repeated = if is_put_off { None } else { self.retry.take().filter(|_| executed == 1) };
         if let Some(waiting) = blocked {
             let timeout = Duration::from_millis(waiting.empty.timeout_ms);

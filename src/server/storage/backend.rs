@@ -28,6 +28,7 @@ use crate::command::store::Store;
 use crate::command::{self, Batch, Context, Databases, EngineStore, MemoryStore, Plan};
 use crate::env::{Disk, Env, OpenMode, read_file, take_device_reads};
 use crate::lsm::crypt::KeyRing;
+use crate::lsm::second_look::open_patiently;
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Engine, Options, WAY_OUT};
 use crate::planted;
@@ -309,12 +310,38 @@ fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, ServerE
     let options = engine_options(&env, config)?;
     let created = env.disk().create_dir_all(dir);
     created.map_err(|error| failure!("cannot create the directory {}: {error}", dir.display()))?;
+    let aside = SetAside::of(HostEnv, dir, &options);
     let open = || Engine::open_in(HostEnv, dir, options.clone());
-    let opened = match config.value(setting::REPLICAOF) {
-        Some(_) => open_replica(&SetAside::of(HostEnv, dir, &options), config.databases, open),
-        None => open(),
-    };
+    let opened = aside.finish_return().and_then(|()| match config.value(setting::REPLICAOF) {
+        Some(_) => open_replica(&aside, config.databases, open),
+        None => open_patiently(&env, || false, open),
+    });
+    let opened = opened.and_then(|engine| match sound_engine_aside(&engine, &aside, &options) {
+        Some(number) => take_back(engine, &aside, number).and_then(|()| open_replica(&aside, config.databases, open)),
+        None => Ok(engine),
+    });
     opened.and_then(|engine| engine.watch_damage().map(|()| engine)).map_err(|error| unopened(config, &error))
+}
+
+/// Returns the number of the engine that a replica has set aside, if that opens after all and no copy has filled the `present` one.
+fn sound_engine_aside(present: &Engine<HostEnv>, aside: &SetAside<HostEnv>, options: &Options) -> Option<u64> {
+    let engines = aside.engines().ok()?;
+    let records = || [Zone::Record as u8]..[Zone::Record as u8 + 1];
+    if engines.is_empty() || present.range(records()).next().is_some() {
+        return None;
+    }
+    engines.into_iter().find(|number| {
+        let (dir, options) = aside.locate(*number, options);
+        let Ok(former) = Engine::open_read_only_in(HostEnv, dir, options) else { return false };
+        former.range(..[Zone::Record as u8]).all(|entry| entry.is_ok()) && former.range(records()).next().is_some()
+    })
+}
+
+fn take_back(present: Engine<HostEnv>, aside: &SetAside<HostEnv>, number: u64) -> Result<()> {
+    present.close()?;
+    drop(present);
+    tracing::warn!("the files in {} can be read: this server takes them back", aside.path().display());
+    aside.bring_back(number)
 }
 
 /// Opens the engine of a replica. If damage would keep the server from starting, an empty engine takes its place.
@@ -330,14 +357,15 @@ fn open_replica(
         Databases::<HostEnv>::open_part(store, databases, Arc::default(), slots_of(0, 1))?.stream_history()?;
         Ok(engine)
     };
-    // A device may fail for a moment.
-    match checked().or_else(|error: Error| if error.damaged_file().is_some() { checked() } else { Err(error) }) {
+    match open_patiently(&HostEnv, || false, checked) {
         Err(error) if error.damaged_file().is_some() => {
             tracing::error!(
                 "{error}; to repair that, this replica moves its files to {} and copies its master",
                 aside.path().display()
             );
-            aside.move_engine().and_then(|()| open())
+            aside.move_engine()?;
+            HostEnv.reached("server.engine_set_aside");
+            open()
         }
         opened => opened,
     }

@@ -25,6 +25,8 @@ pub(crate) struct Loading {
     answers: bool,
     /// When the load began, in seconds since 1970.
     pub(crate) began_seconds: u64,
+    /// Nothing is loaded yet, since the disk fails all reads.
+    pub(crate) awaits_disk: AtomicBool,
     read_bytes: AtomicU64,
     all_bytes: AtomicU64,
     /// Set by the first of [`end`](Self::end) and [`abandon`](Self::abandon).
@@ -38,6 +40,7 @@ impl Loading {
         Loading {
             answers,
             began_seconds: env.wall().0 / 1_000_000,
+            awaits_disk: AtomicBool::new(false),
             read_bytes: AtomicU64::new(0),
             all_bytes: AtomicU64::new(0),
             is_decided: AtomicBool::new(false),

@@ -5,7 +5,7 @@ use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use aidb::replicated::{Cluster, HealthState, NodeHealth, Replicated};
 use aidb::{Error, Options, Result};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{FaultConfig, Harm, SimEnv, SimNode, Test, roll};
+use aidb_sim::{FaultConfig, Harm, SimEnv, SimNode, Spell, Test, roll};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -178,7 +178,9 @@ fn damaged_nodes_keep_their_logs_for_a_healthy_one_that_lags() {
 }
 
 fn all_damaged(stage: &mut Stage, nodes: [u8; 3]) -> Result<()> {
-    nodes.into_iter().for_each(|node| stage.harm(node, TABLE, Harm::Flip));
+    for node in nodes {
+        assert!(stage.env.harm_text(node, &value(1)[4000..4016], 0), "a table has the key");
+    }
     stage.env.sleep(8 * SECOND);
     assert!(nodes.iter().all(|node| stage.env.harmed_files(*node).len() == 1), "a damaged copy is deleted");
     assert!(nodes.iter().all(|node| stage.is(*node, HealthState::Damaged)));
@@ -189,8 +191,101 @@ fn all_damaged(stage: &mut Stage, nodes: [u8; 3]) -> Result<()> {
 }
 
 #[test]
-fn when_all_copies_are_damaged_they_stay_and_serve_the_rest() {
+fn when_all_copies_of_a_key_are_damaged_they_stay_and_serve_the_rest() {
     play(all_damaged);
+}
+
+#[test]
+fn copies_with_damage_in_different_keys_repair_each_other() {
+    play(|stage, nodes| {
+        for node in nodes {
+            assert!(stage.env.harm(node, TABLE, Harm::Flip, 250 * u16::from(node)));
+        }
+        stage.heals()
+    });
+}
+
+/// Lets the `nodes` start on engines that do not open, so that they set them aside. Then the damage turns out to have passed.
+fn set_aside_in_vain(stage: &mut Stage, nodes: &[u8]) -> Result<()> {
+    let flip = |stage: &Stage, node: &u8, path: &str| {
+        let file = stage.places[node].0.disk().open(path.as_ref(), OpenMode::ReadWrite).unwrap();
+        let mut byte = [0];
+        file.read_at(&mut byte, 0).and_then(|_| file.write_at(&[byte[0] ^ 1], 0)).unwrap();
+    };
+    stage.nodes.clear();
+    for node in nodes {
+        flip(stage, node, "/db/node/CURRENT");
+    }
+    (1..=3).try_for_each(|node| stage.open(node))?;
+
+    stage.env.sleep(3 * SECOND);
+    for node in nodes {
+        flip(stage, node, "/db/node/damaged/1/CURRENT");
+    }
+    stage.heals()
+}
+
+fn tables_return(stage: &mut Stage, nodes: [u8; 3]) -> Result<()> {
+    set_aside_in_vain(stage, &nodes)
+}
+
+#[test]
+fn tables_that_were_set_aside_return() {
+    play(tables_return);
+}
+
+/// The third node has missed entries that the logs have dropped, so it has nothing to give.
+fn only_peer_is_behind(stage: &mut Stage, [leader, other, behind]: [u8; 3]) -> Result<()> {
+    stage.nodes.remove(&behind);
+    for round in 0..8 {
+        (0..KEYS).try_for_each(|key| stage.nodes[&leader].put(format!("{round}.{key}"), value(key)))?;
+    }
+    stage.env.sleep(3 * SECOND);
+    set_aside_in_vain(stage, &[leader, other])
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_node_that_is_behind_is_no_healthy_peer() {
+    play(only_peer_is_behind);
+}
+
+#[test]
+fn read_errors_at_all_nodes_pass() {
+    play(|stage, nodes| {
+        for node in nodes {
+            stage.env.cast(node, Spell::ReadsFail, 5 * SECOND);
+        }
+        stage.env.sleep(5 * SECOND);
+        stage.heals()
+    });
+}
+
+#[test]
+fn a_leader_whose_reads_hang_hands_over() {
+    play(|stage, [leader, other, _]| {
+        stage.env.cast(leader, Spell::ReadsHang, 12 * SECOND);
+        stage.env.sleep(9 * SECOND);
+        assert!(stage.is(leader, HealthState::Stalled) && !stage.leads(leader));
+        has_keys(&stage.nodes[&other], KEYS)?;
+        stage.heals()
+    });
+}
+
+#[test]
+fn one_survivor_founds_the_cluster_anew() {
+    play(|stage, [survivor, first, second]| {
+        stage.nodes.clear();
+        let (env, cluster) = stage.places[&survivor].clone();
+        stage.nodes.insert(survivor, Replicated::open_in(env, "/db", cluster.recover(), stage.options.clone())?);
+
+        for node in [first, second] {
+            stage.places[&node].0.disk().rename("/db".as_ref(), "/lost".as_ref()).unwrap();
+            stage.open(node)?;
+        }
+        stage.heals()?;
+        stage.nodes[&first].put("key", "value")
+    });
 }
 
 #[test]
@@ -299,6 +394,8 @@ fn the_stories_find_each_planted_bug() {
         ("repair_discards_last_copy", all_damaged, "a damaged copy is deleted"),
         ("repair_stops_logging", two_damaged, "a majority logs"),
         ("repair_keeps_last_entries", healthy_node_lags, "all are healed"),
+        ("repair_forgets_set_aside", tables_return, "all are healed"),
+        ("repair_counts_empty_peer", only_peer_is_behind, "all are healed"),
     ] {
         let said = said(|| play_with(aidb_sim::test(0..1).plant(bug), options(), story));
         assert!(said.contains(finding), "{bug}: {said}");

@@ -8,6 +8,7 @@ pub(super) mod last_use;
 pub(super) mod maintain;
 pub(super) mod maxmemory;
 pub(super) mod next_expiry;
+pub(super) mod recount;
 
 use super::features::Feature;
 use super::{Companion, Ctx};

@@ -23,7 +23,7 @@ use crate::lsm::data::ttl::expiries::{Expiries, Sample};
 use crate::lsm::data::values::Uses;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
-use crate::lsm::parts::damage::DamageMark;
+use crate::lsm::parts::damage::{DamageMark, evict_around};
 use crate::lsm::parts::value::Value;
 use crate::planted;
 use bytes::Bytes;
@@ -250,7 +250,7 @@ impl<E: Env> Table<E> {
     /// As [`verify`](Self::verify). `before` gets the end of each data block before its read, and may delay or end the check.
     pub(in crate::lsm) fn verify_paced(&self, before: &mut dyn FnMut(u64) -> Result<()>) -> Result<TableInfo> {
         let (file, path) = (&self.file, self.path.as_path());
-        let (footer, footer_offset) = read_footer(file, path, self.parts.info.file_no)?;
+        let (footer, footer_offset) = self.mark.watched(0, || read_footer(file, path, self.parts.info.file_no))?;
         let header = read_key_header(file, path, &footer, footer_offset)?;
         if header.as_ref() != self.key.as_ref().map(FileKey::header) {
             return Err(Error::corruption(path, footer_offset, "the table has another key than when it was opened"));
@@ -260,7 +260,8 @@ impl<E: Env> Table<E> {
         for at in 0..parts.index.len() {
             let handle = parts.index.block(at);
             before(handle.end())?;
-            let unsealed = self.seal().unseal_owned(read(file, path, handle)?, handle.offset);
+            let stored = self.mark.watched(handle.offset, || read(file, path, handle))?;
+            let unsealed = self.seal().unseal_owned(stored, handle.offset);
             let checked = unsealed.and_then(|bytes| seen.check_block(&parts, at, &bytes));
             checked.map_err(|damage| Error::corruption(path, handle.offset, damage))?;
         }
@@ -319,9 +320,26 @@ impl<E: Env> Table<E> {
     pub(super) fn read_block(&self, at: usize, fill_cache: bool) -> Result<Bytes> {
         let handle = self.parts.index.block(at);
         let stored = self.read_stored(handle)?;
-        let block = self.seal().unseal_owned(stored, handle.offset).map_err(|damage| self.damaged(at, damage))?;
+        let block = self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.read_again(at))?;
         self.offer(handle, fill_cache, &block);
         Ok(block)
+    }
+
+    /// Reads block `at` from the device, after it has failed its check. A cable or a controller may have changed a bit on its way.
+    #[cold]
+    fn read_again(&self, at: usize) -> Result<Bytes> {
+        let handle = self.parts.index.block(at);
+        evict_around(&self.file, handle.offset..handle.end());
+        let stored = self.read_stored(handle)?;
+        self.seal().unseal_owned(stored, handle.offset).map_err(|damage| self.damaged(at, damage))
+    }
+
+    /// Reads the first block from the device, to see whether that answers.
+    pub(in crate::lsm) fn probe(&self) {
+        let handle = self.parts.index.block(0);
+        self.file.evict(0, handle.end().next_multiple_of(64 << 10));
+        // Ignore the result: readers and the scrub report errors.
+        let _ = self.mark.watched(0, || read(&self.file, &self.path, handle));
     }
 
     pub(super) fn cached(&self, handle: BlockHandle, fill_cache: bool) -> Option<Bytes> {
@@ -355,13 +373,13 @@ impl<E: Env> Table<E> {
     /// As [`read_stored`](Self::read_stored), but reuses the buffer `stored`.
     pub(super) fn read_stored_into(&self, stretch: BlockHandle, stored: &mut Vec<u8>) -> Result<()> {
         self.cache.count_read(stretch.bytes);
-        self.mark.read(|| read_into(&self.file, &self.path, stretch, stored))
+        self.mark.read(&self.file, stretch.offset..stretch.end(), || read_into(&self.file, &self.path, stretch, stored))
     }
 
     /// Checks and decodes block `at` from its bytes in the file, `stored`. With `fill_cache` the block is cached.
     pub(super) fn decode(&self, at: usize, stored: &[u8], fill_cache: bool) -> Result<Bytes> {
         let handle = self.parts.index.block(at);
-        let block = self.seal().unseal(stored, handle.offset).map_err(|damage| self.damaged(at, damage))?;
+        let block = self.seal().unseal(stored, handle.offset).or_else(|_| self.read_again(at))?;
         self.offer(handle, fill_cache, &block);
         Ok(block)
     }

@@ -162,7 +162,9 @@ impl<E: Env> ValueFile<E> {
         let payload = match cached {
             Some(payload) => payload,
             None => {
-                let payload = self.mark.read(|| self.payload(reference))?;
+                let range =
+                    offset.min(self.info.file_bytes)..offset.saturating_add(reference.bytes).min(self.info.file_bytes);
+                let payload = self.mark.read(&self.file, range, || self.payload(reference))?;
                 if fill_cache {
                     self.cache.insert(file_no, offset, payload.clone());
                 }

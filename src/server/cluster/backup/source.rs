@@ -6,6 +6,7 @@ use crate::base::Error;
 use crate::cluster::metadata::format::FIRST_ORIGIN;
 use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::command::store::Store;
+use crate::membership::recovery;
 use crate::persistence::rdb::SaveOptions;
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
@@ -28,19 +29,22 @@ impl Cluster {
         is_chosen && self.lease_state() == LeaseState::Held && self.leaderless().is_empty()
     }
 
-    /// Returns the origin of its backups: the number of the cluster, unless that has begun with a backup.
+    /// Returns the origin of its backups: the number of the cluster, unless that has begun with a backup or a recovery.
     pub(crate) fn backup_origin(&self) -> Result<u64, ServerError> {
         let metadata = self.known_metadata().ok_or(NOT_FORMED)?;
         Ok(metadata
             .settings
             .get(ORIGIN)
             .and_then(|origin| u64::from_str_radix(origin, 16).ok())
+            .or(recovery::predecessors(&metadata).first().copied())
             .unwrap_or(metadata.cluster))
     }
 
     /// Gives the first metadata of a cluster the origin that its load has left in `store`.
     pub(crate) fn restore_origin(first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
-        first.set(ORIGIN, store.get(FIRST_ORIGIN)?.as_deref().and_then(|origin| str::from_utf8(origin).ok()));
+        if let Some(origin) = store.get(FIRST_ORIGIN)? {
+            first.set(ORIGIN, str::from_utf8(&origin).ok());
+        }
         Ok(())
     }
 

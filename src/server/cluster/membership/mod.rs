@@ -2,5 +2,6 @@
 
 mod bootstrap;
 pub(crate) mod load;
+mod recover;
 mod requests;
 pub(crate) mod settings;

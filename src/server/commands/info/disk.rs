@@ -17,6 +17,10 @@ fn add_health(server: &Server, list: &mut FigureList) {
     list.gauge("aidb_disk_failing", health.is_failing, "1 if the disk has damaged data again within an hour after a repair.");
     let repairs = server.cluster.as_ref().map_or_else(|| server.replication.repair.count(), |cluster| cluster.repairs());
     list.counter("aidb_disk_repairs", repairs, "Repairs from the copies of other servers that have ended.");
+    let repair = server.repair_status();
+    list.field("aidb_repair_status", one_field(repair.map_or("", |repair| repair.words)));
+    list.gauge("aidb_repair_groups_left", repair.map_or(0, |repair| repair.groups_left), "Groups that still need a copy, for the present repair.");
+    list.gauge("aidb_repair_copied_bytes", repair.map_or(0, |repair| repair.copied_bytes), "Bytes that have arrived for the present repair.");
     let Some(engine) = server.backend.engine() else { return };
     let scrub = engine.scrub_status();
     list.gauge("aidb_disk_damaged_files", engine.damage().len(), "Files of the engine that are known to be damaged.");

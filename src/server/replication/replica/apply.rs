@@ -11,6 +11,7 @@ use crate::command::Context;
 use crate::command::db::Diverged;
 use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
 use crate::env::Env;
+use crate::replication::psync::MasterCondition;
 use crate::replication::{History, StreamPosition};
 use crate::resp::{Encoder, Protocol};
 use crate::server::clients::Client;
@@ -71,13 +72,19 @@ impl Applier {
     ///
     /// # Errors
     /// The master has to send the data again, from the last position or all of it. The text gives the reason.
-    pub(super) fn run(&self, members: &[LinkMember], copy: Option<AnnouncedCopy>) -> Result<(), ServerError> {
+    pub(super) fn run(
+        &self,
+        members: &[LinkMember],
+        copy: Option<AnnouncedCopy>,
+        master: MasterCondition,
+    ) -> Result<(), ServerError> {
         let (replication, status) = (&self.replication, &self.status);
         let mut targets: Vec<_> = members.iter().map(|member| member.target(replication)).collect();
         let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| self.explain(&error))?;
         if targets.is_empty() {
             return Ok(());
         }
+        replication.note_master(master);
         self.check_libraries()?;
         if replication.cluster.is_none() {
             replication.backend.databases().relay()?;

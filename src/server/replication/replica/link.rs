@@ -21,7 +21,7 @@ use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::command::replica::{self, AnnouncedCopy};
 use crate::env::{Env, Mono};
 use crate::persistence::append_only::format::put_command;
-use crate::replication::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
+use crate::replication::psync::{Greeting, Handshake, ID_BYTES, MasterCondition, Outcome, SnapshotEnd};
 use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::server::config::setting;
 use crate::server::config::value::Master;
@@ -180,7 +180,8 @@ impl Link<'_> {
         self.status.set_state(LinkState::Handshake);
         let mut input = Vec::with_capacity(READ_BYTES);
         let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it names no stream");
-        let copy = match self.shake_hands(&mut stream, &mut input, known.as_ref()).await? {
+        let (outcome, condition) = self.shake_hands(&mut stream, &mut input, known.as_ref()).await?;
+        let copy = match outcome {
             Outcome::Continue { id } => {
                 let known = known.ok_or("it continues a stream that was not asked for")?;
                 self.replication.env.reached("server.stream_resumed");
@@ -190,6 +191,7 @@ impl Link<'_> {
                 None
             }
             Outcome::Copy { id, offset, end } => {
+                self.replication.check_copy(condition)?;
                 self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
                 self.replication.repair.wants_copy.store(false, Ordering::Relaxed);
                 // The master must not take the old data for its own.
@@ -200,7 +202,7 @@ impl Link<'_> {
                 Some(AnnouncedCopy { history, offset, end })
             }
         };
-        self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy).await
+        self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy, condition).await
     }
 
     /// Passes the stream to a thread that applies it. Returns once the connection has broken and the thread has ended, so that the next one
@@ -211,6 +213,7 @@ impl Link<'_> {
         input: Vec<u8>,
         members: Vec<LinkMember>,
         copy: Option<AnnouncedCopy>,
+        condition: MasterCondition,
     ) -> Result<Infallible, ServerError> {
         let config = self.replication.config();
         let is_plain = config.key_file.as_os_str().is_empty();
@@ -221,7 +224,7 @@ impl Link<'_> {
         let (ended, mut end) = oneshot::channel();
         let (replication, status, runtime) = (self.replication.clone(), self.status.clone(), Host::current());
         let applier = Applier { replication, status, spool: spool.clone(), runtime };
-        let run = move || drop(ended.send(applier.run(&members, copy)));
+        let run = move || drop(ended.send(applier.run(&members, copy, condition)));
         self.replication.env.spawn("aikv-replica", run).map_err(|error| failure!("cannot start a thread: {error}"))?;
         let mut transfer = Transfer {
             replication: self.replication,
@@ -257,7 +260,7 @@ impl Link<'_> {
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         input: &mut Vec<u8>,
         known: Option<&(StreamPosition, History)>,
-    ) -> Result<Outcome, ServerError> {
+    ) -> Result<(Outcome, MasterCondition), ServerError> {
         let config = self.replication.config();
         let has_tls = config.value(setting::TLS_REPLICATION);
         // Sentinel and the master connect to this port as this server connects to them.
@@ -288,7 +291,7 @@ impl Link<'_> {
                 if promotes {
                     self.replication.failover.note_accepted();
                 }
-                return Ok(outcome);
+                return Ok((outcome, handshake.condition()));
             }
         }
     }

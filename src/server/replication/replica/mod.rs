@@ -2,6 +2,7 @@
 
 mod apply;
 mod cluster;
+pub(crate) mod guard;
 pub(crate) mod link;
 pub(crate) mod repair;
 mod spool;

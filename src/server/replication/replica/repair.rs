@@ -3,17 +3,18 @@
 //! A copy has epochs of its own, so it needs nothing from a table that was there before it. If it fails, the replica goes on with the
 //! stream, and tries again later: the master may be damaged too.
 //!
-//! **Invariant:** damaged data stays until a copy has replaced it. Without space for both, it goes once the master has begun to send one.
+//! **Invariant:** damaged data stays until a copy has replaced it. Without space for both, it goes once the master has begun to send one,
+//! and has told of no damage itself.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::status::LinkState;
 use crate::base::Result;
-use crate::base::health::RepairHistory;
+use crate::base::health::{RepairHistory, RepairStatus};
 use crate::base::key::SeqNum;
 use crate::env::{Env, Mono};
-use crate::lsm::Engine;
+use crate::lsm::{Engine, WAY_OUT, WAY_OUT_BY_FAILOVER};
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::replication::Replication;
 
@@ -73,13 +74,36 @@ impl Replication {
         !self.damaged_tables().is_empty() || self.backend.aside.lock().is_some()
     }
 
+    /// Returns the state of the repair of a damaged server outside a cluster, or its way out.
+    pub(crate) fn repair_status(&self) -> RepairStatus {
+        let copied_bytes = self.replica.copied_bytes();
+        let is_replaced = self.repair.state.lock().replaced.is_some();
+        let words = match self.replica.role() {
+            None if self.replicas.positions().is_empty() => WAY_OUT,
+            None => WAY_OUT_BY_FAILOVER,
+            Some(_) if is_replaced => {
+                "the copy is complete, and the damaged files go once no backup or view reads them"
+            }
+            Some(_) if copied_bytes.is_some() => "the repair copies the data of the master",
+            Some((_, LinkState::Up, _)) => "the repair pauses before its next copy of the master",
+            Some(_) => "the repair waits for a link to the master: see master_link_error in INFO replication",
+        };
+        RepairStatus { words, groups_left: usize::from(!is_replaced), copied_bytes: copied_bytes.unwrap_or(0) }
+    }
+
     /// Takes the next step of a repair. Call it each second; it may block.
     pub(crate) fn tend_repair(&self) {
         self.drop_replaced().unwrap_or_else(|error| tracing::warn!("the repair tries again: {error}"));
+        if let Some(engine) = self.own_engine() {
+            engine.set_has_replicas(!self.replicas.positions().is_empty());
+        }
+
         let link = self.replica.role().map(|(_, link, _)| link).filter(|_| self.is_damaged());
         let Attempts { history, next, replaced, .. } = &mut *self.repair.state.lock();
         if link.is_none() || replaced.is_some() {
             *next = None;
+            // Damage that has passed is no reason to delete data before the next copy.
+            self.repair.lacks_space.store(false, Ordering::Relaxed);
             return self.repair.wants_copy.store(false, Ordering::Relaxed);
         }
         let now = self.env.now();

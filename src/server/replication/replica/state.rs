@@ -164,6 +164,12 @@ impl ReplicaState {
         Some((master, phase.state, offset))
     }
 
+    /// Returns the bytes that have arrived of a copy, while one is under way.
+    pub(super) fn copied_bytes(&self) -> Option<u64> {
+        let (link, phase) = self.following.lock().slowest();
+        (phase.state == LinkState::Copying).then(|| link.copied_bytes.load(Ordering::Relaxed))
+    }
+
     /// Returns the offset of the applied data.
     pub(crate) fn applied(&self) -> u64 {
         self.following.lock().slowest().0.applied.load(Ordering::Relaxed)
@@ -238,7 +244,7 @@ impl Replication {
         }
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.backend.keyspace().iter().all(|(keys, _)| *keys == 0)
     }
 

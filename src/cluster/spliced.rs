@@ -1,0 +1,106 @@
+//! [`SplicedStore`]: several copies of the same data, read as one. Where one copy is damaged, another one continues.
+//!
+//! **Invariant:** all copies have the same keys and values, so a walk may change between them at any key.
+
+use crate::base::Result;
+use crate::command::store::{FixedStore, Store, Walk};
+use crate::lsm::Value;
+use std::sync::Arc;
+
+/// The copies, of which there is at least one.
+pub(super) struct SplicedStore(pub(super) Vec<Arc<dyn Store>>);
+
+impl SplicedStore {
+    /// Returns the result of the first copy that can be read, or else the first error.
+    fn of_any<'s, T>(&'s self, read: impl Fn(&'s dyn Store) -> Result<T>) -> Result<T> {
+        let (first, others) = self.0.split_first().expect("there is a copy");
+        match read(&**first) {
+            Err(error) if error.damaged_file().is_some() => {
+                others.iter().find_map(|other| read(&**other).ok()).ok_or(error)
+            }
+            read => read,
+        }
+    }
+
+    /// Begins a walk in a copy that can read its first entry.
+    fn begin(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + '_>> {
+        self.of_any(|copy| {
+            let walk = copy.walk(from, to, backward)?;
+            check_value(&*walk).map(|()| walk)
+        })
+    }
+}
+
+/// Reads the value on which a walk stands. It may lie in another file than its key.
+fn check_value(walk: &dyn Walk) -> Result<()> {
+    if walk.key().is_some() { walk.value().map(drop) } else { Ok(()) }
+}
+
+impl FixedStore for SplicedStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.of_any(|copy| copy.get(key))
+    }
+
+    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        let walk = self.begin(from, to, backward)?;
+        Ok(Box::new(SplicedWalk { store: self, walk, from: from.to_vec(), to: to.to_vec(), backward }))
+    }
+
+    fn freeze(&self) -> Result<Arc<dyn Store>> {
+        Ok(Arc::new(SplicedStore(self.0.clone())))
+    }
+}
+
+struct SplicedWalk<'s> {
+    store: &'s SplicedStore,
+    walk: Box<dyn Walk + 's>,
+    /// The range that is left.
+    from: Vec<u8>,
+    to: Vec<u8>,
+    backward: bool,
+}
+
+impl SplicedWalk<'_> {
+    /// Continues in any copy, if the last move has met damage.
+    fn recover(&mut self, moved: Result<()>) -> Result<()> {
+        match moved.and_then(|()| check_value(&*self.walk)) {
+            Err(error) if error.damaged_file().is_some() => {
+                self.walk = self.store.begin(&self.from, &self.to, self.backward)?;
+                Ok(())
+            }
+            moved => moved,
+        }
+    }
+}
+
+/// Sets a bound of a range to `key`, or to the smallest key after it.
+fn set_bound(bound: &mut Vec<u8>, key: &[u8], is_after: bool) {
+    bound.clear();
+    bound.extend_from_slice(key);
+    if is_after {
+        bound.push(0);
+    }
+}
+
+impl Walk for SplicedWalk<'_> {
+    fn key(&self) -> Option<&[u8]> {
+        self.walk.key()
+    }
+
+    fn value(&self) -> Result<&[u8]> {
+        self.walk.value()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        let Some(key) = self.walk.key() else { return Ok(()) };
+        set_bound(if self.backward { &mut self.to } else { &mut self.from }, key, !self.backward);
+        let moved = self.walk.next();
+        self.recover(moved)
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<()> {
+        set_bound(if self.backward { &mut self.to } else { &mut self.from }, key, self.backward);
+        let moved = self.walk.seek(key);
+        self.recover(moved)
+    }
+}

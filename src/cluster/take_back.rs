@@ -1,0 +1,128 @@
+//! Takes back an engine that was [set aside](SetAside) and opens after all, as when its disk has failed reads for a while.
+//!
+//! The log has stayed in place, and names the generation of each group. Data of that generation at any entry of the log is as good as a
+//! snapshot: the later entries are applied to it. The engine that has stood in may have got groups from other nodes. Those move to the
+//! former engine before it returns.
+//!
+//! **Invariant:** no group has less data afterwards. **Tripped by** `repair_forgets_set_aside`.
+
+use super::format::{self, Applied};
+use super::generations::buffered;
+use super::node::{LOG_DIR, Node};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::lsm::set_aside::SetAside;
+use crate::lsm::{Durability, Engine, Options, WriteBatch};
+use crate::planted;
+use crate::raft::{BASE, Generation, GroupId, StoppedLog};
+use std::path::Path;
+
+/// The bytes of one write while a group moves.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// A group needs the data of `generation` up to the entry at `index` at least, since its log begins there.
+#[derive(Clone, Copy)]
+struct Need {
+    generation: Generation,
+    index: u64,
+}
+
+impl Need {
+    /// Takes what an engine has under the applied key of the generation.
+    fn is_met_by(self, stored: Option<&[u8]>) -> bool {
+        stored.and_then(Applied::decode).is_some_and(|applied| applied.last.index >= self.index)
+    }
+}
+
+fn without_log(options: &Options) -> Options {
+    Options { wal: false, durability: Durability::Buffered, ..options.clone() }
+}
+
+/// Returns the number of the newest engine aside that meets one of the `needs`.
+///
+/// # Errors
+/// A newer one cannot be read. An older one may then have the remains of a snapshot under the same generation.
+fn find<E: Env>(env: &E, aside: &SetAside<E>, options: &Options, needs: &[Need]) -> Result<Option<u64>> {
+    for number in aside.engines()? {
+        let (dir, options) = aside.locate(number, options);
+        let engine = Engine::open_read_only_in(env.clone(), &dir, without_log(&options))?;
+        for need in needs {
+            if need.is_met_by(engine.get(format::applied_key(need.generation))?.as_deref()) {
+                return Ok(Some(number));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Takes an engine back into `dir`, if it has a group that the present one lacks. Returns whether it has. The node must be stopped.
+pub(crate) fn take_back<E: Env>(env: &E, dir: &Path, aside: &SetAside<E>, options: &Options) -> Result<bool> {
+    planted!(env, "repair_forgets_set_aside" => return Ok(false));
+    if aside.engines()?.is_empty() {
+        return Ok(false);
+    }
+    let present = Engine::open_in(env.clone(), dir, without_log(options))?;
+    let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), options.encryption.clone())?;
+
+    // A group whose log has never been truncated needs no engine.
+    let mut lacking = Vec::new();
+    let mut held = Vec::new();
+    for group in log.groups().iter().filter(|group| group.base().index > BASE.index) {
+        let need = Need { generation: group.generation(), index: group.base().index };
+        let applied = present.get(format::applied_key(need.generation))?;
+        if need.is_met_by(applied.as_deref()) { held.push(need.generation) } else { lacking.push(need) }
+    }
+    if lacking.is_empty() {
+        return Ok(false);
+    }
+    let Some(number) = find(env, aside, options, &lacking)? else { return Ok(false) };
+
+    if !held.is_empty() {
+        let (former_dir, options) = aside.locate(number, options);
+        let former = Engine::open_in(env.clone(), &former_dir, without_log(&options))?;
+        for generation in held {
+            copy_generation(&present, &former, generation)?;
+        }
+        former.flush()?;
+        former.close()?;
+    }
+    drop(log);
+    present.close()?;
+    drop(present);
+    aside.bring_back(number)?;
+    env.reached("server.engine_taken_back");
+    Ok(true)
+}
+
+/// Replaces the data of a generation in `to`. Its applied index goes last, so that half a copy counts as none.
+fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generation) -> Result<()> {
+    let range = format::engine_key(generation, b"")..format::engine_end(generation);
+    let applied_key = format::applied_key(generation);
+    let mut batch = WriteBatch::new();
+    batch.delete_range(range.clone());
+
+    for entry in from.range(range) {
+        let entry = entry?;
+        if *entry.key != *applied_key {
+            batch.put(&entry.key, &entry.value);
+        }
+        if batch.bytes() >= BATCH_BYTES {
+            to.write_opt(std::mem::take(&mut batch), buffered())?;
+        }
+    }
+
+    let applied = from.get(&applied_key)?.ok_or_else(|| Error::not_found("a group has lost its applied index"))?;
+    batch.put(&applied_key, &applied);
+    to.write_opt(batch, buffered()).map(drop)
+}
+
+impl<E: Env> Node<E> {
+    /// Returns whether the next start would [take back](take_back) an engine. Blocks on the disk.
+    pub(crate) fn could_take_back(&self, aside: &SetAside<E>, options: &Options) -> bool {
+        planted!(self.engine().env(), "repair_forgets_set_aside" => return false);
+        let lacking = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));
+        let need = |group| Need { generation: self.store(group).generation(), index: self.progress(group).0 };
+        let needs: Vec<Need> = lacking.map(need).collect();
+        !needs.is_empty() && find(self.engine().env(), aside, options, &needs).is_ok_and(|found| found.is_some())
+    }
+}

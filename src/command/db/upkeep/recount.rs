@@ -1,0 +1,57 @@
+//! [`recount`]: brings the stored counts in line with the records, after a repair of the engine has lost some of either.
+
+use crate::base::Result;
+use crate::command::db::format::{LAYOUT_KEY, Layout, count_key, count_range, encode_counts};
+use crate::command::db::{read_counts, records};
+use crate::command::model::format::{Header, Zone};
+use crate::command::store::Store;
+use crate::lsm::WriteBatch;
+use crate::replication::position::HISTORY_KEY;
+use crate::replication::{History, ReplicationId};
+
+/// Counts the keys of each database in a store that is not open as databases, and stores the result if it differs. Returns the keys.
+///
+/// Data that `has_lost` entries, or had wrong counts, is no longer that of its replication stream. It gets the new `id`, so that the next
+/// link between a master and a replica begins with a full copy.
+///
+/// # Errors
+/// The store fails.
+pub fn recount(store: &dyn Store, has_lost: bool, id: ReplicationId) -> Result<u64> {
+    let Some(layout) = store.get(LAYOUT_KEY)?.and_then(|bytes| Layout::decode(&bytes)) else { return Ok(0) };
+    let mut writes = WriteBatch::new();
+    let mut all_keys = 0;
+    for epoch in layout.epochs {
+        let (keys, expires) = count_records(store, epoch)?;
+        all_keys += keys;
+        if read_counts(store, epoch, &mut Vec::new()).ok() != Some((keys, expires)) {
+            let (low, high) = count_range(epoch);
+            writes.delete_range(low..high);
+            writes.put(count_key(epoch, 0), encode_counts((keys as i64, expires as i64)));
+        }
+    }
+
+    if (has_lost || !writes.is_empty())
+        && let Some(history) = store.get(HISTORY_KEY)?.and_then(|bytes| History::decode(&bytes))
+    {
+        writes.put(HISTORY_KEY, History { master: history.master, ..History::new(id) }.encode());
+    }
+    if !writes.is_empty() {
+        store.write(&mut writes)?;
+        store.sync()?;
+    }
+    Ok(all_keys)
+}
+
+/// Counts the records of an epoch, and those with an expiry.
+fn count_records(store: &dyn Store, epoch: u32) -> Result<(u64, u64)> {
+    let (low, high) = records::epoch_range(Zone::Record, epoch);
+    let mut walk = store.walk(&low, &high, false)?;
+    let mut keys = 0;
+    let mut expires = 0;
+    while walk.key().is_some() {
+        keys += 1;
+        expires += u64::from(Header::decode(walk.value()?).is_some_and(|header| header.expiry.is_some()));
+        walk.next()?;
+    }
+    Ok((keys, expires))
+}

@@ -1,0 +1,83 @@
+//! [`DeviceWatch`]: the age of the oldest operation that waits for the device. A read that hangs shows in no finished one.
+//!
+//! Any thread runs its operation in a free slot, without a lock or a clock. The owner of the engine looks at the slots now and then, and
+//! counts the age from the first look that has seen an operation.
+
+use crate::env::Mono;
+use std::sync::atomic::{AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release};
+use std::time::Duration;
+
+/// More operations than this run unwatched. If they hang, so do those in the slots.
+const SLOTS: usize = 32;
+
+#[derive(Default)]
+#[repr(align(64))]
+struct Slot {
+    /// Counts the beginnings and ends of operations, so it is odd during one.
+    turn: AtomicU64,
+    /// The turn at the last look, and the time of the first look at that turn.
+    seen_turn: AtomicU64,
+    seen_at: AtomicU64,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(in crate::lsm) struct DeviceWatch {
+    slots: [Slot; SLOTS],
+}
+
+/// Frees a slot, also when the operation unwinds.
+struct Occupied<'w>(&'w Slot);
+
+impl Drop for Occupied<'_> {
+    fn drop(&mut self) {
+        self.0.turn.fetch_add(1, Relaxed);
+    }
+}
+
+impl DeviceWatch {
+    /// Runs an operation at `offset` of some file. The offset spreads threads over the slots.
+    pub(in crate::lsm) fn during<T>(&self, offset: u64, operation: impl FnOnce() -> T) -> T {
+        let (before, from_hint) = self.slots.split_at((offset >> 12) as usize % SLOTS);
+        let was_free = |slot: &&Slot| slot.turn.fetch_or(1, Relaxed).is_multiple_of(2);
+        let _occupied = from_hint.iter().chain(before).find(was_free).map(Occupied);
+        operation()
+    }
+
+    /// Returns for how long the oldest operation is known to be under way.
+    pub(in crate::lsm) fn age(&self, now: Mono) -> Duration {
+        let mut oldest = Duration::ZERO;
+        for slot in &self.slots {
+            let turn = slot.turn.load(Relaxed);
+            if turn.is_multiple_of(2) {
+                continue;
+            }
+            if slot.seen_turn.load(Acquire) == turn {
+                oldest = oldest.max(now.since(Mono(slot.seen_at.load(Relaxed))));
+            } else {
+                // A look on another thread must not pair the new turn with the old time.
+                slot.seen_at.store(now.0, Relaxed);
+                slot.seen_turn.store(turn, Release);
+            }
+        }
+        oldest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_operation_that_outlasts_two_looks_has_an_age() {
+        let watch = DeviceWatch::default();
+        let age_at = |seconds| watch.age(Mono::default().after(Duration::from_secs(seconds))).as_secs();
+
+        assert_eq!(watch.during(0, || age_at(1)), 0);
+        watch.during(0, || {
+            assert_eq!(age_at(5), 0, "it is another operation in the same slot");
+            assert_eq!(watch.during(0, || age_at(9)), 4, "a later operation does not hide it");
+        });
+        assert_eq!(age_at(20), 0);
+    }
+}

@@ -1,0 +1,320 @@
+//! Recovery in place: after a majority is lost for ever, one survivor founds the cluster anew, and the other nodes start empty.
+//!
+//! ```text
+//! NODE              is read as a stopped node, together with the directories of further survivors
+//! NODE.recovering   gets the latest copy of each group, and the former metadata. The file RECOVERED comes last
+//! NODE -> NODE.former, NODE.recovering -> NODE
+//! ```
+//!
+//! The new cluster begins as one with loaded data does, see [`Bootstrap`]. Its first metadata inherits settings and users. It has a number
+//! of its own, and its setting [`FORMER_CLUSTERS`] keeps the nodes of earlier ones out.
+//!
+//! **Invariants:**
+//! - Nothing is deleted. After a crash the node has its former data, or the next start completes the renames.
+//! - No recovery begins while the survivor and the nodes that answer are a majority, or while a group has no copy.
+//! - A setting that stays on recovers once. `RECOVERED` has the numbers of the former clusters, and stays until a start without the setting.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::join::{Applicant, unless_stopped};
+use super::node_dir::{NodeDir, NodeFile};
+use super::node_list::NodeList;
+use super::repair::bring_back;
+use super::{Failure, Membership};
+use crate::cluster::format::{APPLIED, Applied, CUT};
+use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
+use crate::cluster::metadata::{ClusterMetadata, stored};
+use crate::cluster::{Bootstrap, Stopped, find_node};
+use crate::command::slot::slots_of;
+use crate::command::store::Store;
+use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
+use crate::failure;
+use crate::lsm::set_aside::SetAside;
+use crate::lsm::{Options, WriteBatch};
+use crate::raft::NodeConfig;
+use crate::runtime::Platform;
+use crate::runtime::tasks::Latch;
+
+pub(super) const RECOVERED: &str = "RECOVERED";
+/// The setting with the numbers of the clusters before recoveries, the oldest first, in hexadecimal digits.
+const FORMER_CLUSTERS: &str = "former-clusters";
+/// The bytes of one write while data is copied.
+const BATCH_BYTES: usize = 1 << 20;
+/// No store key begins with this byte.
+const KEYS_END: &[u8] = b"\xff";
+
+/// The order of an operator to recover.
+pub struct Recovery<'r, P: Platform> {
+    /// The directory of this node, and those of further stopped ones.
+    pub dir: &'r NodeDir<P>,
+    pub others: Vec<PathBuf>,
+    pub options: Options,
+    /// The first nodes of the new cluster.
+    pub members: NodeList,
+    pub log_bytes: u64,
+    /// Asks the former nodes whether they run.
+    pub applicant: &'r Applicant<'r, P>,
+}
+
+/// The latest data of a group, and its last entry.
+type LatestCopy = (Arc<dyn Store>, u64);
+
+fn beside<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
+    let mut name = dir.0.as_os_str().to_owned();
+    name.push(suffix);
+    NodeDir::new(name)
+}
+
+fn is_recovered<P: Platform>(dir: &NodeDir<P>) -> bool {
+    P::current().disk().open(&dir.0.join(RECOVERED), OpenMode::Read).is_ok()
+}
+
+fn rename<P: Platform>(from: &NodeDir<P>, to: &NodeDir<P>) -> Result<(), Failure> {
+    let env = P::current();
+    let parent = to.0.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let renamed = env.disk().rename(&from.0, &to.0).and_then(|()| env.disk().sync_dir(parent));
+    renamed.map_err(|error| failure!("cannot rename {from} to {to}: {error}"))
+}
+
+fn parse_numbers(text: &str) -> Vec<u64> {
+    text.split_whitespace().filter_map(|word| u64::from_str_radix(word, 16).ok()).collect()
+}
+
+/// Completes a recovery that a crash has cut off. Call it at each start, before anything else. `is_ordered` says whether the setting is on.
+///
+/// # Errors
+/// The disk fails.
+pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_ordered: bool) -> Result<(), Failure> {
+    if !dir.has_cluster() {
+        let new = beside(dir, ".recovering");
+        return if is_recovered(&new) { rename(&new, dir) } else { Ok(()) };
+    }
+    // Until the new cluster has formed, only this file names the former ones.
+    if !is_ordered && is_recovered(dir) && dir.has(NodeFile::Addresses) {
+        let path = dir.0.join(RECOVERED);
+        P::current().disk().remove(&path).map_err(|error| failure!("cannot remove {}: {error}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Lists the clusters before a recovery in `dir`.
+pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> Vec<u64> {
+    let bytes = read_file(P::current().disk(), &dir.0.join(RECOVERED)).unwrap_or_default();
+    parse_numbers(&String::from_utf8_lossy(&bytes))
+}
+
+/// Lists the clusters whose place that of `metadata` has taken, the oldest first.
+pub fn predecessors(metadata: &ClusterMetadata) -> Vec<u64> {
+    metadata.settings.get(FORMER_CLUSTERS).map(|text| parse_numbers(text)).unwrap_or_default()
+}
+
+/// Returns the value of [`FORMER_CLUSTERS`] for the successor of a cluster.
+fn lineage(former: &ClusterMetadata) -> String {
+    let numbers = predecessors(former).into_iter().chain([former.cluster]);
+    numbers.map(|number| format!("{number:016x}")).collect::<Vec<_>>().join(" ")
+}
+
+/// Gives the `first` metadata of a cluster the settings and users that a recovery has left in `store`.
+pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), Failure> {
+    let mut entries = Vec::new();
+    let mut walk = store.walk(FIRST_FORMER, &[FIRST_FORMER, KEYS_END].concat(), false)?;
+    while let Some(key) = walk.key() {
+        entries.push((key[FIRST_FORMER.len()..].to_vec(), walk.value()?.to_vec()));
+        walk.next()?;
+    }
+    if entries.is_empty() {
+        return Ok(());
+    }
+
+    let former = format::decode(entries.iter().map(|(key, value)| (&key[..], &value[..])));
+    let former = former.ok_or("a later version has recovered this cluster: start a newer one")?;
+    for (name, value) in &former.settings {
+        first.set(name, Some(value));
+    }
+    first.set(FORMER_CLUSTERS, Some(&lineage(&former)));
+    if let Some(users) = former.users {
+        first.set_users(users.lines);
+    }
+    Ok(())
+}
+
+impl<P: Platform> Recovery<'_, P> {
+    /// Founds the cluster anew, unless that is done already. Blocks.
+    ///
+    /// # Errors
+    /// The recovery is refused, or the disk fails. The text names the way out.
+    pub fn run(self) -> Result<(), Failure> {
+        let setting = self.applicant.settings.program().names().recover;
+        if is_recovered(self.dir) {
+            tracing::warn!(
+                "{setting} has no effect, since this node has recovered already: start it once without that"
+            );
+            return Ok(());
+        }
+        self.recover().map_err(|why| why.about(setting))
+    }
+
+    fn recover(&self) -> Result<(), Failure> {
+        let env = P::current();
+        let dir = self.dir;
+        if !dir.has(NodeFile::Engine) {
+            return Err(failure!("{dir} has no data of a node: only the survivor gets this setting"));
+        }
+        if self.options.cold.is_some() {
+            return Err(
+                "two clusters cannot share a cold directory: use `replicated::rescue` and Cluster::founded_on".into()
+            );
+        }
+
+        bring_back(dir, &SetAside::of(env.clone(), &dir.0, &self.options), &self.options)?;
+        let mut nodes = vec![Stopped::open(&env, &dir.0, self.options.clone())?];
+        for other in &self.others {
+            let found = find_node(&env, other).ok_or_else(|| failure!("{} has no data of a node", other.display()))?;
+            nodes.push(Stopped::open(&env, &found, self.options.clone())?);
+        }
+
+        let (meta, _) =
+            Stopped::latest_store(&nodes, self.members.groups)?.ok_or_else(|| self.lacks("the metadata"))?;
+        let former = stored::read(&*meta)?.ok_or_else(|| self.lacks("the metadata"))?;
+        self.check_no_majority(&former, &*meta)?;
+        let copies = self.latest_copies(&nodes)?;
+
+        let new = beside(dir, ".recovering");
+        self.fill(&new, &copies, &*meta, &former).inspect_err(|_| drop(new.clear(&[])))?;
+        let last_entries: Vec<String> = copies.iter().map(|(_, last)| last.to_string()).collect();
+        drop((copies, meta));
+        nodes.into_iter().try_for_each(Stopped::close)?;
+
+        let suffixes = (1..).map(|number| if number == 1 { ".former".to_owned() } else { format!(".former{number}") });
+        let mut places = suffixes.map(|suffix| beside(dir, &suffix));
+        let kept = places.find(|place| env.disk().list(&place.0).is_err()).expect("some name is free");
+        rename(dir, &kept)?;
+        rename(&new, dir)?;
+        env.reached("server.recovered");
+        tracing::warn!(
+            "this node founds its cluster anew, with the groups up to these entries: {}. Later writes are lost, even if they were \
+             acknowledged, and writes without a reply may be there. Start all other nodes with empty directories. {kept} has the former \
+             data: delete it once the cluster serves",
+            last_entries.join(" ")
+        );
+        Ok(())
+    }
+
+    fn lacks(&self, what: &str) -> Failure {
+        let names = self.applicant.settings.program().names();
+        failure!(
+            "this node lacks {what}: add the directories of other stopped nodes with {}. If none is left, {} saves the rest",
+            names.recover_with,
+            names.rescue
+        )
+    }
+
+    fn latest_copies(&self, nodes: &[Stopped<P>]) -> Result<Vec<LatestCopy>, Failure> {
+        let groups = self.members.groups;
+        let mut copies = Vec::new();
+        let mut missing = Vec::new();
+        for group in 0..groups {
+            let slots = slots_of(group, groups);
+            match Stopped::latest_store(nodes, group)? {
+                Some(copy) => copies.push(copy),
+                None => missing.push(format!("{}-{}", slots.start, slots.end - 1)),
+            }
+        }
+        match (missing.is_empty(), groups) {
+            (true, _) => Ok(copies),
+            (false, 1) => Err(self.lacks("a copy of the data")),
+            (false, _) => Err(self.lacks(&format!("the slots {}", missing.join(" ")))),
+        }
+    }
+
+    /// Refuses while the `former` cluster could serve with this node. Its meta group has the data `meta`.
+    fn check_no_majority(&self, former: &ClusterMetadata, meta: &dyn Store) -> Result<(), Failure> {
+        let applied = meta.get(APPLIED)?.and_then(|stored| Applied::decode(&stored));
+        let votes = |node| applied.as_ref().is_none_or(|of| of.members.voters().any(|voter| voter.node() == node));
+        let program = self.applicant.settings.program();
+
+        let mut running = Vec::new();
+        let mut running_voters = 0;
+        for (node, member) in former.present() {
+            let address = program.address(&member.address)?;
+            let ask = async { Ok(self.applicant.cluster_at(&address).await) };
+            if unless_stopped::<P, _>(&Latch::default(), ask)? == Some(former.cluster) {
+                running.push(member.address.as_str());
+                running_voters += usize::from(votes(node));
+            }
+        }
+        if running.is_empty() {
+            return Ok(());
+        }
+
+        let running = running.join(" and ");
+        let voters = former.present().filter(|(node, _)| votes(*node)).count();
+        if running_voters > 0 && running_voters + 1 > voters / 2 {
+            return Err(failure!(
+                "with {running}, this node has a majority: start it without this setting. To recover all the same, stop the others first"
+            ));
+        }
+        tracing::warn!("the former cluster still runs at {running}: stop that, since it has no part in the new one");
+        Ok(())
+    }
+
+    /// Writes the data of the new cluster to `new`, durably.
+    fn fill(
+        &self,
+        new: &NodeDir<P>,
+        copies: &[LatestCopy],
+        meta: &dyn Store,
+        former: &ClusterMetadata,
+    ) -> Result<(), Failure> {
+        let env = P::current();
+        new.clear(&[])?;
+        if let Some(groups) = self.dir.read_bytes(NodeFile::Groups)? {
+            new.write(NodeFile::Groups, groups)?;
+        }
+
+        let bootstrap = Bootstrap::begin(env.clone(), &new.0, self.options.clone(), copies.len() + 1)?;
+        let is_of_log = |key: &[u8]| key == APPLIED || key == CUT;
+        for (group, (store, _)) in copies.iter().enumerate() {
+            copy(&**store, &*bootstrap.store(group), is_of_log)?;
+        }
+
+        // The meta group has the libraries of functions too.
+        let new_meta = bootstrap.store(copies.len());
+        copy(meta, &*new_meta, |key| is_of_log(key) || key.starts_with(format::KEYS.0) || key.starts_with(FIRST))?;
+        let mut batch = WriteBatch::new();
+        for (key, value) in format::encode(former) {
+            batch.put([FIRST_FORMER, &key].concat(), value);
+        }
+        new_meta.write(&mut batch)?;
+        drop(new_meta);
+
+        let nodes = self.members.len() as u64;
+        bootstrap.finish(NodeConfig { number: self.members.own, nodes, lanes: 1, log_bytes: self.log_bytes })?;
+        Ok(write_file_atomic(env.disk(), &new.0.join(RECOVERED), lineage(former).as_bytes())?)
+    }
+}
+
+/// Copies all keys of a store, except those that are `left_out`.
+fn copy(from: &dyn Store, to: &dyn Store, left_out: impl Fn(&[u8]) -> bool) -> crate::Result<()> {
+    let mut batch = WriteBatch::new();
+    let mut walk = from.walk(b"", KEYS_END, false)?;
+    while let Some(key) = walk.key() {
+        if !left_out(key) {
+            batch.put(key, walk.value()?);
+        }
+        if batch.bytes() >= BATCH_BYTES {
+            to.write(&mut batch)?;
+        }
+        walk.next()?;
+    }
+    to.write(&mut batch).map(drop)
+}
+
+impl<P: Platform> Membership<P> {
+    /// Returns whether this cluster has taken the place of the one with that number.
+    pub(super) fn succeeds(&self, cluster: u64) -> bool {
+        self.former_clusters.contains(&cluster)
+            || self.known_metadata().is_some_and(|metadata| predecessors(&metadata).contains(&cluster))
+    }
+}

@@ -1,0 +1,162 @@
+//! A *spliced* snapshot: when each replica is damaged somewhere, the leader joins one from their readable parts.
+//!
+//! ```text
+//! leader     cannot read all its data, and has a damaged follower: appends an empty entry, the *anchor*
+//! each one   that is damaged applies up to the anchor, and holds its data there. A follower then applies no more, and asks for a snapshot
+//! leader     offers the one of the anchor, and relays each part that it cannot read from another replica: see `snapshot::relay`
+//! ```
+//!
+//! The first follower that has the snapshot is fit. It gets the leadership, and repairs the others as usual. A replica that lags or is new
+//! gets the same snapshot.
+//!
+//! **Invariant:** all parts of a snapshot are of one index, and no range is left out. **Tripped by** `repair_skips_unreadable_range`.
+//!
+//! **Limits:** a range that no replica can read ends the attempt, and the pause before the next one doubles. Replicas of releases before
+//! 0.2.0 hold no anchor.
+
+use super::GroupDriver;
+use super::repair::RepairOrder;
+use crate::env::Env;
+use crate::raft::types::{Entry, EntryId, ReplicaId};
+use crate::raft::wire::format::Fitness;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The ticks in which the replicas learn each other's conditions.
+const NEWS_TICKS: u64 = 15;
+/// A leader drops its anchor after so many ticks without a transfer.
+const IDLE_TICKS: u64 = 30;
+/// The pause between two attempts. It doubles after each that has found a range without a readable copy, up to half an hour.
+const PAUSE_TICKS_MIN: u64 = 30;
+const PAUSE_TICKS_MAX: u64 = 18_000;
+
+/// The attempts of a replica. Times are counted in its ticks.
+#[derive(Default)]
+pub(super) struct Splice {
+    ticks: u64,
+    /// The anchor that this leader has appended, and not applied yet.
+    proposed: Option<EntryId>,
+    /// The time at which the replica has reached its anchor, and the last one with a transfer.
+    held_at: u64,
+    used_at: u64,
+    /// No attempt begins before this time.
+    due: u64,
+    failures: u32,
+}
+
+impl<E: Env> GroupDriver<E> {
+    /// Returns whether this replica has to hold its data after `entry`.
+    pub(super) fn is_anchor(&self, entry: &Entry) -> bool {
+        if !entry.data.is_empty() || !matches!(self.core.fitness(), Fitness::Damaged | Fitness::Unreadable) {
+            return false;
+        }
+        if self.core.is_leader() {
+            return self.splice.proposed == Some(entry.mark);
+        }
+        entry.mark.term == self.core.leader().1 && self.core.anchor_of_unreadable_leader().is_some()
+    }
+
+    /// Holds the data, which has just reached the anchor.
+    pub(super) fn hold_anchor(&mut self, anchor: EntryId) {
+        self.group.snapshots.hold_anchor(anchor.index);
+        self.core.set_anchor(Some(anchor));
+        self.splice.proposed = None;
+        self.splice.held_at = self.splice.ticks;
+        self.splice.used_at = self.splice.ticks;
+
+        if self.core.is_leader() {
+            // Earlier offers would end at the damage.
+            self.withdraw_offers();
+        } else if self.group.repair.order.load(Relaxed) == RepairOrder::Copy as u8 {
+            // The algorithm returns the later entries again when the pause ends.
+            self.core.pause_at_anchor();
+            self.committed.clear();
+        }
+    }
+
+    /// Begins, feeds or ends an attempt. Call it at each tick.
+    pub(super) fn tend_splice(&mut self) {
+        self.splice.ticks += 1;
+        let is_source = self.core.lead().is_some() && self.core.fitness() == Fitness::Unreadable;
+        if !is_source {
+            self.splice.proposed = None;
+            self.splice.due = self.splice.due.max(self.splice.ticks + NEWS_TICKS);
+        }
+
+        match self.core.anchor() {
+            None if is_source => self.propose_anchor(),
+            None => {}
+            Some(anchor) if is_source && self.core.lead() == Some(anchor.term) => self.offer_anchor(anchor),
+            Some(anchor) if self.serves_leader_with(anchor) => {}
+            Some(_) => self.drop_anchor(),
+        }
+        self.group.repair.is_splicing.store(self.core.anchor().is_some(), Relaxed);
+    }
+
+    fn propose_anchor(&mut self) {
+        let has_damaged_follower =
+            self.core.conditions().any(|(_, of)| matches!(of.fitness, Fitness::Damaged | Fitness::Unreadable));
+        let takes_entries = self.leaving.is_none() && !self.core.is_transferring() && !self.group.is_full.load(Relaxed);
+        if has_damaged_follower
+            && takes_entries
+            && self.splice.proposed.is_none()
+            && self.splice.ticks >= self.splice.due
+        {
+            let index = self.core.propose(Vec::new());
+            self.splice.proposed = Some(EntryId { index, term: self.core.leader().1 });
+        }
+    }
+
+    /// Offers the snapshot of the anchor to the followers that wait for it, and ends an attempt that has no more use.
+    fn offer_anchor(&mut self, anchor: EntryId) {
+        let now = self.splice.ticks;
+        let snapshots = &self.group.snapshots;
+        let mut holders: Vec<ReplicaId> = Vec::new();
+        for (follower, condition) in self.core.conditions() {
+            let is_at_anchor = condition.anchor == anchor.index;
+            if is_at_anchor {
+                holders.push(follower);
+            }
+            let can_take = condition.asks_for_snapshot && (is_at_anchor || condition.fitness == Fitness::Empty);
+            if can_take && !snapshots.is_offered(follower) {
+                self.offer_to(follower, anchor);
+            }
+            if snapshots.is_offered(follower) {
+                self.splice.used_at = now;
+            }
+        }
+        snapshots.set_holders(holders);
+
+        let has_failed = now - self.splice.held_at >= NEWS_TICKS && snapshots.lacks_a_part();
+        // A follower needs all entries after its snapshot.
+        let is_outrun = self.core.log().entries().base().index > anchor.index;
+        if has_failed || is_outrun || now - self.splice.used_at >= IDLE_TICKS {
+            self.splice.failures = (self.splice.failures + u32::from(has_failed)).min(16);
+            self.splice.due = now + (PAUSE_TICKS_MIN << self.splice.failures).min(PAUSE_TICKS_MAX);
+            self.withdraw_offers();
+            self.drop_anchor();
+        }
+    }
+
+    /// Returns whether the leader of this damaged follower still has the same anchor. It names that only in a later heartbeat.
+    fn serves_leader_with(&self, anchor: EntryId) -> bool {
+        let is_recent = self.splice.ticks - self.splice.held_at < NEWS_TICKS;
+        !self.core.is_leader()
+            && matches!(self.core.fitness(), Fitness::Damaged | Fitness::Unreadable)
+            && self.core.anchor_of_unreadable_leader().is_some_and(|index| index == anchor.index || is_recent)
+    }
+
+    fn drop_anchor(&mut self) {
+        self.core.set_anchor(None);
+        self.group.snapshots.drop_anchor();
+    }
+
+    /// Drops all offers. The algorithm makes new ones for the followers that need entries before its log.
+    fn withdraw_offers(&mut self) {
+        self.group.snapshots.withdraw();
+        for follower in self.core.others().collect::<Vec<_>>() {
+            if self.core.awaits_snapshot(follower) {
+                self.core.report_snapshot_failure(follower);
+            }
+        }
+    }
+}

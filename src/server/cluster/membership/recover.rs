@@ -1,0 +1,45 @@
+//! `cluster-recover`: the settings of a [recovery in place](crate::membership::recovery).
+
+use std::path::PathBuf;
+
+use super::settings::{applicant, guard_of};
+use crate::membership::NodeSettings;
+use crate::membership::recovery::{self, Recovery};
+use crate::server::cluster::NodeDir;
+use crate::server::cluster::node::{Cluster, groups_in};
+use crate::server::config::{Config, setting};
+use crate::server::error::ServerError;
+use crate::server::host::HostEnv;
+use crate::server::storage::backend::engine_options;
+use crate::server::table::CommandTable;
+
+impl Cluster {
+    /// Founds the cluster anew if the settings order that, or completes such a recovery after a crash. Blocks.
+    ///
+    /// # Errors
+    /// The recovery is refused, or the disk fails. The text names the way out.
+    pub(crate) fn recover_at_start(commands: &'static CommandTable, config: &Config) -> Result<(), ServerError> {
+        let dir = NodeDir::within(&config.data_dir);
+        let is_ordered = config.value(setting::CLUSTER_RECOVER);
+        recovery::tidy_up(&dir, is_ordered)?;
+        if !is_ordered {
+            return Ok(());
+        }
+
+        let mut members = config.find_own()?.ok_or("cluster-recover: --cluster-nodes has to list this node")?;
+        members.groups = groups_in(&dir, config)?;
+        config.check_reach(&members)?;
+
+        let others = config.value(setting::CLUSTER_RECOVER_WITH);
+        let guard = guard_of(config)?;
+        let recovery = Recovery {
+            dir: &dir,
+            others: others.split(',').filter(|other| !other.is_empty()).map(PathBuf::from).collect(),
+            options: engine_options(&HostEnv, config)?,
+            members,
+            log_bytes: config.value(setting::CLUSTER_LOG_BYTES),
+            applicant: &applicant(commands, config, &guard)?,
+        };
+        recovery.run()
+    }
+}

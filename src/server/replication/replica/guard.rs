@@ -1,0 +1,110 @@
+//! [`CopyGuard`]: keeps a replica from giving up its data for a copy that is known to be worse.
+//!
+//! A master tells its [condition](MasterCondition) in the handshake. A restore leaves a random number in the directory of a server, and
+//! each replica keeps the number of the master whose data it has.
+//!
+//! | the master | a replica with keys |
+//! |---|---|
+//! | has another number: it has restored a backup since | refuses its copy, until `REPLICAOF` names that master again |
+//! | has damaged files | refuses a copy for which it would delete its data first |
+//!
+//! **Invariant:** only an operator makes a replica go back to a backup. **Tripped by** `replica_follows_restored_master`.
+//!
+//! **Limits:** both servers need release 0.2.0 or later. A cluster that follows a master has no guard.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use crate::env::{Disk, Env, read_file, write_file_atomic};
+use crate::planted;
+use crate::replication::psync::MasterCondition;
+use crate::repository::restore::RESTORE_FILE;
+use crate::server::error::{ServerError, failure};
+use crate::server::replication::Replication;
+
+pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, and this replica may have later writes. To keep them, send \
+    REPLICAOF NO ONE here, and let the master follow this server. To give them up, send REPLICAOF with that master here";
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct CopyGuard {
+    /// The number of the last restore in the past of this server's data, 0 for none.
+    restore: AtomicU64,
+    /// An operator has named the master, and the data is not that of the master yet.
+    has_consent: AtomicBool,
+    refuses_restored: AtomicBool,
+}
+
+impl CopyGuard {
+    /// Records an operator's choice of a master, or of none.
+    pub(crate) fn consent(&self) {
+        self.has_consent.store(true, Relaxed);
+        self.refuses_restored.store(false, Relaxed);
+    }
+
+    /// Returns whether the last copy was refused, since the master has restored a backup.
+    pub(crate) fn refuses_restored(&self) -> bool {
+        self.refuses_restored.load(Relaxed)
+    }
+}
+
+impl Replication {
+    /// Reads the number of the last restore, at the start.
+    pub(in crate::server::replication) fn read_restore(&self) -> Result<(), ServerError> {
+        let path = self.config().data_dir.join(RESTORE_FILE);
+        let bytes = match read_file(self.env.disk(), &path) {
+            Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {
+                return Ok(());
+            }
+            read => read.map_err(|error| failure!("cannot read {}: {error}", path.display()))?,
+        };
+        // A damaged file still stands for a restore.
+        let number = u64::from_str_radix(String::from_utf8_lossy(&bytes).trim(), 16).unwrap_or(u64::MAX);
+        self.guard.restore.store(number, Relaxed);
+        Ok(())
+    }
+
+    /// Returns the condition that this server tells its replicas.
+    pub(crate) fn own_condition(&self) -> MasterCondition {
+        MasterCondition { restore: self.guard.restore.load(Relaxed), is_damaged: !self.damaged_tables().is_empty() }
+    }
+
+    /// Checks that the copy of a `master` may replace the data.
+    pub(super) fn check_copy(&self, master: MasterCondition) -> Result<(), ServerError> {
+        if self.cluster.is_some() || self.is_empty() {
+            return Ok(());
+        }
+        let is_restored = ![0, self.guard.restore.load(Relaxed)].contains(&master.restore);
+        planted!(self.env, "replica_follows_restored_master" => let is_restored = false);
+        let refuses = is_restored && !self.guard.has_consent.load(Relaxed);
+        self.guard.refuses_restored.store(refuses, Relaxed);
+
+        if refuses {
+            return Err(MASTER_IS_RESTORED.into());
+        }
+        if master.is_damaged && self.flushes_before_copy() {
+            return Err("it has damaged files, so this replica keeps its data: see INFO disk there".into());
+        }
+        Ok(())
+    }
+
+    /// Records that the data is that of `master` now. Blocks on the disk.
+    pub(super) fn note_master(&self, master: MasterCondition) {
+        self.guard.has_consent.store(false, Relaxed);
+        self.guard.refuses_restored.store(false, Relaxed);
+        if self.cluster.is_some() || self.guard.restore.swap(master.restore, Relaxed) == master.restore {
+            return;
+        }
+
+        let dir = self.config().data_dir.clone();
+        let disk = self.env.disk();
+        let text = format!("{:016x}\n", master.restore);
+        let written =
+            disk.create_dir_all(&dir).and_then(|()| write_file_atomic(disk, &dir.join(RESTORE_FILE), text.as_bytes()));
+        if let Err(error) = written {
+            tracing::warn!(
+                "cannot write {RESTORE_FILE} in {}: {error}; a later copy may need REPLICAOF",
+                dir.display()
+            );
+        }
+    }
+}
