@@ -5,7 +5,9 @@ use aidb_sim::Harm;
 use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
-use aidb_sim::profile::node::case::{Action, DiskFault, Flag, Op, Round, Step, Stop, Talk, Topology, Workload};
+use aidb_sim::profile::node::case::{
+    Action, DiskFault, Flag, Op, Round, Step, Stop, Talk, Topology, Trouble, Workload,
+};
 use aidb_sim::test_scale::scaled;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -176,11 +178,23 @@ fn a_served_reader_is_told_of_the_rest_of_a_pipeline() {
     finds("server_served_read_untracked", "stale-cache", SINGLE, rounds);
 }
 
+/// Returns whether one of the first seeds shows a bug with this one step of an operator, and passes without the bug.
+fn step_shows(bug: &str, topology: Topology, more_flags: &[&str], action: &Action) -> bool {
+    let flags = [&["scrub-every 2s", "memtable-bytes 65536", "http-port 9121"], more_flags].concat();
+    let violation = |seed: u64, planted: &[&str]| {
+        let op = Op { pause_ms: 0, node: seed as u8 % topology.nodes() + 1, action: action.clone() };
+        let case = case_without_faults(seed, topology, &flags, vec![Step::Client { id: 0, client: 0, op }], planted);
+        let violation = Profile::Node.run(&case).outcome.violation;
+        println!("{action:?}, seed {seed}, {planted:?}: {violation:?}");
+        violation
+    };
+    (0..40).find(|seed| violation(*seed, &[bug]).is_some()).is_some_and(|seed| violation(seed, &[]).is_none())
+}
+
 #[test]
 #[ignore = "long: run with --ignored"]
 fn faults_of_disks_show_planted_bugs() {
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };
-    let flags = ["scrub-every 2s", "memtable-bytes 65536", "http-port 9121"];
     let mut missed = vec![
         ("server_everysec_unbounded", Topology::Single, DiskFault::Hang),
         ("health_stall_unnoticed", cluster, DiskFault::Hang),
@@ -188,16 +202,25 @@ fn faults_of_disks_show_planted_bugs() {
         ("repair_drops_table_early", cluster, DiskFault::Table(Harm::Flip, 500, false)),
         ("repair_unfit_leader_stays", cluster, DiskFault::Slow),
     ];
-    missed.retain(|(bug, topology, fault)| {
-        let violation = |seed: u64, planted: &[&str]| {
-            let op = Op { pause_ms: 0, node: seed as u8 % topology.nodes() + 1, action: Action::Ail(fault.clone()) };
-            let case =
-                case_without_faults(seed, *topology, &flags, vec![Step::Client { id: 0, client: 0, op }], planted);
-            let violation = Profile::Node.run(&case).outcome.violation;
-            println!("{fault:?}, seed {seed}, {planted:?}: {violation:?}");
-            violation
-        };
-        (0..40).find(|seed| violation(*seed, &[bug]).is_some()).is_none_or(|seed| violation(seed, &[]).is_some())
+    missed.retain(|(bug, topology, fault)| !step_shows(bug, *topology, &[], &Action::Ail(fault.clone())));
+    assert_eq!(missed, []);
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn troubles_of_all_nodes_show_planted_bugs() {
+    let cluster = Topology::Cluster { nodes: 3, groups: 1 };
+    let mut missed = vec![
+        ("repair_trusts_first_error", cluster, Trouble::ReadErrors(true)),
+        ("repair_skips_unreadable_range", cluster, Trouble::Rot(false)),
+        ("cluster_stall_in_round", cluster, Trouble::Import),
+        ("cluster_spares_vote", Topology::Cluster { nodes: 5, groups: 1 }, Trouble::ScaleDown),
+        ("replica_follows_restored_master", Topology::Replicas(2), Trouble::RestoredMaster),
+    ];
+    missed.retain(|(bug, topology, trouble)| {
+        let is_cluster = matches!(topology, Topology::Cluster { .. });
+        let flags: &[&str] = if is_cluster { &["block-cache-bytes 65536", "cluster-copies 3"] } else { &[] };
+        !step_shows(bug, *topology, flags, &Action::Trouble(*trouble))
     });
     assert_eq!(missed, []);
 }

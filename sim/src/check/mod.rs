@@ -124,6 +124,7 @@ pub fn checker(kind: &str) -> &'static str {
         "stale-metadata" | "lost-setting" => "registers",
         "false-refusal" | "stranger-admitted" => "members",
         "no-progress" => "liveness",
+        "data-given-up" => "automatic repairs",
         "scrub" => "structure scrub",
         "secrets" | "old-key" => "encryption",
         "events" => "events",

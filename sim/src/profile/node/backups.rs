@@ -125,15 +125,19 @@ impl Client {
 
     /// Asks a node's HTTP port whether it is ready.
     pub(super) fn ask_readiness(&mut self, node: u8) -> Result<(), String> {
+        self.ask_probe(node, "/readyz")
+    }
+
+    pub(super) fn ask_probe(&mut self, node: u8, path: &str) -> Result<(), String> {
         let (until, mut response) = (deadline(self.patience_ms), String::new());
         if let Ok(mut connection) = Connection::open((node, HTTP_PORT), until) {
-            let _ = connection.write_bytes(b"GET /readyz HTTP/1.1\r\n\r\n", until);
+            let _ = connection.write_bytes(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes(), until);
             while let Ok(bytes) = connection.fill(until) {
                 response = String::from_utf8_lossy(bytes).into_owned();
             }
         }
         let text = response.lines().last().unwrap_or_default();
-        self.tell(node, || format!("gets from /readyz: {text}"));
+        self.tell(node, || format!("gets from {path}: {text}"));
         let is_limited = self.shared.workload().flags.iter().any(|flag| flag.text.starts_with("maxmemory "));
         if response.starts_with("HTTP/1.1 200") || is_limited && text.ends_with("refused by maxmemory") {
             Ok(())

@@ -167,6 +167,8 @@ pub enum Action {
     HarmTarget(TargetFault),
     /// Waits until all is well, and gives the node's disk a fault.
     Ail(DiskFault),
+    /// Waits until all is well, and begins a trouble that must cost no data.
+    Trouble(Trouble),
     /// `DEBUG RELOAD`; if true with `NOSAVE`, which goes back to the saved file.
     Reload(bool),
     /// Asks the master for a `FAILOVER`.
@@ -252,6 +254,25 @@ pub enum DiskFault {
     Hang,
     /// An empty and slow disk takes its place. The next node is stopped as soon as this one is ready.
     Replaced,
+}
+
+/// A trouble that strikes several nodes at once, or that passes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Trouble {
+    /// All nodes fail the reads of their tables for some seconds; if true, they restart meanwhile.
+    ReadErrors(bool),
+    /// One read of each node returns a wrong bit; if true, while they restart.
+    GarbledReads(bool),
+    /// The node's reads of tables hang.
+    HangingReads,
+    /// Each of three nodes has a damaged table, in different keys. If true, this node has an empty directory instead.
+    Rot(bool),
+    /// An import writes faster than all nodes can flush.
+    Import,
+    /// The nodes without copies go away, and then one with a copy.
+    ScaleDown,
+    /// The master goes back to a backup, and nobody tells its replicas.
+    RestoredMaster,
 }
 
 /// A fault of a `backup-target`.

@@ -1,6 +1,6 @@
 //! Damaged, slow and hanging disks. The model judges all replies meanwhile, and the nodes are well only when no damaged table is left.
 //!
-//! A fault begins only while all is well, so each group keeps a healthy copy. The stories of `Replicated` have the cases without one.
+//! A fault begins only while all is well, so each group keeps a healthy copy. `troubles.rs` has the cases without one.
 
 use super::backups::FLAGS;
 use super::case::{Action, DiskFault, Flag, MASTER, Op, Step, Stop, Topology, Workload};
@@ -13,7 +13,7 @@ use crate::{Fault, Harm};
 use aidb::env::Env;
 use std::time::Duration;
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 const TABLE: &str = "/data/*.sst";
 /// A third repair in a row would wait for longer than the nodes have to become well.
 const FAULTS_MAX: usize = 2;
@@ -49,6 +49,7 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
         (*client, *node, count) = (*operator.get_or_insert(*client), random.pick(&[MASTER, 2, 3]), count + 1);
         count <= FAULTS_MAX
     });
+    super::troubles::add_troubles(workload, random);
 }
 
 impl Client {
@@ -91,13 +92,13 @@ impl Client {
     }
 
     /// Returns whether no other fault can explain a delay.
-    fn is_calm(&self) -> bool {
+    pub(super) fn is_calm(&self) -> bool {
         self.shared.workload().strikes.is_empty()
             && !has_fired(|fault| !matches!(fault, Fault::ReadShort { .. } | Fault::Behind { .. }))
     }
 
     /// Writes one key after the other for `ms`, so that all groups get some. Returns the time of the last acknowledgement.
-    fn write_for(&mut self, node: u8, ms: u32) -> Option<u64> {
+    pub(super) fn write_for(&mut self, node: u8, ms: u32) -> Option<u64> {
         let (until_ns, mut last) = (ns_after(ms), None);
         let patience_ms = std::mem::replace(&mut self.patience_ms, 500);
         for key in (0..).take_while(|_| now_ns() < until_ns) {

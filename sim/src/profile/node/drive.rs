@@ -184,6 +184,7 @@ fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
         Action::Backup(free_bytes) => _ = client.back_up(node, *free_bytes),
         Action::HarmTarget(fault) => client.harm_target(node, *fault),
         Action::Ail(fault) => client.ail(at, fault),
+        Action::Trouble(trouble) => client.trouble(at, *trouble),
         Action::AskReadiness => _ = client.ask_readiness(node),
         Action::Reload(goes_back) => client.reload(node, *goes_back),
         Action::Failover => client.fail_over(),

@@ -15,8 +15,6 @@ use std::time::Duration;
 
 /// The milliseconds after the last fault in which the nodes must serve, have all their copies, and agree.
 pub(super) const HEALED: u32 = 30_000;
-/// How long the snapshots of a backup that has failed may keep a damaged table.
-const CUT_KEPT_MS: u32 = 60_000;
 /// How long the checks wait for one reply.
 const PATIENCE_MS: u32 = 3_000;
 /// How long a subscriber waits for its confirmation.
@@ -97,8 +95,7 @@ impl Client {
 
     /// As [`persist`](Self::persist), for an attempt that names the kind of its violation.
     fn persist_as<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>) -> T {
-        let is_damaged = world().disks.iter().any(|disk| disk.borrow().ailments.has_harmed());
-        let until_ns = ns_after(HEALED + if is_damaged { CUT_KEPT_MS } else { 0 });
+        let until_ns = ns_after(HEALED);
         loop {
             match attempt(self) {
                 Ok(done) => return done,

@@ -21,6 +21,7 @@
 //! | `operator.rs` | the steps of operators |
 //! | `backups.rs` | backups and health checks |
 //! | `disks.rs` | damaged, slow and hanging disks; nodes that go as soon as the last one is ready |
+//! | `troubles.rs` | troubles that strike all nodes at once, or that pass |
 //! | `strangers.rs` | strangers at the links of a cluster |
 //! | `healing.rs` | the checks after the last fault |
 //! | `drive.rs` | the run |
@@ -29,6 +30,7 @@
 //! |---|---|---|
 //! | cut of a backup | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
+//! | automatic repairs | `troubles.rs` | `data-given-up` |
 //! | links | `strangers.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
@@ -58,6 +60,7 @@ mod shared;
 mod strangers;
 mod supervisor;
 mod talk;
+mod troubles;
 
 #[doc(hidden)]
 pub use crate::program::Program;

@@ -8,6 +8,7 @@ use super::releases;
 use super::shared::{Shared, has_disk_failed, now_ns, world};
 use super::supervisor::is_punctual;
 use super::talk;
+use super::troubles::judge_giving_up;
 use crate::check::server::{Content, Judged, Place, read_content};
 use crate::scheduler::Process;
 use crate::world::{Caller, caller};
@@ -206,6 +207,7 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 
 /// Counts the visit of a mark, and deals the blows that wait for it.
 fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
+    report(judge_giving_up(shared, node, mark));
     let visit = shared.with(|state| {
         match mark {
             "server.queued_for_locks" => report(state.model.judge_queueing(world().running().unwrap_or(0))),

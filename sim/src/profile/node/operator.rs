@@ -236,7 +236,7 @@ impl Client {
     }
 
     /// Gives the next process of a node a `copy` of its directory, or else an empty one. Returns false if the operator's rule forbids that.
-    fn replace_disk(&self, node: u8, copy: Option<DiskState>) -> bool {
+    pub(super) fn replace_disk(&self, node: u8, copy: Option<DiskState>) -> bool {
         let is_cluster = self.shared.topology().is_cluster();
         if self.shared.topology() == Topology::Single {
             return false;

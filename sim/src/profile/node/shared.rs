@@ -220,11 +220,16 @@ pub(super) fn has_fired(is_it: impl Fn(&Fault) -> bool) -> bool {
 
 /// Returns whether an operation of any disk has failed so far.
 pub(super) fn has_disk_failed() -> bool {
-    world().disks.iter().any(|disk| disk.borrow().ailments.has_harmed())
-        || has_fired(|fault| {
-            matches!(
-                fault,
-                Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
-            )
-        })
+    let has_failed = |disk: &DiskState| disk.ailments.has_harmed() || disk.ailments.has_failed_reads();
+    world().disks.iter().any(|disk| has_failed(&disk.borrow())) || has_disk_fault_fired()
+}
+
+/// Returns whether the world has failed an operation of some disk by chance.
+pub(super) fn has_disk_fault_fired() -> bool {
+    has_fired(|fault| {
+        matches!(
+            fault,
+            Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
+        )
+    })
 }
