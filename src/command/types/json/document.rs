@@ -349,7 +349,12 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(kept)
     }
 
-    // --- changes: each keeps the nodes valid that begin before its own node, or with it ---------------------------------------------
+    // --- changes: each keeps the nodes valid that begin before its own node ----------------------------------------------------------
+
+    /// Returns the node of a value that may have been replaced. The new text may have moved on to the next leaf.
+    pub(super) fn locate_again(&self, node: JsonNode) -> Result<JsonNode, Failure> {
+        Ok(JsonNode { at: self.rope.normal(node.at)?, entry: self.rope.normal(node.entry)?, ..node })
+    }
 
     /// Replaces a value by a compact text.
     pub(super) fn replace(&mut self, node: JsonNode, text: &[u8]) -> Outcome {

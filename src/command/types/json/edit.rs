@@ -85,7 +85,8 @@ fn edit(
     places.sort_by_key(|place| Reverse(matches[*place]));
     let mut results = vec![Edited::OtherType; matches.len()];
     for place in places {
-        results[place] = change(&mut document, matches[place])?;
+        let node = document.locate_again(matches[place])?;
+        results[place] = change(&mut document, node)?;
     }
 
     if results.iter().any(|result| !matches!(result, Edited::OtherType | Edited::Unchanged)) {

@@ -93,6 +93,7 @@ fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mo
             targets.sort_unstable();
             for target in targets.into_iter().rev() {
                 target.check_room(0, value)?;
+                let target = document.locate_again(target)?;
                 apply_patch(&mut document, target, &value.text)?;
             }
         }

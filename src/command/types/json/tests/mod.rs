@@ -308,6 +308,19 @@ fn a_change_reads_and_writes_few_elements_of_a_long_document() {
 }
 
 #[test]
+fn a_value_that_matches_twice_is_changed_twice_although_its_leaf_is_divided() {
+    let long = "x".repeat(3 * LEAF_BYTES);
+    let quoted = format!("\"{long}\"");
+    for (command, expected) in [("JSON.STRAPPEND", format!("\"{long}{long}\"")), ("JSON.MERGE", quoted.clone())] {
+        let server = Server::new(8);
+        server.ask(&["JSON.SET", "k", "$", r#"[1234567890,"",2]"#]);
+        server.ask(&[command, "k", "$[1,1]", &quoted]);
+        assert_eq!(server.line(&["JSON.GET", "k"]), format!("[1234567890,{expected},2]"));
+        server.check();
+    }
+}
+
+#[test]
 fn a_queue_in_a_document_keeps_its_size() {
     let server = Server::new(8);
     server.ask(&["JSON.SET", "k", "$", &format!("[{}]", vec!["1000"; 100].join(","))]);
