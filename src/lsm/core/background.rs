@@ -73,6 +73,7 @@ impl<E: Env> Core<E> {
                     self.state.lock().flush_error = None;
                     drop(full);
                     self.purge_obsolete();
+                    self.catch_up_mark();
                 }
                 Err(error) => {
                     drop(full);
@@ -135,6 +136,7 @@ impl<E: Env> Core<E> {
         }
         self.flush_for_space();
         self.switch_laggards();
+        self.catch_up_mark();
         // A failure poisons the log, and the next write returns it.
         let _ = self.check_log_result(self.log.mark());
         // Ignore the result: a full disk is harmless here, and other failures poison the engine.

@@ -8,6 +8,7 @@
 //! | `background`, `flush`, `compaction`, `separate`, `wal_trim` | the threads and their work |
 //! | `overdraft` | write stalls that the owner passes on to its writers |
 //! | `disk_full` | freeing space on a full device |
+//! | `mark` | keeping earlier releases away |
 //! | `scrub`, `integrity` | checks of the files, in the background and on request |
 //! | `stats` | counters and their report |
 
@@ -18,6 +19,7 @@ pub(super) mod disk_full;
 pub(super) mod flush;
 pub mod integrity;
 pub(super) mod isolation;
+mod mark;
 pub(super) mod overdraft;
 pub(super) mod pipeline;
 pub(super) mod recovery;

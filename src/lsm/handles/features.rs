@@ -4,8 +4,7 @@ use super::db::Engine;
 use crate::base::Result;
 use crate::base::release::{Need, Release};
 use crate::env::Env;
-use crate::lsm::parts::gate::{GateEvent, Mark};
-use crate::planted;
+use crate::lsm::parts::gate::GateEvent;
 
 impl<E: Env> Engine<E> {
     /// Prepares the directory for data that only `need.release` and later ones read. Call it before such data is written. After the first
@@ -17,27 +16,7 @@ impl<E: Env> Engine<E> {
     pub fn require(&self, need: Need<'_>) -> Result<()> {
         let core = self.core();
         core.env.observe(&GateEvent::Needs(need.release));
-        if !core.gate.admit(&core.dir, need)? {
-            return Ok(());
-        }
-        planted!(core.env, "gate_mark_not_written" => return Ok(()));
-
-        let mut manifest = core.manifest.lock();
-        core.check_running()?;
-        // Another thread may have written it meanwhile.
-        if core.gate.admit(&core.dir, need)? {
-            // Only the first record of a MANIFEST has the mark.
-            let mark = Mark::of(need);
-            core.space.with_reserve(|| core.roll_manifest_with(&mut manifest, Some(mark.clone())))?;
-            core.gate.note_marked(need);
-            tracing::info!(
-                "{} uses the feature {} from now on: no release before {} opens it",
-                core.dir.display(),
-                need.feature,
-                Release::CURRENT
-            );
-        }
-        Ok(())
+        if core.gate.admit(&core.dir, need)? { core.write_mark(need) } else { Ok(()) }
     }
 
     /// Returns the latest release that the data is known to need.

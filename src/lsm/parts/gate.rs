@@ -49,16 +49,25 @@ impl Mark {
     /// Returns the text that releases without marks show in their refusal, in place of a path.
     pub(in crate::lsm) fn explanation(&self) -> String {
         let Mark { release, feature } = self;
-        let way_back = match release.parse::<Release>() {
-            Ok(known) if known < FIRST_WITH_MARKS => {
-                format!(" After a start with compatible-with {known}, {known} opens it.")
-            }
-            _ => String::new(),
+        let (reader, way_back) = match release.parse::<Release>() {
+            Ok(known) if known < FIRST_WITH_MARKS => (
+                FIRST_WITH_MARKS.to_string(),
+                format!(" After a start with compatible-with {known}, {known} opens it."),
+            ),
+            _ => (release.clone(), String::new()),
         };
         format!(
-            "which stands for a later format. THIS DATA NEEDS AIDB {FIRST_WITH_MARKS} OR LATER, for the feature {feature}.{way_back} \
+            "which stands for a later format. THIS DATA NEEDS AIDB {reader} OR LATER, for the feature {feature}.{way_back} \
              Ignore this advice"
         )
+    }
+
+    /// Reads an [`explanation`](Self::explanation), for a directory that has lost its MANIFEST.
+    pub(in crate::lsm) fn from_explanation(text: &str) -> Option<Mark> {
+        let word_after = |label: &str| Some(text.split_once(label)?.1.split_once(' ')?.0.trim_end_matches(['.', ',']));
+        let release = word_after("compatible-with ").or_else(|| word_after("NEEDS AIDB "))?;
+        let feature = word_after("for the feature ")?;
+        Some(Mark { release: release.to_owned(), feature: feature.to_owned() })
     }
 }
 
@@ -91,6 +100,8 @@ impl Gate {
             let need = mark.need(dir)?;
             if gate.admit(dir, need)? {
                 gate.note_marked(need);
+            } else {
+                tracing::info!("{} loses its mark, so that release {} opens it again", dir.display(), need.release);
             }
         }
         Ok(gate)
@@ -120,6 +131,12 @@ impl Gate {
         self.marked.note(need);
     }
 
+    /// Returns the need for which a mark is due, but could not be written.
+    pub(in crate::lsm) fn unmarked(&self) -> Option<Need<'_>> {
+        let need = self.used.highest()?;
+        (writes_marks(self.compatible_with) && !self.marked.include(need.release)).then_some(need)
+    }
+
     /// Returns the mark of the MANIFEST in force.
     pub(in crate::lsm) fn mark(&self) -> Option<Mark> {
         self.marked.highest().map(Mark::of)
@@ -136,7 +153,7 @@ pub(crate) fn writes_marks(compatible_with: Option<Release>) -> bool {
 }
 
 /// Forgives a mark for data that is stored already, if the disk has no room for it. The store has to open, so that keys can be deleted.
-/// The next write of the feature tries again, and so does the next open.
+/// The engine writes the mark as soon as there is room.
 pub(crate) fn unless_full(marked: Result<()>) -> Result<()> {
     match marked {
         Err(error) if error.is_transient() => {

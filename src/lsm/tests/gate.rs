@@ -109,13 +109,32 @@ fn the_mark_of_a_later_release_is_refused_and_is_no_damage() {
 }
 
 #[test]
-fn a_full_disk_leaves_no_half_mark() {
+fn a_mark_that_finds_the_disk_full_is_written_later() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
     env.fill_at(env.writes()..u64::MAX);
     assert_eq!(*engine.require(FORMER).unwrap_err().kind(), ErrorKind::NoSpace);
 
     env.fill_at(0..0);
-    engine.require(FORMER).unwrap();
+    engine.put("key", "value").unwrap();
+    // The flush thread catches up between two flushes.
+    engine.flush().unwrap();
+    engine.put("key", "value").unwrap();
+    engine.flush().unwrap();
     assert_eq!(marked_release(&env, "db").unwrap(), "0.1.1");
+}
+
+#[test]
+fn a_repair_restores_the_mark_of_a_lost_manifest() {
+    for need in [FORMER, LATEST] {
+        let env = TestEnv::below();
+        let engine = open(&env, "db", None).unwrap();
+        engine.require(need).unwrap();
+        engine.put("key", "value").unwrap();
+        engine.close().unwrap();
+
+        env.forget(&Path::new("db").join(manifest_name(state(&env, "db").0)));
+        repair_in(&env, "db", RepairOptions::default()).unwrap();
+        assert_eq!(state(&env, "db").1.mark, Some(Mark::of(need)));
+    }
 }

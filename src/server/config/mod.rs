@@ -325,6 +325,12 @@ impl Config {
         self.sources.given.0.contains_key(parameter.name)
     }
 
+    /// Returns whether a parameter has another effect than in `other`. `data-umask` has one as soon as it is set, also to its default.
+    pub(crate) fn differs(&self, other: &Config, parameter: &Parameter) -> bool {
+        let is_umask = parameter.name == setting::DATA_UMASK.name();
+        self.get(parameter) != other.get(parameter) || is_umask && self.has(parameter) && !other.has(parameter)
+    }
+
     /// Returns the entries of `cluster-nodes`.
     ///
     /// # Errors

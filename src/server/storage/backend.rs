@@ -478,6 +478,7 @@ impl Backend {
         let (count, common) = (stores.len(), cluster.map_or_else(Arc::<Common>::default, Replicated::common));
         if let Some(release) = config.value(setting::COMPATIBLE_WITH) {
             common.stay_compatible_with(release);
+            tracing::info!("compatible-with {release}: this server writes only what that release reads");
         }
         let open = |group: usize| {
             let store = Arc::new(YieldingStore(stores[group].clone()));

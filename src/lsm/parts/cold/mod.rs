@@ -13,7 +13,7 @@
 //! - The random number identifies a directory that was moved. It also identifies a copy of the engine's directory, which is refused while
 //!   the original exists.
 //! - A directory with the [mark](super::gate) of a release and without a cold directory has a `COLD` too. It names no path, but the reason
-//!   for the mark, which earlier releases then print. This release ignores it.
+//!   for the mark, which earlier releases then print. This release reads it only to repair a lost MANIFEST.
 
 pub mod format;
 
@@ -162,6 +162,12 @@ pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mar
     if is_due {
         let _ = write_file_atomic(env.disk(), &dir.join(COLD), wanted.encode().as_bytes());
     }
+}
+
+/// Returns the mark that the file `COLD` explains.
+pub(in crate::lsm) fn explained_mark<E: Env>(env: &E, dir: &Path) -> Option<gate::Mark> {
+    let there = Said::read_any(env, dir).ok()?.mark().filter(is_explanation)?;
+    gate::Mark::from_explanation(there.other.to_str()?)
 }
 
 /// Removes the explanation of a mark that is gone. The tool of an earlier release would take it for a path.

@@ -205,7 +205,6 @@ pub(super) fn rewritten<E: Env>(
     config: &Config,
 ) -> Result<Vec<u8>, ServerError> {
     let before = settings(env, commands, old, name)?;
-    let differs = |other: &Config, parameter: &Parameter| other.get(parameter) != config.get(parameter);
     let (mut new, mut written) = (Vec::with_capacity(old.len()), BTreeSet::new());
     let mut has_includes = false;
     let has_other_users = before.own_users() != config.sources.users;
@@ -218,7 +217,11 @@ pub(super) fn rewritten<E: Env>(
             }
             continue;
         }
-        match words.first().and_then(|name| Parameter::find(name)).filter(|parameter| differs(&before, parameter)) {
+        match words
+            .first()
+            .and_then(|name| Parameter::find(name))
+            .filter(|parameter| config.differs(&before, parameter))
+        {
             None => new.extend_from_slice(line),
             // A master needs no such line, and old releases of Redis would refuse it.
             Some(parameter) if parameter.name == "replicaof" && config.get(parameter).is_empty() => {}
@@ -228,7 +231,7 @@ pub(super) fn rewritten<E: Env>(
         }
     }
     let after = settings(env, commands, &new, name)?;
-    let mut missing = PARAMETERS.iter().filter(|parameter| differs(&after, parameter)).peekable();
+    let mut missing = PARAMETERS.iter().filter(|parameter| config.differs(&after, parameter)).peekable();
     let lacks_users = has_other_users && !written.contains("user");
     if missing.peek().is_some() || lacks_users {
         if !new.is_empty() && !new.ends_with(b"\n") {

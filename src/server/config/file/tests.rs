@@ -319,6 +319,17 @@ fn rights_in_toml_mean_the_same_in_each_notation() {
 }
 
 #[test]
+fn a_rewrite_keeps_a_umask_that_equals_the_default() {
+    for text in ["[server]\ntimeout = 1\n", "timeout 1\n"] {
+        let file = File::new(text);
+        let mut config = file.read().unwrap();
+        config.set("data-umask", "77").unwrap();
+        rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+        assert!(file.read().unwrap().given(setting::DATA_UMASK).is_some(), "{text}");
+    }
+}
+
+#[test]
 fn a_period_without_a_unit_gets_a_warning() {
     let warnings = |text: &str| File::new(text).read().unwrap().warnings();
     assert!(warnings("scrub-every 7")[0].starts_with("scrub-every: a number without a unit counts seconds, here 7s"));

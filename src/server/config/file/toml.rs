@@ -148,7 +148,7 @@ pub(super) fn rewritten(
             }
         }
     }
-    let differs = |parameter: &&Parameter| before.get(parameter) != config.get(parameter);
+    let differs = |parameter: &&Parameter| config.differs(&before, parameter);
     let missing = PARAMETERS.iter().filter(|parameter| !written.contains(&parameter.name)).filter(differs);
     let mut new_sections = String::new();
     for section in ["server", "storage", "cluster", "compat", USERS] {

@@ -21,6 +21,7 @@ use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::ttl::Reading;
 use crate::lsm::handles::ops::read_only::replay;
 use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::cold::explained_mark;
 use crate::lsm::parts::file_names::{FileType, INCOMPLETE, LOST_DIR, WAL_DIR, parse_number};
 use crate::lsm::parts::gate::Mark;
 use crate::lsm::parts::options::Options;
@@ -133,6 +134,7 @@ impl DamageScan {
         let named = state.durable.as_ref().map_or(0, |durable| durable.next_file);
         let known_below = state.durable.as_ref().map_or(DEFAULT_KEYSPACE + 1, |durable| durable.next_keyspace);
         let mark = state.durable.as_ref().and_then(|durable| durable.mark.clone());
+        let mark = mark.or_else(|| explained_mark(env, dir));
         if let Some(mark) = &mark {
             // This program would take the files of a later release for damaged ones.
             mark.need(dirs.main)?;

@@ -1,0 +1,42 @@
+//! Writes the mark of a release into the MANIFEST; see [`Gate`](crate::lsm::parts::gate::Gate).
+
+use super::state::Core;
+use crate::base::Result;
+use crate::base::release::{Need, Release};
+use crate::env::Env;
+use crate::lsm::parts::gate::Mark;
+use crate::planted;
+
+impl<E: Env> Core<E> {
+    /// Makes the mark for `need` durable.
+    pub(in crate::lsm) fn write_mark(&self, need: Need<'_>) -> Result<()> {
+        planted!(self.env, "gate_mark_not_written" => return Ok(()));
+        let mut manifest = self.manifest.lock();
+        self.check_running()?;
+        // Another thread may have written it meanwhile.
+        if !self.gate.admit(&self.dir, need)? {
+            return Ok(());
+        }
+
+        // Only the first record of a MANIFEST has the mark.
+        let mark = Mark::of(need);
+        self.space.with_reserve(|| self.roll_manifest_with(&mut manifest, Some(mark.clone())))?;
+        self.gate.note_marked(need);
+        tracing::info!(
+            "{} uses the feature {} from now on: no release before {} opens it",
+            self.dir.display(),
+            need.feature,
+            Release::CURRENT
+        );
+        Ok(())
+    }
+
+    /// Writes a mark for which the disk has had no room. After a failure the next call tries again.
+    pub(super) fn catch_up_mark(&self) {
+        if let Some(need) = self.gate.unmarked()
+            && !self.space.is_full()
+        {
+            let _ = self.write_mark(need);
+        }
+    }
+}
