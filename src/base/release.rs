@@ -111,6 +111,7 @@ mod tests {
 
     #[test]
     fn an_unknown_number_is_refused_with_the_known_ones() {
+        assert_eq!(env!("CARGO_PKG_VERSION").parse::<Release>().unwrap(), Release::CURRENT);
         assert_eq!("0.1.1".parse::<Release>().unwrap(), Release::V0_1_1);
         assert!("0.1".parse::<Release>().unwrap_err().to_string().contains("0.1.0, 0.1.1, 0.2.0"));
     }
