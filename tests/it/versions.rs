@@ -36,6 +36,23 @@ fn a_command_that_needs_a_later_release_names_the_setting() {
 }
 
 #[test]
+fn no_write_is_logged_that_the_former_release_cannot_apply() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Process::start(dir.path(), &[&AS_0_1_1[..], &["--engine", "memory"]].concat());
+    let mut client = server.connect();
+    client.ask("JSON.SET document $ [2]", "+OK\r\n");
+    for line in [
+        "JSON.NUMPOWBY document $[0] 2",
+        "JSON.SET document $[0] 3 FORMAT JSON",
+        "JSON.MERGE document $[0] 3 FORMAT JSON",
+        "JSON.SET document $.a~b 3",
+        "JSON.DEL document $[?(@a)]",
+    ] {
+        assert!(client.line_after(line).contains("compatible-with is 0.1.1"), "{line}");
+    }
+}
+
+#[test]
 fn only_a_server_without_the_setting_marks_its_directory() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("data");

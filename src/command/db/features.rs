@@ -128,6 +128,18 @@ impl Feature {
     }
 }
 
+/// Refuses a `form` of a command that only `release` and later ones apply, if `compatible-with` names an earlier one. Logs and replicas
+/// get the command as it is.
+#[cfg(feature = "json")]
+pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: Release) -> Outcome {
+    match ctx.shared.readers().compatible_with {
+        Some(limit) if limit < release && !ctx.is_replayed() => Err(Failure::Message(format!(
+            "ERR {form} needs release {release}, and compatible-with is {limit}: restart without that setting"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 impl Common {
     /// Sets the version of the protocol that all nodes of the cluster understand. Later features are not written. 0 stands for an unknown
     /// version, which allows none.

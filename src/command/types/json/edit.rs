@@ -8,6 +8,8 @@ use super::read::encode;
 use super::text::{self, Compact};
 use super::token::{self, Number};
 use super::{NO_KEY, expected, nearest, no_path_to};
+use crate::base::release::Release;
+use crate::command::db::features::admit_logged_form;
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
@@ -28,7 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(JSON, "8.0.0", "O(touched values)", "Adds to the numbers at a path.").key_flags(&["RW access update"]),
     Command::new("json.nummultby", |ctx, args, out| compute(ctx, args, i128::checked_mul, |a, b| a * b, out), "key path number:double", Keys::FIRST, WRITE)
         .docs(JSON, "8.0.0", "O(touched values)", "Multiplies the numbers at a path.").key_flags(&["RW access update"]),
-    Command::new("json.numpowby", |ctx, args, out| compute(ctx, args, |a, b| a.checked_pow(b.try_into().ok()?), f64::powf, out), "key path number:double", Keys::FIRST, WRITE)
+    Command::new("json.numpowby", numpowby, "key path number:double", Keys::FIRST, WRITE)
         .docs(JSON, "8.0.0", "O(touched values)", "Raises the numbers at a path to a power.").key_flags(&["RW access update"]),
     Command::new("json.strappend", strappend, "key [path] json", Keys::FIRST, WRITE | DENYOOM)
         .docs(JSON, "8.0.0", "O(touched values)", "Appends text to the strings at a path.").key_flags(&["RW access insert"]),
@@ -114,6 +116,11 @@ fn reply(path: Path<'_>, results: &[Edited], wanted: &str, out: &mut Encoder) ->
         reply_all(results, out)
     }
     Ok(())
+}
+
+fn numpowby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    admit_logged_form(ctx, "JSON.NUMPOWBY", Release::V0_2_0)?;
+    compute(ctx, args, |base, exponent| base.checked_pow(exponent.try_into().ok()?), f64::powf, out)
 }
 
 fn compute(

@@ -10,6 +10,8 @@
 use super::format::MemberName;
 use super::pattern::{PATTERNS_MAX, Pattern};
 use super::{text, token};
+use crate::base::release::Release;
+use crate::command::db::features::admit_logged_form;
 use crate::command::{Ctx, Failure};
 
 const BYTES_MAX: usize = 64 << 10;
@@ -119,8 +121,9 @@ impl<'a> Path<'a> {
         !matches!(self.0.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
-    /// Parses the path. One that `is_replayed` has wider limits, since its source has executed it.
-    pub(super) fn parse(self, is_replayed: bool) -> Result<ParsedPath, Failure> {
+    /// Parses the path. One that is replayed has wider limits, since its source has executed it.
+    pub(super) fn parse(self, ctx: &Ctx<'_>) -> Result<ParsedPath, Failure> {
+        let is_replayed = ctx.is_replayed();
         let dotted;
         let rest = match self.0 {
             text if self.is_root() || !self.is_legacy() => &text[1..],
@@ -132,8 +135,13 @@ impl<'a> Path<'a> {
         };
 
         let nesting_max = if is_replayed { REPLAYED_NESTING_MAX } else { NESTING_MAX };
-        let mut parser = Parser { rest, is_replayed, nesting: 0, nesting_max, patterns: 0, absolute: Vec::new() };
-        match parser.segments(Vec::new()) {
+        let mut parser =
+            Parser { rest, is_replayed, nesting: 0, nesting_max, patterns: 0, absolute: Vec::new(), later_form: None };
+        let segments = parser.segments(Vec::new());
+        if let Some(form) = parser.later_form {
+            admit_logged_form(ctx, form, Release::V0_2_0)?;
+        }
+        match segments {
             Some(segments) if parser.rest.is_empty() => Ok(ParsedPath { segments, absolute: parser.absolute }),
             _ if parser.nesting > nesting_max => {
                 Err(Failure::Text("ERR the filters of this JSON path are nested too deeply"))
@@ -166,6 +174,8 @@ struct Parser<'a> {
     /// The regular expressions so far.
     patterns: usize,
     absolute: Vec<Vec<PathSegment>>,
+    /// A form in the path that release 0.1.1 cannot parse.
+    later_form: Option<&'static str>,
 }
 
 impl<'a> Parser<'a> {
@@ -223,6 +233,7 @@ impl<'a> Parser<'a> {
     fn inner_segments(&mut self) -> Option<Vec<PathSegment>> {
         let mut segments = Vec::new();
         if self.rest.starts_with(|letter: char| letter == '*' || !letter.is_whitespace() && is_in_bare_name(letter)) {
+            self.later_form = Some("a name without a dot in a filter");
             segments.push(PathSegment { descends: false, selectors: vec![self.bare_selector()?] });
         }
         self.segments(segments)
@@ -231,7 +242,12 @@ impl<'a> Parser<'a> {
     fn bare_selector(&mut self) -> Option<Selector> {
         match self.word(is_in_bare_name) {
             "" => self.expect("*").map(|()| Selector::Wildcard),
-            name => Some(name_selector(name)),
+            name => {
+                if name.contains('~') {
+                    self.later_form = Some("a bare name with ~");
+                }
+                Some(name_selector(name))
+            }
         }
     }
 

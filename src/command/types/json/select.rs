@@ -22,7 +22,7 @@ type OnNode<'e> = &'e mut dyn FnMut(JsonNode) -> Visited;
 impl Document<'_, '_> {
     /// Lists the matches of a path.
     pub(super) fn find(&self, path: Path<'_>) -> Result<Vec<JsonNode>, Failure> {
-        self.select(&path.parse(self.ctx().is_replayed())?)
+        self.select(&path.parse(self.ctx())?)
     }
 
     /// As [`find`](Self::find), for a parsed path.

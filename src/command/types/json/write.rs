@@ -8,6 +8,8 @@ use super::text::{self, Compact};
 use super::token::{self, Number};
 use super::{NO_KEY, stored, wrong_arity};
 use crate::base::hash::Map;
+use crate::base::release::Release;
+use crate::command::db::features::admit_logged_form;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
@@ -72,7 +74,7 @@ fn is_empty(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
 
 /// As [`put`], in an existing document.
 fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mode: Mode) -> Result<bool, Failure> {
-    let path = path.parse(ctx.is_replayed());
+    let path = path.parse(ctx);
     let mut document = Document::open(ctx, key)?.ok_or(Failure::Text("ERR new objects must be created at the root"))?;
     let path = path?;
     let mut targets = document.select(&path)?;
@@ -217,7 +219,9 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             (b"xx", Mode::Replace) => mode = Mode::OnlyExisting,
             // It lets Redis store floats with fewer bits. Here they keep all of them.
             (b"fpha", _) if matches!(options.next().as_deref(), Some(b"bf16" | b"fp16" | b"fp32" | b"fp64")) => {}
-            (b"format", _) if options.next().is_some_and(|format| is_text_format(&format)) => {}
+            (b"format", _) if options.next().is_some_and(|format| is_text_format(&format)) => {
+                admit_logged_form(ctx, "FORMAT", Release::V0_2_0)?
+            }
             _ => return Err(Failure::SYNTAX),
         }
     }
@@ -228,7 +232,9 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn merge(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     match &args[4..] {
         [] => {}
-        [option, format] if option.eq_ignore_ascii_case(b"format") && is_text_format(format) => {}
+        [option, format] if option.eq_ignore_ascii_case(b"format") && is_text_format(format) => {
+            admit_logged_form(ctx, "FORMAT", Release::V0_2_0)?
+        }
         _ => return Err(Failure::SYNTAX),
     }
     confirm(put(ctx, args[1], args[2], args[3], Mode::Merge)?, out);
