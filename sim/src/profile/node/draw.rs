@@ -10,9 +10,9 @@ use crate::program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
 use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, WRITE};
 
-/// Parts of the names of settings that the topology or the promises depend on. The generator chooses those itself.
+/// Parts of the names of settings that the topology, the promises or the model's replies depend on. The generator chooses those itself.
 const FIXED: &str = "port tls cluster timeout ping maxclients protected daemon supervised syslog socket engine databases append \
-    maxmemory min-replicas load-truncated stream-node enable- loglevel log-format backup threads memtable pubsub-default";
+    maxmemory min-replicas load-truncated stream-node bf- enable- loglevel log-format backup threads memtable pubsub-default";
 /// Commands that show the layout of a value, or take long.
 const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
 /// The time of `LCS` grows with the square of its values.
