@@ -100,6 +100,7 @@ fn a_replica_goes_back_to_a_backup_only_when_told() {
     writer.ask("BACKUP", "+OK\r\n");
     writer.ask("SET later 1", "+OK\r\n");
     writer.ask("WAIT 1 0", ":1\r\n");
+    replica.connect().ask(&format!("REPLICAOF 127.0.0.1 {port}"), "+OK Already connected to specified master\r\n");
     master.kill();
 
     let _master = Process::start(&dir.path().join("empty"), &[&["--port", &port], &flags[..]].concat());
@@ -110,6 +111,12 @@ fn a_replica_goes_back_to_a_backup_only_when_told() {
     reader.line_after(&format!("REPLICAOF 127.0.0.1 {port}"));
     until_info(&mut reader, "master_link_status:up");
     reader.ask("DBSIZE", ":40\r\n");
+
+    // A server that is restored as a replica has nothing to lose.
+    let restored = dir.path().join("restored");
+    crate::backups::tool(&["restore", target.to_str().unwrap(), restored.to_str().unwrap(), "--number", "1"]).unwrap();
+    let second = Process::start(&restored, &["--replicaof", &format!("127.0.0.1 {port}")]);
+    until_info(&mut second.connect(), "master_link_status:up");
 }
 
 #[test]

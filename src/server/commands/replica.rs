@@ -5,6 +5,7 @@ use crate::command::registry::{ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADI
 use crate::replication::annotation::HOST_BYTES_MAX;
 use crate::server::Server;
 use crate::server::config::value::Master;
+use crate::server::replication::replica::status::LinkState;
 
 const FOLLOW: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
 
@@ -27,7 +28,10 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         Ok(master) => master,
         Err(text) => return state.refuse(text),
     };
-    server.replication.guard.consent();
+    // Tools repeat this command. For a link that is up it decides nothing.
+    let linked = server.replication.replica.role().filter(|(_, state, _)| *state == LinkState::Up);
+    let is_choice = master.is_some() && linked.map(|(linked, ..)| linked) != master;
+    server.replication.guard.set_consent(is_choice);
     let followed = match &server.cluster {
         Some(cluster) => server.replication.order(cluster, master.as_ref()).map(|()| true),
         None => server.replication.follow(master.clone()),

@@ -5,7 +5,7 @@
 //!
 //! | the master | a replica with keys |
 //! |---|---|
-//! | has another number: it has restored a backup since | refuses its copy, until `REPLICAOF` names that master again |
+//! | has another number: it has restored a backup since | refuses its copy, until `REPLICAOF` names that master again. A replica that was just restored itself takes it |
 //! | has damaged files | refuses a copy for which it would delete its data first |
 //!
 //! **Invariant:** only an operator makes a replica go back to a backup. **Tripped by** `replica_follows_restored_master`.
@@ -24,20 +24,25 @@ use crate::server::replication::Replication;
 pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, and this replica may have later writes. To keep them, send \
     REPLICAOF NO ONE here, and let the master follow this server. To give them up, send REPLICAOF with that master here";
 
+/// Follows the number in the [`RESTORE_FILE`] of a replica.
+const FOLLOWED: &str = " followed";
+
 /// See the module.
 #[derive(Default)]
 pub(crate) struct CopyGuard {
     /// The number of the last restore in the past of this server's data, 0 for none.
     restore: AtomicU64,
+    /// That restore was made here, and no master has been followed since. So an operator has made this server a replica after it.
+    is_own_restore: AtomicBool,
     /// An operator has named the master, and the data is not that of the master yet.
     has_consent: AtomicBool,
     refuses_restored: AtomicBool,
 }
 
 impl CopyGuard {
-    /// Records an operator's choice of a master, or of none.
-    pub(crate) fn consent(&self) {
-        self.has_consent.store(true, Relaxed);
+    /// Records whether an operator's latest order has chosen a master whose data this server does not follow yet.
+    pub(crate) fn set_consent(&self, has_consent: bool) {
+        self.has_consent.store(has_consent, Relaxed);
         self.refuses_restored.store(false, Relaxed);
     }
 
@@ -58,8 +63,11 @@ impl Replication {
             read => read.map_err(|error| failure!("cannot read {}: {error}", path.display()))?,
         };
         // A damaged file still stands for a restore.
-        let number = u64::from_str_radix(String::from_utf8_lossy(&bytes).trim(), 16).unwrap_or(u64::MAX);
-        self.guard.restore.store(number, Relaxed);
+        let text = String::from_utf8_lossy(&bytes);
+        let followed = text.trim().strip_suffix(FOLLOWED);
+        let number = u64::from_str_radix(followed.unwrap_or(text.trim()), 16);
+        self.guard.is_own_restore.store(followed.is_none() && number.is_ok(), Relaxed);
+        self.guard.restore.store(number.unwrap_or(u64::MAX), Relaxed);
         Ok(())
     }
 
@@ -75,7 +83,7 @@ impl Replication {
         }
         let is_restored = ![0, self.guard.restore.load(Relaxed)].contains(&master.restore);
         planted!(self.env, "replica_follows_restored_master" => let is_restored = false);
-        let refuses = is_restored && !self.guard.has_consent.load(Relaxed);
+        let refuses = is_restored && !self.guard.has_consent.load(Relaxed) && !self.guard.is_own_restore.load(Relaxed);
         self.guard.refuses_restored.store(refuses, Relaxed);
 
         if refuses {
@@ -91,13 +99,16 @@ impl Replication {
     pub(super) fn note_master(&self, master: MasterCondition) {
         self.guard.has_consent.store(false, Relaxed);
         self.guard.refuses_restored.store(false, Relaxed);
-        if self.cluster.is_some() || self.guard.restore.swap(master.restore, Relaxed) == master.restore {
+        let was_own_restore = self.guard.is_own_restore.swap(false, Relaxed);
+        if self.cluster.is_some()
+            || self.guard.restore.swap(master.restore, Relaxed) == master.restore && !was_own_restore
+        {
             return;
         }
 
         let dir = self.config().data_dir.clone();
         let disk = self.env.disk();
-        let text = format!("{:016x}\n", master.restore);
+        let text = format!("{:016x}{FOLLOWED}\n", master.restore);
         let written =
             disk.create_dir_all(&dir).and_then(|()| write_file_atomic(disk, &dir.join(RESTORE_FILE), text.as_bytes()));
         if let Err(error) = written {
