@@ -111,6 +111,15 @@ fn documents_and_paths_beyond_the_limits_are_refused() {
 }
 
 #[test]
+fn a_string_that_grows_counts_once_against_the_limit_of_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = engine(&dir);
+    client.expect(&format!(r#"JSON.SET k $ ["{}"] => +OK"#, "x".repeat(60_000)));
+    client.databases.set_collected_bytes_max(400_000);
+    client.expect(r#"JSON.STRAPPEND k $[0] "y" => (:60001)"#);
+}
+
+#[test]
 fn the_limits_count_what_a_path_touches() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = engine(&dir);

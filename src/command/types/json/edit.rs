@@ -5,6 +5,7 @@
 use super::document::{Document, JsonNode};
 use super::path::Path;
 use super::read::encode;
+use super::rope::STEP_BYTES;
 use super::text::{self, Compact};
 use super::token::{self, Number};
 use super::{NO_KEY, expected, nearest, no_path_to};
@@ -185,7 +186,7 @@ fn strappend(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let results = edit(ctx, args[1], path, &added, &|document, node| {
         let [old @ .., b'"'] = document.first_token(node)? else { return Ok(Edited::OtherType) };
-        document.ctx().collected().add(old.len())?;
+        document.spend(old.len() / STEP_BYTES)?;
         let new = [old, suffix].concat();
         document.replace(node, &new)?;
         Ok(Edited::Integer(token::unquote(&new).len()))
