@@ -218,7 +218,7 @@ impl<P: Platform> Membership<P> {
         } else if self.node.raft().is_splicing() {
             "the repair joins the readable parts of several damaged copies"
         } else if !is_receiving && !self.has_healthy_peer() {
-            "no healthy node with current data is connected for a repair: start one, or restore a backup"
+            "no healthy node with current data is connected for a repair: start one, upgrade all nodes, or restore a backup"
         } else if state.lacks_space {
             "the repair lacks space for a copy: free some"
         } else if state.is_pausing {

@@ -77,7 +77,7 @@ fn data_without_its_mark_opens_on_a_full_disk() {
 
     let env = TestEnv::system();
     let engine = Engine::open_in(env.clone(), dir.path(), Options::default()).unwrap();
-    env.fill_at(env.writes()..u64::MAX);
+    env.fail_writes(true);
     let databases = Databases::<StdEnv>::open(Arc::new(EngineStore::new(engine)), 16).unwrap();
     assert_eq!(databases.size(0).0, 1);
     assert!(!is_marked(dir.path()));
