@@ -60,6 +60,7 @@ pub use self::{
     parts::second_look,
 };
 
+#[cfg(feature = "command")]
 pub(crate) use self::parts::file_names;
 #[doc(hidden)]
 pub use self::parts::gate::{GateEvent, Mark};

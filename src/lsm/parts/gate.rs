@@ -154,6 +154,7 @@ pub(crate) fn writes_marks(compatible_with: Option<Release>) -> bool {
 
 /// Forgives a mark for data that is stored already, if the disk has no room for it. The store has to open, so that keys can be deleted.
 /// The engine writes the mark as soon as there is room.
+#[cfg(feature = "command")]
 pub(crate) fn unless_full(marked: Result<()>) -> Result<()> {
     match marked {
         Err(error) if error.is_transient() => {
