@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The new cluster begins as one with loaded data does, see [`Bootstrap`]. Its first metadata inherits settings and users. It has a number
-//! of its own, and its setting [`FORMER_CLUSTERS`] keeps the nodes of earlier ones out.
+//! of its own, and its setting `former-clusters` keeps the nodes of earlier ones out.
 //!
 //! **Invariants:**
 //! - Nothing is deleted. After a crash the node has its former data, or the next start completes the renames.

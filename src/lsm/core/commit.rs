@@ -52,7 +52,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct CommitInfo {
     /// The sequence number of the last operation. A snapshot at this number or a later one sees the write.
     pub seq: SeqNum,
-    /// The end of the write in the log. The write is durable once [`Engine::sync_to`] has returned for this position.
+    /// The end of the write in the log. The write is durable once [`Engine::sync_to`](crate::Engine::sync_to) has returned for this position.
     pub lsn: Lsn,
 }
 

@@ -41,7 +41,7 @@ const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// No pass begins so soon after the open, unless its period is shorter.
 const WARM_UP: Duration = Duration::from_secs(60);
 
-/// The state of the scrub; see [`Engine::scrub_status`].
+/// The state of the scrub; see [`Engine::scrub_status`](crate::Engine::scrub_status).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScrubStatus {

@@ -4,7 +4,7 @@
 //! housekeeping task read those notes. They end a session through [`Client::kill`], or send it messages through its
 //! [outbox](Client::post). The session reacts where it waits, never in the middle of a command.
 //!
-//! **A killed client changes nothing more,** once `CLIENT KILL` has replied. A session [announces](Client::begin_effects) that a request is
+//! **A killed client changes nothing more,** once `CLIENT KILL` has replied. A session announces that a request is
 //! about to take effect, and then looks for a kill. The killer marks the kill, and then waits for such a request. So one sees the other.
 //!
 //! **Invariants:** identifiers grow and are never reused. A client is registered exactly as long as its session runs:

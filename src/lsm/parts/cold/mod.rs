@@ -12,7 +12,7 @@
 //!   which are then checked one by one.
 //! - The random number identifies a directory that was moved. It also identifies a copy of the engine's directory, which is refused while
 //!   the original exists.
-//! - A directory with the [mark](super::gate) of a release and without a cold directory has a `COLD` too. It names no path, but the reason
+//! - A directory with the [mark](crate::lsm::Mark) of a release and without a cold directory has a `COLD` too. It names no path, but the reason
 //!   for the mark, which earlier releases then print. This release reads it only to repair a lost MANIFEST.
 
 pub mod format;
