@@ -139,6 +139,8 @@ pub use harness::{Exit, Harness, run};
 pub use map::{map, map_with};
 pub use net::{Message, SimNet};
 pub use page::page;
+#[doc(hidden)]
+pub use program::Program;
 pub use sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
 pub use test::{NodesTest, REPLAY, SimNode, Test, test};
 pub use trace::{Event, TraceEvent};
