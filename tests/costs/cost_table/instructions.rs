@@ -67,7 +67,12 @@ fn measure(stem: String) -> Sheet {
             let mut bench = Bench::new(storage, workload, size, 0);
             for (lines, writes) in [(workload.reads, false), (workload.writes, true)] {
                 for line in lines {
-                    let percent = 100.0 * dumps.count(&mut bench, line, writes) / unit;
+                    let mut instructions = dumps.count(&mut bench, line, writes);
+                    if writes && storage == Storage::Disk {
+                        // Now and then a write does work for many, such as growing the log. Timers decide which write that is.
+                        instructions = instructions.min(dumps.count(&mut bench, line, writes));
+                    }
+                    let percent = 100.0 * instructions / unit;
                     sheet.add(format!("{place} {name} {size}: {line}"), &[percent.round()]);
                 }
             }
