@@ -79,7 +79,10 @@ fn create(servers: &Servers) -> Vec<Raw> {
     }
     tools[1..3].iter_mut().for_each(|raw| servers.meet(raw, 0));
     tools[..3].iter_mut().for_each(|raw| until(|| (text(raw, "CLUSTER NODES").lines().count() == 3).then_some(())));
-    assert!(text(&mut tools[1], "CLUSTER INFO").contains("aidb_cluster_copies_missing:0\r\n"));
+    let info = text(&mut tools[1], "CLUSTER INFO");
+    assert!(info.contains("aidb_cluster_copies:3\r\n") && info.contains("aidb_cluster_groups_here:32\r\n"), "{info}");
+    // This figure follows the reports of health, which come a moment later.
+    until(|| text(&mut tools[1], "CLUSTER INFO").contains("aidb_cluster_copies_missing:0\r\n").then_some(()));
     settle(&mut tools[..3], 32);
     assert_eq!(tools[0].line_after("GET key"), "", "a client from before has to connect again");
     tools[0] = servers.nodes[0].connect();
