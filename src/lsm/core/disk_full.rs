@@ -161,8 +161,8 @@ impl<E: Env> Core<E> {
             looked_at.map(|of| (of.tree.id, of.memtable.entries.clone(), Arc::clone(&of.version))).collect()
         };
         let entries: usize = deleting.iter().map(|(_, memtable, _)| memtable.len()).sum();
-        let reads_entries =
-            self.space.checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(1 + entries / ENTRIES_PER_CHECK);
+        let check = self.space.checks.fetch_add(1, Ordering::Relaxed);
+        let reads_entries = check.is_multiple_of(1 + entries / ENTRIES_PER_CHECK);
         let worth_bytes = self.env.limit("lsm.space_worth", WORTH_BYTES);
         let bytes = deleting.iter().map(|(_, memtable, _)| memtable).filter(|memtable| memtable.has_ranges());
         let bytes = bytes.map(|memtable| memtable.bytes() as u64).max().filter(|bytes| *bytes >= WORTH_BYTES);

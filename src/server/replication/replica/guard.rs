@@ -99,10 +99,13 @@ impl Replication {
     pub(super) fn note_master(&self, master: MasterCondition) {
         self.guard.has_consent.store(false, Relaxed);
         self.guard.refuses_restored.store(false, Relaxed);
+        if self.cluster.is_some() {
+            return;
+        }
+
         let was_own_restore = self.guard.is_own_restore.swap(false, Relaxed);
-        if self.cluster.is_some()
-            || self.guard.restore.swap(master.restore, Relaxed) == master.restore && !was_own_restore
-        {
+        let former = self.guard.restore.swap(master.restore, Relaxed);
+        if former == master.restore && !was_own_restore {
             return;
         }
 
