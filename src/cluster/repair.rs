@@ -23,7 +23,9 @@ pub(crate) struct DamageSurvey {
     tables: BTreeMap<u64, Generation>,
     /// The live generations in them.
     pub(crate) generations: BTreeSet<Generation>,
-    /// The tables without any.
+    /// Those whose damage was read again, a pause after it was found.
+    confirmed: BTreeSet<Generation>,
+    /// The tables without any live generation.
     replaced: Vec<u64>,
     /// Replaced tables that wait for older snapshots, with the commit that has deleted their keys.
     deleted: Option<(Vec<u64>, SeqNum)>,
@@ -44,9 +46,13 @@ impl DamageSurvey {
         (0..node.groups()).filter(|group| self.generations.contains(&node.store(*group).generation())).count()
     }
 
-    /// Looks at the marks of the engine. It reads no file.
+    /// Looks at the marks of the engine. It first reads the damage again that the last call has found, so pause between calls. Blocks.
     pub(crate) fn update<E: Env>(&mut self, node: &Node<E>) {
         let before = std::mem::take(self);
+        if before.generations != before.confirmed {
+            node.engine().check_damage_again();
+        }
+
         self.deleted = before.deleted;
         for table in node.engine().damaged_tables() {
             let numbers = node.store(0).numbers.lock();
@@ -66,13 +72,18 @@ impl DamageSurvey {
             self.generations.extend(within);
             self.tables.insert(table.number, highest);
         }
+
+        self.confirmed = &self.generations & &before.generations;
+        planted!(node.engine().env(), "repair_copies_at_once" => self.confirmed = self.generations.clone());
     }
 
     /// Tells each replica whether it is damaged, and its next step.
     pub(crate) fn give_order<E: Env>(&self, node: &Node<E>, order: RepairOrder) {
         for group in 0..node.groups() {
-            let (id, damaged) = (GroupId::at(group), self.generations.get(&node.store(group).generation()).copied());
-            node.raft().set_damaged(id, damaged, order);
+            let id = GroupId::at(group);
+            let damaged = self.generations.get(&node.store(group).generation()).copied();
+            let is_doubtful = damaged.is_some_and(|generation| !self.confirmed.contains(&generation));
+            node.raft().set_damaged(id, damaged, if is_doubtful { RepairOrder::Wait } else { order });
             match node.unopened(group) {
                 Some(_) if damaged.is_some() => node.raft().set_unreadable(id),
                 Some(lead) => node.raft().hand_over(id, lead),

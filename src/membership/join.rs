@@ -20,7 +20,7 @@
 //!
 //! **Silence says nothing:** the other nodes may be a cluster that is down. So a first node commits to nothing before it has met all
 //! others. If one of them has metadata by then, the node writes that one's address into the file `REPLACED`, and starts again. A directory
-//! with this file counts as empty, and its node only joins.
+//! with this file counts as empty, and its node only joins. A survivor that [recovers](super::recovery) ends that: it needs first nodes.
 //!
 //! Nothing is lost if the applicant stops before it has written the file. Its next request gets another number, and the unused one is
 //! removed.
@@ -120,6 +120,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
             hello,
             greeting,
             credentials: Credentials { proofs: self.passwords.proofs(&hello), ..Credentials::default() },
+            replaces: None,
         }
     }
 
@@ -135,7 +136,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
                 if !must_join && self.find_cluster(&contacts).await.is_none() {
                     return Ok(None);
                 }
-                return self.join(own, &contacts).await.map(Some).map_err(|why| why.about(names.list));
+                return self.join(own, &contacts).await.map_err(|why| why.about(names.list));
             }
             Ok(None) => None,
             Err(why) => Some(why),
@@ -167,7 +168,9 @@ impl<'g, P: Platform> Applicant<'g, P> {
     pub async fn join_at(&self, seed: ListedNode) -> Result<Admission, Failure> {
         let own = self.settings.own_address(self.local_ip(&seed).await?)?;
         self.check_reach(&own, &seed)?;
-        self.join(&own, &[seed]).await
+        let admission = self.join(&own, std::slice::from_ref(&seed)).await?;
+        admission
+            .ok_or_else(|| failure!("{seed} has recovered, and waits for the nodes on its list: join once it serves"))
     }
 
     /// Checks that a node at `other` can reach this process at `own`, and is let in.
@@ -221,8 +224,8 @@ impl<'g, P: Platform> Applicant<'g, P> {
         None
     }
 
-    /// Asks the nodes at `addresses` until one of them has admitted this server.
-    async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Admission, Failure> {
+    /// Asks the nodes at `addresses` until one of them has admitted this server. Returns none if a survivor founds their cluster anew.
+    async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Option<Admission>, Failure> {
         let network = Sockets::<P>::default();
         let (until, request) = (Instant::<P>::now() + JOIN_TIME, format!("{:016x} {own}", self.token));
         let (mut last, mut reported) = (String::new(), String::new());
@@ -231,19 +234,24 @@ impl<'g, P: Platform> Applicant<'g, P> {
                 let asked = async {
                     let (wire, _) = connect(&network, self.guard, address).await?;
                     let mut requester = Requester::<P>::greet(wire, &self.hello()).await?;
-                    match self.settings.program().stranger(requester.other.hello.version) {
-                        Some(why) => Ok(Outcome::Refused(format!("{address}: {why}"))),
-                        None => requester.ask(RequestKind::Join, request.as_bytes()).await,
+                    if let Some(why) = self.settings.program().stranger(requester.other.hello.version) {
+                        return Ok(Some(Outcome::Refused(format!("{address}: {why}"))));
                     }
+                    if requester.other.replaces.is_some() && requester.other.greeting.cluster == 0 {
+                        return Ok(None);
+                    }
+                    requester.ask(RequestKind::Join, request.as_bytes()).await.map(Some)
                 };
                 last = match asked.await {
-                    Ok(Outcome::Done(text)) => {
+                    Ok(None) => return Ok(None),
+                    Ok(Some(Outcome::Done(text))) => {
                         let admission = std::str::from_utf8(&text).ok().and_then(Admission::parse);
                         return admission
+                            .map(Some)
                             .ok_or_else(|| failure!("{address} has answered in a way that is not understood"));
                     }
-                    Ok(Outcome::Refused(why)) => return Err(why.into()),
-                    Ok(Outcome::Elsewhere(_)) => format!("{address} waits for a majority of its cluster"),
+                    Ok(Some(Outcome::Refused(why))) => return Err(why.into()),
+                    Ok(Some(Outcome::Elsewhere(_))) => format!("{address} waits for a majority of its cluster"),
                     Err(error) => format!("{address}: {}", reason(&error).unwrap_or(error.to_string())),
                 };
                 if last != reported {

@@ -8,7 +8,7 @@
 //! | `node` | [`Membership`]: opens, starts and ends a node; the leaders as it sees them |
 //! | `service`, `settings` | the two traits of the program on the node |
 //! | `join` | a node with an empty directory joins a cluster |
-//! | `rivals` | a first node that has lost its disk, and has founded a second cluster |
+//! | `rivals` | a node stops when it meets another cluster in place of its own |
 //! | `changes` | requests to the leader of the meta group: nodes are admitted and forgotten |
 //! | `reconciler` | follows the metadata, and takes the steps of the plan |
 //! | `health` | the state of this node: slow, stalled, full, damaged or catching up |

@@ -21,7 +21,7 @@ use super::node_list::NodeList;
 use super::reconciler::Reconciler;
 use super::recovery;
 use super::repair::Repairs;
-use super::rivals::{self, Rivals};
+use super::rivals::{self, Rival, Rivals};
 use super::{Failure, NodeSettings, Service, join, lost_dir};
 use crate::cluster::Node;
 use crate::cluster::bus::format::{FrameKind, Hello, PassedClient, Status};
@@ -460,8 +460,12 @@ impl<P: Platform> LinkOwner for Membership<P> {
         self.note_rival(hello, address)
     }
 
-    fn is_former_cluster(&self, cluster: u64) -> bool {
-        self.succeeds(cluster)
+    fn former_clusters(&self) -> Vec<u64> {
+        self.known_metadata().map_or_else(|| self.former_clusters.clone(), |metadata| recovery::predecessors(&metadata))
+    }
+
+    fn has_met_successor(&self, address: &ListedNode) {
+        self.stop_for(Rival::Successor, address);
     }
 
     fn node_ended(&self, node: NodeId) {

@@ -29,7 +29,7 @@ pub enum NodeFile {
     Founder,
     /// The address of a node that knows another directory in place of this one: `join`.
     Replaced,
-    /// The address of a node of another cluster, which counts this address among its own: `rivals`.
+    /// The address of a node of another cluster, which counts in place of this one: `rivals`.
     Rival,
     /// The addresses of all nodes: `addresses`.
     Addresses,

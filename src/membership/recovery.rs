@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The new cluster begins as one with loaded data does, see [`Bootstrap`]. Its first metadata inherits settings and users. It has a number
-//! of its own, and its setting `former-clusters` keeps the nodes of earlier ones out.
+//! of its own, and its setting `former-clusters` keeps the nodes of earlier ones out. Those stop when they meet it, see `rivals`.
 //!
 //! **Invariants:**
 //! - Nothing is deleted. After a crash the node has its former data, or the next start completes the renames.
@@ -21,11 +21,12 @@ use super::join::{Applicant, unless_stopped};
 use super::node_dir::{NodeDir, NodeFile};
 use super::node_list::NodeList;
 use super::repair::bring_back;
-use super::{Failure, Membership};
+use super::{Failure, Program};
 use crate::cluster::format::{APPLIED, Applied, CUT};
 use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::cluster::{Bootstrap, Stopped, find_node};
+use crate::command::db::recount;
 use crate::command::slot::slots_of;
 use crate::command::store::Store;
 use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
@@ -33,6 +34,7 @@ use crate::failure;
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Options, WriteBatch};
 use crate::raft::NodeConfig;
+use crate::replication::ReplicationId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
 
@@ -181,7 +183,11 @@ impl<P: Platform> Recovery<'_, P> {
         let copies = self.latest_copies(&nodes)?;
 
         let new = beside(dir, ".recovering");
-        self.fill(&new, &copies, &*meta, &former).inspect_err(|_| drop(new.clear(&[])))?;
+        // The others may have returned during the copy.
+        let filled = self.fill(&new, &copies, &*meta, &former).and_then(|()| self.check_no_majority(&former, &*meta));
+        filled.inspect_err(|_| drop(new.clear(&[])))?;
+        write_file_atomic(env.disk(), &new.0.join(RECOVERED), lineage(&former).as_bytes())?;
+
         let last_entries: Vec<String> = copies.iter().map(|(_, last)| last.to_string()).collect();
         drop((copies, meta));
         nodes.into_iter().try_for_each(Stopped::close)?;
@@ -255,7 +261,9 @@ impl<P: Platform> Recovery<'_, P> {
                 "with {running}, this node has a majority: start it without this setting. To recover all the same, stop the others first"
             ));
         }
-        tracing::warn!("the former cluster still runs at {running}: stop that, since it has no part in the new one");
+        tracing::warn!(
+            "the former cluster still runs at {running}: it has no part in the new one, and stops when they meet"
+        );
         Ok(())
     }
 
@@ -276,7 +284,12 @@ impl<P: Platform> Recovery<'_, P> {
         let bootstrap = Bootstrap::begin(env.clone(), &new.0, self.options.clone(), copies.len() + 1)?;
         let is_of_log = |key: &[u8]| key == APPLIED || key == CUT;
         for (group, (store, _)) in copies.iter().enumerate() {
-            copy(&**store, &*bootstrap.store(group), is_of_log)?;
+            let new_store = bootstrap.store(group);
+            copy(&**store, &*new_store, is_of_log).map_err(|error| self.with_way_out(error))?;
+            if self.applicant.settings.program() == Program::Server {
+                // `aidb repair` may have dropped keys of the survivor.
+                recount(&*new_store, false, ReplicationId::random(|| env.rand_u64()))?;
+            }
         }
 
         // The meta group has the libraries of functions too.
@@ -290,8 +303,16 @@ impl<P: Platform> Recovery<'_, P> {
         drop(new_meta);
 
         let nodes = self.members.len() as u64;
-        bootstrap.finish(NodeConfig { number: self.members.own, nodes, lanes: 1, log_bytes: self.log_bytes })?;
-        Ok(write_file_atomic(env.disk(), &new.0.join(RECOVERED), lineage(former).as_bytes())?)
+        Ok(bootstrap.finish(NodeConfig { number: self.members.own, nodes, lanes: 1, log_bytes: self.log_bytes })?)
+    }
+
+    /// Adds the way out that loses nothing to an error of a copy.
+    fn with_way_out(&self, error: crate::Error) -> Failure {
+        if error.damaged_file().is_none() {
+            return error.into();
+        }
+        let setting = self.applicant.settings.program().names().recover_with;
+        failure!("{error}. Before that, try {setting} with the directory of another node: it fills the damaged parts")
     }
 }
 
@@ -309,12 +330,4 @@ fn copy(from: &dyn Store, to: &dyn Store, left_out: impl Fn(&[u8]) -> bool) -> c
         walk.next()?;
     }
     to.write(&mut batch).map(drop)
-}
-
-impl<P: Platform> Membership<P> {
-    /// Returns whether this cluster has taken the place of the one with that number.
-    pub(super) fn succeeds(&self, cluster: u64) -> bool {
-        self.former_clusters.contains(&cluster)
-            || self.known_metadata().is_some_and(|metadata| predecessors(&metadata).contains(&cluster))
-    }
 }

@@ -9,7 +9,9 @@
 //!
 //! **Invariant:** a node gives up data only after it has read the damage twice, with a pause, and a peer has confirmed that it holds better
 //! data. The confirmation is a complete copy in this directory. Without space for both, it is a healthy majority of each group elsewhere.
-//! **Tripped by** `repair_trusts_first_error` and `repair_discards_last_copy`.
+//! **Tripped by** `repair_trusts_first_error`, `repair_copies_at_once` and `repair_discards_last_copy`.
+//!
+//! Setting an engine aside gives nothing up, since it comes back by itself. So it needs no peer, and a node opens while the others are down.
 //!
 //! The file `REPAIRS` has the two numbers of the [`RepairHistory`], so that a failing disk stays known after a restart.
 

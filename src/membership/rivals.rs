@@ -1,7 +1,10 @@
-//! Stops a first node that has founded a second cluster in place of its own.
+//! Stops a node that meets another cluster in place of its own: a *rival*.
 //!
-//! A cluster may outgrow its list of first nodes. When all nodes of that list lose their disks, nothing tells their start from the first
-//! one. The other members still connect to their addresses, and show by that another cluster: they are *rivals*.
+//! **After a [recovery](super::recovery),** lost nodes may return with their directories. Each HELLO of the new cluster names the one that
+//! it replaces, so they stop at their first connection to it. A starting node greets all others before it votes.
+//!
+//! **A cluster may outgrow its list of first nodes.** When all nodes of that list lose their disks, nothing tells their start from the
+//! first one. The other members still connect to their addresses, and show by that another cluster.
 //!
 //! | the first node | then |
 //! |---|---|
@@ -10,9 +13,11 @@
 //! | has other nodes, and meets two rivals with its own list | stops. A single one has no majority, and may be left from before a restore |
 //!
 //! Both clusters may have acknowledged writes, so only the operator can choose one. The node writes the rival's address into the file
-//! `RIVAL`, and does not start while that exists.
+//! `RIVAL`, and does not start while that exists. After a recovery, the word `recovered` follows the address.
 //!
-//! **Limit:** the second cluster serves until a rival connects.
+//! **Invariant:** a node that has met the successor of its cluster acknowledges nothing. **Tripped by** `recovery_spares_former_nodes`.
+//!
+//! **Limit:** both clusters serve until they meet.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -34,21 +39,45 @@ pub(super) struct Rivals<P: Platform> {
     pub(super) verdict: OnceLock<String>,
 }
 
-fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: &str) -> Failure {
-    let (names, file) = (program.names(), dir.path(NodeFile::Rival));
+/// The past of the other cluster.
+#[derive(Clone, Copy)]
+pub(super) enum Rival {
+    /// It was here before this node founded a second one.
+    Elder,
+    /// A recovery has founded it in place of this node's cluster.
+    Successor,
+}
+
+/// Follows the address of a successor in the file.
+const RECOVERED: &str = " recovered";
+
+fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, address: &str) -> Failure {
+    let names = program.names();
+    let finding = match rival {
+        Rival::Elder => {
+            format!("this node has founded a second cluster: its address belongs to the cluster of {address}")
+        }
+        Rival::Successor => {
+            format!("this node has the data from before a recovery: the cluster of {address} has taken over")
+        }
+    };
     failure!(
-        "this node has founded a second cluster: its address belongs to the cluster of {rival}. Start it with an empty {} and {} {rival}; \
-         {} saves the writes that it has taken meanwhile. To keep this cluster instead, stop all nodes of the other one, and remove {}",
+        "{finding}. Start it with an empty {} and {} {address}; {} saves the writes that only it has. To keep this cluster instead, stop \
+         all nodes of the other one, and remove {}",
         names.dir,
         names.seed,
         names.rescue,
-        file.display()
+        dir.path(NodeFile::Rival).display()
     )
 }
 
 /// Refuses a directory whose node has stopped for a rival.
 pub(super) fn check<P: Platform>(program: Program, dir: &NodeDir<P>) -> Result<(), Failure> {
-    dir.read(NodeFile::Rival, |rival| Some(explain(program, dir, rival.trim())))?.map_or(Ok(()), Err)
+    let refusal = |text: &str| match text.trim().strip_suffix(RECOVERED) {
+        Some(address) => Some(explain(program, dir, Rival::Successor, address)),
+        None => Some(explain(program, dir, Rival::Elder, text.trim())),
+    };
+    dir.read(NodeFile::Rival, refusal)?.map_or(Ok(()), Err)
 }
 
 impl<P: Platform> Membership<P> {
@@ -74,11 +103,23 @@ impl<P: Platform> Membership<P> {
         if !is_alone && met.len() < 2 {
             return false;
         }
-        if self.rivals.verdict.set(explain(members.program, &self.dir, &address.to_string()).into()).is_ok() {
-            let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Rival, format!("{address}\n")));
-            written.unwrap_or_else(|why| self.links.warn(why));
-        }
-        self.check_end();
+        drop(met);
+        self.stop_for(Rival::Elder, address);
         true
+    }
+
+    /// Stops this node for the rival at `address`, and keeps it from starting again.
+    pub(super) fn stop_for(&self, rival: Rival, address: &ListedNode) {
+        self.links.silence();
+        let verdict = explain(self.links.members().program, &self.dir, rival, &address.to_string());
+        if self.rivals.verdict.set(verdict.into()).is_ok() {
+            let text = match rival {
+                Rival::Elder => format!("{address}\n"),
+                Rival::Successor => format!("{address}{RECOVERED}\n"),
+            };
+            let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Rival, text));
+            written.unwrap_or_else(|why| self.links.warn(why));
+            self.check_end();
+        }
     }
 }

@@ -52,7 +52,10 @@ pub(crate) struct Ailments {
     harmed: Vec<Wound>,
     /// The present spell, and the time of the world at its end.
     spell: Option<(Spell, u64)>,
-    has_failed_reads: bool,
+    /// The times of the first and of the last read that has failed, apart from wounds.
+    failed_reads_ns: Option<Range<u64>>,
+    /// Chance has left a sector that cannot be read.
+    has_bad_sector: bool,
     /// Each sync takes so long, but ends by that time of the world.
     sync_ns: u64,
     until_ns: u64,
@@ -69,13 +72,38 @@ impl Ailments {
     }
 
     pub(crate) fn has_failed_reads(&self) -> bool {
-        self.has_failed_reads
+        self.failed_reads_ns.is_some()
     }
 
-    /// Returns the longest time between two reads of the same damage.
+    /// Returns whether some file has been damaged for good, on purpose or by chance.
+    pub(crate) fn has_lasting_damage(&self) -> bool {
+        self.has_harmed() || self.has_bad_sector
+    }
+
+    /// Returns the longest time between two reads that have met damage in one file, or have failed.
     pub(crate) fn watched_ns(&self) -> u64 {
-        let spans = self.harmed.iter().filter_map(|wound| wound.met_ns.as_ref());
-        spans.map(|met_ns| met_ns.end - met_ns.start).max().unwrap_or(0)
+        let mut longest_ns = self.failed_reads_ns.as_ref().map_or(0, |met_ns| met_ns.end - met_ns.start);
+        for first in &self.harmed {
+            for last in self.harmed.iter().filter(|last| last.inode == first.inode) {
+                if let Some((first_ns, last_ns)) = first.met_ns.as_ref().zip(last.met_ns.as_ref()) {
+                    longest_ns = longest_ns.max(last_ns.end.saturating_sub(first_ns.start));
+                }
+            }
+        }
+        longest_ns
+    }
+
+    /// Records a read that fails by chance. If it `is_sticky`, its sector stays bad.
+    pub(super) fn note_read_error(&mut self, is_sticky: bool, now_ns: u64) {
+        self.has_bad_sector |= is_sticky;
+        self.failed_reads_ns.get_or_insert(now_ns..now_ns).end = now_ns;
+    }
+
+    /// Records the read of a bad sector. One that is no wound has come by chance.
+    pub(super) fn note_bad_sector(&mut self, now_ns: u64) {
+        if self.has_bad_sector {
+            self.note_read_error(true, now_ns);
+        }
     }
 
     /// Records a read, or with an empty range an open, of a file.
@@ -132,7 +160,9 @@ impl World {
             bytes[bytes.len() / 2] ^= 1;
             ailments.spell = None;
         }
-        ailments.has_failed_reads |= spell == Spell::ReadsFail;
+        if spell == Spell::ReadsFail {
+            ailments.note_read_error(false, self.core.borrow().now_ns);
+        }
         spell == Spell::ReadsFail
     }
 

@@ -410,10 +410,12 @@ impl DiskFile for SimFile {
                 world.disk(self.process).borrow().file_bytes(self.inode).saturating_sub(offset).min(wanted as u64)
                     as usize;
             let fault = if available == 0 { None } else { op.and_then(|op| world.core.borrow_mut().faults.read(op)) };
+            let now_ns = world.core.borrow().now_ns;
             let mut count = available;
             match fault {
                 Some(Fault::ReadShort { salt }) => count = 1 + (salt % available as u64) as usize,
                 Some(Fault::ReadError { sticky }) => {
+                    world.disk(self.process).borrow_mut().ailments.note_read_error(sticky, now_ns);
                     if sticky {
                         world.disk(self.process).borrow_mut().mark_bad(self.inode, offset, available as u64);
                     }
@@ -421,9 +423,9 @@ impl DiskFile for SimFile {
                 }
                 _ => {}
             }
-            let now_ns = world.core.borrow().now_ns;
             world.disk(self.process).borrow_mut().ailments.note_read(self.inode, offset..offset + count as u64, now_ns);
             if op.is_some() && world.disk(self.process).borrow().is_bad(self.inode, offset, count as u64) {
+                world.disk(self.process).borrow_mut().ailments.note_bad_sector(now_ns);
                 return Err(io_error());
             }
             world.disk(self.process).borrow().read(self.inode, offset, &mut bytes[..count]);

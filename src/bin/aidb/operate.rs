@@ -146,12 +146,17 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     if !dir.is_dir() {
         return Err(format!("{} is not a directory", dir.display()));
     }
+    let node = crate::rdb::node_in(dir);
+    let dir = node.as_deref().unwrap_or(dir);
     rights::restrict_for(dir, keys);
     let options = RepairOptions { dry_run, options: keys.options()? };
     let report = aidb::repair(dir, options).map_err(|error| error.to_string())?;
     say(&report.to_string())?;
     if !dry_run {
         crate::rdb::recount(dir, keys, report.loses_entries())?;
+    }
+    if node.is_some() && report.loses_entries() {
+        say("this node would differ from the others: give it an empty directory, or recover the cluster from it")?;
     }
     match report.loses_entries() {
         true => Err(format!("entries of {} are lost", dir.display())),

@@ -12,9 +12,10 @@ use aidb::command::dump::{self, Saved};
 use aidb::command::module_settings::{BloomDefaults, ForeignTypes, LeftOut, ModuleSettings};
 use aidb::command::slot::SLOTS;
 use aidb::command::{Context, Databases, EngineStore, Replayer};
-use aidb::env::{Disk, Env, StdEnv};
+use aidb::env::{Disk, Env, StdEnv, write_file_atomic};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
 use aidb::replication::ReplicationId;
+use aidb::repository::restore::restore_mark;
 use aidb::{DB, Options, Release};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
@@ -45,16 +46,24 @@ pub(crate) struct Data {
     keys: KeyFile,
 }
 
-impl Data {
-    /// Returns the data directory of a cluster node, unless a single server's data is in the directory above it.
-    fn node(&self) -> Option<PathBuf> {
-        #[cfg(all(feature = "cluster", target_os = "linux"))]
-        let node = cluster::find_node(&StdEnv, &self.data_dir);
-        #[cfg(not(all(feature = "cluster", target_os = "linux")))]
-        let node = None::<PathBuf>;
-        node.filter(|node| *node == self.data_dir || !self.data_dir.join("CURRENT").is_file())
-    }
+/// Returns the data directory of a cluster node, unless `dir` has a single server's data above it.
+pub(crate) fn node_in(dir: &Path) -> Option<PathBuf> {
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    let node = cluster::find_node(&StdEnv, dir);
+    #[cfg(not(all(feature = "cluster", target_os = "linux")))]
+    let node = None::<PathBuf>;
+    node.filter(|node| node == dir || !dir.join("CURRENT").is_file())
+}
 
+/// Tells the replicas of the server in `dir` that its data may be older than theirs.
+fn note_restore(dir: &Path) -> Result<(), String> {
+    let (name, content) = restore_mark(&StdEnv);
+    let path = dir.join(name);
+    write_file_atomic(StdEnv.disk(), &path, &content)
+        .map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+impl Data {
     /// Opens the databases; creates a new directory only if `create` is set.
     fn open(
         &self,
@@ -62,7 +71,7 @@ impl Data {
         compatible_with: Option<Release>,
     ) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
         let dir = self.data_dir.display();
-        if self.node().is_some() {
+        if node_in(&self.data_dir).is_some() {
             return Err(format!("{dir} has the data of a node of a cluster: choose another --data-dir"));
         }
         if !create && !self.data_dir.join("CURRENT").is_file() {
@@ -184,6 +193,7 @@ fn import_log(options: &Import) -> Result<(), String> {
         Ok(()) => error.to_string(),
         Err(why) => format!("{error}; what was imported is still there: {why}"),
     })?;
+    note_restore(&data.data_dir)?;
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
     let torn = loaded.torn.map_or(String::new(), |(file, at)| {
         format!("; {} ends within a command, at offset {at}, which is left out", file.display())
@@ -228,6 +238,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     }
     let loaded = loaded.map_err(|error| error.to_string())?;
     bar.finish_and_clear();
+    note_restore(&data.data_dir)?;
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
     let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
     say(&format!("{}: {} keys imported{expired}", data.data_dir.display(), loaded.keys))?;
@@ -243,7 +254,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
         return Err(format!("{}: there is no such directory", dir.display()));
     }
     #[cfg(all(feature = "cluster", target_os = "linux"))]
-    if let Some(node) = data.node() {
+    if let Some(node) = node_in(&data.data_dir) {
         return export_nodes(&node, options);
     }
     if !with.is_empty() || options.partial {

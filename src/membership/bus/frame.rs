@@ -9,10 +9,11 @@ use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 
 use super::transport::broken;
+use crate::base::coding::put_u64;
 use crate::cluster::bus::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
-use crate::cluster::bus::gossip::format::Credentials;
+use crate::cluster::bus::gossip::format::{Credentials, decode_replaced};
 use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
@@ -134,6 +135,8 @@ pub struct Handshake {
     pub hello: Hello,
     pub greeting: Greeting,
     pub credentials: Credentials,
+    /// A cluster whose place that of the sender has taken, by a recovery.
+    pub(crate) replaces: Option<u64>,
 }
 
 impl Handshake {
@@ -142,6 +145,9 @@ impl Handshake {
         let mut body = self.hello.encode();
         self.greeting.put(&mut body);
         self.credentials.put(&mut body);
+        if let Some(cluster) = self.replaces {
+            put_u64(&mut body, cluster);
+        }
         body
     }
 }
@@ -153,7 +159,7 @@ pub async fn read_hello<P: Platform>(reader: &mut BufReader<impl AsyncRead + Unp
     let hello = Hello::decode(&body).filter(|_| kind == FrameKind::Hello).ok_or_else(|| broken("it is no node"))?;
     let greeting = Greeting::decode(&body);
     let greeting = Greeting { speaks: greeting.speaks.min(own_version::<P>()), ..greeting };
-    Ok(Handshake { hello, greeting, credentials: Credentials::decode(&body) })
+    Ok(Handshake { hello, greeting, credentials: Credentials::decode(&body), replaces: decode_replaced(&body) })
 }
 
 /// Returns the version of the protocol that this node speaks. A simulated node may pose as one of an earlier release.

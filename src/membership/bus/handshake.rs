@@ -9,7 +9,7 @@
 //! | a node with a higher number than all known ones, of this cluster | accepted: it has joined while this node was away |
 //! | a known node with an empty log | accepted until the meta group has had an election. Later it has to join as a new node |
 //! | a node of another cluster | refused. A first node may have to stop, see `rivals` |
-//! | a node of the cluster before a [recovery](crate::membership::recovery) | refused |
+//! | a node of the cluster before a [recovery](crate::membership::recovery) | refused, and told so. It stops, see `rivals` |
 //! | a node that is gone, or [older than the data](super::versions) | told so |
 //! | without the [password](super::passwords) | refused, and told no identity |
 
@@ -59,17 +59,22 @@ impl<P: Platform> Links<P> {
                 ..identities.greeting(to)
             },
             credentials,
+            replaces: self.former_clusters().last().copied(),
         }
     }
 
     /// Returns the reply to the first frame of another server.
     pub(super) fn reply_to(&self, other: &Handshake, is_trusted: bool) -> Handshake {
         let own = self.handshake(other.hello.node, other.greeting.purpose);
-        if is_trusted {
-            return own;
+        if !is_trusted {
+            let hello = Hello { version: WITHHELD, identity: 0, receiver: 0, ..own.hello };
+            return Handshake { hello, credentials: Credentials::default(), replaces: None, ..own };
         }
-        let hello = Hello { version: WITHHELD, identity: 0, receiver: 0, ..own.hello };
-        Handshake { hello, credentials: Credentials::default(), ..own }
+        if self.is_of_former_cluster(&other.greeting) {
+            // That cluster may be older than the last recovery.
+            return Handshake { replaces: Some(other.greeting.cluster), ..own };
+        }
+        own
     }
 
     fn passwords(&self) -> Passwords {
@@ -100,7 +105,8 @@ impl<P: Platform> Links<P> {
 
     /// Checks the identity of a peer at `ip`, and whether this node's directory is up to date. Records the peer's address.
     pub(super) fn check(&self, other: &Handshake, ip: IpAddr) -> io::Result<NodeId> {
-        let (Handshake { hello, greeting, credentials }, identities) = (other, self.identities());
+        let Handshake { hello, greeting, credentials, .. } = other;
+        let identities = self.identities();
         let program = self.members().program;
         let SettingNames { dir, alike, .. } = program.names();
         if let Some(why) = program.stranger(hello.version) {
@@ -112,6 +118,13 @@ impl<P: Platform> Links<P> {
         if !self.trusts(other) {
             return Err(broken("it lacks the password of this node: give it the same --requirepass or users"));
         }
+        let address = program.address(&credentials.address).ok().map(|address| address.seen_at(ip));
+        if self.is_successor(other)
+            && let Some((owner, address)) = self.owner().zip(address.as_ref())
+        {
+            owner.has_met_successor(address);
+            return Err(broken("its cluster has taken the place of this one"));
+        }
         if self.is_of_former_cluster(greeting) {
             return Err(broken(format!("it has the data from before the recovery: start it with an empty {dir}")));
         }
@@ -122,7 +135,6 @@ impl<P: Platform> Links<P> {
         if self.cluster() != 0 && ![0, self.cluster()].contains(&greeting.cluster) {
             return Err(broken("it belongs to another cluster with the same list of nodes"));
         }
-        let address = program.address(&credentials.address).ok().map(|address| address.seen_at(ip));
         if let Some(address) = address.as_ref().filter(|_| greeting.cluster != 0) {
             self.has_met_cluster(address);
         }
@@ -161,15 +173,24 @@ impl<P: Platform> Links<P> {
     }
 
     fn is_of_former_cluster(&self, greeting: &Greeting) -> bool {
-        ![0, self.cluster()].contains(&greeting.cluster)
-            && self.owner().is_some_and(|owner| owner.is_former_cluster(greeting.cluster))
+        ![0, self.cluster()].contains(&greeting.cluster) && self.former_clusters().contains(&greeting.cluster)
+    }
+
+    fn former_clusters(&self) -> Vec<u64> {
+        self.owner().map(|owner| owner.former_clusters()).unwrap_or_default()
+    }
+
+    /// Returns whether the cluster of a peer has taken the place of this one.
+    fn is_successor(&self, other: &Handshake) -> bool {
+        planted!(P::current(), "recovery_spares_former_nodes" => return false);
+        other.replaces == Some(self.cluster())
     }
 
     /// Checks whether a trusted peer that has connected from `ip` is of another cluster, for which this node has to stop.
     pub(super) fn check_rival(&self, other: &Handshake, ip: IpAddr) -> io::Result<()> {
-        let Handshake { hello, greeting, credentials } = other;
+        let Handshake { hello, greeting, credentials, .. } = other;
         let is_rival = match self.cluster() {
-            _ if greeting.cluster == 0 || self.is_of_former_cluster(greeting) => false,
+            _ if greeting.cluster == 0 || self.is_of_former_cluster(greeting) || self.is_successor(other) => false,
             0 => ![0, self.identities().own].contains(&hello.receiver),
             own => own != greeting.cluster,
         };

@@ -110,6 +110,8 @@ pub struct Links<P: Platform> {
     greeting_ends: OnceLock<Instant<P>>,
     /// Another node has met a later state of this one's directory.
     pub(super) is_outdated: AtomicBool,
+    /// Another cluster counts in place of this one, so no message passes any more.
+    is_silenced: AtomicBool,
     /// The start that this node has renewed last, 0 for none.
     renewed: AtomicU64,
 
@@ -197,7 +199,7 @@ impl<P: Platform> Links<P> {
     fn post(&self, to: NodeId, kind: FrameKind, message: Bytes) {
         let Some(peer) = self.peer(to) else { return };
         let mut outbox = peer.outbox.lock();
-        let is_there = peer.connected.load(Ordering::Relaxed) && !self.is_outdated();
+        let is_there = peer.connected.load(Ordering::Relaxed) && self.may_talk();
         // The data may have outgrown the node since its hello.
         let can_read = self.unmet_need(peer.version.load(Ordering::Relaxed)).is_none();
         if is_there && can_read && outbox.push::<P>(kind, message) {
@@ -236,6 +238,7 @@ impl<P: Platform> Links<P> {
             was_greeted: Notify::new(),
             greeting_ends: OnceLock::new(),
             is_outdated: AtomicBool::new(false),
+            is_silenced: AtomicBool::new(false),
             renewed: AtomicU64::new(0),
 
             guard,
@@ -252,6 +255,15 @@ impl<P: Platform> Links<P> {
     /// Returns whether this node's directory is an older copy: another node has met a later state of it. Then nothing is sent any more.
     pub fn is_outdated(&self) -> bool {
         self.is_outdated.load(Ordering::Acquire)
+    }
+
+    /// Ends all messages at once, so that this node is part of no majority while it stops.
+    pub(in crate::membership) fn silence(&self) {
+        self.is_silenced.store(true, Ordering::Release);
+    }
+
+    fn may_talk(&self) -> bool {
+        !self.is_outdated() && !self.is_silenced.load(Ordering::Acquire)
     }
 
     /// Returns why the cluster has let this node go, if it has.
@@ -873,7 +885,7 @@ impl<P: Platform> Links<P> {
         loop {
             let kind = read_frame::<P>(reader, &mut body, BODY_BYTES_MAX).await?;
             let is_understood = match kind {
-                _ if self.is_outdated() => false,
+                _ if !self.may_talk() => false,
                 FrameKind::Hello | FrameKind::Status | FrameKind::Client | FrameKind::Request | FrameKind::Reply => {
                     false
                 }

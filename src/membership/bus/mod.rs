@@ -38,10 +38,13 @@ pub trait LinkOwner: Send + Sync {
     /// Records that the node at `address` has cluster metadata.
     fn has_met_cluster(&self, address: &ListedNode);
 
-    /// Returns whether this cluster has taken the place of that one, by a recovery.
-    fn is_former_cluster(&self, _: u64) -> bool {
-        false
+    /// Lists the clusters whose place this one has taken by recoveries, the oldest first.
+    fn former_clusters(&self) -> Vec<u64> {
+        Vec::new()
     }
+
+    /// Records that the cluster of the node at an address has taken the place of this one. This node stops.
+    fn has_met_successor(&self, _: &ListedNode) {}
 
     /// Records that the node at an address belongs to another cluster, and takes this one for a member. Returns whether this node stops.
     fn has_met_rival(&self, _: &Hello, _: &ListedNode) -> bool {

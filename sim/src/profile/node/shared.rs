@@ -225,7 +225,7 @@ pub(super) fn has_disk_failed() -> bool {
 }
 
 /// Returns whether the world has failed an operation of some disk by chance.
-pub(super) fn has_disk_fault_fired() -> bool {
+fn has_disk_fault_fired() -> bool {
     has_fired(|fault| {
         matches!(
             fault,

@@ -7,7 +7,7 @@ use super::case::{Action, MASTER, Step, Stop, Topology, Trouble, Workload};
 use super::client::{Client, command, field};
 use super::disks::SECOND;
 use super::operator::LOOK;
-use super::shared::{Shared, has_disk_fault_fired, now_ns, ns_after, world};
+use super::shared::{Shared, now_ns, ns_after, world};
 use crate::check::server::Judged;
 use crate::chooser::Salted;
 use crate::profile::steps::StepId;
@@ -51,17 +51,14 @@ pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
         _ => return Ok(()),
     };
     let fail = |why: &str| Err(("data-given-up", format!("{why}; node {node} at {mark}")));
-    if has_disk_fault_fired() {
-        return Ok(());
-    }
 
     let world = world();
     let ailments = &world.disks[usize::from(node)].borrow().ailments;
     let is_unreadable = has_copy && ailments.has_failed_reads();
-    if !ailments.has_harmed() && !is_unreadable {
+    if !ailments.has_lasting_damage() && !is_unreadable {
         return fail("a node gives up sound files");
     }
-    if !has_copy && ailments.watched_ns() < PAUSE_NS {
+    if ailments.watched_ns() < PAUSE_NS {
         return fail("a node has not read the damage again after a pause");
     }
 

@@ -1,13 +1,15 @@
 //! Damaged, slow and hanging disks: one story for each rule of the repair, and seeds with all other faults beside them.
 
 use super::{Map, current_view, said, seeds};
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::env::{Disk, DiskFile, Env, OpenMode, read_file, write_file_atomic};
 use aidb::replicated::{Cluster, HealthState, NodeHealth, Replicated};
 use aidb::{Error, Options, Result};
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{FaultConfig, Harm, SimEnv, SimNode, Spell, Test, roll};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -48,6 +50,30 @@ impl Stage {
     fn open(&mut self, node: u8) -> Result<()> {
         let (env, cluster) = self.places[&node].clone();
         Replicated::open_in(env, "/db", cluster, self.options.clone()).map(|db| drop(self.nodes.insert(node, db)))
+    }
+
+    /// Opens a node that founds the cluster anew, with the help of `other` directories on its disk.
+    fn recover(&mut self, node: u8, others: &[&str]) -> Result<()> {
+        let (env, cluster) = self.places[&node].clone();
+        let cluster = others.iter().fold(cluster.recover(), |cluster, other| cluster.recover_with(other));
+        self.nodes.insert(node, Replicated::open_in(env, "/db", cluster, self.options.clone())?);
+        Ok(())
+    }
+
+    /// Takes the directory of a stopped node away.
+    fn lose_dir(&self, node: u8) {
+        self.places[&node].0.disk().rename("/db".as_ref(), "/lost".as_ref()).unwrap();
+    }
+
+    /// Opens the nodes on empty directories, and waits until all have the keys.
+    fn replace(&mut self, nodes: [u8; 2]) -> Result<()> {
+        for node in nodes {
+            self.nodes.remove(&node);
+            self.lose_dir(node);
+            self.open(node)?;
+        }
+        self.heals()?;
+        self.nodes[&nodes[0]].put("key", "value")
     }
 
     fn until(&self, what: &str, holds: impl Fn() -> bool) {
@@ -276,16 +302,115 @@ fn a_leader_whose_reads_hang_hands_over() {
 fn one_survivor_founds_the_cluster_anew() {
     play(|stage, [survivor, first, second]| {
         stage.nodes.clear();
-        let (env, cluster) = stage.places[&survivor].clone();
-        stage.nodes.insert(survivor, Replicated::open_in(env, "/db", cluster.recover(), stage.options.clone())?);
+        stage.recover(survivor, &[])?;
+        stage.replace([first, second])
+    });
+}
 
+fn former_majority_returns(stage: &mut Stage, [survivor, first, second]: [u8; 3]) -> Result<()> {
+    stage.nodes.clear();
+    stage.recover(survivor, &[])?;
+    for node in [first, second] {
+        stage.open(node)?;
+    }
+    for node in [first, second] {
+        assert!(stage.nodes[&node].put("late", "write").is_err(), "the former cluster acknowledges a write");
+    }
+
+    // The verdict holds without the new cluster.
+    stage.nodes.clear();
+    for node in [first, second] {
+        let refusal = stage.open(node).unwrap_err().to_string();
+        assert!(refusal.contains("before a recovery") && refusal.contains("RIVAL"), "{refusal}");
+    }
+    stage.open(survivor)?;
+    stage.replace([first, second])
+}
+
+#[test]
+fn a_majority_from_before_a_recovery_stops() {
+    play(former_majority_returns);
+}
+
+#[test]
+fn empty_nodes_that_wait_for_a_majority_take_part_in_the_recovery() {
+    play(|stage, [survivor, first, second]| {
+        let opened = Arc::new(Mutex::new(BTreeMap::new()));
+        stage.nodes.retain(|node, _| *node == survivor);
         for node in [first, second] {
-            stage.places[&node].0.disk().rename("/db".as_ref(), "/lost".as_ref()).unwrap();
+            stage.lose_dir(node);
+            let (env, cluster) = stage.places[&node].clone();
+            let opened = opened.clone();
+            let open = move || {
+                let db = Replicated::open_in(env, "/db", cluster, options()).unwrap();
+                opened.lock().unwrap().insert(node, db);
+            };
+            stage.places[&node].0.spawn("open", open).unwrap();
+        }
+        stage.env.sleep(5 * SECOND);
+        assert!(opened.lock().unwrap().is_empty(), "one node of three admits nobody");
+
+        stage.nodes.clear();
+        stage.recover(survivor, &[])?;
+        stage.until("both have opened", || opened.lock().unwrap().len() == 2);
+        stage.nodes.append(&mut opened.lock().unwrap());
+        stage.heals()
+    });
+}
+
+fn copy_dir(from: &SimEnv, from_dir: &Path, to: &SimEnv, to_dir: &Path) {
+    to.disk().create_dir_all(to_dir).unwrap();
+    for entry in from.disk().list(from_dir).unwrap() {
+        let (source, target) = (from_dir.join(&entry.name), to_dir.join(&entry.name));
+        if entry.is_dir {
+            copy_dir(from, &source, to, &target);
+        } else if entry.name != "LOCK" {
+            write_file_atomic(to.disk(), &target, &read_file(from.disk(), &source).unwrap()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_further_directory_fills_the_damage_of_the_survivor() {
+    play(|stage, [survivor, first, second]| {
+        stage.nodes.clear();
+        stage.harm(survivor, TABLE, Harm::Flip);
+        let refusal = stage.recover(survivor, &[]).unwrap_err().to_string();
+        assert!(refusal.contains(TABLE) && refusal.contains("Cluster::recover_with"), "{refusal}");
+
+        copy_dir(&stage.places[&first].0, "/db".as_ref(), &stage.places[&survivor].0, "/other".as_ref());
+        stage.recover(survivor, &["/other"])?;
+        for node in [first, second] {
+            stage.lose_dir(node);
             stage.open(node)?;
         }
-        stage.heals()?;
-        stage.nodes[&first].put("key", "value")
+        stage.until("a write succeeds", || stage.nodes[&first].put("key", "value").is_ok());
+        stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
     });
+}
+
+/// The damage passes within the pause, so no copy may replace the table.
+fn read_errors_of_a_moment(stage: &mut Stage, [_, node, _]: [u8; 3]) -> Result<()> {
+    let tables = |stage: &Stage| {
+        let files = stage.places[&node].0.disk().list("/db/node".as_ref()).unwrap();
+        files
+            .into_iter()
+            .map(|file| file.name)
+            .filter(|name| name.to_string_lossy().ends_with(TABLE))
+            .collect::<Vec<_>>()
+    };
+    let before = tables(stage);
+
+    stage.env.cast(node, Spell::ReadsFail, SECOND / 10);
+    assert!(stage.nodes[&node].local().get("0").is_err());
+    stage.env.sleep(5 * SECOND);
+    assert_eq!(tables(stage), before, "sound tables are replaced");
+    stage.heals()
+}
+
+#[test]
+fn read_errors_of_a_moment_start_no_copy() {
+    play(read_errors_of_a_moment);
 }
 
 #[test]
@@ -395,6 +520,8 @@ fn the_stories_find_each_planted_bug() {
         ("repair_stops_logging", two_damaged, "a majority logs"),
         ("repair_keeps_last_entries", healthy_node_lags, "all are healed"),
         ("repair_forgets_set_aside", tables_return, "all are healed"),
+        ("repair_copies_at_once", read_errors_of_a_moment, "sound tables are replaced"),
+        ("recovery_spares_former_nodes", former_majority_returns, "the former cluster acknowledges"),
         ("repair_counts_empty_peer", only_peer_is_behind, "all are healed"),
     ] {
         let said = said(|| play_with(aidb_sim::test(0..1).plant(bug), options(), story));

@@ -7,6 +7,9 @@
 //! | 2, ... | the sender's address as in a list of nodes. The host `0.0.0.0` stands for the one from which it connects |
 //! | 1 | number of proofs; each (16) shows that the sender knows a password |
 //!
+//! From 0.2.0 on, a node whose cluster was founded anew by a recovery appends the number (8) of a cluster that it replaces. That is the
+//! receiver's, if the sender knows it, and otherwise the latest one.
+//!
 //! [`Gossip`] follows the [`Status`] for a node of protocol version 6:
 //!
 //! | size | field |
@@ -66,14 +69,23 @@ impl Credentials {
 
     /// Reads the fields from the body of a HELLO.
     pub fn decode(body: &[u8]) -> Credentials {
-        let read = || {
-            let mut from = Decoder::new(body.get(GREETED_BYTES..)?);
-            let address = take_text(&mut from)?;
-            let proofs = (0..from.u8()?).map(|_| from.take(size_of::<Proof>())?.try_into().ok());
-            Some(Credentials { address, proofs: proofs.collect::<Option<_>>()? })
-        };
-        read().unwrap_or_default()
+        let mut from = Decoder::new(body.get(GREETED_BYTES..).unwrap_or_default());
+        Credentials::take(&mut from).unwrap_or_default()
     }
+
+    fn take(from: &mut Decoder<'_>) -> Option<Credentials> {
+        let address = take_text(from)?;
+        let proofs = (0..from.u8()?).map(|_| from.take(size_of::<Proof>())?.try_into().ok());
+        Some(Credentials { address, proofs: proofs.collect::<Option<_>>()? })
+    }
+}
+
+/// Reads the number of the cluster that the sender of a HELLO replaces, if there is one.
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+pub(crate) fn decode_replaced(body: &[u8]) -> Option<u64> {
+    let mut from = Decoder::new(body.get(GREETED_BYTES..)?);
+    Credentials::take(&mut from)?;
+    from.u64().filter(|cluster| *cluster != 0)
 }
 
 /// A group whose leader is the sender of [`Gossip`], or connected to it.
