@@ -26,7 +26,7 @@ use crate::cluster::format::{APPLIED, Applied, CUT};
 use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::cluster::{Bootstrap, Stopped, find_node};
-use crate::command::db::recount;
+use crate::command::db::recount_copy;
 use crate::command::slot::slots_of;
 use crate::command::store::Store;
 use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
@@ -34,7 +34,6 @@ use crate::failure;
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Options, WriteBatch};
 use crate::raft::NodeConfig;
-use crate::replication::ReplicationId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
 
@@ -288,7 +287,7 @@ impl<P: Platform> Recovery<'_, P> {
             copy(&**store, &*new_store, is_of_log).map_err(|error| self.with_way_out(error))?;
             if self.applicant.settings.program() == Program::Server {
                 // `aidb repair` may have dropped keys of the survivor.
-                recount(&*new_store, false, ReplicationId::random(|| env.rand_u64()))?;
+                recount_copy(&env, &*new_store)?;
             }
         }
 

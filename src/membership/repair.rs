@@ -219,6 +219,9 @@ impl<P: Platform> Membership<P> {
             "the copy is complete, and the damaged files go once no backup or view reads them"
         } else if self.node.raft().is_splicing() {
             "the repair joins the readable parts of several damaged copies"
+        } else if !is_receiving && !self.has_healthy_peer() && state.aside_bytes.is_some() {
+            "no healthy node with current data is connected for a repair: start one. If none is left, restore a backup, or run \
+             `aidb repair` on the newest directory in damaged/ of one node"
         } else if !is_receiving && !self.has_healthy_peer() {
             "no healthy node with current data is connected for a repair: start one, upgrade all nodes, or restore a backup"
         } else if state.lacks_space {

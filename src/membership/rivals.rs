@@ -54,18 +54,18 @@ const RECOVERED: &str = " recovered";
 fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, address: &str) -> Failure {
     let names = program.names();
     let finding = match rival {
-        Rival::Elder => {
-            format!("this node has founded a second cluster: its address belongs to the cluster of {address}")
-        }
-        Rival::Successor => {
-            format!("this node has the data from before a recovery: the cluster of {address} has taken over")
-        }
+        Rival::Elder => format!(
+            "this node has founded a second cluster: its address belongs to the cluster of {address}. Start it with an empty {} and {} \
+             {address}",
+            names.dir, names.seed
+        ),
+        Rival::Successor => format!(
+            "this node has the data from before a recovery: the cluster of {address} has taken over. Start it with an empty {}",
+            names.dir
+        ),
     };
     failure!(
-        "{finding}. Start it with an empty {} and {} {address}; {} saves the writes that only it has. To keep this cluster instead, stop \
-         all nodes of the other one, and remove {}",
-        names.dir,
-        names.seed,
+        "{finding}; {} saves the writes that only it has. To keep this cluster instead, stop all nodes of the other one, and remove {}",
         names.rescue,
         dir.path(NodeFile::Rival).display()
     )

@@ -210,6 +210,7 @@ pub const MARKS: &[&str] = &[
     "server.directory_replaced",
     "server.engine_set_aside",
     "server.lost_directory_replaced",
+    "server.replica_repairs",
     "raft.repaired",
     "server.element_in_doubt",
     "server.failed_over",

@@ -1,7 +1,8 @@
 //! Damaged files of a database, a single server and a replica. `sim/tests` has those of nodes.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
-use crate::cluster::until;
+use crate::backups::tool;
+use crate::cluster::{Client, Cluster, until};
 use crate::support::{Process, Raw, free_port};
 use aidb::{DB, Options};
 use std::path::{Path, PathBuf};
@@ -114,7 +115,7 @@ fn a_replica_goes_back_to_a_backup_only_when_told() {
 
     // A server that is restored as a replica has nothing to lose.
     let restored = dir.path().join("restored");
-    crate::backups::tool(&["restore", target.to_str().unwrap(), restored.to_str().unwrap(), "--number", "1"]).unwrap();
+    tool(&["restore", target.to_str().unwrap(), restored.to_str().unwrap(), "--number", "1"]).unwrap();
     let second = Process::start(&restored, &["--replicaof", &format!("127.0.0.1 {port}")]);
     until_info(&mut second.connect(), "master_link_status:up");
 }
@@ -137,4 +138,56 @@ fn a_damaged_master_advises_a_failover_and_its_repair_reaches_the_replica() {
     assert!(left < 40);
     client.ask("DBSIZE", &format!(":{left}\r\n"));
     until_info(&mut replica.connect(), &format!("db0:keys={left},"));
+}
+
+#[test]
+fn an_import_at_the_master_counts_as_a_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, file] = ["master", "dump.rdb"].map(|name| format!("{}/{name}", dir.path().display()));
+    let (master, replica, port) = master_with_replica(data.as_ref(), &dir.path().join("replica"), &[]);
+    assert_eq!(master.terminate(), Some(0));
+    tool(&["export", &file, "--data-dir", &data]).unwrap();
+
+    let master = Process::start(data.as_ref(), &["--port", &port]);
+    master.connect().ask("SET later 1", "+OK\r\n");
+    let mut reader = replica.connect();
+    until_info(&mut reader, "db0:keys=41,");
+    assert_eq!(master.terminate(), Some(0));
+
+    tool(&["import", &file, "--data-dir", &data, "--replace"]).unwrap();
+    let _master = Process::start(data.as_ref(), &["--port", &port]);
+    until_info(&mut reader, "the master has restored a backup");
+    reader.ask("DBSIZE", ":41\r\n");
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_cluster_recovers_from_a_repaired_survivor_with_the_right_count() {
+    let flags = ["--cluster-groups", "1", "--memtable-bytes", "65536"];
+    let mut cluster = Cluster::start_with(&flags);
+    let addresses = cluster.addresses.clone();
+    let mut client = Client::new(&addresses);
+    for key in 0..40 {
+        until(|| client.ask(&["SET", &key.to_string(), &noise(key)]).then_some(()));
+    }
+    let survivor = cluster.dir.path().join("0");
+    until(|| (!text_after(&mut cluster.node(0).connect(), "INFO disk").contains("table_bytes:0\r")).then_some(()));
+    cluster.nodes.fill_with(|| None);
+
+    flip(&survivor.join("cluster"), ".sst");
+    let said = tool(&["repair", survivor.to_str().unwrap()]).unwrap_err();
+    assert!(said.contains("are lost"), "{said}");
+    let own = ["--port", &addresses[0].port().to_string(), "--cluster-nodes", &cluster.list(), "--cluster-recover"];
+    let _survivor = Process::start(&survivor, &[&own[..], &flags[..]].concat());
+    for lost in [1, 2] {
+        std::fs::remove_dir_all(cluster.dir.path().join(lost.to_string())).unwrap();
+        cluster.revive(lost);
+    }
+
+    let mut number = |request: &[&str]| -> usize {
+        until(|| client.ask(request).then(|| client.reply.trim_matches([':', '\r', '\n']).parse().unwrap()))
+    };
+    let left: usize = (0..40).map(|key| number(&["EXISTS", &key.to_string()])).sum();
+    assert!(left < 40);
+    assert_eq!(number(&["DBSIZE"]), left);
 }

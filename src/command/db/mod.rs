@@ -80,6 +80,8 @@ pub use upkeep::maintain::Maintained;
 pub use upkeep::maxmemory::{Eviction, bytes_of};
 #[doc(hidden)]
 pub use upkeep::recount::recount;
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+pub(crate) use upkeep::recount::recount_copy;
 pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 
 use self::batch::changed_records::Delta;

@@ -116,8 +116,8 @@ impl<E: Env> Engine<E> {
     }
 
     /// Reads the damaged files again from the device, and clears the marks of those that pass. Blocks.
-    #[cfg(all(feature = "replicated", target_os = "linux"))]
-    pub(crate) fn check_damage_again(&self) {
+    #[doc(hidden)]
+    pub fn check_damage_again(&self) {
         self.core().check_again(self.core().damaged_files());
     }
 

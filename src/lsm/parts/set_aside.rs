@@ -5,7 +5,7 @@
 //! An engine that opens after all [comes back](SetAside::bring_back). An empty file in its directory carries that over a crash: under
 //! `CHOSEN` the engine that stood in for it is deleted, and under `RETURNING` its own files move.
 
-use super::file_names::{FileType, RESERVE, is_of_engine};
+use super::file_names::{FileType, LOST_DIR, RESERVE, is_of_engine};
 use super::options::Options;
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, write_file_atomic};
@@ -106,7 +106,8 @@ impl<E: Env> SetAside<E> {
         let mut engines = Vec::new();
         for number in self.numbers().map_err(failed)? {
             let entries = self.list(&self.dirs[0].join(place_of(number))).map_err(failed)?;
-            if entries.iter().any(|entry| entry.is_dir && !is_of_engine(&entry.name)) {
+            // A repair by hand leaves its `lost` there.
+            if entries.iter().any(|entry| entry.is_dir && !is_of_engine(&entry.name) && entry.name != LOST_DIR) {
                 break;
             }
             if !entries.is_empty() {
@@ -163,7 +164,7 @@ impl<E: Env> SetAside<E> {
         }
 
         for dir in &self.dirs {
-            self.move_entries(&dir.join(&place), dir, &is_data)?;
+            self.move_entries(&dir.join(&place), dir, &|entry| is_data(entry) || entry.name == LOST_DIR)?;
         }
         for dir in self.dirs.iter().rev() {
             self.remove_tree(&dir.join(&place))?;

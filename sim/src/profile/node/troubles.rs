@@ -46,7 +46,7 @@ pub(super) fn add_troubles(workload: &mut Workload, random: &mut Salted) {
 pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
     // Without a complete copy in the same directory, the damage must be certain.
     let has_copy = match mark {
-        "raft.repaired" => true,
+        "raft.repaired" | "server.replica_repairs" => true,
         "server.engine_set_aside" | "server.lost_directory_replaced" | "raft.damage_discarded" => false,
         _ => return Ok(()),
     };

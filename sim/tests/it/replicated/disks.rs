@@ -1,15 +1,16 @@
 //! Damaged, slow and hanging disks: one story for each rule of the repair, and seeds with all other faults beside them.
 
 use super::{Map, current_view, said, seeds};
-use aidb::env::{Disk, DiskFile, Env, OpenMode, read_file, write_file_atomic};
+use aidb::env::{Disk, DiskFile, Env, Mutex, OpenMode, read_file, write_file_atomic};
+use aidb::lsm::ops::repair::repair_in;
 use aidb::replicated::{Cluster, HealthState, NodeHealth, Replicated};
-use aidb::{Error, Options, Result};
+use aidb::{Error, Options, RepairOptions, Result};
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{FaultConfig, Harm, SimEnv, SimNode, Spell, Test, roll};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -260,6 +261,25 @@ fn tables_that_were_set_aside_return() {
     play(tables_return);
 }
 
+#[test]
+fn tables_that_a_repair_by_hand_opens_return() {
+    play(|stage, nodes| {
+        stage.nodes.clear();
+        for node in nodes {
+            stage.harm(node, "MANIFEST", Harm::Flip);
+            stage.open(node)?;
+        }
+        stage.until("all say what to do", || {
+            stage.nodes.values().all(|db| health(db).is_some_and(|health| health.cause.contains("aidb repair")))
+        });
+
+        let env = stage.places[&1].0.clone();
+        repair_in(&env, "/db/node/damaged/1", RepairOptions::default())?;
+        stage.until("a write succeeds", || stage.nodes[&2].put("key", "value").is_ok());
+        stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+    });
+}
+
 /// The third node has missed entries that the logs have dropped, so it has nothing to give.
 fn only_peer_is_behind(stage: &mut Stage, [leader, other, behind]: [u8; 3]) -> Result<()> {
     stage.nodes.remove(&behind);
@@ -335,7 +355,7 @@ fn a_majority_from_before_a_recovery_stops() {
 #[test]
 fn empty_nodes_that_wait_for_a_majority_take_part_in_the_recovery() {
     play(|stage, [survivor, first, second]| {
-        let opened = Arc::new(Mutex::new(BTreeMap::new()));
+        let opened = Arc::new(Mutex::<SimEnv, _>::new(BTreeMap::new()));
         stage.nodes.retain(|node, _| *node == survivor);
         for node in [first, second] {
             stage.lose_dir(node);
@@ -343,17 +363,17 @@ fn empty_nodes_that_wait_for_a_majority_take_part_in_the_recovery() {
             let opened = opened.clone();
             let open = move || {
                 let db = Replicated::open_in(env, "/db", cluster, options()).unwrap();
-                opened.lock().unwrap().insert(node, db);
+                opened.lock().insert(node, db);
             };
             stage.places[&node].0.spawn("open", open).unwrap();
         }
         stage.env.sleep(5 * SECOND);
-        assert!(opened.lock().unwrap().is_empty(), "one node of three admits nobody");
+        assert!(opened.lock().is_empty(), "one node of three admits nobody");
 
         stage.nodes.clear();
         stage.recover(survivor, &[])?;
-        stage.until("both have opened", || opened.lock().unwrap().len() == 2);
-        stage.nodes.append(&mut opened.lock().unwrap());
+        stage.until("both have opened", || opened.lock().len() == 2);
+        stage.nodes.append(&mut opened.lock());
         stage.heals()
     });
 }

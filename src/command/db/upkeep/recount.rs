@@ -42,6 +42,12 @@ pub fn recount(store: &dyn Store, has_lost: bool, id: ReplicationId) -> Result<u
     Ok(all_keys)
 }
 
+/// As [`recount`], for a copy of which nobody knows whether it has lost entries.
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+pub(crate) fn recount_copy(env: &impl crate::env::Env, store: &dyn Store) -> Result<u64> {
+    recount(store, false, ReplicationId::random(|| env.rand_u64()))
+}
+
 /// Counts the records of an epoch, and those with an expiry.
 fn count_records(store: &dyn Store, epoch: u32) -> Result<(u64, u64)> {
     let (low, high) = records::epoch_range(Zone::Record, epoch);

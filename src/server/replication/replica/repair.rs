@@ -3,8 +3,8 @@
 //! A copy has epochs of its own, so it needs nothing from a table that was there before it. If it fails, the replica goes on with the
 //! stream, and tries again later: the master may be damaged too.
 //!
-//! **Invariant:** damaged data stays until a copy has replaced it. Without space for both, it goes once the master has begun to send one,
-//! and has told of no damage itself.
+//! **Invariant:** a copy begins only for damage that was read again after a pause. Damaged data stays until a copy has replaced it.
+//! Without space for both, it goes once the master has begun to send one, and has told of no damage itself.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,6 +20,8 @@ use crate::server::replication::Replication;
 
 /// The pause after a copy that has failed. It doubles, up to 64 times as much.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// The least pause before damage is read again, to confirm it.
+const CONFIRMING_PAUSE: Duration = Duration::from_millis(200);
 
 /// See the module.
 #[derive(Default)]
@@ -98,20 +100,41 @@ impl Replication {
             engine.set_has_replicas(!self.replicas.positions().is_empty());
         }
 
+        if !self.begins_attempt() {
+            return;
+        }
+        if let Some(engine) = self.own_engine() {
+            engine.check_damage_again();
+        }
+        if self.is_damaged() {
+            self.env.reached("server.replica_repairs");
+            self.repair.wants_copy.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether a copy is due, and plans the one after it.
+    fn begins_attempt(&self) -> bool {
         let link = self.replica.role().map(|(_, link, _)| link).filter(|_| self.is_damaged());
         let Attempts { history, next, replaced, .. } = &mut *self.repair.state.lock();
         if link.is_none() || replaced.is_some() {
             *next = None;
             // Damage that has passed is no reason to delete data before the next copy.
             self.repair.lacks_space.store(false, Ordering::Relaxed);
-            return self.repair.wants_copy.store(false, Ordering::Relaxed);
+            self.repair.wants_copy.store(false, Ordering::Relaxed);
+            return false;
         }
+
         let now = self.env.now();
-        let (count, due) = next.get_or_insert_with(|| (0, now.after(history.begin(self.env.wall().0 / 1000))));
-        if now >= *due && link != Some(LinkState::Copying) {
-            (*count, *due) = (*count + 1, now.after(RETRY_PAUSE * (1 << (*count).min(6))));
-            self.repair.wants_copy.store(true, Ordering::Relaxed);
+        let (count, due) = next.get_or_insert_with(|| {
+            let pause = history.begin(self.env.wall().0 / 1000).max(CONFIRMING_PAUSE);
+            (0, now.after(pause))
+        });
+        if now < *due || link == Some(LinkState::Copying) {
+            return false;
         }
+        *due = now.after(RETRY_PAUSE * (1 << (*count).min(6)));
+        *count += 1;
+        true
     }
 
     /// Records that a copy has found no space.
