@@ -207,9 +207,18 @@ impl<'g, P: Platform> Applicant<'g, P> {
 
     /// Returns the number of the cluster of the node at `address`, 0 for none; `None` if it is silent.
     pub(super) async fn cluster_at(&self, address: &ListedNode) -> Option<u64> {
+        self.hello_of(address).await.map(|other| other.greeting.cluster)
+    }
+
+    /// Returns whether the node at `address` has a cluster, or founds one anew with its data; `None` if it is silent.
+    pub async fn has_data_at(&self, address: &ListedNode) -> Option<bool> {
+        self.hello_of(address).await.map(|other| other.greeting.cluster != 0 || other.replaces.is_some())
+    }
+
+    async fn hello_of(&self, address: &ListedNode) -> Option<Handshake> {
         let asked = async {
             let (wire, _) = connect(&Sockets::<P>::default(), self.guard, address).await.ok()?;
-            Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other.greeting.cluster)
+            Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other)
         };
         timeout::<P, _>(SEARCH_TIME, asked).await.ok()?
     }

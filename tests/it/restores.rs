@@ -191,3 +191,26 @@ fn a_cluster_restores_itself_only_when_all_nodes_are_empty() {
     back_up();
     assert_eq!(tool(&["backup", "list", &site.target]).unwrap().lines().count(), 1, "it continues its origin");
 }
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn an_empty_first_node_restores_no_backup_beside_a_survivor_that_recovers() {
+    let site = Site::new();
+    let flags = format!("{IF_EMPTY} --cluster-groups 1");
+    let mut cluster = Cluster::start_with(&site.flags(&flags));
+    let addresses = cluster.addresses.clone();
+    let mut client = Client::new(&addresses);
+    until(|| (Raw::connect(addresses[1]).line_after("BACKUP") == OK).then_some(()));
+    until(|| client.ask(&["SET", "later", "1"]).then_some(()));
+    until(|| (client.ask(&["WAIT", "2", "1000"]) && client.reply == ":2\r\n").then_some(()));
+    cluster.nodes.fill_with(|| None);
+
+    let own = format!("{flags} --cluster-nodes {} --port {} --cluster-recover", cluster.list(), addresses[1].port());
+    let _survivor = Process::start(&cluster.dir.path().join("1"), &site.flags(&own));
+    for lost in [2, 0] {
+        fs::remove_dir_all(cluster.dir.path().join(lost.to_string())).unwrap();
+        cluster.revive(lost);
+    }
+    until(|| client.ask(&["EXISTS", "later"]).then_some(()));
+    assert_eq!(client.reply, ":1\r\n");
+}

@@ -68,7 +68,8 @@ impl<P: Platform> Links<P> {
         let own = self.handshake(other.hello.node, other.greeting.purpose);
         if !is_trusted {
             let hello = Hello { version: WITHHELD, identity: 0, receiver: 0, ..own.hello };
-            return Handshake { hello, credentials: Credentials::default(), replaces: None, ..own };
+            // A node without the password must not restore a backup beside a survivor either.
+            return Handshake { hello, credentials: Credentials::default(), ..own };
         }
         if self.is_of_former_cluster(&other.greeting) {
             // That cluster may be older than the last recovery.

@@ -9,7 +9,7 @@
 //! with empty directories, and get the data as snapshots: see [`Bootstrap`].
 //!
 //! With `backup-restore-if-empty`, the first node on the list loads the newest backup. A silent node may have a cluster with later data.
-//! So the first node waits until every other one has answered that it has none.
+//! So the first node waits until every other one has answered that it has none, and is no survivor that recovers.
 //!
 //! **Limits:** the data of an append-only file has to fit into memory, since its commands are executed there first.
 
@@ -122,15 +122,15 @@ fn restore(
 ) -> Result<(), ServerError> {
     let (target, guard) = (config.value(setting::BACKUP_TARGET), guard_of(config)?);
     let applicant = applicant(commands, config, &guard)?;
-    let ask = |node| run_blocking(|| Host::current().block_on(applicant.has_cluster_at(members.node(node))));
+    let ask = |node| run_blocking(|| Host::current().block_on(applicant.has_data_at(members.node(node))));
     let repository = Repository::connect(HostEnv, &target, keys(&HostEnv, &config.key_file)?, || false)?;
     let mut has_warned = false;
     loop {
         let answers: Vec<_> = members.others().map(|node| (node, ask(node))).collect();
-        if answers.iter().any(|(_, has_cluster)| *has_cluster == Some(true)) {
+        if answers.iter().any(|(_, has_data)| *has_data == Some(true)) {
             return Ok(());
         }
-        let Some((silent, _)) = answers.iter().find(|(_, has_cluster)| has_cluster.is_none()) else { break };
+        let Some((silent, _)) = answers.iter().find(|(_, has_data)| has_data.is_none()) else { break };
         if !std::mem::replace(&mut has_warned, true) {
             if repository.choose_unattended().is_ok_and(|choice| choice == Choice::Nothing) {
                 tracing::warn!("{target} has no backup to restore");
