@@ -80,7 +80,7 @@ pub(super) struct HealthWatch {
     /// The applied index of each leader at some moment, until this node has reached all.
     target: Option<(Mono, Vec<u64>)>,
     is_close: bool,
-    /// The node has had all its copies. Further ones do not make it unready, or a change could take all nodes from their clients at once.
+    /// Once complete, the node stays ready while it copies more groups. Otherwise a rebalance would fail every readiness probe at once.
     was_complete: bool,
 }
 
@@ -99,6 +99,27 @@ impl<P: Platform> Membership<P> {
     /// Returns whether this node has caught up in all its groups.
     pub fn has_all_copies(&self) -> bool {
         self.has_caught_up.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether each group keeps a majority without this node.
+    pub fn may_stop(&self) -> bool {
+        // When all disks are full, a node has to stop to get a larger one.
+        let is_full = self.own_health().state == HealthState::Full;
+        let counts = |state: HealthState| state.is_ready() || is_full && state == HealthState::Full;
+        (0..self.node.groups()).all(|group| self.has_majority_elsewhere(group, counts))
+    }
+
+    /// Returns whether a majority of a group's voters are other nodes whose state `counts`.
+    pub(super) fn has_majority_elsewhere(&self, group: usize, counts: impl Fn(HealthState) -> bool) -> bool {
+        let voters = match self.reached_leader(group) {
+            Some(leader) if leader == self.number => Some(self.own_voters(group)),
+            leader => leader
+                .and_then(|leader| self.links.view_of(leader, GroupId::at(group)))
+                .map(|view| [view.voters, view.former_voters]),
+        };
+        let is_counted = |node: &&NodeId| **node != self.number && self.state_of(**node).is_some_and(&counts);
+        let is_majority = |voters: &[NodeId]| voters.iter().filter(is_counted).count() > voters.len() / 2;
+        voters.is_some_and(|[voters, former]| is_majority(&voters) && (former.is_empty() || is_majority(&former)))
     }
 
     pub(super) async fn watch_health(self: Arc<Self>, mut watch: HealthWatch) {

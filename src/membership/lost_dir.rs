@@ -1,6 +1,7 @@
 //! A node whose Raft log or small files are damaged has lost its disk: it no longer knows its votes and acknowledgements.
 //!
-//! It joins as a new node, as one with an empty directory does. Its files wait [aside](SetAside) until it has all its copies.
+//! It joins as a new node, as one with an empty directory does. Its files wait [aside](SetAside) until it has all its copies. A removed
+//! node goes the same way, if its settings say so.
 //!
 //! **Invariant:** no file moves before a majority has admitted the new node. So when most directories are damaged, all stay as they are,
 //! and no empty cluster takes their place.
@@ -126,6 +127,23 @@ pub(super) fn replace<P: Platform>(
 }
 
 impl<P: Platform> Membership<P> {
+    /// Makes the node join anew, if the cluster had removed it before this start and the settings allow that.
+    pub(super) fn check_rejoin(&self) {
+        let was_removed = self.links.dismissal().is_some_and(|dismissal| !dismissal.is_orderly);
+        if !was_removed || !self.service().is_some_and(|service| service.settings().rejoins()) {
+            return;
+        }
+
+        let mut is_replaced = self.is_replaced.lock();
+        if !*is_replaced {
+            let finding = "the cluster does not take this node back with its directory";
+            *is_replaced = run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, finding)).is_ok();
+        }
+        if *is_replaced {
+            self.stopping.set();
+        }
+    }
+
     /// Makes the node open again, if damage of its log has stopped it. It joins anew if the damage is still there then.
     pub(super) fn check_log(&self) {
         let Some(error) = self.node.failure().filter(|error| is_of_log(&self.dir, error)) else { return };

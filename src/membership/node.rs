@@ -213,6 +213,7 @@ impl<P: Platform> Membership<P> {
     /// Sets `stopping` if the node has failed, or was removed.
     pub fn check_end(&self) {
         self.check_log();
+        self.check_rejoin();
         let (dismissal, failure) = (self.links.dismissal(), self.failure());
         if dismissal.is_none() && failure.is_none()
             || self.is_replaced()

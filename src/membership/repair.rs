@@ -48,6 +48,8 @@ const PART_TIME: Duration = Duration::from_secs(5);
 /// The state of a node's repairs.
 pub(super) struct Repairs<P: Platform> {
     aside: SetAside<P>,
+    /// The files there are an engine of this node, and not the whole directory of a former one.
+    has_engine_aside: bool,
     /// The options of the engine; none if the files that are set aside cannot come back, although they open.
     options: Option<Options>,
     pub(super) state: Mutex<P, RepairState>,
@@ -138,7 +140,8 @@ impl<P: Platform> Repairs<P> {
         let history = dir.read(NodeFile::Repairs, parse).ok().flatten().unwrap_or_default();
         let state = RepairState { aside_bytes: aside.bytes(), history, ..RepairState::default() };
         let options = may_come_back.then(|| options.clone());
-        Ok((node, Repairs { aside, options, state: Mutex::<P, _>::new(state) }))
+        let has_engine_aside = state.aside_bytes.is_some() && aside.engines().is_ok_and(|engines| !engines.is_empty());
+        Ok((node, Repairs { aside, has_engine_aside, options, state: Mutex::<P, _>::new(state) }))
     }
 }
 
@@ -219,7 +222,11 @@ impl<P: Platform> Membership<P> {
             "the copy is complete, and the damaged files go once no backup or view reads them"
         } else if self.node.raft().is_splicing() {
             "the repair joins the readable parts of several damaged copies"
-        } else if !is_receiving && !self.has_healthy_peer() && state.aside_bytes.is_some() {
+        } else if !is_receiving
+            && !self.has_healthy_peer()
+            && state.aside_bytes.is_some()
+            && self.repairs.has_engine_aside
+        {
             "no healthy node with current data is connected for a repair: start one. If none is left, restore a backup, or run \
              `aidb repair` on the newest directory in damaged/ of one node"
         } else if !is_receiving && !self.has_healthy_peer() {
@@ -378,7 +385,9 @@ impl<P: Platform> Membership<P> {
         planted!(P::current(), "repair_discards_last_copy" => if has_damaged_files { return RepairOrder::Discard });
         match () {
             () if now < episode.resumes || wants_space && now.since(episode.began) < GOSSIP_TIME => RepairOrder::Wait,
-            () if wants_space && (0..self.node.groups()).all(|group| self.has_majority_elsewhere(group)) => {
+            () if wants_space
+                && (0..self.node.groups()).all(|group| self.has_majority_elsewhere(group, HealthState::is_ready)) =>
+            {
                 // Compactions free the space meanwhile.
                 episode.retries = now.after(STEP * 5);
                 RepairOrder::Discard
@@ -386,19 +395,6 @@ impl<P: Platform> Membership<P> {
             () if now < episode.retries => RepairOrder::Wait,
             () => RepairOrder::Copy,
         }
-    }
-
-    /// Returns whether other nodes with healthy copies are a majority of a group's voters.
-    fn has_majority_elsewhere(&self, group: usize) -> bool {
-        let voters = match self.reached_leader(group) {
-            Some(leader) if leader == self.number => Some(self.own_voters(group)),
-            leader => leader
-                .and_then(|leader| self.links.view_of(leader, GroupId::at(group)))
-                .map(|view| [view.voters, view.former_voters]),
-        };
-        let is_healthy = |node: &&_| **node != self.number && self.state_of(**node).is_some_and(HealthState::is_ready);
-        let is_majority = |voters: &[_]| voters.iter().filter(is_healthy).count() > voters.len() / 2;
-        voters.is_some_and(|[voters, former]| is_majority(&voters) && (former.is_empty() || is_majority(&former)))
     }
 
     fn remove_aside(&self) -> Result<()> {

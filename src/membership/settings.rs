@@ -102,6 +102,11 @@ pub trait NodeSettings: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether a node that its cluster has removed joins as a new one at its next start.
+    fn rejoins(&self) -> bool {
+        false
+    }
+
     /// Lists the first nodes; none if the settings have no list.
     fn first_nodes(&self) -> Result<Vec<ListedNode>, Failure>;
 

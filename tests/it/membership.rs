@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use crate::cluster::{Acknowledged, Client, Cluster, KEYS_PER_WRITER, Stop, check, free_addresses, text, until, write};
-use crate::support::{Process, Raw, command};
+use crate::http::get;
+use crate::support::{Process, Raw, command, free_port};
 
 const WRITERS: usize = 3;
 /// The number of acknowledged writes between two changes.
@@ -164,4 +165,51 @@ fn a_first_node_that_has_lost_its_disk_serves_no_second_cluster() {
     assert_eq!(second.wait(), Some(1));
     let refused = command(&dir.path().join("empty"), &founding).output().expect("aikv starts").stderr;
     assert!(String::from_utf8_lossy(&refused).contains("has founded a second cluster"));
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_node_leaves_by_itself_and_returns_on_its_old_directory() {
+    let mut cluster = Cluster::start();
+    found(&cluster);
+    let fourth = free_addresses()[0];
+    let dir = cluster.dir.path().join("fourth");
+    let flags = ["--port", &fourth.port().to_string(), "--cluster-join", &cluster.addresses[0].to_string()];
+    let start = || Process::start(&dir, &[&flags[..], &["--cluster-rejoin", "yes"]].concat());
+    let mut raw = cluster.node(1).connect();
+
+    let node = start();
+    let before = until(|| leads(&mut raw, fourth));
+    let refusal = raw.line_after("CLUSTER FORGET 127.0.0.1");
+    assert!(refusal.contains("several nodes are at 127.0.0.1"), "{refusal}");
+    node.connect().ask("CLUSTER FORGET myself", "+OK\r\n");
+    assert_eq!(node.wait(), Some(0));
+
+    let _node = start();
+    let after = until(|| leads(&mut raw, fourth));
+    assert_ne!(before[..40], after[..40], "it is a new node");
+    until(|| (!dir.join("cluster/damaged").exists()).then_some(()));
+
+    raw.ask(&format!("CLUSTER FORGET {}", cluster.addresses[0]), "+OK\r\n");
+    assert_eq!(cluster.nodes[0].take().expect("it runs").wait(), Some(0));
+}
+
+#[test]
+fn a_node_may_stop_only_while_the_others_are_a_majority() {
+    let mut cluster = Cluster::start_with(&["--cluster-groups", "1"]);
+    let http = free_port();
+    let mut own_port = cluster.addresses[0];
+    own_port.set_port(own_port.port() + 20_000);
+    let mut admin = Raw::connect(own_port);
+    until(|| (admin.line_after(&format!("CONFIG SET http-port {}", http.port())) == "+OK\r\n").then_some(()));
+    let until_status = |path, status| until(|| (get(http, path).0 == status).then_some(()));
+    until_status("/stopz", 200);
+
+    cluster.nodes[2].take().expect("it runs").kill();
+    until_status("/stopz", 503);
+    until_status("/readyz?clients", 200);
+    assert_eq!(get(http, "/stopz").0, 503, "an election makes no node spare");
+
+    cluster.revive(2);
+    until_status("/stopz", 200);
 }

@@ -99,6 +99,7 @@ impl Cluster {
         async fn leave() -> ();
         fn makes_backups() -> bool;
         fn master() -> (Option<usize>, Report);
+        fn may_stop() -> bool;
         fn moved(u16, bool) -> String;
         fn now_ms() -> u64;
         fn now_us() -> u64;

@@ -23,10 +23,10 @@ const DISABLED: &str = "ERR This instance has cluster support disabled";
 pub(crate) const COMMANDS: &[Command] = &[
     Command::container("cluster", SUBCOMMANDS).docs(CLUSTER, "3.0.0", "", "Inspects and manages the cluster."),
     Command::new("readonly", no_effect, "", Keys::NONE, LOADING | STALE | FAST)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: reads are linearizable on every node.")
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: only the leader of a slot serves its reads.")
         .categories(acl::CONNECTION),
     Command::new("readwrite", no_effect, "", Keys::NONE, LOADING | STALE | FAST)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: reads are linearizable on every node.")
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: only the leader of a slot serves its reads.")
         .categories(acl::CONNECTION),
 ];
 
@@ -42,7 +42,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|failover", keeps_leaders, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Returns an error: failover is automatic."),
     Command::new("cluster|forget", forget, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Removes a node: at once if it is down, otherwise after its data has moved."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Removes a node by its ID, its host or MYSELF: at once if it is down, else after its data has moved."),
     Command::new("cluster|getkeysinslot", |server, state, args| keys_in_slot(server, state, args, true), "slot:integer count:integer",
         Keys::NONE, STALE)
         .docs(CLUSTER, "3.0.0", "O(count)", "Lists the keys in a hash slot.").tips(&["nondeterministic_output"]),
@@ -154,9 +154,7 @@ fn forget(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     change(server, state, || match cluster_of(server).is_none_or(|cluster| cluster.is_leaving()) {
         true => Ok(()),
-        false => {
-            Err("ERR this node has copies of slots: CLUSTER FORGET with its ID moves them away, and ends it".into())
-        }
+        false => Err("ERR this node has copies of slots: CLUSTER FORGET MYSELF moves them away, and ends it".into()),
     })
 }
 

@@ -134,6 +134,8 @@ settings! {
         "directories of further stopped nodes for cluster-recover, as DIR,...";
     CLUSTER_JOIN: String = cluster "cluster-join", Text, AtStart, "",
         "join the cluster of the node at HOST:PORT";
+    CLUSTER_REJOIN: bool = cluster "cluster-rejoin", Flag, AtStart, "no",
+        "a removed node that starts on its old directory joins as a new one, and deletes its old data";
     CLUSTER_ENABLED: bool = compat "cluster-enabled", Flag, AtStart, "no",
         "wait for `redis-cli --cluster create` or `add-node`, unless cluster-nodes or cluster-join is set";
     CLUSTER_COPIES: u64 = cluster "cluster-copies", number(3, 16), Live, "3",

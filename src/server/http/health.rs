@@ -30,9 +30,8 @@ pub(super) fn is_alive(server: &Server) -> Verdict {
     unless(server.backend.needs_restart(), "the disk has failed, and writes are refused until a restart")
 }
 
-/// Checks that a new client could read, and that another server may be taken away. A full or damaged disk passes while no other
-/// server has better data.
-pub(super) fn serves_reads(server: &Server) -> Verdict {
+/// Checks that a new client could read. A node of a cluster needs no copies for that, since it sends its clients to the leaders.
+pub(super) fn serves_clients(server: &Server) -> Verdict {
     unless(server.stopping.is_set(), STOPPING)?;
     unless(!server.loading.is_over(), "the data is being loaded")?;
     unless(server.idle.get().is_some(), "this server waits for CLUSTER MEET")?;
@@ -42,11 +41,30 @@ pub(super) fn serves_reads(server: &Server) -> Verdict {
     if let Some(cluster) = &server.cluster {
         unless(!cluster.leaderless().is_empty(), "some slots have no leader")?;
         unless(cluster.lease_state() != LeaseState::Held, "this node waits for a majority")?;
+    } else {
+        has_data(server)?;
     }
-    unless(!state.is_ready() && server.lacks_copies(state), describe(state))?;
     unless(server.clients.len() >= server.config().maxclients, "maxclients is reached")?;
     unless(server.scripts.busy().is_some(), "a script runs for too long")?;
     unless(server.pause.holds(&server.env, || false), "clients are paused")
+}
+
+/// Checks that a new client could read, and that another server may be taken away.
+pub(super) fn serves_reads(server: &Server) -> Verdict {
+    serves_clients(server)?;
+    has_data(server)
+}
+
+/// A full or damaged disk passes while no other server has better data.
+fn has_data(server: &Server) -> Verdict {
+    let state = server.health().state;
+    unless(!state.is_ready() && server.lacks_copies(state), describe(state))
+}
+
+/// Checks that the cluster would serve without this node.
+pub(super) fn may_stop(server: &Server) -> Verdict {
+    let is_needed = server.cluster.as_ref().is_some_and(|cluster| !cluster.may_stop());
+    unless(is_needed, "some group has no majority of ready nodes without this one")
 }
 
 /// Checks that it could also write, unless this is a replica.

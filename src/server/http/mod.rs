@@ -139,12 +139,14 @@ async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAd
     let content = match request.uri().path() {
         "/healthz" => checked(health::is_alive(&server)),
         "/readyz" if request.uri().query() == Some("reads") => checked(health::serves_reads(&server)),
+        "/readyz" if request.uri().query() == Some("clients") => checked(health::serves_clients(&server)),
         "/readyz" => checked(health::serves_all(&server)),
+        "/stopz" => checked(health::may_stop(&server)),
         "/metrics" => {
             documents(server).await.map(|all| ("text/plain; version=0.0.4; charset=utf-8", all.metrics.clone()))
         }
         "/" => documents(server).await.map(|all| ("text/html; charset=utf-8", all.page.clone())),
-        _ => return line(StatusCode::NOT_FOUND, "the paths are /, /metrics, /healthz and /readyz"),
+        _ => return line(StatusCode::NOT_FOUND, "the paths are /, /metrics, /healthz, /readyz and /stopz"),
     };
     match content {
         Ok((kind, body)) => response(StatusCode::OK, kind, body),

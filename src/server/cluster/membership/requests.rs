@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::env::NodeId;
 use crate::membership::address::ListedNode;
 use crate::membership::bus::transport::reason;
 use crate::membership::changes::{NOT_UPGRADED, Unanswered};
@@ -34,12 +35,28 @@ impl Cluster {
         })
     }
 
-    /// Lets a node go, for an operator. Blocks until that is decided.
+    /// Lets a node go, for an operator: by its ID, its host, its address, or `MYSELF`. Blocks until that is decided.
     ///
     /// # Errors
     /// The text tells the operator why it stays.
     pub(crate) fn forget(self: &Arc<Self>, name: &[u8]) -> Result<(), ReplyError> {
-        self.ask_meta_leader(RequestKind::Forget, name, &mut false)
+        let members = self.links.members();
+        let text = String::from_utf8_lossy(name).to_lowercase();
+        let is_named = |node: &NodeId| {
+            let address = members.node(*node);
+            text == "myself" && *node == self.number
+                || text == address.host
+                || text == address.to_string()
+                || text == format!("{}:{}", address.host, address.port)
+        };
+
+        // A leader of any release knows the ID.
+        let id = match members.all().filter(is_named).collect::<Vec<_>>()[..] {
+            [] => name.to_vec(),
+            [node] => members.name(node).into_bytes(),
+            _ => return Err(ReplyError::because(format!("several nodes are at {text}: give HOST:PORT, or the ID"))),
+        };
+        self.ask_meta_leader(RequestKind::Forget, &id, &mut false)
     }
 
     /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks until it has

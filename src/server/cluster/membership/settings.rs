@@ -157,6 +157,10 @@ impl NodeSettings for Config {
         self.value(setting::COMPATIBLE_WITH)
     }
 
+    fn rejoins(&self) -> bool {
+        self.value(setting::CLUSTER_REJOIN)
+    }
+
     fn first_nodes(&self) -> Result<Vec<ListedNode>, ServerError> {
         self.listed_nodes()
     }
