@@ -7,6 +7,18 @@ use aidb::{DB, ReadOnly};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+pub(crate) const STATS_HELP: &str = "Examples:
+  aidb stats /srv/db
+  aidb stats /srv/db --prometheus          for the text collector of the node exporter";
+
+pub(crate) const LEVELS_HELP: &str = "Examples:
+  aidb levels /srv/db
+  aidb levels /var/lib/aikv --key-file keys     the encrypted data of a server";
+
+pub(crate) const VERIFY_HELP: &str = "Examples:
+  aidb verify /srv/db
+  aidb verify /var/lib/aikv/cluster        the tables of a node";
+
 pub(crate) const GET_HELP: &str = "Examples:
   aidb get /srv/db user:7                  print the raw value
   aidb get /var/lib/aikv queue --db 2      a key of a server; a collection has a line for each part

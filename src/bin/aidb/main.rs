@@ -44,7 +44,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Appends to, reads, verifies and archives a record log.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = aof::HELP)]
     Aof(aof::Command),
     /// Adds, lists, verifies and purges backups.
     #[command(subcommand, after_help = operate::BACKUP_HELP)]
@@ -92,6 +92,7 @@ enum Command {
     /// Prints the levels of a database, with each table.
     ///
     /// Changes nothing; another process may have it open.
+    #[command(after_help = inspect::LEVELS_HELP)]
     Levels {
         /// The database's directory.
         dir: PathBuf,
@@ -140,6 +141,7 @@ enum Command {
     /// Prints the statistics of a database.
     ///
     /// Changes nothing; another process may have it open.
+    #[command(after_help = inspect::STATS_HELP)]
     Stats {
         /// The database's directory.
         dir: PathBuf,
@@ -152,6 +154,7 @@ enum Command {
     /// Checks a database's tables and log for checksum errors, key order and consistency.
     ///
     /// Changes nothing; another process may have it open. Exits with 1 on damage.
+    #[command(after_help = inspect::VERIFY_HELP)]
     Verify {
         /// The database's directory.
         dir: PathBuf,

@@ -15,7 +15,7 @@ use aidb::repository::{ListedBackup, Repository, is_repository};
 use aidb::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The least time between two lines of progress.
@@ -60,12 +60,23 @@ pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), 
     say(&format!("removed {} backups", repository.purge(keep, None).map_err(words)?))
 }
 
+/// Creates a private directory in `TMPDIR`. Without that variable, the working directory stands in for a `/tmp` that refuses it.
+fn create_scratch() -> Result<PathBuf, String> {
+    let name = format!("aidb-verify-{:016x}", StdEnv.rand_u64());
+    let create = |path: PathBuf| std::fs::DirBuilder::new().mode(0o700).create(&path).map(|()| path);
+    let temporary = std::env::temp_dir();
+
+    let mut created = create(temporary.join(&name));
+    if created.is_err() && std::env::var_os("TMPDIR").is_none() {
+        created = create(name.into()).or(created);
+    }
+    created.map_err(|error| format!("cannot create a directory in {}: {error}; see TMPDIR", temporary.display()))
+}
+
 pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Result<(), String> {
     let backup = repository.backup(number).map_err(words)?;
-    let scratch = std::env::temp_dir().join(format!("aidb-verify-{:016x}", StdEnv.rand_u64()));
+    let scratch = create_scratch()?;
     signals::exit_on_signal(Some(scratch.clone()))?;
-    let created = std::fs::DirBuilder::new().mode(0o700).create(&scratch);
-    created.map_err(|error| format!("cannot create {}: {error}; see TMPDIR", scratch.display()))?;
     let verified = with_progress("read", |progress| backup.verify(&scratch, progress));
     let _ = std::fs::remove_dir_all(&scratch);
     let keys = verified.map_err(|error| match error.kind() {

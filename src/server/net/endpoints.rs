@@ -289,6 +289,12 @@ impl Endpoints {
         };
         kept.sort_by_key(|known| known.endpoint.kind);
         *serving = kept;
+        drop(open);
+
+        if result.is_ok() {
+            // The system may have chosen a port, which nobody else can tell the operator.
+            tracing::warn!("this server now listens on {}", self.names().join(" and "));
+        }
         result
     }
 }

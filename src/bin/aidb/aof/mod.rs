@@ -31,6 +31,11 @@ use crate::output::Output;
 use clap::Subcommand;
 pub(crate) use show::time;
 
+pub(crate) const HELP: &str = "Examples:
+  seq 1000 | aidb aof append /data/log
+  aidb aof tail /data/log -n 20
+  aidb aof verify /data/log";
+
 /// The subcommands of `aidb aof`.
 #[derive(Subcommand)]
 pub(crate) enum Command {
