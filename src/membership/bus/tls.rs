@@ -143,7 +143,9 @@ fn key_of(secret: &str) -> Result<Arc<CertifiedKey>, Error> {
 /// Returns the cryptography of all connections. Other parts of the program may have another default.
 #[allow(deprecated, reason = "newer releases of rustls advise a provider that takes three times as long to build")]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds without cmake")]
+    let provider = ring::default_provider();
+    Arc::new(provider)
 }
 
 fn client_config(own: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<ClientConfig> {

@@ -54,7 +54,9 @@ const OLD_PROTOCOLS: [&str; 4] = ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"];
 pub(super) fn provider(config: &Config) -> Result<CryptoProvider, ServerError> {
     let mut chosen = selected(config, setting::TLS_CIPHERSUITES, &CIPHERSUITES)?;
     chosen.extend(selected(config, setting::TLS_CIPHERS, &CIPHERS)?);
-    Ok(CryptoProvider { cipher_suites: chosen, ..ring::default_provider() })
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds without cmake")]
+    let provider = ring::default_provider();
+    Ok(CryptoProvider { cipher_suites: chosen, ..provider })
 }
 
 type Suite = (&'static str, &'static [&'static str], SupportedCipherSuite);

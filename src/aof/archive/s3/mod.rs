@@ -424,6 +424,7 @@ where
 /// Makes the client, with a checksum in each put if `summing` is set.
 fn client(config: &S3Config, access: &Access, summing: bool) -> Result<AmazonS3> {
     // Ignore the result: the program may have chosen its ciphers already.
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds without cmake")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let options = ClientOptions::new()
         .with_allow_http(config.allow_http)
