@@ -227,8 +227,7 @@ fn everything(address: SocketAddr) -> BTreeMap<String, String> {
 fn commands_are_described_as_by_redis() {
     let Some(redis) = Redis::start() else { return };
     if redis_version("redis-server") != Some("7.0") {
-        println!("skipped: the redis-server here is not of version 7.0");
-        return;
+        return crate::support::skip("the redis-server here is not of version 7.0");
     }
     let theirs = everything(redis.address);
     let ours = everything(InProcess::start(&[]).address());

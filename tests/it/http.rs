@@ -65,6 +65,16 @@ fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
 
 #[test]
 fn names_stay_text_and_no_data_is_shown() {
+    check_names(|address| get(address, "/").1);
+}
+
+#[test]
+#[ignore = "needs chromium"]
+fn names_stay_text_in_a_browser() {
+    check_names(rendered);
+}
+
+fn check_names(load_page: fn(SocketAddr) -> String) {
     let server = InProcess::start(&[("engine", "memory"), ("masterauth", "private"), ("slowlog-log-slower-than", "0")]);
     let (mut client, mut replica) = (server.connect(), server.connect());
     let address = open_port(&mut client);
@@ -73,25 +83,24 @@ fn names_stay_text_and_no_data_is_shown() {
     replica.send(request(&["REPLCONF", "ip-address", "<b>\"x"]));
     replica.expect("+OK\r\n");
     assert!(replica.line_after("PSYNC ? -1").contains("FULLRESYNC"));
-    let [metrics, page] = ["/metrics", "/"].map(|path| get(address, path).1);
+    let metrics = get(address, "/metrics").1;
+    let page = load_page(address);
     for line in
         ["redis_db_keys{db=\"db0\"} 1", "redis_commands_total{cmd=\"set\"} 1", "slave_ip=\"<b>\\\"x\"", "aidb_ready 1"]
     {
         assert!(metrics.contains(line), "{line} in {metrics}");
     }
     assert!(!metrics.contains("private") && !page.contains("private"));
-    for html in [Some(page), rendered(address)].into_iter().flatten() {
-        assert!(html.contains("<td>&lt;b&gt;\"x") && html.contains("<dt>keys</dt><dd>1</dd>"), "{html}");
-    }
+    assert!(page.contains("<td>&lt;b&gt;\"x") && page.contains("<dt>keys</dt><dd>1</dd>"), "{page}");
 }
 
-/// Returns the page as Chromium has parsed it, if that is installed.
-fn rendered(address: SocketAddr) -> Option<String> {
+/// Returns the page as Chromium has parsed it.
+fn rendered(address: SocketAddr) -> String {
     let (profile, mut browser) = (tempfile::tempdir().unwrap(), Command::new("chromium"));
     browser.args(["--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--dump-dom"]);
     browser.args(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
     browser.arg(format!("--user-data-dir={}", profile.path().display())).arg(format!("http://{address}/"));
-    Some(String::from_utf8(browser.output().ok()?.stdout).unwrap())
+    String::from_utf8(browser.output().expect("chromium runs").stdout).unwrap()
 }
 
 #[test]

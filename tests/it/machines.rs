@@ -92,8 +92,7 @@ impl Network {
     /// Runs a test in a network of its own, or tells why it was skipped.
     pub(crate) fn with(test: fn(&Network)) {
         if let Some(why) = obstacle() {
-            println!("skipped: {why}");
-            return;
+            return crate::support::skip(&why);
         }
         let script =
             "ip link set lo up; ip link add lan type bridge; ip addr add 10.0.0.100/24 dev lan; ip link set lan up";

@@ -1,8 +1,8 @@
 //! Moves between `aikv` and the three servers that users have today, in both directions. Drawn sequences of every write command leave the
 //! same data.
 //!
-//! The environment variables `REDIS`, `REDIS8` and `VALKEY9` name the programs of Redis 7.4, Redis 8.8 and Valkey 9.1. A server without
-//! its variable is not tested. `AIDB_TEST_WHOLE` asks for ten times as many requests, and `AIDB_TEST_SEED` draws others.
+//! The environment variables `REDIS`, `REDIS8` and `VALKEY9` name the programs of Redis 7.4, Redis 8.8 and Valkey 9.1. `.ci/run servers`
+//! installs them. `AIDB_TEST_WHOLE` asks for ten times as many requests, and `AIDB_TEST_SEED` draws others.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeSet;
@@ -53,15 +53,13 @@ const LACKING: &[(&str, &str)] = &[
 ];
 
 /// Starts the server that an environment variable names. It sends copies at once.
-fn start(variable: &str) -> Option<Redis> {
-    let Some(program) = std::env::var_os(variable) else {
-        println!("skipped: {variable} names no server");
-        return None;
-    };
+fn start(variable: &str) -> Redis {
+    let program =
+        std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} names no server: see `.ci/run servers`"));
     let peer = Redis::start_program(&program).unwrap_or_else(|| panic!("{variable} names no program"));
     let settings = ["CONFIG", "SET", "repl-diskless-sync-delay", "0", "repl-backlog-size", "64mb"];
     ask(&mut connect(peer.address, "resp3"), &settings).expect("settings");
-    Some(peer)
+    peer
 }
 
 fn send_all(connection: &mut Connection, requests: &str) {
@@ -207,8 +205,9 @@ fn write_commands(server: SocketAddr) -> BTreeSet<String> {
 
 /// Some writes do not reach the replicas of the peer itself, so one of those has the expected data.
 #[test]
+#[ignore = "needs REDIS, REDIS8 and VALKEY9"]
 fn aikv_follows_each_peer() {
-    for (peer, twin) in PEERS.into_iter().filter_map(|name| start(name).zip(start(name))) {
+    for (peer, twin) in PEERS.into_iter().map(|name| (start(name), start(name))) {
         let dir = tempfile::tempdir().expect("a directory");
         let aikv = InProcess::start(&[("engine", "aidb"), ("dir", dir.path().to_str().expect("text"))]);
         let known = write_commands(peer.address);
@@ -230,8 +229,9 @@ fn aikv_follows_each_peer() {
 }
 
 #[test]
+#[ignore = "needs REDIS, REDIS8 and VALKEY9"]
 fn each_peer_follows_aikv() {
-    for peer in PEERS.into_iter().filter_map(start) {
+    for peer in PEERS.into_iter().map(start) {
         let aikv = InProcess::start(&[]);
         let known = write_commands(peer.address);
         // These have no older form, in which `aikv` could send them.
@@ -251,8 +251,9 @@ fn each_peer_follows_aikv() {
 }
 
 #[test]
+#[ignore = "needs REDIS, REDIS8 and VALKEY9"]
 fn append_only_files_of_each_peer_load() {
-    for (peer, twin) in PEERS.into_iter().filter_map(|name| start(name).zip(start(name))) {
+    for (peer, twin) in PEERS.into_iter().map(|name| (start(name), start(name))) {
         let known = write_commands(peer.address);
         let mut rounds = Rounds::new(peer.address, |name| known.contains(name));
         (0..4).for_each(|_| _ = rounds.next());
@@ -281,8 +282,9 @@ fn append_only_files_of_each_peer_load() {
 }
 
 #[test]
+#[ignore = "needs REDIS, REDIS8 and VALKEY9"]
 fn a_write_that_aikv_lacks_stops_the_link_by_name() {
-    for peer in PEERS.into_iter().filter_map(start) {
+    for peer in PEERS.into_iter().map(start) {
         let master = &mut connect(peer.address, "resp3");
         for (request, name) in LACKING {
             send_all(master, &format!("FLUSHALL;{FILLING}"));

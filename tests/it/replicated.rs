@@ -358,9 +358,9 @@ impl Drop for ExampleNode {
 }
 
 #[test]
-#[ignore = "long: needs RELEASED_EXAMPLE, the example `replicated` as the release d9d3cbf builds it"]
+#[ignore = "needs RELEASED_EXAMPLE, the example `replicated` as the release d9d3cbf builds it"]
 fn nodes_of_the_last_release_are_upgraded_one_by_one() {
-    let Some(program) = std::env::var_os("RELEASED_EXAMPLE") else { return eprintln!("skipped: set RELEASED_EXAMPLE") };
+    let program = std::env::var_os("RELEASED_EXAMPLE").expect("RELEASED_EXAMPLE is set");
     let site = Site::new(14);
     let start = |node: usize| {
         let mut command = Command::new(&program);
@@ -419,7 +419,7 @@ fn a_directory_of_the_last_release_keeps_its_keys_and_replies() {
 fn the_example_goes_on_after_its_leader_is_killed() {
     let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/replicated");
     if !example.exists() {
-        return eprintln!("skipped: only a whole `cargo test` builds the examples");
+        return crate::support::skip("only a whole `cargo test` builds the examples");
     }
     let output = Command::new(example).output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use aidb::server::Server;
@@ -26,6 +26,18 @@ pub(crate) fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     }
 }
 
+/// Counts the running test as skipped, since this machine lacks something. Under `AIDB_TEST_STRICT` the test fails instead.
+pub(crate) fn skip(why: &str) {
+    static SKIPPED: AtomicUsize = AtomicUsize::new(0);
+    assert!(std::env::var_os("AIDB_TEST_STRICT").is_none(), "the test has to run, but {why}");
+
+    let count = SKIPPED.fetch_add(1, Ordering::Relaxed) + 1;
+    let thread = std::thread::current();
+    // The harness would swallow `eprintln!`.
+    writeln!(std::io::stderr(), "SKIPPED, {count} so far: {}: {why}", thread.name().unwrap_or("a test"))
+        .expect("written");
+}
+
 /// The versions of Redis that the tests know. Replies, formats and options differ in others, so those count as not installed.
 const REDIS_VERSIONS: [&str; 2] = ["7.0", "7.4"];
 
@@ -37,7 +49,7 @@ pub(crate) fn redis_version(program: &str) -> Option<&'static str> {
     };
     let version = REDIS_VERSIONS.into_iter().find(is_it);
     if version.is_none() {
-        println!("skipped: there is no {program} of version {}", REDIS_VERSIONS.join(" or "));
+        skip(&format!("there is no {program} of version {}", REDIS_VERSIONS.join(" or ")));
     }
     version
 }

@@ -1,33 +1,50 @@
-//! The TLS port, with certificates of `openssl` and `redis-cli` as the client. Nothing is tested where one of these tools is missing.
+//! The TLS port, with `redis-cli` as the client.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
 
-use crate::support::{InProcess, Raw, eventually, free_port, redis_version};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType, date_time_ymd};
 
-const NEW_KEY: [&str; 5] = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
+use crate::support::{InProcess, Raw, eventually, free_port, redis_version, skip};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Describes the certificate `name` for this machine, which has so many days left.
+fn leaf(name: &str, days: u32) -> CertificateParams {
+    let now = date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed().expect("it is later");
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("an address");
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_before = now - 2 * DAY;
+    params.not_after = now + DAY * days;
+    params
+}
+
+fn authority(name: &str) -> CertificateParams {
+    let mut params = leaf(name, 2);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
 
 /// A directory with the certificates of a CA.
 struct Files(tempfile::TempDir);
 
 impl Files {
-    /// Makes the CA `ca`, and certificates `server` and `client` of it; `None` if a tool is missing.
+    /// Makes the CA `ca`, and certificates `server` and `client` of it; `None` if the client is missing.
     fn new() -> Option<Files> {
         redis_version("redis-cli")?;
-        let works = |program: &str, flags: &[&str]| {
-            Command::new(program).args(flags).output().is_ok_and(|output| output.status.success())
-        };
-        if !works("openssl", &["version"]) || !works("redis-cli", &["--tls", "--version"]) {
-            println!("skipped: there is no openssl, or redis-cli lacks TLS");
+        if !Command::new("redis-cli").args(["--tls", "--version"]).output().is_ok_and(|output| output.status.success())
+        {
+            skip("redis-cli lacks TLS");
             return None;
         }
+
         let files = Files(tempfile::tempdir().expect("a directory"));
-        std::fs::write(files.path("names"), "subjectAltName=IP:127.0.0.1\n").expect("written");
         files.own_ca("ca");
-        files.certificate("server", "ca", &["-days", "2", "-extfile", "names"]);
-        files.certificate("client", "ca", &["-days", "2", "-extfile", "names"]);
+        files.certificate("server", "ca", &leaf("server", 2));
+        files.certificate("client", "ca", &leaf("client", 2));
         Some(files)
     }
 
@@ -39,27 +56,28 @@ impl Files {
         self.path(name).display().to_string()
     }
 
-    fn openssl(&self, arguments: &[&str]) -> Output {
-        let done = Command::new("openssl").current_dir(self.0.path()).args(arguments).output().expect("openssl runs");
-        assert!(done.status.success(), "openssl {arguments:?}: {}", String::from_utf8_lossy(&done.stderr));
-        done
+    fn write(&self, name: &str, content: &str) {
+        std::fs::write(self.path(name), content).expect("written");
+    }
+
+    fn new_key(&self, name: &str) -> KeyPair {
+        let key = KeyPair::generate().expect("a key");
+        self.write(&format!("{name}.key"), &key.serialize_pem());
+        key
     }
 
     /// Makes a certificate that signs itself.
     fn own_ca(&self, name: &str) {
-        let (key, certificate, subject) = (format!("{name}.key"), format!("{name}.crt"), format!("/CN={name}"));
-        let named = ["req", "-x509", "-subj", &subject, "-keyout", &key, "-out", &certificate];
-        self.openssl(&[&named[..], &NEW_KEY].concat());
+        let certificate = authority(name).self_signed(&self.new_key(name)).expect("signed");
+        self.write(&format!("{name}.crt"), &certificate.pem());
     }
 
-    /// Makes a certificate of a CA. Older releases of OpenSSL give it version 1, unless it has an `-extfile`.
-    fn certificate(&self, name: &str, ca: &str, how: &[&str]) {
-        let (key, request, certificate) = (format!("{name}.key"), format!("{name}.csr"), format!("{name}.crt"));
-        let (ca_key, ca, subject) = (format!("{ca}.key"), format!("{ca}.crt"), format!("/CN={name}"));
-        let named = ["req", "-subj", &subject, "-keyout", &key, "-out", &request];
-        self.openssl(&[&named[..], &NEW_KEY].concat());
-        let signed = ["x509", "-req", "-in", &request, "-CA", &ca, "-CAkey", &ca_key, "-CAcreateserial", "-out"];
-        self.openssl(&[&signed[..], &[&certificate], how].concat());
+    /// Makes a certificate of a CA.
+    fn certificate(&self, name: &str, ca: &str, params: &CertificateParams) {
+        let ca_key = std::fs::read_to_string(self.path(&format!("{ca}.key"))).expect("the CA exists");
+        let issuer = Issuer::new(authority(ca), KeyPair::from_pem(&ca_key).expect("a key"));
+        let certificate = params.signed_by(&self.new_key(name), &issuer).expect("signed");
+        self.write(&format!("{name}.crt"), &certificate.pem());
     }
 
     /// Starts a server with a plain port and a TLS port.
@@ -98,7 +116,7 @@ fn serial(client: &mut Raw) -> String {
 fn clients_are_checked_as_the_setting_says() {
     let Some(files) = Files::new() else { return };
     files.own_ca("stranger-ca");
-    files.certificate("stranger", "stranger-ca", &["-days", "2", "-extfile", "names"]);
+    files.certificate("stranger", "stranger-ca", &leaf("stranger", 2));
     let (server, tls) = files.serve(&[]);
     let ping = |own| files.ask(tls, own, &["PING"]) == "PONG";
     let mut admin = server.connect();
@@ -121,9 +139,10 @@ fn clients_are_checked_as_the_setting_says() {
 #[test]
 fn a_certificate_names_its_user() {
     let Some(files) = Files::new() else { return };
-    std::fs::write(files.path("uris"), "subjectAltName=URI:spiffe://shop/none,URI:spiffe://shop/app\n")
-        .expect("written");
-    files.certificate("app", "ca", &["-days", "2", "-extfile", "uris"]);
+    let mut app = leaf("app", 2);
+    app.subject_alt_names =
+        ["spiffe://shop/none", "spiffe://shop/app"].map(|uri| SanType::URI(uri.try_into().expect("ASCII"))).into();
+    files.certificate("app", "ca", &app);
     let (server, tls) = files.serve(&[]);
     let mut admin = server.connect();
     for user in ["app", "spiffe://shop/app"] {
@@ -156,10 +175,19 @@ fn a_replica_over_tls_announces_its_tls_port() {
     }
 }
 
+/// The server's certificate has version 1, which newer tools no longer write. It is valid for a century, and its key is no secret.
+const VERSION_1: [(&str, &str); 3] = [
+    ("ca.crt", include_str!("tls_version_1/ca.crt")),
+    ("server.crt", include_str!("tls_version_1/server.crt")),
+    ("server.key", include_str!("tls_version_1/server.key")),
+];
+
 #[test]
 fn certificates_of_version_1_are_served() {
     let Some(files) = Files::new() else { return };
-    files.certificate("server", "ca", &["-days", "2"]);
+    for (name, content) in VERSION_1 {
+        files.write(name, content);
+    }
     let (_server, tls) = files.serve(&[("tls-auth-clients", "no")]);
     assert_eq!(files.ask(tls, None, &["PING"]), "PONG");
 }
@@ -167,10 +195,9 @@ fn certificates_of_version_1_are_served() {
 #[test]
 fn the_file_of_the_cas_completes_the_chain() {
     let Some(files) = Files::new() else { return };
-    std::fs::write(files.path("is-ca"), "basicConstraints=critical,CA:TRUE\n").expect("written");
-    files.certificate("upper", "ca", &["-days", "2", "-extfile", "is-ca"]);
-    files.certificate("lower", "upper", &["-days", "2", "-extfile", "is-ca"]);
-    files.certificate("server", "lower", &["-days", "2", "-extfile", "names"]);
+    files.certificate("upper", "ca", &authority("upper"));
+    files.certificate("lower", "upper", &authority("lower"));
+    files.certificate("server", "lower", &leaf("server", 2));
     let all = ["ca.crt", "upper.crt", "lower.crt"].map(|name| std::fs::read(files.path(name)).expect("a file"));
     std::fs::write(files.path("all.crt"), all.concat()).expect("written");
     let (_server, tls) = files.serve(&[("tls-ca-cert-file", &files.text("all.crt"))]);
@@ -212,7 +239,7 @@ fn renewed_files_come_into_use() {
     assert!(info(&mut admin).contains("tls_server_cert_expires_in_seconds:17"));
     let before = serial(&mut admin);
     let renew = || {
-        files.certificate("renewed", "ca", &["-days", "5", "-extfile", "names"]);
+        files.certificate("renewed", "ca", &leaf("renewed", 5));
         std::fs::copy(files.path("renewed.crt"), files.path("server.crt")).expect("copied");
     };
     renew();
@@ -258,8 +285,12 @@ fn the_port_opens_and_closes_while_the_server_runs() {
 #[test]
 fn files_that_cannot_work_are_refused_with_the_way_out() {
     let Some(files) = Files::new() else { return };
-    files.certificate("expired", "ca", &["-days", "-1", "-extfile", "names"]);
-    files.openssl(&["pkey", "-in", "server.key", "-aes256", "-passout", "pass:word", "-out", "locked.key"]);
+    let mut expired = leaf("expired", 0);
+    expired.not_after -= DAY;
+    files.certificate("expired", "ca", &expired);
+    // The label says that a key has a password.
+    files.write("locked.key", &files.new_key("locked").serialize_pem().replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY"));
+    files.write("names", "no PEM");
     let server = InProcess::start(&[]);
     let mut admin = server.connect();
     let port = free_port().port();

@@ -139,12 +139,17 @@ fn failure_of(script: &str) -> Option<String> {
 /// Returns whether the programs that `lines` need are installed, or says which is not.
 fn can_run(lines: &[&str]) -> bool {
     let named = ["redis-server", "openssl"].into_iter().filter(|name| lines.iter().any(|line| line.contains(name)));
-    let is_missing = |program: &&str| match program.starts_with("redis-") {
-        true => crate::support::redis_version(program).is_none(),
-        false => Command::new(program).arg("--help").output().is_err(),
+    let is_there = |program: &str| {
+        if program.starts_with("redis-") {
+            return crate::support::redis_version(program).is_some();
+        }
+        let runs = Command::new(program).arg("--help").output().is_ok();
+        if !runs {
+            crate::support::skip(&format!("{program} is not installed"));
+        }
+        runs
     };
-    let missing = ["bash", "timeout", "redis-cli"].into_iter().chain(named).find(is_missing);
-    missing.inspect(|program| eprintln!("skipped: {program} is not installed")).is_none()
+    ["bash", "timeout", "redis-cli"].into_iter().chain(named).all(is_there)
 }
 
 fn follow(page: &str) {

@@ -37,21 +37,16 @@ fn names_and_texts_stay_text() {
     assert!(columns[0] > 50 && columns.iter().all(|length| *length == columns[0]), "{columns:?}");
 }
 
-/// Returns the page's DOM after a browser has rendered it. Needs Debian's `chromium`: `None` without it.
-fn browse(page: &str) -> Option<String> {
+/// Returns the page's DOM after a browser has rendered it.
+fn browse(page: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("run.html");
     std::fs::write(&file, page).unwrap();
     let mut browser = Command::new("chromium");
     browser.args(["--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=5000", "--dump-dom"]);
     let profile = format!("--user-data-dir={}", dir.path().join("profile").display());
-    match browser.arg(profile).arg(format!("file://{}", file.display())).output() {
-        Ok(output) => Some(String::from_utf8_lossy(&output.stdout).into_owned()),
-        Err(_) => {
-            println!("left out: there is no chromium");
-            None
-        }
-    }
+    let output = browser.arg(profile).arg(format!("file://{}", file.display())).output().expect("chromium runs");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Simulated clicks and keys of a user, each followed by a line about the resulting state.
@@ -73,8 +68,9 @@ setTimeout(() => {
 </script>"#;
 
 #[test]
+#[ignore = "needs chromium"]
 fn keys_filter_and_clicks_lead_through_it() {
-    let Some(seen) = browse(&(page("a run", &failing()) + HANDS)) else { return };
+    let seen = browse(&(page("a run", &failing()) + HANDS));
     let notes = seen.split("<pre id=\"notes\">").nth(1).unwrap().split("</pre>").next().unwrap();
     let wanted =
         "first: process 1 starts\nnext: 1\nzoomed in: true\nall: true\nviolation: true\nfiltered: 2\nclicked: true\n";
@@ -83,8 +79,9 @@ fn keys_filter_and_clicks_lead_through_it() {
 
 /// The page opens at the violation.
 #[test]
+#[ignore = "needs chromium"]
 fn a_browser_opens_it_at_the_violation() {
-    let Some(seen) = browse(&page("a run", &failing())) else { return };
+    let seen = browse(&page("a run", &failing()));
     assert!(seen.contains("role=\"alert\">short: the file &lt;i&gt;should&lt;/i&gt; have 51 bytes</p>"), "{seen}");
     let chosen = seen.split("<tr").find(|row| row.contains("aria-selected=\"true\"")).unwrap();
     assert!(chosen.contains("class=\"bad\"") && chosen.contains("have 51 bytes"), "{chosen}");

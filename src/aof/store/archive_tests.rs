@@ -7,7 +7,7 @@ use super::*;
 use crate::log::{KeyRing, LogError};
 use std::time::Duration;
 
-fn eventually(what: &str, mut done: impl FnMut() -> bool) {
+pub(super) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     for _ in 0..4000 {
         if done() {
             return;

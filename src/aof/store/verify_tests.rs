@@ -68,6 +68,15 @@ fn archive(aof: &Aof<TestEnv>) {
     assert!(aof.background_errors().is_empty(), "{:?}", aof.background_errors());
 }
 
+/// Runs retention and archive until `has_happened`. The background thread seals segments at its own pace, so one round may not do.
+fn run_rounds_until(aof: &Aof<TestEnv>, event: &str, has_happened: impl Fn() -> bool) {
+    super::archive_tests::eventually(event, || {
+        aof.shared.retain_once().unwrap();
+        archive(aof);
+        has_happened()
+    });
+}
+
 /// Reads everything. Returns the first id and the one after the last.
 fn shown(cursor: crate::aof::Cursor<TestEnv>) -> (u64, u64) {
     let mut ids: Option<(u64, u64)> = None;
@@ -225,17 +234,15 @@ fn everything_goes_together() {
         env.set_wall(100 * HOUR);
         let aof = open(&env, &config);
         fill(&aof, 1..200);
-        archive(&aof);
+        run_rounds_until(&aof, "an object is there", || !storage.keys().is_empty());
         let before = storage.keys();
         env.advance(2 * HOUR * 1000);
         env.set_wall(102 * HOUR);
         fill(&aof, 200..400);
-        aof.shared.retain_once().unwrap();
-        archive(&aof);
+        run_rounds_until(&aof, "expired objects go", || aof.first_id() >= 150 && !storage.keys().contains(&before[0]));
+        // The rest of the segment that has records of both times stays.
         let first = aof.first_id();
-        // The rest of the segment that has records of both times.
-        assert!((150..200).contains(&first), "{first}");
-        assert!(!storage.keys().contains(&before[0]), "expired objects go");
+        assert!(first < 200, "{first}");
         assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (first, 400));
         assert_eq!(
             LogError::of(&aof.read(first - 1).unwrap_err()),
@@ -247,11 +254,11 @@ fn everything_goes_together() {
         let aof = open(&env, &config);
         aof.seal().unwrap();
         fill(&aof, 400..600);
-        archive(&aof);
+        let is_archived = |entry: &&SegmentEntry| entry.status == SegmentStatus::LocalDeleted;
+        run_rounds_until(&aof, "segments leave the disk", || aof.segments().iter().filter(is_archived).count() > 10);
         assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (first, 600));
         let entries = aof.segments();
-        let archived = entries.iter().filter(|entry| entry.status == SegmentStatus::LocalDeleted).count() as u64;
-        assert!(archived > 10, "{archived}");
+        let archived = entries.iter().filter(is_archived).count() as u64;
         aof.close().unwrap();
         for path in env.files().iter().filter(|path| path.starts_with(Path::new(DIR).join(MANIFEST_DIR))) {
             env.forget(path);
