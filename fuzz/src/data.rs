@@ -1,16 +1,18 @@
 //! Data commands with any arguments, on databases in memory. Each writes one reply, and leaves records that agree with each other.
+//!
+//! The targets of parsers share their databases, and end with the first command if that refuses the input.
 
 use aidb::command::bloom::format::Chain;
 use aidb::command::db::{Executed, find_command};
 use aidb::command::json::format::Link;
 use aidb::command::replica::{StreamApplier, Target};
 use aidb::command::{Context, Databases, MemoryStore, Plan};
-use aidb::env::StdEnv;
+use aidb::env::{Mutex, StdEnv};
 use aidb::persistence::rdb::module::{Field, ModuleId};
 use aidb::persistence::rdb::{end_payload, read_libraries};
 use aidb::replication::{AnnotatedPosition, Annotation, ReplicationId};
 use aidb::resp::{Encoder, Protocol};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// Commands for which a large number rightly means hundreds of megabytes.
 const SIZED: [&str; 8] =
@@ -24,21 +26,33 @@ fn open() -> Databases<StdEnv> {
     Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).expect("memory takes all")
 }
 
+/// Executes `parse` as a request. Only if that accepts the input, `go_on` uses the keys `k` and `c`, which are deleted afterwards.
+fn if_accepted(parse: &[&[u8]], go_on: impl FnOnce(&Databases<StdEnv>)) {
+    static SHARED: LazyLock<Mutex<StdEnv, Databases<StdEnv>>> = LazyLock::new(|| Mutex::<StdEnv, _>::new(open()));
+    let databases = SHARED.lock();
+    if execute(&databases, parse, 1) {
+        go_on(&databases);
+        execute(&databases, &[b"del", b"k", b"c"], 1);
+    }
+    assert_eq!(databases.size(0), (0, 0), "a key is left");
+}
+
 fn is_huge(args: &[&[u8]]) -> bool {
     let has_large_number = |arg: &&[u8]| arg.iter().filter(|byte| byte.is_ascii_digit()).count() > 5;
     SIZED.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes())) && args.iter().any(has_large_number)
 }
 
-/// Executes one request at `now_ms`, if it names a data command.
-fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) {
-    let Some((run, spec)) = find_command(args).filter(|_| !is_huge(args)) else { return };
+/// Executes one request at `now_ms`, if it names a data command. Returns whether its reply is no error.
+fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) -> bool {
+    let Some((run, spec)) = find_command(args).filter(|_| !is_huge(args)) else { return false };
     let (mut plan, mut out) = (Plan::new(), Encoder::new(Protocol::Resp3));
     plan.add(spec, args);
     loop {
         let mut batch = databases.begin(&mut plan, Context { now_ms, seed: now_ms });
         if batch.execute(0, run, spec, args, &mut out) != Executed::Unlocked {
             assert!(batch.commit().is_ok(), "memory takes all");
-            return assert!(out.bytes().ends_with(b"\r\n"), "{} has no reply", spec.name);
+            assert!(out.bytes().ends_with(b"\r\n"), "{} has no reply", spec.name);
+            return !out.bytes().starts_with(b"-");
         }
         drop(batch);
         plan.widen();
@@ -60,12 +74,13 @@ pub fn arguments(input: &[u8]) {
 
 /// Gives `input` its checksum. Then it reads it as libraries of functions, restores it as a key, and uses that key.
 pub fn restore(input: &[u8]) {
-    let (databases, mut payload) = (open(), input.to_vec());
+    let mut payload = input.to_vec();
     end_payload(&mut payload);
     let _ = read_libraries(&payload);
-    execute(&databases, &[b"restore", b"k", b"0", &payload], 1);
-    execute_lines(&databases, b"");
-    execute_lines(&databases, USES.as_bytes());
+    if_accepted(&[b"restore", b"k", b"0", &payload], |databases| {
+        execute_lines(databases, b"");
+        execute_lines(databases, USES.as_bytes());
+    });
 }
 
 /// Uses `input` as a HyperLogLog string after the magic; and as a dense one, repeated.
@@ -82,32 +97,33 @@ pub fn hyperloglog(input: &[u8]) {
 
 /// Uses `input` as a document, as a patch, and as a value in another document.
 pub fn json_document(input: &[u8]) {
-    let databases = open();
-    execute(&databases, &[b"json.set", b"k", b"$", input], 1);
-    execute(&databases, &[b"json.merge", b"k", b"$..*", input], 1);
-    execute(&databases, &[b"json.arrappend", b"k", b"$..*", input], 1);
-    execute_lines(
-        &databases,
-        b"json.get k indent x $..*\njson.resp k\njson.nummultby k $..* 7\ndump k\njson.del k $..[0]",
-    );
+    if_accepted(&[b"json.set", b"k", b"$", input], |databases| {
+        execute(databases, &[b"json.merge", b"k", b"$..*", input], 1);
+        execute(databases, &[b"json.arrappend", b"k", b"$..*", input], 1);
+        execute_lines(
+            databases,
+            b"json.get k indent x $..*\njson.resp k\njson.nummultby k $..* 7\ndump k\njson.del k $..[0]",
+        );
+    });
 }
 
 /// Uses `input` as the path of each kind of command.
 pub fn json_path(input: &[u8]) {
-    let databases = open();
-    execute(
-        &databases,
-        &[b"json.set", b"k", b"$", br#"{"a":[1,2.5,{"a":[true,null]},[[]]],"b":{"a":"x.*","c-d":{}}}"#],
-        1,
-    );
-    for name in ["json.set", "json.merge", "json.arrappend"] {
-        execute(&databases, &[b"copy", b"k", b"c", b"replace"], 1);
-        execute(&databases, &[name.as_bytes(), b"c", input, b"[{}]"], 1);
-    }
-    for name in ["json.get", "json.arrpop", "json.clear", "json.del"] {
-        execute(&databases, &[name.as_bytes(), b"k", input], 1);
-    }
-    execute_lines(&databases, b"");
+    let document = br#"{"a":[1,2.5,{"a":[true,null]},[[]]],"b":{"a":"x.*","c-d":{}}}"#;
+    if_accepted(&[b"json.set", b"k", b"$", document], |databases| {
+        // This command takes a path that matches nothing.
+        if !execute(databases, &[b"json.type", b"k", input], 1) {
+            return;
+        }
+        for name in ["json.set", "json.merge", "json.arrappend"] {
+            execute(databases, &[b"copy", b"k", b"c", b"replace"], 1);
+            execute(databases, &[name.as_bytes(), b"c", input, b"[{}]"], 1);
+        }
+        for name in ["json.get", "json.arrpop", "json.clear", "json.del"] {
+            execute(databases, &[name.as_bytes(), b"k", input], 1);
+        }
+        execute_lines(databases, b"");
+    });
 }
 
 /// Restores `input` as the CBOR of a document.
@@ -119,9 +135,9 @@ pub fn json_cbor(input: &[u8]) {
     }
     end_payload(&mut payload);
 
-    let databases = open();
-    execute(&databases, &[b"restore", b"k", b"0", &payload], 1);
-    execute_lines(&databases, b"json.get k indent x\njson.resp k");
+    if_accepted(&[b"restore", b"k", b"0", &payload], |databases| {
+        execute_lines(databases, b"json.get k indent x\njson.resp k")
+    });
 }
 
 /// Reads `input` as a page of a document. Then it executes its lines as requests, beside a document `k` in leaves.
@@ -142,9 +158,9 @@ pub fn json_leaves(input: &[u8]) {
 /// Uses `input` as the parameters of a Bloom filter.
 pub fn bloom(input: &[u8]) {
     assert!(Chain::decode(input).is_none_or(|chain| chain.encode() == input));
-    let databases = open();
-    execute(&databases, &[b"bf.loadchunk", b"k", b"1", input], 1);
-    execute_lines(&databases, b"bf.madd k a b c\nbf.exists k a\nbf.info k\nbf.loadchunk k 4 abc\nbf.scandump k 2");
+    if_accepted(&[b"bf.loadchunk", b"k", b"1", input], |databases| {
+        execute_lines(databases, b"bf.madd k a b c\nbf.exists k a\nbf.info k\nbf.loadchunk k 4 abc\nbf.scandump k 2");
+    });
 }
 
 /// Reads the lines of `input` as annotations of a command log. Then it applies `input` as the stream of a master.

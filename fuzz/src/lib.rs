@@ -3,15 +3,24 @@
 //! `fuzz/targets/NAME.rs` passes libFuzzer's inputs to a function of this crate. `tests/it/formats` includes the same files and passes
 //! every seed below `corpus/fuzz/NAME/`, so that a stable compiler exercises seeds and properties too. A function returns if its properties
 //! hold, and panics otherwise. `fuzz/run NAME` fuzzes a target.
+//!
+//! The features have the names of those of `aidb`, so that a target builds only the part that it needs.
 
+#[cfg(feature = "server")]
 pub mod acl;
+#[cfg(feature = "json")]
 pub mod backlog;
+#[cfg(feature = "json")]
 pub mod backup;
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "cluster", target_os = "linux"))]
 pub mod cluster;
+#[cfg(feature = "json")]
 pub mod commands;
+#[cfg(feature = "server")]
 pub mod config;
+#[cfg(feature = "json")]
 pub mod data;
+#[cfg(feature = "json")]
 pub mod elements;
 pub mod files;
 pub mod index;
@@ -19,19 +28,28 @@ pub mod life;
 pub mod log;
 pub mod manifest;
 pub mod object;
+#[cfg(feature = "json")]
 pub mod psync;
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "cluster", target_os = "linux"))]
 pub mod raft;
+#[cfg(feature = "json")]
 pub mod rdb;
+#[cfg(feature = "json")]
 pub mod record;
+#[cfg(feature = "replicated")]
 pub mod replicated;
+#[cfg(feature = "json")]
 pub mod resp;
+#[cfg(feature = "server")]
 pub mod scratch;
+#[cfg(feature = "server")]
 pub mod script;
+#[cfg(feature = "server")]
 pub mod server;
 pub mod table;
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "server", target_os = "linux"))]
 pub mod texts;
+#[cfg(feature = "server")]
 pub mod tls;
 pub mod values;
 pub mod wal;
@@ -41,6 +59,7 @@ pub type Check = fn(&[u8]);
 
 /// Every target by name.
 pub const TARGETS: &[(&str, Check)] = &[
+    #[cfg(feature = "json")]
     ("resp_request", resp::request),
     ("wal_batch", wal::batch),
     ("aof_segment", log::segment),
@@ -54,47 +73,72 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("sst_table", table::table),
     ("value_file", values::file),
     ("manifest", manifest::manifest),
+    #[cfg(feature = "json")]
     ("backup_manifest", backup::manifest),
+    #[cfg(feature = "json")]
     ("command_record", record::record),
+    #[cfg(feature = "json")]
     ("command_log", commands::log),
-    #[cfg(target_os = "linux")]
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
     ("raft_log", cluster::log),
-    #[cfg(target_os = "linux")]
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
     ("cluster_entry", cluster::entry),
-    #[cfg(target_os = "linux")]
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
     ("node_message", cluster::message),
+    #[cfg(feature = "server")]
     ("acl_rules", acl::rules),
+    #[cfg(feature = "server")]
     ("config", config::config),
+    #[cfg(feature = "json")]
     ("rdb", rdb::rdb),
+    #[cfg(feature = "json")]
     ("psync", psync::handshake),
+    #[cfg(feature = "json")]
     ("command_args", data::arguments),
+    #[cfg(feature = "json")]
     ("restore", data::restore),
+    #[cfg(feature = "json")]
     ("json_document", data::json_document),
+    #[cfg(feature = "json")]
     ("json_path", data::json_path),
+    #[cfg(feature = "json")]
     ("json_cbor", data::json_cbor),
+    #[cfg(feature = "json")]
     ("json_leaves", data::json_leaves),
+    #[cfg(feature = "json")]
     ("bloom", data::bloom),
+    #[cfg(feature = "json")]
     ("hyperloglog", data::hyperloglog),
+    #[cfg(feature = "json")]
     ("master_stream", data::master),
+    #[cfg(feature = "server")]
     ("lua_json", script::json),
+    #[cfg(feature = "server")]
     ("lua_msgpack", script::msgpack),
+    #[cfg(feature = "server")]
     ("lua_struct", script::structs),
+    #[cfg(feature = "server")]
     ("lua_header", script::header),
+    #[cfg(feature = "json")]
     ("backlog", backlog::backlog),
+    #[cfg(feature = "json")]
     ("element", elements::element),
     ("small_files", files::small),
     ("damaged_engine", files::damaged),
-    #[cfg(target_os = "linux")]
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
     ("node_request", cluster::request),
+    #[cfg(feature = "replicated")]
     ("replicated_call", replicated::call),
+    #[cfg(feature = "server")]
     ("acl_file", acl::file),
-    #[cfg(target_os = "linux")]
+    #[cfg(all(feature = "server", target_os = "linux"))]
     ("cluster_texts", texts::cluster),
-    #[cfg(target_os = "linux")]
+    #[cfg(all(feature = "server", target_os = "linux"))]
     ("node_files", texts::node_files),
+    #[cfg(feature = "server")]
     ("tls_files", tls::files),
-    #[cfg(target_os = "linux")]
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
     ("raft_node", raft::node),
-    #[cfg(target_os = "linux")]
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
     ("snapshot_part", raft::snapshot_part),
 ];
