@@ -5,7 +5,7 @@ FROM $BASE
 COPY aikv_*.deb /tmp/
 RUN useradd --system --uid 999 --user-group aikv \
     && apt-get update \
-    && apt-get install -y --no-install-recommends systemd-standalone-sysusers redis-tools /tmp/aikv_*.deb \
+    && apt-get install -y --no-install-recommends systemd-standalone-sysusers curl redis-tools /tmp/aikv_*.deb \
     && rm -rf /var/lib/apt/lists /tmp/aikv_*.deb \
     && install -d -o aikv -g aikv /data /backups
 USER 999

@@ -14,9 +14,8 @@ x-node: &node
     - --backup-target=/backups
     - --backup-every=1d
     - --backup-restore-if-empty=yes
-  # The image has no client for HTTP.
   healthcheck:
-    test: [CMD, bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/9121 && printf "GET /readyz?reads HTTP/1.0\r\n\r\n" >&3 && grep -q "200 OK" <&3']
+    test: [CMD, curl, --silent, --fail, "http://127.0.0.1:9121/readyz?reads"]
     interval: 10s
     timeout: 5s
     start_period: 1h
