@@ -356,7 +356,8 @@ fn namesakes(sources: &[Source]) -> Vec<String> {
 
 /// Returns the back-quoted words of `text` that look like paths of this repository.
 fn named_paths(text: &str) -> Vec<String> {
-    let tops = ["src/", "docs/", "sim/", "fuzz/", "tests/", "corpus/", "benches/", "examples/", ".ci/"];
+    let tops =
+        ["src/", "docs/", "sim/", "fuzz/", "tests/", "corpus/", "benches/", "examples/", ".ci/", "dist/", ".github/"];
     text.split('`')
         .skip(1)
         .step_by(2)
@@ -560,6 +561,30 @@ fn the_suite_under_madsim_has_the_features_of_the_library() {
         .map(|(name, _)| format!("tests/front/madsim/Cargo.toml: {name} has other features than in Cargo.toml"))
         .collect();
     assert_none(&offences);
+}
+
+/// Version 0.7.0 of `raft` parses protobuf only for a proposed change of the members. See docs/SECURITY.md.
+#[test]
+fn protobuf_parses_nothing() {
+    let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();
+    assert!(lock.contains("name = \"raft\"\nversion = \"0.7.0\""), "find out where this version of raft parses bytes");
+
+    // Without the type of that message, no peer can send one either.
+    let ways = ["MsgPropose", "propose_conf_change", "merge_from_bytes", "parse_from_bytes", "protobuf::"];
+    hold(&["src"], |source| {
+        if source.path.ends_with("tests.rs") {
+            return Vec::new();
+        }
+        let found = ways.iter().filter(|way| source.text.contains(**way));
+        found.map(|way| format!("{}: `{way}` lets protobuf parse bytes", source.path)).collect()
+    });
+}
+
+#[test]
+fn the_chart_has_the_version_of_the_crate() {
+    let chart = fs::read_to_string(root().join("dist/helm/aikv/Chart.yaml")).unwrap();
+    let version = env!("CARGO_PKG_VERSION");
+    assert!(chart.contains(&format!("\nversion: {version}\nappVersion: {version}\n")));
 }
 
 /// If a second package named a program, `cargo run` would not know which one to start.

@@ -1,0 +1,28 @@
+name: CI
+
+on:
+  push: { branches: [main] }
+  pull_request:
+
+permissions: { contents: read }
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests make network namespaces.
+    container: { image: "rust:1.95-bookworm", options: --privileged }
+    steps:
+      # The checks of upgrades build earlier releases.
+      - uses: actions/checkout@v4
+        with: { fetch-depth: 0, persist-credentials: false }
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
+      - run: rustup component add clippy rustfmt && git config --global safe.directory "$PWD"
+      - run: .ci/run
+        env:
+          CI_SINCE: ${{ github.event.pull_request.base.sha }}
