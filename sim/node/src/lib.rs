@@ -35,7 +35,8 @@ pub fn install() {
 
 /// See [`Program::settings`]. Numbers are near their lower limits, so that little data reaches them.
 fn settings(only_live: bool) -> Vec<(&'static str, String)> {
-    let values = |kind| match kind {
+    let values = |name, kind| match kind {
+        SettingKind::Text if name == "bf-error-rate" => Some("0.000001 0.1 0.9".to_owned()),
         SettingKind::Flag => Some("yes no".to_owned()),
         SettingKind::Word(words) => Some(words.join(" ")),
         SettingKind::Number { min, max } | SettingKind::Bytes { min, max } => {
@@ -46,7 +47,7 @@ fn settings(only_live: bool) -> Vec<(&'static str, String)> {
     let all = PARAMETERS
         .iter()
         .filter(|setting| setting.effect == Effect::Live || setting.effect == Effect::AtStart && !only_live);
-    all.filter_map(|setting| Some((setting.name, values(setting.kind)?))).collect()
+    all.filter_map(|setting| Some((setting.name, values(setting.name, setting.kind)?))).collect()
 }
 
 /// Runs `aikv` with these arguments until it ends.

@@ -399,6 +399,9 @@ impl ServerModel {
         if spec.name == "function|load" && !self.is_cluster {
             draft.put(LIBRARY, args.last().map(|code| KeyValue::library(code)));
         }
+        if spec.name.starts_with("bf.") {
+            self.reference.set_bloom_defaults(self.bloom_defaults(place.node));
+        }
         // Outside scripts and transactions, a listing locks no key.
         let expected = match spec.has(WHOLE | READONLY) && !is_isolated {
             true => Default::default(),

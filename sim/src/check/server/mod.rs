@@ -33,6 +33,7 @@ use crate::disk::DiskState;
 use crate::host::world;
 use crate::program::specs;
 use aidb::command::db::Observed;
+use aidb::command::module_settings::BloomDefaults;
 use aidb::command::registry::Spec;
 use history::WriteSet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,6 +162,16 @@ impl ServerModel {
     /// Returns a setting on a node's command line; an empty text if it is not there.
     fn setting(&self, node: u8, name: &str) -> &str {
         self.settings.get(&node).and_then(|settings| settings.get(name)).map_or("", |value| value)
+    }
+
+    /// Returns the parameters that a node's command line gives to new Bloom filters.
+    fn bloom_defaults(&self, node: u8) -> BloomDefaults {
+        let usual = BloomDefaults::USUAL;
+        BloomDefaults {
+            error_rate: self.setting(node, "bf-error-rate").parse().unwrap_or(usual.error_rate),
+            capacity: self.setting(node, "bf-initial-size").parse().unwrap_or(usual.capacity),
+            expansion: self.setting(node, "bf-expansion-factor").parse().unwrap_or(usual.expansion),
+        }
     }
 }
 

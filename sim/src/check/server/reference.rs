@@ -8,6 +8,7 @@ use super::{Words, keys_of, views};
 use crate::check::redis::model::{self, Call, Db, Model, Value};
 use crate::check::redis::reply::Reply;
 use aidb::command::db::find_command;
+use aidb::command::module_settings::BloomDefaults;
 use aidb::command::registry::{EXCLUSIVE, REACHES, Spec, WHOLE};
 use aidb::command::{Context, Databases, MemoryStore, Plan};
 use aidb::env::StdEnv;
@@ -69,6 +70,11 @@ impl Default for Reference {
 }
 
 impl Reference {
+    /// Sets the parameters of the Bloom filters that the next commands create without naming any.
+    pub(super) fn set_bloom_defaults(&self, defaults: BloomDefaults) {
+        self.databases.module_settings().set_bloom_defaults(defaults);
+    }
+
     /// Runs a data command in database `db` of a content, and judges the reply that the server has given.
     pub(super) fn run(&mut self, content: &Content, db: usize, call: Call<'_>, protocol: Protocol) -> Expected {
         let Some((_, spec)) = find_command(&views(call.args)) else { return Expected::default() };

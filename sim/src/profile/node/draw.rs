@@ -12,7 +12,9 @@ use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, W
 
 /// Parts of the names of settings that the topology, the promises or the model's replies depend on. The generator chooses those itself.
 const FIXED: &str = "port tls cluster timeout ping maxclients protected daemon supervised syslog socket engine databases append \
-    maxmemory min-replicas load-truncated stream-node bf- enable- loglevel log-format backup threads memtable pubsub-default";
+    maxmemory min-replicas load-truncated stream-node enable- loglevel log-format backup threads memtable pubsub-default";
+/// The model has these settings from the command line. It could not tell which value a command beside a `CONFIG SET` has seen.
+const ONLY_AT_START: &str = "bf-";
 /// Commands that show the layout of a value, or take long.
 const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
 /// The time of `LCS` grows with the square of its values.
@@ -155,6 +157,7 @@ impl Draw {
     pub(super) fn setting(&mut self, live: bool) -> String {
         let mut all = Program::installed().map_or(Vec::new(), |program| (program.settings)(live));
         all.retain(|(name, _)| !(FIXED.split(' ').any(|part| name.contains(part)) || live && TUNED.contains(name)));
+        all.retain(|(name, _)| !(live && name.starts_with(ONLY_AT_START)));
         let (name, values) = self.random.pick(&Vec::from_iter(&all));
         format!("{name} {}", self.random.word(values))
     }
