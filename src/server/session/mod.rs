@@ -63,6 +63,8 @@ const BATCH_REQUESTS_MAX: usize = 4096;
 const READ_BYTES_MIN: usize = 512;
 const READ_BYTES_BUSY: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
+/// The buffer for a long argument grows by at most this factor in one step.
+const INPUT_GROWTH: usize = 4;
 /// How long a peer may take to read the end of the connection.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
 /// Memory that a connection keeps until its upkeep for input, and as much for output. New memory costs more than copying into it.
@@ -496,8 +498,14 @@ impl Session {
         let spare = self.input.capacity() - self.input.len();
         let missing = self.parser.missing(self.input.len());
         if missing > self.read_bytes && spare < missing {
-            // For a long argument, grow with the bytes received, not with the announced length.
-            self.input.reserve_exact(missing.min(self.input.len().max(1 << 20)));
+            // For a long argument, grow with the bytes received, not with the announced length. The allocator keeps outgrown buffers
+            // for a while, so the steps are counted back from that length: together the earlier ones then take a third of it.
+            let received = self.input.len();
+            let mut capacity = received + missing;
+            while capacity > (INPUT_GROWTH * received).max(received + (1 << 20)) {
+                capacity /= INPUT_GROWTH;
+            }
+            self.input.reserve_exact(capacity.saturating_sub(received).max(self.read_bytes));
         } else if spare < self.read_bytes / 2 {
             self.input.reserve(self.read_bytes);
         }
