@@ -4,6 +4,7 @@ use aidb::command::format::Kind;
 use aidb::command::hyperloglog::format::RegisterRun;
 use aidb::command::list::format as list;
 use aidb::command::member_table::format as members;
+use aidb::command::packed::format as packed;
 use aidb::command::stream::format as stream;
 use aidb::command::string::format as string;
 use aidb::command::zset::format as zset;
@@ -31,6 +32,14 @@ pub fn element(input: &[u8]) {
     let _ = (members::decode_removed(value), zset::parse_member(key, value), zset::parse_entry(key, value));
     let _ = (zset::parse_fence(key, value), zset::parse_split_payload(value));
     of_stream(key, value);
+    of_patches(key, value);
+}
+
+fn of_patches(base: &[u8], value: &[u8]) {
+    assert!(packed::DetachedPayload::decode(value).is_none_or(|payload| payload.encode() == value));
+    let mut items = Vec::new();
+    packed::put_patched(&mut items, base, value);
+    assert!(items.len() <= base.len() + value.len());
 }
 
 fn of_stream(key: &[u8], value: &[u8]) {

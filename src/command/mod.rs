@@ -33,6 +33,8 @@ pub use transfer::{append_only, dump, replica};
 #[cfg(feature = "json")]
 #[doc(hidden)]
 pub use types::json;
+#[doc(hidden)]
+pub use types::packed;
 pub use types::{bloom, hyperloglog, list, member_table, modules, stream, string, zset};
 
 use crate::base::Result;

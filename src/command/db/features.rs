@@ -44,7 +44,7 @@ impl Feature {
     pub(in crate::command) const XNACK: Feature = Feature::new("stream-xnack", 6);
     /// Strings in pieces of 32 KiB.
     pub(in crate::command) const WIDE_PIECES: Feature = Feature::new("wide-pieces", 7);
-    /// Small collections with a stored count, with patches, or split with the order of their members; short strings in a wide piece.
+    /// Small collections with a stored count, or as a base with patches; short strings in a wide piece.
     pub(in crate::command) const EDITED_COLLECTIONS: Feature = Feature::new("edited-collections", 8);
     /// Long JSON documents in leaves with an index.
     pub(in crate::command) const JSON_LEAVES: Feature = Feature::new("json-leaves", 8);

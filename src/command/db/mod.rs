@@ -534,21 +534,27 @@ impl<E: Env> Databases<E> {
         Some(raw)
     }
 
-    /// As [`prefetch`](Self::prefetch), and then for an element of the key, whose store key `complete` finishes.
-    pub(in crate::command) fn prefetch_element(&self, db: usize, key: &[u8], complete: impl Fn(&mut Vec<u8>)) -> bool {
+    /// As [`prefetch`](Self::prefetch), and then for an element of the key. `complete` gets the size in the record, and finishes
+    /// the store key.
+    pub(in crate::command) fn prefetch_element(
+        &self,
+        db: usize,
+        key: &[u8],
+        complete: impl Fn(&mut Vec<u8>, u64),
+    ) -> bool {
         let Some(raw) = self.record_key(db, key) else { return true };
         self.store.prefetch(&raw)
-            && self.peek_element_prefix(&raw).is_none_or(|prefix| {
+            && self.peek_element_prefix(&raw).is_none_or(|(prefix, size)| {
                 let mut raw = prefix.to_vec();
-                complete(&mut raw);
+                complete(&mut raw, size);
                 self.store.prefetch(&raw)
             })
     }
 
-    /// Returns the prefix of a record's elements, as a hint.
-    fn peek_element_prefix(&self, raw: &[u8]) -> Option<[u8; records::ELEMENT_PREFIX_BYTES]> {
-        let (id, _) = records::Header::decode(&self.store.peek(raw).ok()??)?.split?;
-        Some(records::element_prefix(records::epoch_of(raw)?, id))
+    /// Returns the prefix of a record's elements and its size, as a hint.
+    fn peek_element_prefix(&self, raw: &[u8]) -> Option<([u8; records::ELEMENT_PREFIX_BYTES], u64)> {
+        let (id, size) = records::Header::decode(&self.store.peek(raw).ok()??)?.split?;
+        Some((records::element_prefix(records::epoch_of(raw)?, id), size))
     }
 
     /// Waits until everything up to `position` is durable.

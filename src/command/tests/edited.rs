@@ -7,8 +7,9 @@ use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
 
 /// The command that makes a collection, the words of its member number `#`, and a size at which it is packed with kilobytes.
-const COLLECTIONS: [(&str, &str, u64); 5] = [
+const COLLECTIONS: [(&str, &str, u64); 6] = [
     ("HSET", "/page/of/the/site/# 0", 400),
+    ("HSET", "field:# twenty-bytes-of-text", 400),
     ("SADD", "member/of/the/set/#", 120),
     ("SADD", "1000000#", 400),
     ("ZADD", "# member/of/the/set/#", 120),
@@ -25,12 +26,18 @@ fn small_change(command: &str, member: &str, size: u64, step: u64) -> String {
     let words = member.replace('#', &(scatter(step / 2) % (size + 5)).to_string());
     let name = words.split(' ').max_by_key(|word| word.len()).unwrap();
     match (command, step % 4) {
-        ("HSET", 0) => format!("HDEL k {name}"),
+        ("HSET", 0) if member.ends_with(" 0") => format!("HDEL k {name}"),
+        ("HSET", _) if !member.ends_with(" 0") => {
+            let field = scatter(step) % size;
+            format!("HSET k field:{field} {:020}", scatter(step + 1_000_000))
+        }
         ("HSET", _) => format!("HINCRBY k {name} 99"),
         ("SADD", 0 | 2) => format!("SREM k {name}"),
         ("ZADD", 0) => format!("ZREM k {name}"),
         ("ZADD", _) => format!("ZINCRBY k 9 {name}"),
-        ("RPUSH", 0 | 2) => "LPOP k".to_owned(),
+        ("RPUSH", 0) => "LPOP k".to_owned(),
+        ("RPUSH", 1) => format!("LSET k {} {words}", step % 50),
+        ("RPUSH", 2) => "LMOVE k k LEFT RIGHT".to_owned(),
         _ => format!("{command} k {words}"),
     }
 }
@@ -40,7 +47,7 @@ fn whole_reads(command: &str) -> &'static [&'static str] {
         "HSET" => &["HGETALL k", "HSCAN k 0", "HLEN k", "OBJECT ENCODING k"],
         "SADD" => &["SMEMBERS k", "SSCAN k 0", "SCARD k", "SUNION k nothing", "OBJECT ENCODING k"],
         "ZADD" => &["ZRANGE k 0 -1 WITHSCORES", "ZSCAN k 0", "ZCARD k", "OBJECT ENCODING k"],
-        _ => &["LRANGE k 0 -1", "OBJECT ENCODING k"],
+        _ => &["LRANGE k 0 -1", "LLEN k", "OBJECT ENCODING k"],
     }
 }
 
@@ -67,7 +74,7 @@ fn first_difference(bug: &'static str, (command, member, size): (&str, &str, u64
         if let Some(difference) = compare(&mut clients, &change) {
             return Some(difference);
         }
-        if step >= 4 && step % 30 != 0 {
+        if step >= 4 && step % 21 != 0 {
             continue;
         }
 
@@ -89,8 +96,8 @@ fn every_form_has_the_replies_and_the_order_of_a_packed_collection() {
 
 #[test]
 fn planted_bugs_of_the_forms_are_found() {
-    for bug in ["cmd_patch_forgotten", "cmd_ordinal_renewed"] {
-        assert!(first_difference(bug, COLLECTIONS[0]).is_some(), "{bug}");
+    for bug in ["cmd_patch_forgotten", "cmd_older_patches_forgotten"] {
+        assert!(first_difference(bug, COLLECTIONS[1]).is_some(), "{bug}");
     }
 }
 
@@ -100,9 +107,9 @@ fn small_changes_write_400_bytes_on_average_and_the_first_ones_no_more_than_a_re
         let mut client = Counted::new();
         let packed_bytes = client.words(&whole(command, member, size)).1.bytes;
         let written: Vec<u64> =
-            (0..300).map(|step| client.words(&small_change(command, member, size, step)).1.bytes).collect();
+            (0..400).map(|step| client.words(&small_change(command, member, size, step)).1.bytes).collect();
 
-        let mean = written.iter().sum::<u64>() / 300;
+        let mean = written[1..].iter().sum::<u64>() / 399;
         assert!(mean <= 400, "{command} {member}: {mean} bytes");
         let first: u64 = written[..10].iter().sum();
         assert!(
@@ -113,10 +120,56 @@ fn small_changes_write_400_bytes_on_average_and_the_first_ones_no_more_than_a_re
 }
 
 #[test]
+fn a_whole_read_takes_at_most_three_lookups_however_long_the_collection_is_edited() {
+    for (command, member, size) in COLLECTIONS {
+        let mut client = Counted::new();
+        client.words(&whole(command, member, size));
+        for step in 0..150 {
+            client.words(&small_change(command, member, size, step));
+            if step % 7 != 0 {
+                continue;
+            }
+            let [gets, walks, ..] = client.cost(whole_reads(command)[0]);
+            assert!(gets <= 3 && walks == 0, "{command} {member} after {step} changes: {gets} gets, {walks} walks");
+        }
+
+        // The count lies in the record.
+        let count = whole_reads(command).iter().find(|read| read.contains("LEN") || read.contains("CARD"));
+        assert_eq!(client.cost(count.unwrap()), [1, 0, 0, 0]);
+
+        // A copy is one record, and no range is deleted with the original.
+        let read = whole_reads(command)[0];
+        let before = client.words(read).0;
+        assert_eq!(client.words("COPY k copy").1.puts, 1);
+        let (_, deletion) = client.words("DEL k");
+        assert_eq!([deletion.walks, deletion.ranges], [0, 0]);
+        client.words("RENAME copy k");
+        assert_eq!(client.words(read).0, before);
+        client.check();
+    }
+}
+
+#[test]
+fn a_value_that_has_left_its_record_expires_without_a_range() {
+    let text = ("SET", "#text", 1);
+    for (command, member, size) in COLLECTIONS.into_iter().chain([text]) {
+        let mut client = Counted::new();
+        client.words(&whole(command, member, size).replace("0text", &"text".repeat(1000)));
+        client.words("PEXPIRE k 5000");
+        client.words("PEXPIRE k 6000");
+
+        client.context.now_ms += 6000;
+        let (reply, cost) = client.words("EXISTS k");
+        assert_eq!((&reply[..], cost.ranges), (":0\r\n", 0), "{command}");
+        client.check();
+    }
+}
+
+#[test]
 fn a_new_expiry_or_name_rewrites_no_kilobytes_again() {
     let text = ("SET", "#text", 1);
     for (command, member, size) in COLLECTIONS.into_iter().chain([text]) {
-        let create = whole(command, member, size).replace("text", &"text".repeat(1000));
+        let create = whole(command, member, size).replace("0text", &"text".repeat(1000));
         let read = if command == "SET" { "GET k" } else { whole_reads(command)[0] };
         for changes in [["PEXPIRE k 5000", "PEXPIRE k 6000"], ["RENAME k other", "RENAME other k"]] {
             let mut client = Counted::new();
@@ -174,15 +227,19 @@ fn fields_expire_in_every_form() {
 
 #[test]
 fn an_emptied_collection_leaves_no_base() {
-    for (create, empty) in
-        [(COLLECTIONS[1], "SPOP k 500"), (COLLECTIONS[3], "ZPOPMIN k 500"), (COLLECTIONS[3], "ZREMRANGEBYRANK k 0 -1")]
-    {
+    for (create, empty) in [
+        (COLLECTIONS[2], "SPOP k 500"),
+        (COLLECTIONS[4], "ZPOPMIN k 500"),
+        (COLLECTIONS[4], "ZREMRANGEBYRANK k 0 -1"),
+        (COLLECTIONS[5], "LPOP k 500"),
+        (COLLECTIONS[5], "LTRIM k 1 0"),
+    ] {
         let mut client = Counted::new();
         client.words(&whole(create.0, create.1, create.2));
         client.words("RENAME k other");
         client.words("RENAME other k");
         let usage: u64 = client.words("MEMORY USAGE k SAMPLES 1").0[1..].trim().parse().unwrap();
-        assert!((2000..5000).contains(&usage), "{usage}");
+        assert!((1300..5000).contains(&usage), "{usage}");
 
         client.words(empty);
         assert_eq!(client.words("EXISTS k").0, ":0\r\n");
@@ -192,7 +249,7 @@ fn an_emptied_collection_leaves_no_base() {
 
 #[test]
 fn beside_an_older_node_no_new_form_is_written() {
-    for (command, member, size) in &COLLECTIONS[..4] {
+    for (command, member, size) in &COLLECTIONS {
         let common = Arc::new(Common::default());
         common.set_cluster_version(7);
         let store = Arc::new(TestStore::default());

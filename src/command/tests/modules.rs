@@ -178,8 +178,23 @@ fn a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory() {
     client.databases.set_collected_bytes_max(100_000);
     client.expect("BF.RESERVE small 0.001 5000 => +OK\nBF.RESERVE large 0.001 5000000 => +OK");
     assert_eq!(client.reply(&numbered("BF.MADD small", 1000, "#")).into_array().len(), 1000);
+    // These change 220 pieces with 55 KB, which count once.
+    client.expect("BF.RESERVE sparse 0.001 5000000 => +OK");
+    assert_eq!(client.reply(&numbered("BF.MADD sparse", 20, "#")).into_array().len(), 20);
     assert!(flat(&client.reply(&numbered("BF.MADD large", 1000, "#"))).starts_with("-OOM"));
     client.expect("BF.CARD small => :1000\nBF.CARD large => :0\nBF.MEXISTS small 0 999 1000 => (:1 :1 :0)");
+}
+
+#[test]
+fn single_adds_in_place_set_the_bits_of_a_batch() {
+    let mut client = Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()));
+    client.expect("BF.RESERVE batch 0.01 5000 => +OK\nBF.RESERVE single 0.01 5000 => +OK");
+    client.reply(&numbered("BF.MADD batch", 300, "#"));
+    for item in 0..300 {
+        client.reply(&format!("BF.ADD single {item}"));
+    }
+    assert_eq!(client.run(&["DUMP", "single"]), client.run(&["DUMP", "batch"]));
+    client.check();
 }
 
 /// Creates small and large values of both types.

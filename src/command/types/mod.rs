@@ -19,7 +19,7 @@ pub mod json;
 pub mod list;
 mod member;
 pub mod member_table;
-mod packed;
+pub mod packed;
 mod prefetch;
 mod set;
 pub mod stream;
@@ -89,6 +89,14 @@ pub(super) struct SizeQuery<'k> {
     pub(super) samples: u64,
 }
 
+/// As [`sampled_bytes`], for a type whose small values are packed.
+fn collection_bytes(ctx: &mut Ctx<'_>, query: SizeQuery<'_>) -> Result<u64, Failure> {
+    if query.len == packed::format::DETACHED_SIZE {
+        return packed::element_bytes(ctx, query.id);
+    }
+    sampled_bytes(ctx, query)
+}
+
 /// Estimates the bytes of a collection with `len` elements from the first `samples`.
 fn sampled_bytes(ctx: &mut Ctx<'_>, SizeQuery { id, len, samples, .. }: SizeQuery<'_>) -> Result<u64, Failure> {
     let low = ctx.element_key(id);
@@ -97,9 +105,6 @@ fn sampled_bytes(ctx: &mut Ctx<'_>, SizeQuery { id, len, samples, .. }: SizeQuer
     while seen < samples {
         let Some((raw, value)) = walk.next()? else { return Ok(bytes) };
         bytes += (raw.len() + value.len()) as u64;
-        if packed::is_base_key(raw) {
-            return Ok(bytes);
-        }
         seen += 1;
     }
     Ok(bytes * len.max(seen) / seen.max(1))

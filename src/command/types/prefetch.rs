@@ -3,6 +3,7 @@
 //! Hashes, sets and sorted sets build the store key of a member in the same way.
 
 use super::member_table::format::put_member_key;
+use super::packed::format::{DETACHED_SIZE, DetachedPart};
 use crate::command::db::{Batch, Databases};
 use crate::command::registry::Spec;
 use crate::env::Env;
@@ -30,7 +31,10 @@ impl<E: Env> Databases<E> {
     /// As [`prefetch`](Self::prefetch), and then for a member of the collection.
     #[doc(hidden)]
     pub fn prefetch_member(&self, db: usize, key: &[u8], member: &[u8]) -> bool {
-        self.prefetch_element(db, key, |raw| put_member_key(raw, member))
+        self.prefetch_element(db, key, |raw, size| match size {
+            DETACHED_SIZE => raw.extend_from_slice(&DetachedPart::Base.name()),
+            _ => put_member_key(raw, member),
+        })
     }
 }
 

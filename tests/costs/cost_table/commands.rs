@@ -19,7 +19,9 @@ const STEPS: usize = 4;
 /// The cache of records admits one of this many misses.
 const READS_UNTIL_CACHED: usize = 4;
 /// A collection counts as edited after this many steps of [`Workload::edit`].
-const EDITS: usize = 64;
+const EDITS: usize = 30;
+/// The steps of the row that repeats that edit, so that its mean includes several folds.
+const LONG_STEPS: usize = 300;
 
 type Request = Vec<Vec<u8>>;
 
@@ -35,6 +37,8 @@ pub(super) enum Storage {
 pub(super) struct Bench {
     workload: &'static Workload,
     size: usize,
+    /// The steps of [`Workload::edit`] that each new copy of the key gets.
+    edits: usize,
     databases: Databases<StdEnv>,
     engine: Option<DB>,
     plan: Plan,
@@ -56,7 +60,7 @@ impl Bench {
         };
         let databases = Databases::open(store, 2).unwrap();
         let out = Encoder::new(Protocol::Resp2);
-        let mut bench = Bench { workload, size, databases, engine, plan: Plan::new(), out, seed: 0 };
+        let mut bench = Bench { workload, size, edits, databases, engine, plan: Plan::new(), out, seed: 0 };
 
         bench.run_line(workload.create, 0);
         if !workload.grow.is_empty() {
@@ -65,7 +69,7 @@ impl Bench {
             }
         }
         for step in 0..edits {
-            bench.run_line(workload.edit, STEPS + 1 + step);
+            bench.run_line(workload.edit, LONG_STEPS + step);
         }
         bench.run_line("COPY key twin", 0);
 
@@ -145,7 +149,11 @@ impl Bench {
     /// Brings the keys into the state in which every row begins.
     pub(super) fn prepare(&mut self, line: &str, writes: bool) {
         if writes {
+            // A copy counts as written whole.
             self.run_line("DEL other; COPY twin key REPLACE", 0);
+            for step in 0..self.edits {
+                self.run_line(self.workload.edit, LONG_STEPS + self.edits + step);
+            }
         }
         if self.engine.is_some() {
             for key in ["key", "twin"] {
@@ -184,6 +192,9 @@ fn measure(storage: Storage, workload: &'static Workload, size: usize, edits: us
         for line in lines {
             sheet.add(line.to_string(), &bench.measure(line, writes, STEPS));
         }
+    }
+    if edits > 0 {
+        sheet.add(format!("{LONG_STEPS} times {}", workload.edit), &bench.measure(workload.edit, true, LONG_STEPS));
     }
     sheet
 }
@@ -230,7 +241,7 @@ sheets! {
     INTEGERS: integers_10 = 10, integers_120 = 120, integers_500 = 500 edited, integers_600 = 600;
     SORTED_SET: zset_10 = 10, zset_60 = 60, zset_120 = 120 edited, zset_600 = 600;
     GEO: geo_10 = 10, geo_200 = 200;
-    LIST: list_10 = 10, list_60 = 60, list_120 = 120, list_1200 = 1200;
+    LIST: list_10 = 10, list_60 = 60 edited, list_120 = 120, list_1200 = 1200;
     STREAM: stream_10 = 10, stream_300 = 300;
     STRING: string_16 = 16, string_1000 = 1000, string_10000 = 10_000, string_20000 = 20_000, string_100000 = 100_000,
         string_600000 = 600_000;

@@ -192,6 +192,7 @@ pub(super) const GEO: Workload = Workload {
 
 pub(super) const LIST: Workload = Workload {
     create: "RPUSH key <all>",
+    edit: "RPUSH key an-element-that-ends-with-<step>; LPOP key",
     reads: &[
         "LINDEX key <rank>",
         "LLEN key",

@@ -1,5 +1,5 @@
-//! Golden records and elements of the feature `edited-collections`: counted, detached and ordered collections, and a short string in a
-//! wide piece.
+//! Golden records and elements of the feature `edited-collections`: counted collections, detached ones with each stage of patches,
+//! and a short string in a wide piece.
 
 use super::golden::same_as;
 use super::{corpus, rewriting};
@@ -12,11 +12,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-const READS: [&str; 6] = [
+const READS: [&str; 7] = [
     "SMEMBERS counted",
     "HGETALL patched",
     "ZRANGE scores 0 -1 WITHSCORES",
-    "HGETALL ordered",
+    "HGETALL older",
+    "LRANGE queue 0 -1",
     "SMEMBERS members",
     "GET text",
 ];
@@ -57,13 +58,16 @@ fn written() -> (DB, Databases<StdEnv>) {
         format!("ZADD first {}", each(20, &|at| format!("{at} {}", long(at)))),
         "RENAME first scores".to_owned(),
         format!("ZINCRBY scores 5 {}", long(2)),
-        format!("HSET ordered {}", each(20, &|at| format!("f{at} {}", long(at)))),
+        format!("HSET older {}", each(20, &|at| format!("f{at} {}", long(at)))),
+        format!("RPUSH queue {}", each(20, &long)),
+        "LPOP queue".to_owned(),
+        "RPUSH queue last".to_owned(),
         format!("SADD members {}", each(20, &|at| long(100 - at))),
         format!("SET first {}", "text".repeat(300)),
         "RENAME first text".to_owned(),
     ];
-    for at in 20..34 {
-        requests.push(format!("HSET ordered f{at} {}", long(at)));
+    for at in 20..27 {
+        requests.push(format!("HSET older f{at} {}", long(at)));
         requests.push(format!("SADD members {}", long(100 - at)));
     }
     for request in requests {
@@ -99,6 +103,6 @@ fn edited_collections_are_written_as_before_and_can_be_read() {
     for read in READS {
         assert_eq!(run(&restored, read), run(&databases, read), "{read}");
     }
-    assert!(run(&restored, "HKEYS ordered").starts_with("*34\r\n$2\r\nf0\r\n$2\r\nf1\r\n"));
+    assert!(run(&restored, "HKEYS older").starts_with("*27\r\n$2\r\nf0\r\n$2\r\nf1\r\n"));
     assert_eq!(run(&restored, "HMGET patched f7 last"), "*2\r\n$-1\r\n$3\r\none\r\n");
 }

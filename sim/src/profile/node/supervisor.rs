@@ -26,9 +26,8 @@ const RESTART_MS: u32 = 500;
 /// The interval at which nodes renew their starts, in a run that copies a running one.
 pub(super) const RENEWAL_MS: u64 = 500;
 /// With these limits, a hundred elements behave like a large collection.
-const LOW_LIMITS: [(&str, u64); 6] = [
+const LOW_LIMITS: [(&str, u64); 5] = [
     ("cmd.small_bytes", 1),
-    ("cmd.scanned_at_once", 1),
     ("cmd.page_entries", 24),
     ("cmd.page_worn", 4),
     ("cmd.scan_tombstones", 2),

@@ -44,8 +44,23 @@ impl Collected {
     /// The limit is exceeded. The command has to pass the error on, and [`explain`](Self::explain) makes it a reply.
     #[inline]
     pub(in crate::command) fn add(&self, bytes: usize) -> Result<()> {
-        self.bytes.set(self.bytes.get() + (bytes as u64 + ELEMENT_BYTES) * self.copies);
+        self.add_exactly((bytes as u64 + ELEMENT_BYTES) * self.copies)
+    }
+
+    /// Counts memory that the command holds once, whether it writes or not.
+    ///
+    /// # Errors
+    /// As [`add`](Self::add).
+    #[inline]
+    pub(in crate::command) fn add_exactly(&self, bytes: u64) -> Result<()> {
+        self.bytes.set(self.bytes.get() + bytes);
         if self.is_exceeded() { Err(Error::invalid_argument("too many elements for the memory")) } else { Ok(()) }
+    }
+
+    /// Returns whether elements of so many `bytes` would take at most half of the memory that is left.
+    #[cfg(feature = "json")]
+    pub(in crate::command) fn can_spare(&self, bytes: usize) -> bool {
+        self.bytes_max == 0 || self.bytes.get() + 2 * bytes as u64 * self.copies <= self.bytes_max
     }
 
     /// Checks that the values for an undo, of so many `bytes`, fit beside the counted elements.

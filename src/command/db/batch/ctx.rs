@@ -160,14 +160,12 @@ impl Object<'_> {
     /// Takes the data after the header.
     #[inline]
     pub(in crate::command) fn into_payload(self) -> RecordPayload {
-        match self.bytes {
-            Bytes::Batch(record) => RecordPayload::copy_of(&record[self.header.payload_at..]),
-            Bytes::Store(record) => {
-                let mut payload = RecordPayload::from(record);
-                payload.skip(self.header.payload_at);
-                payload
-            }
-        }
+        let mut payload = match self.bytes {
+            Bytes::Batch(record) => RecordPayload::copy_of(record),
+            Bytes::Store(record) => RecordPayload::from(record),
+        };
+        payload.skip(self.header.payload_at);
+        payload
     }
 }
 
@@ -461,6 +459,29 @@ impl<'c> Ctx<'c> {
         self.stage(&key, KeyState::Present { record, header })
     }
 
+    /// As [`put_record`](Self::put_record), with the payload `front` and then `rest`. A changed copy of the old record becomes the new one.
+    pub(in crate::command) fn put_changed_record(
+        &mut self,
+        key: &[u8],
+        header: Header,
+        front: &[u8],
+        mut rest: RecordPayload,
+    ) -> Result<(), Failure> {
+        let header = header.with_payload_offset();
+        let Some(mut record) = rest.take_with_front(header.payload_at + front.len()) else {
+            return self.put_record(key, header, &[front, &rest]);
+        };
+
+        // The key had a record, so it is not too long.
+        self.work.raw.clear();
+        header.encode(&mut self.work.raw);
+        self.work.raw.extend_from_slice(front);
+        record[..self.work.raw.len()].copy_from_slice(&self.work.raw);
+
+        let key = self.key(key)?;
+        self.stage(&key, KeyState::Present { record, header })
+    }
+
     /// Changes the expiry of a key.
     ///
     /// # Errors
@@ -537,7 +558,16 @@ impl<'c> Ctx<'c> {
 
     /// Puts the record of `from` at `to` of database `to_db`. With `copies` it gets elements of its own.
     fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
-        let (header, payload, is_dear) = self.record(from)?;
+        let (mut header, mut payload, is_dear) = self.record(from)?;
+        // A copy counts as written whole, so a small one lies in its record.
+        if copies
+            && let Some((id, size)) = header.split
+            && let Some(whole) = (self.shared.upkeep(header.kind).gather)(self, id, size, &payload)?
+        {
+            header.split = None;
+            payload = whole;
+        }
+
         self.work.output.changes.replaces = true;
         let (db, epoch) = (self.db, self.epoch);
         self.select(to_db);
@@ -682,6 +712,18 @@ impl<'c> Ctx<'c> {
         self.work.changed = true;
     }
 
+    /// Sets the bits of `mask` in byte `at` of an element, which grows to that byte with zeros. That is one search.
+    ///
+    /// # Panics
+    /// Elements are not changed [in place](Self::is_in_place).
+    pub(in crate::command) fn set_bits_in_place(&mut self, raw: &[u8], at: usize, mask: u8) {
+        assert!(!self.shares, "{} writes under a shared lock", self.command);
+        let trees = self.trees.expect("the caller has asked");
+        self.work.in_place.change(trees, raw, Edit::SetBits { at, mask });
+        self.work.compact_call(self.trees);
+        self.work.changed = true;
+    }
+
     /// Removes the elements of one collection from `from` to below `to`.
     pub fn delete_elements(&mut self, from: &[u8], to: &[u8]) {
         match self.trees {
@@ -807,10 +849,10 @@ impl<'c> Ctx<'c> {
 
     /// Removes the expired key of an entry.
     pub(in crate::command::db) fn remove_expired(&mut self, at: usize, key: &[u8]) {
-        let split = self.work.records.entries[at].header().and_then(|header| header.split);
-        planted!(self, "cmd_expired_keeps_elements" => let split = None);
-        if let Some((id, _)) = split {
-            self.delete_collection(id);
+        let header = self.work.records.entries[at].header();
+        planted!(self, "cmd_expired_keeps_elements" => let header = None);
+        if let Some(Header { kind, split: Some((id, size)), .. }) = header {
+            (self.shared.upkeep(kind).delete_expired)(self, id, size);
         }
         self.note(key, Class::Expired, "expired");
         self.work.records.expired.push(at);

@@ -90,7 +90,11 @@ impl InPlace {
         let is_first_of_log = !self.logs.contains(&log);
         self.logs.extend(is_first_of_log.then_some(log));
         self.steps.push(Step { log, grown: self.grown, is_first_of_log });
-        let added = if let Edit::Set(value) = edit { key.len() + value.len() } else { 0 };
+        let added = match edit {
+            Edit::Set(value) => key.len() + value.len(),
+            Edit::SetBits { at, .. } => replaced.max(key.len() + at + 1),
+            Edit::Remove | Edit::RemoveTo(_) => 0,
+        };
         self.grown = (self.grown + added).saturating_sub(replaced);
         self.kept_bytes += replaced;
         old

@@ -50,6 +50,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+/// A batch of this size frees its changed elements before the store writes them.
+const LARGE_WRITE_BYTES: usize = 1 << 20;
+
 /// Runs commands under their locks; see the module.
 pub struct Batch<'d, E: Env> {
     pub(super) databases: &'d Databases<E>,
@@ -576,6 +579,11 @@ pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay)
     elements.write_to(writes);
     planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
     planted!(databases, "cmd_elements_written_first" => _ = databases.store.write(writes));
+    // The store copies a write once more, and can reuse this memory for that.
+    if writes.bytes() >= LARGE_WRITE_BYTES {
+        elements.reset();
+    }
+
     let mut collected = Totals { changes: 0, due: u64::MAX };
     for entry in &records.entries {
         let key = entry.key(&records.keys);

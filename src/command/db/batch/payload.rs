@@ -1,42 +1,83 @@
 //! [`RecordPayload`]: the data of a record that a command keeps. It shares the memory of the store until the command changes it.
+//!
+//! The copy for a change includes the bytes in front of the data. So it can become the new record, without a further copy.
 
 use crate::lsm::Value;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 
 /// See the module.
-pub(in crate::command) struct RecordPayload(Memory);
+pub(in crate::command) struct RecordPayload {
+    memory: Memory,
+    /// The offset at which the data begins.
+    start: usize,
+}
 
 enum Memory {
-    /// A value of the store, and the offset at which the data begins.
-    Shared(Value, usize),
+    Shared(Value),
     Owned(Vec<u8>),
+}
+
+/// Room for a further member, so that a copy is seldom moved again.
+const SPARE_BYTES: usize = 144;
+
+fn copy_with_room(bytes: &[u8]) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(bytes.len() + SPARE_BYTES);
+    copy.extend_from_slice(bytes);
+    copy
 }
 
 impl RecordPayload {
     /// Copies bytes of the batch. A few need no allocation.
     pub(super) fn copy_of(bytes: &[u8]) -> RecordPayload {
-        const INLINE_BYTES_MAX: usize = 32;
-        if bytes.len() <= INLINE_BYTES_MAX { Value::copy_from_slice(bytes).into() } else { bytes.to_vec().into() }
+        const INLINE_BYTES_MAX: usize = 46;
+        if bytes.len() <= INLINE_BYTES_MAX {
+            Value::copy_from_slice(bytes).into()
+        } else {
+            copy_with_room(bytes).into()
+        }
     }
 
     /// Drops the first bytes.
     #[inline]
     pub(in crate::command) fn skip(&mut self, count: usize) {
-        match &mut self.0 {
-            Memory::Shared(_, start) => *start += count,
-            Memory::Owned(bytes) => drop(bytes.drain(..count)),
+        self.start += count;
+    }
+
+    /// Replaces a range of the data.
+    pub(in crate::command) fn splice(&mut self, range: Range<usize>, new: &[u8]) {
+        let start = self.start + range.start;
+        let end = self.start + range.end;
+        match &mut self.memory {
+            Memory::Shared(value) => {
+                let mut bytes = Vec::with_capacity(value.len() + new.len() + SPARE_BYTES);
+                bytes.extend_from_slice(&value[..start]);
+                bytes.extend_from_slice(new);
+                bytes.extend_from_slice(&value[end..]);
+                self.memory = Memory::Owned(bytes);
+            }
+            // Unlike `Vec::splice`, this moves the later bytes all at once.
+            Memory::Owned(bytes) => {
+                let old_len = bytes.len();
+                let new_end = start + new.len();
+                if new_end != end {
+                    let new_len = old_len - range.len() + new.len();
+                    bytes.resize(new_len.max(old_len), 0);
+                    bytes.copy_within(end..old_len, new_end);
+                    bytes.truncate(new_len);
+                }
+                bytes[start..new_end].copy_from_slice(new);
+            }
         }
     }
 
-    /// Returns the bytes, to change them. A copy gets room for `spare_bytes` more.
-    pub(in crate::command) fn make_mut(&mut self, spare_bytes: usize) -> &mut Vec<u8> {
-        if let Memory::Shared(..) = self.0 {
-            let mut bytes = Vec::with_capacity(self.len() + spare_bytes);
-            bytes.extend_from_slice(self);
-            self.0 = Memory::Owned(bytes);
+    /// Takes the memory, if it is a copy with exactly so many bytes in front of the data. The payload is empty then.
+    pub(super) fn take_with_front(&mut self, front_bytes: usize) -> Option<Vec<u8>> {
+        let Memory::Owned(bytes) = &mut self.memory else { return None };
+        if self.start != front_bytes {
+            return None;
         }
-        let Memory::Owned(bytes) = &mut self.0 else { unreachable!("it was copied above") };
-        bytes
+        self.start = 0;
+        Some(std::mem::take(bytes))
     }
 }
 
@@ -45,9 +86,9 @@ impl Deref for RecordPayload {
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        match &self.0 {
-            Memory::Shared(value, start) => &value[*start..],
-            Memory::Owned(bytes) => bytes,
+        match &self.memory {
+            Memory::Shared(value) => &value[self.start..],
+            Memory::Owned(bytes) => &bytes[self.start..],
         }
     }
 }
@@ -55,13 +96,13 @@ impl Deref for RecordPayload {
 impl From<Value> for RecordPayload {
     #[inline]
     fn from(value: Value) -> RecordPayload {
-        RecordPayload(Memory::Shared(value, 0))
+        RecordPayload { memory: Memory::Shared(value), start: 0 }
     }
 }
 
 impl From<Vec<u8>> for RecordPayload {
     #[inline]
     fn from(bytes: Vec<u8>) -> RecordPayload {
-        RecordPayload(Memory::Owned(bytes))
+        RecordPayload { memory: Memory::Owned(bytes), start: 0 }
     }
 }

@@ -90,7 +90,7 @@ impl<E: Env> Batch<'_, E> {
             return;
         }
         records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
-        let Some(prefix) = databases.peek_element_prefix(&raw) else { return };
+        let Some((prefix, _)) = databases.peek_element_prefix(&raw) else { return };
         let keys = elements.take(TOGETHER).map(|element| {
             let mut raw = Vec::with_capacity(64);
             raw.extend_from_slice(&prefix);

@@ -11,7 +11,7 @@ pub(super) mod next_expiry;
 pub(super) mod recount;
 
 use super::features::Feature;
-use super::{Companion, Ctx};
+use super::{Companion, Ctx, RecordPayload};
 use crate::base::Result;
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Header, Kind, element_range};
 use crate::command::store::Store;
@@ -24,6 +24,7 @@ pub(super) type UpkeepOf = fn(Kind) -> &'static Upkeep;
 pub(in crate::command) type Report<'r> = dyn FnMut(String) + 'r;
 
 type Put = fn(&mut Ctx<'_>, key: &[u8], Header, payload: &[&[u8]]) -> Outcome;
+type Gather = fn(&Ctx<'_>, id: u64, size: u64, payload: &[u8]) -> Result<Option<RecordPayload>, Failure>;
 
 /// The functions of one type.
 pub(in crate::command) struct Upkeep {
@@ -34,8 +35,12 @@ pub(in crate::command) struct Upkeep {
     /// Writes a record with a long payload whose expiry or name changes. It may move the payload to elements, so that the next such change
     /// writes little.
     pub(in crate::command) put_apart: fn(&mut Ctx<'_>, key: &[u8], Header, payload: Vec<u8>) -> Outcome,
+    /// Reverses [`put_apart`](Self::put_apart): returns the payload for a record that is not split; `None` if the value is too large for that.
+    pub(in crate::command) gather: Gather,
     /// Deletes the elements of a value that is removed or replaced.
     pub(in crate::command) delete_elements: fn(&mut Ctx<'_>, id: u64, size: u64) -> Outcome,
+    /// Deletes the elements of a value that has expired. It reads none of them.
+    pub(in crate::command) delete_expired: fn(&mut Ctx<'_>, id: u64, size: u64),
     /// Removes up to `limit` expired fields. Returns their number.
     pub(in crate::command) remove_due_fields: fn(&mut Ctx<'_>, key: &[u8], limit: usize) -> Result<usize, Failure>,
     /// Reports the broken invariants of a value.
@@ -48,10 +53,12 @@ impl Upkeep {
         feature: None,
         put: |ctx, key, header, payload| ctx.put_record(key, header, payload),
         put_apart: |ctx, key, header, payload| ctx.put(key, header, &[&payload]),
+        gather: |_, _, _, _| Ok(None),
         delete_elements: |ctx, id, _| {
             ctx.delete_collection(id);
             Ok(())
         },
+        delete_expired: |ctx, id, _| ctx.delete_collection(id),
         remove_due_fields: |_, _, _| Ok(0),
         check: |_, _| Ok(()),
     };

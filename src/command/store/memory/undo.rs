@@ -26,6 +26,11 @@ impl LogId {
 #[derive(Clone, Copy)]
 pub(in crate::command) enum Edit<'a> {
     Set(&'a [u8]),
+    /// See [`Tree::set_bits`].
+    SetBits {
+        at: usize,
+        mask: u8,
+    },
     Remove,
     /// Removes the elements from the key to below this one.
     RemoveTo(&'a [u8]),
@@ -113,6 +118,7 @@ impl UndoLogs {
         });
         let before = match edit {
             Edit::Set(value) => Before::Value(tree.insert(key, value)),
+            Edit::SetBits { at, mask } => Before::Value(tree.set_bits(key, at, mask)),
             Edit::Remove => Before::Value(tree.remove(key)),
             Edit::RemoveTo(to) => {
                 let mut removed = Removed::default();

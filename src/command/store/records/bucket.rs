@@ -3,6 +3,9 @@
 //! A slot has 24 bytes, and a growing bucket uses 60 to 88% of them. Key and record share one allocation. Clones of a bucket share those
 //! of [`SHARED_BYTES_MIN`] bytes or more, so a write beside a snapshot copies little more than the slots.
 //!
+//! A long record whose length changes is *padded* to its size class of the allocator. That takes no further memory, and later changes
+//! overwrite it in place.
+//!
 //! A *touch* is a number that encodes an entry's last use, for eviction. Readers change it in place: it is not part of the content, and a
 //! clone may have an older or newer one.
 //!
@@ -14,6 +17,7 @@ use crate::base::coding::{Decoder, put_u16};
 use crate::base::prefetch::prefetch;
 use crate::lsm::Value;
 use bytes::Bytes;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -23,6 +27,8 @@ const _: () = assert!(size_of::<Entry>() <= 24);
 const LENGTH_BYTES: usize = 2;
 /// Shorter entries save the counts of an `Arc`, and are copied instead.
 const SHARED_BYTES_MIN: usize = 128;
+/// The lengths of records that are padded when they change. The padding of the longest still has a length of 16 bits.
+const PADDED_BYTES: Range<usize> = 1024..160 << 10;
 const COUNTS_BYTES: usize = 2 * size_of::<usize>();
 
 /// A part of a key's hash. It leaves one byte of a slot for the variant.
@@ -49,6 +55,8 @@ impl Probe<'_> {
 pub(in crate::command::store) enum Entry {
     Owned(Tag, AtomicU32, Box<[u8]>),
     Shared(Tag, AtomicU32, Arc<[u8]>),
+    /// Padding follows the record, and ends with its own length.
+    Padded(Tag, AtomicU32, Arc<[u8]>),
 }
 
 impl Default for Entry {
@@ -62,6 +70,7 @@ impl Clone for Entry {
         match self {
             Entry::Owned(tag, _, bytes) => Entry::Owned(*tag, self.touch().into(), bytes.clone()),
             Entry::Shared(tag, _, bytes) => Entry::Shared(*tag, self.touch().into(), bytes.clone()),
+            Entry::Padded(tag, _, bytes) => Entry::Padded(*tag, self.touch().into(), bytes.clone()),
         }
     }
 }
@@ -69,11 +78,7 @@ impl Clone for Entry {
 impl Entry {
     #[inline]
     fn new(Probe { key, tag }: Probe<'_>, value: &[u8], touch: u32) -> Entry {
-        let length = u16::try_from(key.len()).expect("a batch has no longer key");
-        let mut bytes = Vec::with_capacity(LENGTH_BYTES + name_of(key).len() + value.len());
-        put_u16(&mut bytes, length);
-        bytes.extend_from_slice(name_of(key));
-        bytes.extend_from_slice(value);
+        let bytes = Entry::encode(key, value, LENGTH_BYTES + name_of(key).len() + value.len());
         match bytes.len() < SHARED_BYTES_MIN {
             true => Entry::Owned(tag, touch.into(), bytes.into()),
             false => Entry::Shared(tag, touch.into(), bytes.into()),
@@ -81,43 +86,93 @@ impl Entry {
     }
 
     #[inline]
+    fn encode(key: &[u8], value: &[u8], capacity: usize) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(capacity);
+        put_u16(&mut bytes, u16::try_from(key.len()).expect("a batch has no longer key"));
+        bytes.extend_from_slice(name_of(key));
+        bytes.extend_from_slice(value);
+        bytes
+    }
+
+    /// Replaces the record of its key: in place if it fits, and no clone or reader shares the old one.
+    #[inline]
+    fn replace(&mut self, probe: Probe<'_>, value: &[u8]) {
+        let value_at = LENGTH_BYTES + name_of(probe.key).len();
+        let len = value_at + value.len();
+        let has_same_len = self.bytes().len() == len;
+        if has_same_len && let Some(bytes) = self.allocation_mut() {
+            bytes[value_at..len].copy_from_slice(value);
+            return;
+        }
+        if has_same_len || !PADDED_BYTES.contains(&value.len()) {
+            *self = Entry::new(probe, value, self.touch());
+            return;
+        }
+
+        let padded_len = allocated(COUNTS_BYTES + len + LENGTH_BYTES) - COUNTS_BYTES;
+        let padding = u16::try_from(padded_len - len).expect("size classes are that close");
+        let end = [padding as u8, (padding >> 8) as u8];
+        if let Entry::Padded(.., bytes) = self
+            && bytes.len() == padded_len
+            && let Some(bytes) = Arc::get_mut(bytes)
+        {
+            bytes[value_at..len].copy_from_slice(value);
+            bytes[padded_len - LENGTH_BYTES..].copy_from_slice(&end);
+            return;
+        }
+
+        let mut bytes = Entry::encode(probe.key, value, padded_len);
+        bytes.extend_from_slice(&vec![0; padded_len - len - LENGTH_BYTES]);
+        bytes.extend_from_slice(&end);
+        *self = Entry::Padded(probe.tag, self.touch().into(), bytes.into());
+    }
+
+    #[inline]
     fn tag(&self) -> Tag {
-        let (Entry::Owned(tag, ..) | Entry::Shared(tag, ..)) = self;
+        let (Entry::Owned(tag, ..) | Entry::Shared(tag, ..) | Entry::Padded(tag, ..)) = self;
         *tag
     }
 
     #[inline]
     fn touch_cell(&self) -> &AtomicU32 {
-        let (Entry::Owned(_, touch, _) | Entry::Shared(_, touch, _)) = self;
+        let (Entry::Owned(_, touch, _) | Entry::Shared(_, touch, _) | Entry::Padded(_, touch, _)) = self;
         touch
+    }
+
+    /// Returns its bytes with any padding.
+    #[inline]
+    fn allocation(&self) -> &[u8] {
+        match self {
+            Entry::Owned(.., bytes) => bytes,
+            Entry::Shared(.., bytes) | Entry::Padded(.., bytes) => bytes,
+        }
+    }
+
+    /// As [`allocation`](Self::allocation), unless a clone or a reader shares it.
+    #[inline]
+    fn allocation_mut(&mut self) -> Option<&mut [u8]> {
+        match self {
+            Entry::Owned(.., bytes) => Some(bytes),
+            Entry::Shared(.., bytes) | Entry::Padded(.., bytes) => Arc::get_mut(bytes),
+        }
     }
 
     #[inline]
     fn bytes(&self) -> &[u8] {
-        match self {
-            Entry::Owned(.., bytes) => bytes,
-            Entry::Shared(.., bytes) => bytes,
-        }
-    }
-
-    /// Returns the bytes, unless a clone or a reader shares them.
-    #[inline]
-    fn bytes_mut(&mut self) -> Option<&mut [u8]> {
-        match self {
-            Entry::Owned(.., bytes) => Some(bytes),
-            Entry::Shared(.., bytes) => Arc::get_mut(bytes),
-        }
+        let Entry::Padded(.., bytes) = self else { return self.allocation() };
+        let padding = Decoder::new(&bytes[bytes.len() - LENGTH_BYTES..]).u16().expect("it has two bytes");
+        &bytes[..bytes.len() - usize::from(padding)]
     }
 
     #[inline]
     fn key_len(&self) -> usize {
-        Decoder::new(self.bytes()).u16().expect("the slot is in use").into()
+        Decoder::new(self.allocation()).u16().expect("the slot is in use").into()
     }
 
     /// Returns the key without the bytes of its root.
     #[inline]
     pub(super) fn name(&self) -> &[u8] {
-        &self.bytes()[LENGTH_BYTES..][..self.key_len().saturating_sub(ROOT_BYTES)]
+        &self.allocation()[LENGTH_BYTES..][..self.key_len().saturating_sub(ROOT_BYTES)]
     }
 
     /// Returns a value that orders the keys of one root.
@@ -143,8 +198,12 @@ impl Entry {
     #[inline]
     pub(in crate::command::store) fn kept_value(&self) -> Value {
         match (self, self.value()) {
-            (Entry::Shared(.., bytes), value) if value.len() >= Value::ZERO_COPY_BYTES_MIN => {
-                Bytes::from_owner(bytes.clone()).split_off(bytes.len() - value.len()).into()
+            (Entry::Shared(.., bytes) | Entry::Padded(.., bytes), value)
+                if value.len() >= Value::ZERO_COPY_BYTES_MIN =>
+            {
+                let mut shared = Bytes::from_owner(bytes.clone()).split_off(LENGTH_BYTES + self.name().len());
+                shared.truncate(value.len());
+                shared.into()
             }
             (_, value) => Value::copy_from_slice(value),
         }
@@ -167,14 +226,14 @@ impl Entry {
     /// Starts to load the key into the processor's cache.
     #[inline]
     pub(super) fn warm(&self) {
-        let bytes = self.bytes();
+        let bytes = self.allocation();
         [0, bytes.len() - 1].iter().for_each(|at| prefetch(&bytes[*at]));
     }
 
     /// Returns its memory beside the slot.
     #[inline]
     fn held_bytes(&self) -> usize {
-        allocated(self.bytes().len() + if matches!(self, Entry::Shared(..)) { COUNTS_BYTES } else { 0 })
+        allocated(self.allocation().len() + if matches!(self, Entry::Owned(..)) { 0 } else { COUNTS_BYTES })
     }
 }
 
@@ -287,14 +346,8 @@ impl Bucket {
     pub(super) fn insert(&mut self, probe: Probe<'_>, value: &[u8], touch: u32) {
         if let Some(at) = self.find(probe) {
             let entry = &mut Arc::make_mut(&mut self.slots)[at];
-            if let Some(bytes) = entry.bytes_mut()
-                && let old = &mut bytes[LENGTH_BYTES + name_of(probe.key).len()..]
-                && old.len() == value.len()
-            {
-                return old.copy_from_slice(value);
-            }
             self.bytes -= entry.held_bytes();
-            *entry = Entry::new(probe, value, entry.touch());
+            entry.replace(probe, value);
             self.bytes += entry.held_bytes();
             return;
         }

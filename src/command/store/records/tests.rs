@@ -105,3 +105,27 @@ fn a_write_beside_a_snapshot_copies_one_bucket() {
     let is_copied = |key: &Vec<u8>| !std::ptr::eq(table.get(key).unwrap(), snapshot.get(key).unwrap());
     assert!((1..=BUCKET_ENTRIES_MAX).contains(&(0..5000).map(key).filter(is_copied).count()));
 }
+
+#[test]
+fn a_long_record_changes_its_length_in_place_unless_it_is_shared() {
+    let key = b"\x01\0\0\0\0 any position and a name";
+    let mut table = RecordTable::new(1);
+    let address = |table: &RecordTable| table.get(key).unwrap().value().as_ptr();
+    table.insert(key, &[1; 4200], 0);
+    let held_bytes = table.held_bytes();
+
+    table.insert(key, &[2; 4210], 0);
+    let padded = address(&table);
+    for len in [4300, 4300, 4150] {
+        table.insert(key, &vec![3; len], 0);
+        assert_eq!(table.get(key).unwrap().kept_value(), vec![3; len]);
+        assert_eq!((address(&table), table.held_bytes()), (padded, held_bytes));
+    }
+
+    let clone = table.clone();
+    for len in [4160, 9000, 150 << 10, 200 << 10, 1024, 10] {
+        table.insert(key, &vec![4; len], 0);
+        assert_eq!(table.get(key).unwrap().kept_value(), vec![4; len]);
+    }
+    assert_eq!(clone.get(key).unwrap().value(), [3; 4150]);
+}

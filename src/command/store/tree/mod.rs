@@ -138,6 +138,30 @@ impl Tree {
         old
     }
 
+    /// Sets the bits of `mask` in byte `at` of a value, which grows to that byte with zeros. Returns the old value.
+    pub(crate) fn set_bits(&mut self, key: &[u8], at: usize, mask: u8) -> Option<Value> {
+        let mut node = Arc::make_mut(&mut self.root);
+        while !node.is_leaf() {
+            let index = node.child_of(key);
+            node = Arc::make_mut(&mut node.children[index].node);
+        }
+        let index = node.page.position(key).ok();
+        let old = index.map(|index| node.page.kept_value(index));
+
+        // No size changes in this case, so the totals stay.
+        if let Some(index) = index
+            && let Some(byte) = node.page.packed_value_mut(index).get_mut(at)
+        {
+            *byte |= mask;
+            return old;
+        }
+
+        let mut value = Vec::from(old.unwrap_or_default());
+        value.resize(value.len().max(at + 1), 0);
+        value[at] |= mask;
+        self.insert(key, &value)
+    }
+
     /// Removes `key`. Returns its value, if it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Value> {
         Node::remove(&mut self.root, key).inspect(|_| self.lower_root())

@@ -174,6 +174,16 @@ impl Page {
         }
     }
 
+    /// Returns a value, to change its bytes. It is empty if the entry lies apart.
+    pub(super) fn packed_value_mut(&mut self, index: usize) -> &mut [u8] {
+        if self.apart(index).is_some() {
+            return &mut [];
+        }
+        let start = self.start(index);
+        let value_at = start + 1 + usize::from(self.bytes[start]);
+        &mut self.bytes[value_at..self.ends[index].into()]
+    }
+
     /// Returns an owned value: copied if it is short, shared if it is long.
     #[inline]
     pub(super) fn kept_value(&self, index: usize) -> Value {

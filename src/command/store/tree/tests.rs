@@ -260,3 +260,25 @@ fn the_longest_keys_fit_into_leaves_and_separators() {
     }
     assert_same(&tree, &model);
 }
+
+#[test]
+fn setting_bits_grows_a_value_and_spares_clones() {
+    let mut tree = Tree::default();
+    for number in 0..500 {
+        tree.insert(&numbered(number), &vec![1; if number == 7 { 2000 } else { 100 }]);
+    }
+    let clone = tree.clone();
+
+    for (number, at, len) in [(5, 99, 100), (6, 150, 151), (7, 3, 2000), (900, 2, 3)] {
+        let key = numbered(number);
+        let old = clone.get(&key);
+        assert_eq!(tree.set_bits(&key, at, 6), old);
+
+        let mut expected = Vec::from(old.clone().unwrap_or_default());
+        expected.resize(len, 0);
+        expected[at] |= 6;
+        assert_eq!(tree.get(&key).unwrap(), expected);
+        assert_eq!(clone.get(&key), old);
+    }
+    tree.root.check(&[], None);
+}

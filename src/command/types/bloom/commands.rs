@@ -184,7 +184,7 @@ fn add_items(
             break;
         }
         if is_new {
-            filter.add(ctx, item)?;
+            filter.add(ctx, item, items.len() == 1)?;
             added.push(*item);
         }
         out.boolean(is_new);

@@ -1,6 +1,6 @@
 //! [`BloomFilter`]: tests and adds items, and reads and writes ranges of bits.
 //!
-//! **Invariant:** the adds of one command write each piece once. Changed pieces wait in the filter until it is stored.
+//! **Invariant:** a command with several items writes each piece once. Changed pieces wait in the filter until it is stored.
 
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, PIECE_BYTES, piece_key, piece_start};
 use crate::base::Result;
@@ -17,6 +17,8 @@ use std::ops::Range;
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
 /// The pieces of a larger layer miss the processor's cache, so an add loads them together.
 const WARMED_BYTES_MIN: u64 = 512 << 10;
+/// The memory of a changed piece besides its bytes.
+const CHANGED_PIECE_BYTES: usize = 48;
 /// The most bytes of a chunk in `BF.SCANDUMP` and in exports.
 const CHUNK_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
 pub(super) const TOO_LARGE: Failure =
@@ -122,8 +124,8 @@ impl BloomFilter {
         check_space(ctx, next.bits / 8).map(|()| self.chain.layers.push(next))
     }
 
-    /// Adds a new item to the last layer.
-    pub(super) fn add(&mut self, ctx: &Ctx<'_>, item: &[u8]) -> Outcome {
+    /// Adds a new item to the last layer. `is_alone` states that the command has no other item.
+    pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, item: &[u8], is_alone: bool) -> Outcome {
         let end = self.chain.bytes();
         let last = self.chain.layers.last_mut().expect("a filter has a layer");
         last.items += 1;
@@ -133,6 +135,15 @@ impl BloomFilter {
         if ctx.is_in_place() && last.bits / 8 >= WARMED_BYTES_MIN {
             ctx.warm_elements(&probes.clone().map(|(number, ..)| piece_key(prefix, number)).collect::<Vec<_>>());
         }
+
+        // In a layer of many pieces, the probes of one item seldom share one. So in memory they need no copies to work on.
+        if is_alone && ctx.is_in_place() && last.bits / 8 >= u64::from(last.probes) * PIECE_BYTES {
+            for (number, at, mask) in probes {
+                ctx.set_bits_in_place(&piece_key(prefix, number), at, mask);
+            }
+            return Ok(());
+        }
+
         for (number, at, mask) in probes {
             let piece = match self.changed.entry(number) {
                 Entry::Occupied(changed) => changed.into_mut(),
@@ -141,11 +152,13 @@ impl BloomFilter {
                     if has_bit(&stored, at, mask) {
                         continue;
                     }
-                    ctx.collected().add(stored.len().max(at + 1))?;
+                    // This copy moves on to the batch, which keeps no other.
+                    ctx.collected().add_exactly((CHANGED_PIECE_BYTES + stored.len()) as u64)?;
                     unchanged.insert(stored.into_vec())
                 }
             };
             if piece.len() <= at {
+                ctx.collected().add_exactly((at + 1 - piece.len()) as u64)?;
                 piece.reserve_exact(at + 1 - piece.len());
                 piece.resize(at + 1, 0);
             }

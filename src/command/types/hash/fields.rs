@@ -4,8 +4,10 @@
 
 use super::data::Hash;
 use crate::command::db::{Class, Ctx};
+use crate::command::model::format::Kind;
 use crate::command::types::member_table::MemberChange;
 use crate::command::types::member_table::format::Cell;
+use crate::command::types::packed;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -90,7 +92,12 @@ pub(super) fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
 }
 
 pub(super) fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let len = Hash::read(ctx, args[1])?.map_or(Ok(0), |hash| hash.shown_len(ctx))?;
+    let (mut len, next_expiry) = packed::stored_len(ctx, args[1], Kind::Hash)?;
+    if next_expiry.is_some_and(|next| next <= ctx.now_ms) {
+        // The lookup has counted as a hit already.
+        ctx.reads(false);
+        len = Hash::read(ctx, args[1])?.map_or(Ok(0), |hash| hash.shown_len(ctx))?;
+    }
     out.integer(len as i64);
     Ok(())
 }

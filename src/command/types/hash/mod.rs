@@ -35,15 +35,9 @@ pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Hash,
     file_form: FileForm::Pieces(value::Kind::Hash),
     commands: &[COMMANDS],
-    upkeep: Upkeep {
-        put_apart: member_table::put_apart,
-        delete_elements: |ctx, id, size| ctx.delete_members(id, size),
-        remove_due_fields: data::remove_due_fields,
-        check: member_table::check,
-        ..Upkeep::PLAIN
-    },
+    upkeep: Upkeep { remove_due_fields: data::remove_due_fields, check: member_table::check, ..super::packed::UPKEEP },
     encoding: |object| data::encoding(object.header()),
-    element_bytes: super::sampled_bytes,
+    element_bytes: super::collection_bytes,
     export: transfer::export,
     importer: || Parts::importer(transfer::import),
 };

@@ -40,8 +40,8 @@ fn check_ends(value: &StoredValue<'_>, ends: &OpenEnds, report: &mut Report<'_>)
 
 pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
-    if header.split.is_none() {
-        let items = packed::items(payload).try_fold(0, |count, item| item.map(|_| count + 1)).unwrap_or(0);
+    if let Some(payload) = packed::checked_items(value, report)? {
+        let items = packed::items(&payload).try_fold(0, |count, item| item.map(|_| count + 1)).unwrap_or(0);
         let small = items <= limits.items && payload.len() <= limits.bytes;
         if items == 0 || !small || header.encoding != Encoding::ByValue {
             report(format!("a packed list of {items} elements and {} bytes, {:?}", payload.len(), header.encoding));

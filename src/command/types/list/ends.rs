@@ -7,7 +7,9 @@ use super::handle::List;
 use super::span::End;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::{MultiPop, pop_count};
+use crate::command::model::format::Kind;
 use crate::command::registry::{DENYOOM, FAST, Keys, LIST, READONLY, WRITE};
+use crate::command::types::packed;
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 
@@ -51,7 +53,7 @@ const fn pop_event(end: End) -> &'static str {
 }
 
 fn llen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let len = List::open(ctx, args[1])?.map_or(0, |list| list.len());
+    let (len, _) = packed::stored_len(ctx, args[1], Kind::List)?;
     out.integer(len as i64);
     Ok(())
 }

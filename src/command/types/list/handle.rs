@@ -1,8 +1,8 @@
 //! [`List`]: the list at a key, in any form. Commands see elements and indexes, never positions or bytes.
 //!
 //! A command opens the list, validates its arguments, changes the list, and saves it with [`List::store`]. Every change needs that call. A
-//! list is packed in its record up to 64 elements and 2 KiB, and then split. On disk, a change also splits a stored list above 1 KiB. It is
-//! packed again only when it is rewritten, once less than a quarter of its positions are filled.
+//! list is `packed` up to 64 elements and 2 KiB, and then split. It is packed again only when it is rewritten, once less than a quarter of
+//! its positions are filled.
 //!
 //! **Cost** of a split list, in reads and writes of the store: a push takes 1 and 2, a pop 2 and 2, an element 2 reads. A range takes one
 //! read and one scan of its elements.
@@ -14,7 +14,7 @@ use super::weight::Weight;
 use crate::base::coding::varint_len;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
-use crate::command::types::packed;
+use crate::command::types::packed::{self, Opened, PackedItems};
 use crate::command::{Failure, Outcome};
 use std::ops::ControlFlow;
 
@@ -28,13 +28,11 @@ pub(in crate::command) struct List<'k> {
     form: Form,
     weight: Weight,
     limits: ListLimits,
-    /// Whether the store has it packed, and too long to be rewritten for each change.
-    is_dear: bool,
 }
 
 enum Form {
-    /// The number of elements, and the payload with them.
-    Packed(u64, Vec<u8>),
+    /// The number of elements, and their items.
+    Packed(u64, PackedItems),
     Split(Span),
 }
 
@@ -53,33 +51,20 @@ impl<'k> List<'k> {
     }
 
     pub(super) fn new_with(key: &'k [u8], limits: ListLimits) -> List<'k> {
-        List { key, expiry: None, form: Form::Packed(0, Vec::new()), weight: Weight::EMPTY, limits, is_dear: false }
+        List { key, expiry: None, form: Form::Packed(0, PackedItems::default()), weight: Weight::EMPTY, limits }
     }
 
     pub(super) fn open_with(ctx: &mut Ctx<'_>, key: &'k [u8], limits: ListLimits) -> Result<Option<List<'k>>, Failure> {
-        let Some(object) = ctx.get(key)? else { return Ok(None) };
-        let header = *object.header();
-        if header.kind != Kind::List {
-            return Err(Failure::WRONG_TYPE);
-        }
-        let is_stored = object.is_stored();
-        let payload = object.into_payload();
-
-        let is_dear = is_stored && header.split.is_none() && ctx.is_dear_to_rewrite(payload.len());
-        let (form, weight) = match header.split {
-            Some(split) => {
+        let Some((header, opened)) = packed::open(ctx, key, Kind::List)? else { return Ok(None) };
+        let (form, weight) = match opened {
+            Opened::Packed(packed) => (Form::Packed(packed.len(0)?, packed), Weight::EMPTY),
+            Opened::Split(payload) => {
                 let payload = Payload::decode(&payload).ok_or_else(|| damaged("an unknown kind of list"))?;
+                let split = header.split.expect("the record is split");
                 (Form::Split(Span::open(split, &payload, limits)), Weight::stored(payload.weight))
             }
-            None => (Form::Packed(packed::count(&payload, 0)?, payload.to_vec()), Weight::EMPTY),
         };
-        Ok(Some(List { key, expiry: header.expiry, form, weight, limits, is_dear }))
-    }
-
-    /// Writes a packed list in the split form, whose record is short.
-    pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &'k [u8], header: Header, payload: Vec<u8>) -> Outcome {
-        let form = Form::Packed(packed::count(&payload, 0)?, payload);
-        List { expiry: header.expiry, form, is_dear: true, ..List::new(key) }.store(ctx)
+        Ok(Some(List { key, expiry: header.expiry, form, weight, limits }))
     }
 
     /// Returns the number of elements.
@@ -96,22 +81,23 @@ impl<'k> List<'k> {
     /// The store fails, or the key is too long.
     pub(in crate::command) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         if self.len() == 0 {
-            ctx.remove_record(self.key)?;
+            // A split list has deleted its elements already.
+            match &self.form {
+                Form::Packed(_, packed) if packed.is_detached() => _ = ctx.remove(self.key)?,
+                _ => ctx.remove_record(self.key)?,
+            }
             ctx.note(self.key, Class::Generic, "del");
             return Ok(());
         }
         if matches!(&self.form, Form::Split(span) if span.is_worn()) {
             self.rewrite(ctx)?;
         }
-        if self.is_dear && matches!(&self.form, Form::Packed(_, payload) if ctx.is_dear_to_rewrite(payload.len())) {
-            self.split(ctx)?;
-        }
         let header = Header { expiry: self.expiry, ..Header::new(Kind::List) };
-        match &self.form {
-            Form::Packed(_, payload) => ctx.put_record(self.key, header, &[payload]),
+        match self.form {
+            Form::Packed(_, packed) => packed.save(ctx, self.key, header),
             Form::Split(span) => {
                 let encoding = if self.weight.is_counted() { Encoding::ByValue } else { Encoding::Raw };
-                let Span { first, last, uneven, .. } = *span;
+                let Span { first, last, uneven, .. } = span;
                 let payload = Payload { first, last, uneven, weight: self.weight.to_store() };
                 let header = Header { split: Some((span.id, span.len)), encoding, ..header };
                 ctx.put_record(self.key, header, &[&payload.encode()])
@@ -129,8 +115,8 @@ impl<'k> List<'k> {
     pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnItem<'_>) -> Outcome {
         match &self.form {
             Form::Split(span) => span.walk(ctx, index, from, &mut |_, item| each(item)),
-            Form::Packed(_, payload) => {
-                let mut items = packed::items(payload).collect::<Result<Vec<_>, _>>()?;
+            Form::Packed(_, packed) => {
+                let mut items = packed::items(packed.bytes()).collect::<Result<Vec<_>, _>>()?;
                 if from == End::Right {
                     items.truncate(index as usize + 1);
                     items.reverse();
@@ -220,18 +206,17 @@ impl<'k> List<'k> {
     /// The store fails.
     pub(in crate::command) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, items: &[&[u8]]) -> Outcome {
         let bytes: usize = items.iter().map(|item| varint_len(item.len() as u64) + item.len()).sum();
-        if let Form::Packed(len, payload) = &mut self.form {
-            if *len + items.len() as u64 <= self.limits.items && payload.len() + bytes <= self.limits.bytes {
-                let mut added = Vec::with_capacity(bytes + payload.len());
-                match end {
-                    End::Left => {
-                        items.iter().rev().for_each(|item| packed::put(&mut added, item));
-                        added.extend_from_slice(payload);
-                        *payload = added;
-                    }
-                    End::Right => items.iter().for_each(|item| packed::put(payload, item)),
+        if let Form::Packed(len, packed) = &mut self.form {
+            let old_bytes = packed.bytes().len();
+            if *len + items.len() as u64 <= self.limits.items && old_bytes + bytes <= self.limits.bytes {
+                let mut added = Vec::with_capacity(bytes);
+                for index in 0..items.len() {
+                    packed::put(&mut added, items[if end == End::Left { items.len() - 1 - index } else { index }]);
                 }
+
+                let at = if end == End::Left { 0 } else { old_bytes };
                 *len += items.len() as u64;
+                packed.splice(at..at, &added, *len);
                 return Ok(());
             }
             self.split(ctx)?;
@@ -298,14 +283,14 @@ impl<'k> List<'k> {
     /// Removes elements from an end. The caller has already subtracted their weight.
     fn cut(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64) -> Outcome {
         match &mut self.form {
-            Form::Packed(len, payload) => {
-                let border = if end == End::Left { count } else { *len - count };
-                let at = offset(payload, border)?;
-                match end {
-                    End::Left => drop(payload.drain(..at)),
-                    End::Right => payload.truncate(at),
-                }
+            Form::Packed(..) if count == 0 => Ok(()),
+            Form::Packed(len, packed) => {
+                let removed = match end {
+                    End::Left => 0..offset(packed, count)?,
+                    End::Right => offset(packed, *len - count)?..packed.bytes().len(),
+                };
                 *len -= count;
+                packed.splice(removed, &[], *len);
                 Ok(())
             }
             Form::Split(span) => {
@@ -321,9 +306,8 @@ impl<'k> List<'k> {
     /// The store fails.
     pub(super) fn set(&mut self, ctx: &mut Ctx<'_>, index: u64, item: &[u8]) -> Outcome {
         match &mut self.form {
-            Form::Packed(_, payload) => {
-                let (from, to) = (offset(payload, index)?, offset(payload, index + 1)?);
-                replace(payload, from..to, item);
+            Form::Packed(_, packed) => {
+                packed.replace(offset(packed, index)?..offset(packed, index + 1)?, &item_of(item));
                 self.split_if_large(ctx)
             }
             Form::Split(span) => {
@@ -353,10 +337,10 @@ impl<'k> List<'k> {
             OpenEnds::forget(ctx, span.id);
         }
         match &mut self.form {
-            Form::Packed(len, payload) => {
-                let at = offset(payload, index)?;
-                replace(payload, at..at, item);
+            Form::Packed(len, packed) => {
+                let at = offset(packed, index)?;
                 *len += 1;
+                packed.splice(at..at, &item_of(item), *len);
                 return self.split_if_large(ctx);
             }
             Form::Split(span) if index == 0 => span.push(ctx, End::Left, item)?,
@@ -408,10 +392,10 @@ impl<'k> List<'k> {
                 OpenEnds::forget(ctx, span.id);
                 span.punch(ctx, &middle.iter().map(|(_, location)| *location).collect::<Vec<_>>())?;
             }
-            Form::Packed(len, payload) => {
+            Form::Packed(len, packed) => {
                 for (index, _) in middle.iter().rev() {
-                    payload.drain(offset(payload, *index)?..offset(payload, index + 1)?);
                     *len -= 1;
+                    packed.splice(offset(packed, *index)?..offset(packed, index + 1)?, &[], *len);
                 }
             }
         }
@@ -423,7 +407,7 @@ impl<'k> List<'k> {
 
     fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         match &self.form {
-            Form::Packed(len, payload) if *len > self.limits.items || payload.len() > self.limits.bytes => {
+            Form::Packed(len, packed) if *len > self.limits.items || packed.bytes().len() > self.limits.bytes => {
                 self.split(ctx)
             }
             _ => Ok(()),
@@ -432,10 +416,10 @@ impl<'k> List<'k> {
 
     /// Converts a packed list to the split form.
     fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        let Form::Packed(_, payload) = &self.form else { return Ok(()) };
+        let Form::Packed(_, packed) = &self.form else { return Ok(()) };
         let mut span = Span::empty(ctx.new_id(self.key)?, self.limits);
         self.weight = Weight::EMPTY;
-        for item in packed::items(payload) {
+        for item in packed::items(packed.bytes()) {
             let item = item?;
             self.weight.add([item].into_iter());
             span.push(ctx, End::Right, item)?;
@@ -454,16 +438,17 @@ impl<'k> List<'k> {
 }
 
 /// Returns the offset of the element at `index` in a packed list.
-fn offset(payload: &[u8], index: u64) -> Result<usize, Failure> {
-    let mut items = packed::items(payload);
+fn offset(packed: &PackedItems, index: u64) -> Result<usize, Failure> {
+    let mut items = packed::items(packed.bytes());
     for _ in 0..index {
         items.next().ok_or_else(|| damaged("a packed list is cut short"))??;
     }
     Ok(items.position())
 }
 
-fn replace(payload: &mut Vec<u8>, range: std::ops::Range<usize>, item: &[u8]) {
-    let mut packed = Vec::with_capacity(item.len() + 2);
-    packed::put(&mut packed, item);
-    payload.splice(range, packed);
+/// Returns an element as an item of a packed list.
+fn item_of(element: &[u8]) -> Vec<u8> {
+    let mut item = Vec::with_capacity(element.len() + 2);
+    packed::put(&mut item, element);
+    item
 }

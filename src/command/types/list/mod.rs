@@ -45,14 +45,17 @@ pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::List,
     file_form: FileForm::Pieces(value::Kind::List),
     commands: &[blocking::COMMANDS, ends::COMMANDS, inside::COMMANDS],
-    // Even a short list is deleted as a range, since the tombstones of a long queue may lie before it.
     upkeep: Upkeep {
-        put_apart: |ctx, key, header, payload| List::put_apart(ctx, key, header, payload),
+        // Even a short split list is deleted as a range, since the tombstones of a long queue may lie before it.
+        delete_elements: |ctx, id, size| {
+            super::packed::delete_unread(ctx, id, size);
+            Ok(())
+        },
         check: check::check,
-        ..Upkeep::PLAIN
+        ..super::packed::UPKEEP
     },
     encoding: |object| if object.header().encoding == Encoding::ByValue { "listpack" } else { "quicklist" },
-    element_bytes: super::sampled_bytes,
+    element_bytes: super::collection_bytes,
     export: transfer::export,
     importer: || Parts::importer(transfer::import),
 };

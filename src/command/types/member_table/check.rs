@@ -1,12 +1,11 @@
 //! Checks the invariants of hashes and sets; part of [`Databases::check`](crate::command::Databases::check).
 
-use super::format::{self, Cell, SORT_KEY_AT, decode_ordered};
-use super::{PackedMember, Sample, Table, cell_items};
+use super::format::{self, Cell, SORT_KEY_AT, decode_element};
+use super::{PackedMember, Sample, Table};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind};
 use crate::command::model::number::parse_integer;
-use crate::command::types::member;
 use crate::command::types::packed::{self, PackedItems};
 use std::collections::BTreeSet;
 
@@ -15,14 +14,12 @@ pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>
     let StoredValue { header, payload, .. } = *value;
     let sample = value.companion::<Sample>();
     let mut seen = Seen { integers: true, ..Seen::default() };
-    match packed::checked_items(value, cell_items(header), report)? {
+    match packed::checked_items(value, report)? {
         Some(items) => seen.packed(header, items, report),
         None => seen.elements(value, report)?,
     }
-    let kept = sample
-        .zip(format::decode_split(payload))
-        .into_iter()
-        .flat_map(|(sample, (removed, _))| sample.members(removed));
+    let kept =
+        sample.zip(format::decode_removed(payload)).into_iter().flat_map(|(sample, removed)| sample.members(removed));
     for member in kept.filter(|member| !seen.has(member)) {
         report(format!("{member:?} is in memory, and not in {header:?}"));
     }
@@ -78,31 +75,17 @@ impl Seen {
     fn elements(&mut self, value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
         let (kind, payload) = (value.header.kind, value.payload);
         value.check_count(report)?;
-        let Some((_, next_ordinal)) = format::decode_split(payload) else {
+        if format::decode_removed(payload).is_none() {
             report(format!("unknown payload {payload:?}"));
-            return Ok(());
-        };
+        }
 
-        let mut ordinals = BTreeSet::new();
         let mut listed = BTreeSet::new();
         value.visit_elements(|raw, stored| {
             let rest = &raw[ELEMENT_PREFIX_BYTES..];
             if rest.first() == Some(&format::MEMBERS) {
                 let sort_key = &raw[SORT_KEY_AT..];
-                match decode_ordered(kind, sort_key, stored) {
-                    Some((member, cell, ordinal)) => {
-                        self.member(member, cell);
-                        let is_in_order = match (ordinal, next_ordinal) {
-                            (_, None) => true,
-                            (Some(ordinal), Some(next)) => ordinal < next && ordinals.insert(ordinal),
-                            (None, Some(_)) => kind == Kind::Set && member::is_long(member),
-                        };
-                        if !is_in_order {
-                            report(format!(
-                                "{member:?} has the ordinal {ordinal:?}, and the next one is {next_ordinal:?}"
-                            ));
-                        }
-                    }
+                match decode_element(kind, sort_key, stored) {
+                    Some((member, cell)) => self.member(member, cell),
                     None => report(format!("unknown element {raw:?}")),
                 }
                 if !self.members.contains(sort_key) {

@@ -14,20 +14,18 @@
 //!
 //! | part: rest of the key | value |
 //! |---|---|
-//! | 1: hash, member | of a set: the member if it is long, or else [varint ordinal] |
-//! | | of a hash: flags u8 (1 EXPIRY, 2 ORDINAL), [expiry u64], [varint ordinal], [varint length and field if it is long], value |
+//! | 1: hash, member | of a set: the member if it is long |
+//! | | of a hash: flags u8 (1 EXPIRY), [expiry u64], [varint length and field if it is long], value |
 //! | 2: expiry u64 (big-endian), hash, field | empty |
 //!
 //! The payload of the record is then the number of elements removed since the table was last written whole (u32, saturating). Other
 //! integers are little-endian; other flags are reserved, zero, and refused. Times are milliseconds since 1970.
 //!
-//! **Ordered tables.** A table that is small for Redis, and was split because it is edited, keeps its order: its members have rising
-//! ordinals. Its payload goes on with the byte 2 and the next ordinal (u32), and its store has the feature `edited-collections`. Without
-//! these five bytes, ordinals mean nothing. `packed` has two further forms of packed tables.
+//! `packed` has two further forms of packed tables.
 //!
 //! Example: field `a` = `x` that expires at 5 lies at `.. 01 | hash | 61` as `01 | 05 00 00 00 00 00 00 00 | 78`.
 
-use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};
+use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u64};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Kind};
 use crate::command::types::{member, packed};
 
@@ -43,8 +41,6 @@ pub const TIMES: u8 = 2;
 pub(super) const SORT_KEY_AT: usize = ELEMENT_PREFIX_BYTES + 1;
 const HASH_BYTES: usize = 4;
 const EXPIRY: u8 = 1;
-const ORDINAL: u8 = 2;
-const ORDERED: u8 = 2;
 
 /// The data of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,33 +92,13 @@ pub(super) fn hash_of(sort_key: &[u8]) -> u32 {
 /// Encodes the value of a member's element.
 #[inline]
 pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
-    encode_ordered(kind, member, cell, None)
-}
-
-/// As [`encode_element`], with the member's ordinal. A long member of a set has none.
-#[inline]
-pub(super) fn encode_ordered(kind: Kind, member: &[u8], cell: Cell<'_>, ordinal: Option<u32>) -> Vec<u8> {
     let long = if member::is_long(member) { member } else { &[] };
     if kind == Kind::Set {
-        let mut out = long.to_vec();
-        if let Some(ordinal) = ordinal
-            && long.is_empty()
-        {
-            put_varint(&mut out, ordinal.into());
-        }
-        return out;
+        return long.to_vec();
     }
-
-    let optional_bytes = 8 * usize::from(cell.expiry.is_some()) + 5 * usize::from(ordinal.is_some());
-    let long_bytes = if long.is_empty() { 0 } else { 10 + long.len() };
-    let mut out = Vec::with_capacity(1 + optional_bytes + long_bytes + cell.value.len());
-    out.push(cell.expiry.map_or(0, |_| EXPIRY) | ordinal.map_or(0, |_| ORDINAL));
-    if let Some(expiry) = cell.expiry {
-        put_u64(&mut out, expiry);
-    }
-    if let Some(ordinal) = ordinal {
-        put_varint(&mut out, ordinal.into());
-    }
+    let mut out = Vec::with_capacity(1 + cell.value.len() + if long.is_empty() { 0 } else { 10 + long.len() });
+    out.push(if cell.expiry.is_some() { EXPIRY } else { 0 });
+    cell.expiry.iter().for_each(|&expiry| put_u64(&mut out, expiry));
     if !long.is_empty() {
         put_slice(&mut out, long);
     }
@@ -133,32 +109,19 @@ pub(super) fn encode_ordered(kind: Kind, member: &[u8], cell: Cell<'_>, ordinal:
 /// Reads the element at `sort_key`: member and cell. Returns `None` if it is malformed.
 #[inline]
 pub fn decode_element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Option<(&'a [u8], Cell<'a>)> {
-    decode_ordered(kind, sort_key, stored).map(|(member, cell, _)| (member, cell))
-}
-
-/// As [`decode_element`], with the member's ordinal.
-#[inline]
-pub(super) fn decode_ordered<'a>(
-    kind: Kind,
-    sort_key: &'a [u8],
-    stored: &'a [u8],
-) -> Option<(&'a [u8], Cell<'a>, Option<u32>)> {
     let short = sort_key.get(HASH_BYTES..)?;
     let is_long = member::is_long(short);
-    let mut decoder = Decoder::new(stored);
     if kind == Kind::Set {
-        if is_long {
-            return (!stored.is_empty()).then_some((stored, Cell::default(), None));
-        }
-        let ordinal = if stored.is_empty() { None } else { Some(u32::try_from(decoder.varint()?).ok()?) };
-        return decoder.is_empty().then_some((short, Cell::default(), ordinal));
+        return (is_long != stored.is_empty()).then_some((if is_long { stored } else { short }, Cell::default()));
     }
-
-    let flags = decoder.u8().filter(|flags| flags & !(EXPIRY | ORDINAL) == 0)?;
-    let expiry = if flags & EXPIRY != 0 { Some(decoder.u64()?) } else { None };
-    let ordinal = if flags & ORDINAL != 0 { Some(u32::try_from(decoder.varint()?).ok()?) } else { None };
+    let mut decoder = Decoder::new(stored);
+    let expiry = match decoder.u8()? {
+        0 => None,
+        EXPIRY => Some(decoder.u64()?),
+        _ => return None,
+    };
     let member = if is_long { decoder.slice()? } else { short };
-    Some((member, Cell { value: decoder.rest(), expiry }, ordinal))
+    Some((member, Cell { value: decoder.rest(), expiry }))
 }
 
 /// Appends a member to a packed table; `timed` states whether its fields have expiry items.
@@ -191,24 +154,6 @@ pub fn decode_removed(payload: &[u8]) -> Option<u32> {
     get_u32(payload, 0).filter(|_| payload.len() == 4)
 }
 
-/// Encodes the payload of an ordered table's record.
-pub(super) fn encode_order(removed: u32, next_ordinal: u32) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(9);
-    put_u32(&mut payload, removed);
-    payload.push(ORDERED);
-    put_u32(&mut payload, next_ordinal);
-    payload
-}
-
-/// Decodes the payload of any split table's record: the removed elements, and the next ordinal if it is ordered.
-#[inline]
-pub(super) fn decode_split(payload: &[u8]) -> Option<(u32, Option<u32>)> {
-    match payload {
-        [_, _, _, _, ORDERED, _, _, _, _] => Some((get_u32(payload, 0)?, Some(get_u32(payload, 5)?))),
-        _ => Some((decode_removed(payload)?, None)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -224,17 +169,6 @@ mod tests {
             prop_assert_eq!(decode_element(Kind::Hash, &sort_key, &stored), Some((&member[..], cell)));
             let stored = encode_element(Kind::Set, &member, cell);
             prop_assert_eq!(decode_element(Kind::Set, &sort_key, &stored), Some((&member[..], Cell::default())));
-        }
-
-        #[test]
-        fn ordinals_come_back(member in prop::collection::vec(any::<u8>(), 0..9), value: Vec<u8>, expiry: Option<u64>, ordinal: u32) {
-            let mut sort_key = Vec::new();
-            put_sort_key(&mut sort_key, &member);
-            for (kind, cell) in [(Kind::Hash, Cell { value: &value, expiry }), (Kind::Set, Cell::default())] {
-                let stored = encode_ordered(kind, &member, cell, Some(ordinal));
-                prop_assert_eq!(decode_ordered(kind, &sort_key, &stored), Some((&member[..], cell, Some(ordinal))));
-            }
-            prop_assert_eq!(decode_split(&encode_order(7, ordinal)), Some((7, Some(ordinal))));
         }
 
         #[test]

@@ -8,8 +8,6 @@
 //! - The record has the number of elements, and the next expiry of a field. [`format::TIMES`] lists exactly the fields with an expiry.
 //! - A split table stays split until it is rewritten. That happens when far more members were removed than remain, so that scans pass few
 //!   tombstones.
-//! - A table that was split because it is edited keeps the order of a packed one while it is small for Redis. Its members have different
-//!   ordinals below the next one. **Tripped by** `cmd_ordinal_renewed`.
 //!
 //! | file | content |
 //! |---|---|
@@ -32,13 +30,12 @@ pub(in crate::command) use sample::Sample;
 pub(in crate::command) use scan::{Options as ScanOptions, scan};
 pub(in crate::command) use walk::{Found, Ordered};
 
-use self::format::{Cell, SORT_KEY_AT, decode_element, decode_ordered, encode_ordered};
+use self::format::{Cell, SORT_KEY_AT, decode_element, encode_element};
 use super::packed::{self, Opened, PackedItems};
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::propagation::words;
 use crate::command::{Failure, Outcome};
-use crate::planted;
 use std::ops::{ControlFlow, Range};
 
 /// A table is rewritten when the removed members outnumber the remaining ones by this factor, plus a constant.
@@ -47,8 +44,6 @@ const WORN_BEYOND: u64 = 1024;
 /// Larger tables are left to the store's compactions.
 const ANEW_MEMBERS_MAX: u64 = 4096;
 const ANEW_BYTES_MAX: usize = 4 << 20;
-/// A larger table keeps no order, whatever the limits are: each whole read and each scan sorts all its members in memory.
-const ORDERED_MEMBERS_MAX: u64 = 8192;
 /// Up to this many expiry entries are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
 
@@ -89,8 +84,6 @@ pub(in crate::command) struct Table<'k> {
     packed: PackedItems,
     /// Memory for the items of one member.
     scratch: Vec<u8>,
-    /// The ordinal of the next new member, if the table is split and keeps its order.
-    next_ordinal: Option<u32>,
     /// Elements removed since the table was last written whole.
     removed: u32,
     /// The record differs from the one in the store.
@@ -107,16 +100,7 @@ impl<'k> Table<'k> {
 
     #[inline]
     fn with(key: &'k [u8], header: Header, packed: PackedItems) -> Table<'k> {
-        Table {
-            key,
-            header,
-            packed,
-            scratch: Vec::new(),
-            next_ordinal: None,
-            removed: 0,
-            changed: false,
-            hidden_until: None,
-        }
+        Table { key, header, packed, scratch: Vec::new(), removed: 0, changed: false, hidden_until: None }
     }
 
     /// Opens the table of a key; `None` if there is no such key.
@@ -128,9 +112,9 @@ impl<'k> Table<'k> {
             None => None,
             Some((header, Opened::Packed(packed))) => Some(Table::with(key, header, packed)),
             Some((header, Opened::Split(payload))) => {
-                let split = format::decode_split(&payload);
-                let (removed, next_ordinal) = split.ok_or_else(|| damaged("unknown payload of a hash or set"))?;
-                Some(Table { removed, next_ordinal, ..Table::with(key, header, PackedItems::default()) })
+                let removed =
+                    format::decode_removed(&payload).ok_or_else(|| damaged("unknown payload of a hash or set"))?;
+                Some(Table { removed, ..Table::with(key, header, PackedItems::default()) })
             }
         })
     }
@@ -141,11 +125,6 @@ impl<'k> Table<'k> {
     /// The record is damaged.
     pub(in crate::command) fn expect_members(&mut self, count: usize) -> Outcome {
         if self.header.split.is_some() { Ok(()) } else { self.packed.expect_searches(self.cell_items(), count) }
-    }
-
-    /// Returns whether whole reads have the order of Redis, and a scan returns all members at once.
-    fn keeps_order(&self) -> bool {
-        self.header.split.is_none() || self.next_ordinal.is_some()
     }
 
     /// Returns the header of the record, including unsaved changes.
@@ -213,8 +192,7 @@ impl<'k> Table<'k> {
         };
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
-        let ordinal = self.new_ordinal();
-        ctx.put_element(&raw, encode_ordered(self.header.kind, member, cell, ordinal));
+        ctx.put_element(&raw, encode_element(self.header.kind, member, cell));
         self.resize(1);
         Ok(())
     }
@@ -258,10 +236,6 @@ impl<'k> Table<'k> {
         if self.header.split.map_or(self.packed.bytes().is_empty(), |(_, size)| size == 0) {
             return ctx.delete(self.key).map(drop);
         }
-        if self.header.split.is_none() && self.packed.is_edited(ctx) {
-            self.next_ordinal = Some(0);
-            self.split(ctx)?;
-        }
 
         if let Some((_, size)) = self.header.split
             && size <= ANEW_MEMBERS_MAX
@@ -270,16 +244,10 @@ impl<'k> Table<'k> {
             self.write_anew(ctx)?;
         }
 
-        let Some((_, size)) = self.header.split else {
-            return self.packed.save(ctx, self.key, self.header, self.cell_items());
-        };
-        let is_small = self.header.encoding != Encoding::Raw && size <= ORDERED_MEMBERS_MAX;
-        match self.next_ordinal {
-            Some(next) if is_small => {
-                ctx.put_record(self.key, self.header, &[&format::encode_order(self.removed, next)])
-            }
-            _ => ctx.put_record(self.key, self.header, &[&format::encode_removed(self.removed)]),
+        if self.header.split.is_none() {
+            return self.packed.save(ctx, self.key, self.header);
         }
+        ctx.put_record(self.key, self.header, &[&format::encode_removed(self.removed)])
     }
 
     // --- packed -------------------------------------------------------------------------------------------------------
@@ -294,7 +262,7 @@ impl<'k> Table<'k> {
 
     /// Returns the number of items after each packed member.
     fn cell_items(&self) -> usize {
-        cell_items(&self.header)
+        packed::further_items(&self.header)
     }
 
     /// Finds a member of a packed table.
@@ -407,15 +375,14 @@ impl<'k> Table<'k> {
 
     // --- split --------------------------------------------------------------------------------------------------------
 
-    /// Converts the packed members into elements under a new id. They get ordinals if the table has a next one.
+    /// Converts the packed members into elements under a new id.
     fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let (id, mut size) = (ctx.new_id(self.key)?, 0);
         for entry in self.entries() {
             let PackedMember { member, cell, .. } = entry?;
             let mut raw = ctx.element_key(id);
             format::put_member_key(&mut raw, member);
-            let ordinal = self.next_ordinal.map(|_| size as u32);
-            ctx.put_element(&raw, encode_ordered(self.header.kind, member, cell, ordinal));
+            ctx.put_element(&raw, encode_element(self.header.kind, member, cell));
             if let Some(expiry) = cell.expiry {
                 ctx.put_element(&time_key(ctx, id, expiry, &raw[SORT_KEY_AT..]), Vec::new());
             }
@@ -423,16 +390,8 @@ impl<'k> Table<'k> {
         }
         self.packed = PackedItems::default();
         self.header.split = Some((id, size));
-        self.next_ordinal = self.next_ordinal.map(|_| size as u32);
         self.removed = 0;
         Ok(())
-    }
-
-    /// Takes the ordinal for a new member, if the table keeps its order. It loses that when the ordinals are used up.
-    fn new_ordinal(&mut self) -> Option<u32> {
-        let ordinal = self.next_ordinal?;
-        self.next_ordinal = ordinal.checked_add(1);
-        Some(ordinal)
     }
 
     #[inline]
@@ -447,9 +406,8 @@ impl<'k> Table<'k> {
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
         let stored = ctx.element(&raw)?;
-        let old = stored.as_ref().map(|stored| ordered_element(kind, &raw[SORT_KEY_AT..], stored)).transpose()?;
-        let ordinal = old.and_then(|(.., ordinal)| self.next_ordinal.and(ordinal));
-        let old = old.map(|(_, cell, _)| cell);
+        let old = stored.as_ref().map(|stored| element(kind, &raw[SORT_KEY_AT..], stored)).transpose()?;
+        let old = old.map(|(_, cell)| cell);
         let mut value = Vec::new();
         let (change, old) = (decide(old)?.with_value(old, &mut value), old.map(|cell| cell.expiry));
         let new = match change {
@@ -461,9 +419,7 @@ impl<'k> Table<'k> {
                 None
             }
             MemberChange::Put(cell) => {
-                let ordinal = if old.is_some() { ordinal } else { self.new_ordinal() };
-                planted!(ctx, "cmd_ordinal_renewed" => let ordinal = self.next_ordinal);
-                ctx.put_element(&raw, encode_ordered(kind, member, cell, ordinal));
+                ctx.put_element(&raw, encode_element(kind, member, cell));
                 if old.is_none() {
                     self.resize(1);
                 }
@@ -527,7 +483,6 @@ impl<'k> Table<'k> {
             return Ok(());
         }
         self.header.split = None;
-        self.next_ordinal = None;
         self.packed = PackedItems::new(payload, len);
         self.split_if_large(ctx)
     }
@@ -605,16 +560,6 @@ impl<'k> Table<'k> {
     }
 }
 
-/// Returns the number of items after each member of a packed table.
-fn cell_items(header: &Header) -> usize {
-    usize::from(header.kind == Kind::Hash) + usize::from(header.fields.is_some())
-}
-
-/// See [`packed::put_apart`].
-pub(in crate::command) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: Vec<u8>) -> Outcome {
-    packed::put_apart(ctx, key, header, payload, cell_items(&header))
-}
-
 /// Returns the store key that lists a position under an expiry.
 fn time_key(ctx: &Ctx<'_>, id: u64, expiry: u64, sort_key: &[u8]) -> Vec<u8> {
     let mut raw = ctx.element_key(id);
@@ -639,16 +584,6 @@ fn next_time(ctx: &Ctx<'_>, id: u64, from: u64) -> Result<Option<u64>, Failure> 
 #[inline]
 fn element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Result<(&'a [u8], Cell<'a>), Failure> {
     Ok(decode_element(kind, sort_key, stored).ok_or_else(|| damaged("unknown element of a hash or set"))?)
-}
-
-/// As [`element`], with the member's ordinal.
-#[inline]
-fn ordered_element<'a>(
-    kind: Kind,
-    sort_key: &'a [u8],
-    stored: &'a [u8],
-) -> Result<(&'a [u8], Cell<'a>, Option<u32>), Failure> {
-    Ok(decode_ordered(kind, sort_key, stored).ok_or_else(|| damaged("unknown element of a hash or set"))?)
 }
 
 /// A member of a packed table.

@@ -1,7 +1,7 @@
 //! `HSCAN` and `SSCAN`: a cursor is the hash at which the next call begins, so it never becomes invalid.
 //!
-//! The hash of a member never changes, so a scan returns every member that exists from the first call to the last. It returns a table that
-//! keeps its order at once, and all members with the same hash together.
+//! The hash of a member never changes, so a scan returns every member that exists from the first call to the last. It returns a packed
+//! table at once, and all members with the same hash together.
 //!
 //! Source: `scanGenericCommand` of Redis 7.4, for options and error texts.
 
@@ -74,13 +74,13 @@ impl<'a> Options<'a> {
 
     /// Collects members from `cursor` on. Returns the next cursor; 0 at the end.
     fn collect(&self, ctx: &Ctx<'_>, table: &Table<'_>, cursor: u32, found: &mut Found) -> Result<i64, Failure> {
-        let is_paged = !table.keeps_order();
+        let split = table.header().split.is_some();
         let end = table.scan_end(ctx, cursor, self.count)?;
         let (mut next, mut last, mut examined) = (end.map_or(0, i64::from), cursor, 0);
         let bytes_max = ctx.collected().scan_bytes_max();
         table.walk_below(ctx, cursor, end, &mut |hash, member, cell| {
             let is_full = examined >= self.count || (examined > 0 && found.bytes() >= bytes_max);
-            if is_paged && is_full && hash != last {
+            if split && is_full && hash != last {
                 next = i64::from(hash);
                 return ControlFlow::Break(());
             }

@@ -1,7 +1,7 @@
 //! Iterates over the members of tables in order: of one table, or of several in parallel.
 
 use super::format::{self, Cell, SORT_KEY_AT};
-use super::{PackedMember, Table, element, ordered_element};
+use super::{PackedMember, Table, element};
 use crate::command::db::{Ctx, Merged};
 use crate::command::model::format::{Encoding, Kind};
 use crate::command::model::number::parse_integer;
@@ -13,12 +13,12 @@ use std::ops::ControlFlow;
 /// The number of steps that a walk tries before it seeks.
 const STEPS_MAX: usize = 8;
 
-/// Visits a member: its hash, its name, its cell. The hash is 0 in a table that keeps its order.
+/// Visits a member: its hash, its name, its cell. The hash is 0 in a packed table.
 pub(in crate::command) type Visit<'v> = dyn FnMut(u32, &[u8], Cell<'_>) -> ControlFlow<()> + 'v;
 
 impl Table<'_> {
-    /// Visits the members whose hash is `from` or greater, until `visit` breaks off. The members of a table that keeps its order come in
-    /// the order of insertion, and integers in numeric order. Those of any other come in the order of their hashes.
+    /// Visits the members whose hash is `from` or greater, until `visit` breaks off. The members of a split table come in the order of
+    /// their hashes, those of a packed one in the order of insertion. Packed integers come in numeric order.
     ///
     /// # Errors
     /// The store fails. Earlier members were visited.
@@ -31,19 +31,15 @@ impl Table<'_> {
 
     /// Returns the hash before which one call of a scan for `count` members has to end, because many tombstones lie ahead of `from`.
     pub(super) fn scan_end(&self, ctx: &Ctx<'_>, from: u32, count: i64) -> Result<Option<u32>, Failure> {
-        let (Some((id, _)), None) = (self.header.split, self.next_ordinal) else { return Ok(None) };
+        let Some((id, _)) = self.header.split else { return Ok(None) };
         let (low, high) = member_keys(ctx, id, from, None);
         Ok(ctx.horizon(&low, &high, count)?.and_then(|raw| format::hash_of(&raw[SORT_KEY_AT..]).checked_add(1)))
     }
 
     /// As [`walk`](Self::walk), with hidden fields. In a split table it ends before the hash `end`.
     pub(super) fn walk_below(&self, ctx: &Ctx<'_>, from: u32, end: Option<u32>, visit: &mut Visit<'_>) -> Outcome {
-        let Some((id, size)) = self.header.split else { return self.walk_packed(from, visit) };
+        let Some((id, _)) = self.header.split else { return self.walk_packed(from, visit) };
         let (low, high) = member_keys(ctx, id, from, end);
-        if self.keeps_order() {
-            return self.walk_ordered(ctx.elements(&low, &high, false)?, size as usize, visit);
-        }
-
         let mut walk = ctx.elements(&low, &high, false)?;
         while let Some((raw, stored)) = walk.next()? {
             let sort_key = &raw[SORT_KEY_AT..];
@@ -84,28 +80,7 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Reads up to `len` elements, and visits them in the order that the packed table had.
-    fn walk_ordered(&self, mut walk: Merged<'_>, len: usize, visit: &mut Visit<'_>) -> Outcome {
-        let mut texts = Found::with_capacity(2 * len, 32 * len);
-        let mut order = Vec::with_capacity(len);
-        while let Some((raw, stored)) = walk.next()? {
-            let (member, cell, ordinal) = ordered_element(self.header.kind, &raw[SORT_KEY_AT..], stored)?;
-            let rank = if self.has_integers() { parse_integer(member) } else { ordinal.map(i64::from) };
-            order.push((rank.unwrap_or(i64::MAX), texts.len(), cell.expiry));
-            texts.push(member);
-            texts.push(cell.value);
-        }
-
-        order.sort_unstable_by_key(|(rank, ..)| *rank);
-        for (_, at, expiry) in order {
-            if visit(0, texts.get(at), Cell { value: texts.get(at + 1), expiry }).is_break() {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Lists the members of each table in the order of a [`walk`](Self::walk); `None` unless all tables keep their order.
+    /// Lists the members of each table in the order of a [`walk`](Self::walk); `None` unless all tables are packed.
     ///
     /// # Errors
     /// The store fails.
@@ -113,7 +88,7 @@ impl Table<'_> {
         ctx: &Ctx<'_>,
         tables: &[&Table<'_>],
     ) -> Result<Option<Vec<Found>>, Failure> {
-        if !tables.iter().all(|table| table.keeps_order()) {
+        if tables.iter().any(|table| table.header.split.is_some()) {
             return Ok(None);
         }
 

@@ -1,36 +1,33 @@
-//! [`PackedItems`]: the items of a small hash, set or sorted set during a command. Reads borrow them from the store.
+//! [`PackedItems`]: the items of a small collection during a command. Reads borrow them from the store.
 //!
 //! On disk, the use of a collection above 1 KiB decides its form:
 //!
 //! | use | form | a small change writes | a cold read takes |
 //! |---|---|---|--:|
 //! | written whole | all in the record | - | 1 lookup |
-//! | changed now and then, or only its expiry or name | [detached](super::stored): a base, and patches in the record | the patches so far | 2 |
-//! | edited, until the patches pass [`PATCH_BYTES_MAX`] | split into an element for each member, by its type | that member | 2 |
+//! | edited, or given another expiry or name | [detached](super::detached): a base, and patches | 400 bytes or less, on average | 2 or 3 |
 //!
-//! The first small change writes the base, which costs as much as a rewrite of the record. So no sequence of changes writes much more than
-//! it would in the best of the forms. A large change counts as writing the collection whole.
+//! The first small change writes the base, which costs as much as a rewrite of the record. A large change counts as writing the collection
+//! whole, and so does a copy.
 //!
-//! **Invariant:** the stored base with the stored patches, followed by those of this command, equals the items. **Tripped by**
-//! `cmd_patch_forgotten`.
+//! **In memory** the first change splices a copy of the record, and the commit overwrites the stored one with that. **Why not in the
+//! store:** scans, eviction and snapshots read records without the locks of their keys, so a record changes only at the commit.
 
-use super::{ITEMS_MAX, items, search, stored};
+use super::detached::{self, Detached};
+use super::format::{self, DETACHED_SIZE};
+use super::patches::Patch;
+use super::{ITEMS_MAX, further_items, items, search};
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::command::db::features::Feature;
-use crate::command::db::{Ctx, RecordPayload, Report, StoredValue, damaged};
-use crate::command::model::format::{Header, Kind, element_prefix};
+use crate::command::db::{Ctx, RecordPayload, Report, StoredValue};
+use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
-use crate::planted;
 use std::cell::Cell;
 use std::ops::Range;
 
-/// The record is written with all its patches, so a change writes half of this on average.
-const PATCH_BYTES_MAX: u64 = 640;
 /// A change is small up to this many bytes of patches, or up to a quarter of the collection.
 const SMALL_CHANGE_BYTES: usize = 160;
-/// Room for a further member, so that the copy for a change is seldom moved again.
-const SPARE_BYTES: usize = 144;
 /// A command with so many searches builds a [`Filter`] first.
 const FILTERED_SEARCHES_MIN: usize = 16;
 const FILTER_WORDS: usize = 256;
@@ -42,8 +39,7 @@ enum Origin {
     #[default]
     Cheap,
     Record,
-    /// The id of the base, and the payload of the record.
-    Detached(u64, RecordPayload),
+    Detached(Box<Detached>),
 }
 
 /// A bit for the hash of each member. A member whose bit is clear needs no search.
@@ -66,7 +62,7 @@ impl Filter {
     }
 }
 
-/// The value of a key that is a hash, set or sorted set.
+/// The value of a key that is a list, hash, set or sorted set.
 pub(in crate::command::types) enum Opened {
     Packed(PackedItems),
     /// The payload of a record with an element for each member.
@@ -91,23 +87,47 @@ pub(in crate::command::types) fn open(
     let is_stored = object.is_stored();
     let payload = object.into_payload();
 
-    let Some((id, len)) = header.split else {
-        let origin = if is_stored && ctx.is_dear_to_rewrite(payload.len()) { Origin::Record } else { Origin::Cheap };
-        return Ok(Some((header, Opened::Packed(PackedItems { origin, ..PackedItems::in_record(payload) }))));
-    };
-    let Some(patches) = stored::patches_of(&payload) else { return Ok(Some((header, Opened::Split(payload)))) };
-
-    let base = ctx.element(&stored::base_key(ctx.element_prefix(id)))?;
-    let base = base.ok_or_else(|| damaged("a collection lacks its items"))?;
-    let bytes = match patches {
-        [] => RecordPayload::from(base),
-        _ => {
-            stored::patched(&base, patches, SPARE_BYTES).ok_or_else(|| damaged("unknown patch of a collection"))?.into()
+    match header.split {
+        None => {
+            let is_dear = is_stored && ctx.is_dear_to_rewrite(payload.len());
+            let origin = if is_dear { Origin::Record } else { Origin::Cheap };
+            Ok(Some((header, Opened::Packed(PackedItems { origin, ..PackedItems::in_record(payload) }))))
         }
+        Some((id, DETACHED_SIZE)) => {
+            let (detached, bytes, len) = Detached::open(ctx, id, payload)?;
+            let origin = Origin::Detached(Box::new(detached));
+            let items = PackedItems { origin, is_marked: true, ..PackedItems::with(bytes, Some(len)) };
+            Ok(Some((Header { split: None, ..header }, Opened::Packed(items))))
+        }
+        Some(_) => Ok(Some((header, Opened::Split(payload)))),
+    }
+}
+
+/// Counts the members of the collection at `key` by its record alone. Returns the next expiry of a field too: expired ones still count.
+///
+/// # Errors
+/// The key has another type, or the store fails.
+#[inline]
+pub(in crate::command::types) fn stored_len(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    kind: Kind,
+) -> Result<(u64, Option<u64>), Failure> {
+    let Some(object) = ctx.get(key)? else { return Ok((0, None)) };
+    let header = object.header();
+    if header.kind != kind {
+        return Err(Failure::WRONG_TYPE);
+    }
+
+    let len = match (header.split, object.payload()) {
+        (Some((_, DETACHED_SIZE)), payload) => detached::decode(payload)?.members,
+        (Some((_, size)), _) => size,
+        (None, payload) => match format::parse_count(payload) {
+            (Some(len), _) => len,
+            (None, _) => super::count(payload, further_items(header))?,
+        },
     };
-    let items =
-        PackedItems { origin: Origin::Detached(id, payload), is_marked: true, ..PackedItems::with(bytes, Some(len)) };
-    Ok(Some((Header { split: None, ..header }, Opened::Packed(items))))
+    Ok((len, header.fields))
 }
 
 /// See the module. Each member is followed by some `further` items, whose number the type passes to the methods.
@@ -119,7 +139,7 @@ pub(in crate::command::types) struct PackedItems {
     /// Whether the store is known to have the mark of the feature.
     is_marked: bool,
     /// The changes of this command, unless the origin is cheap.
-    patches: Vec<u8>,
+    changes: Vec<Patch>,
     filter: Option<Box<Filter>>,
 }
 
@@ -142,14 +162,14 @@ impl PackedItems {
             len: Cell::new(len),
             origin: Origin::Cheap,
             is_marked: false,
-            patches: Vec::new(),
+            changes: Vec::new(),
             filter: None,
         }
     }
 
     #[inline]
     fn in_record(mut payload: RecordPayload) -> PackedItems {
-        let (len, items_at) = stored::parse_count(&payload);
+        let (len, items_at) = format::parse_count(&payload);
         payload.skip(items_at);
         PackedItems { is_marked: len.is_some(), ..PackedItems::with(payload, len) }
     }
@@ -203,12 +223,26 @@ impl PackedItems {
         self.len.set(self.len.get().map(|len| len.saturating_sub(1)));
     }
 
+    /// Replaces the items of some members by those of others, after which there are `len` members.
+    pub(in crate::command::types) fn splice(&mut self, range: Range<usize>, new: &[u8], len: u64) {
+        self.replace(range, new);
+        self.len.set(Some(len));
+    }
+
     /// Replaces bytes without adding or removing a member.
     pub(in crate::command::types) fn replace(&mut self, range: Range<usize>, new: &[u8]) {
         if !matches!(self.origin, Origin::Cheap) {
-            stored::put_patch(&mut self.patches, range.start, &self.bytes[range.clone()], new);
+            let change = Patch::between(range.start, &self.bytes[range.clone()], new);
+            if !change.is_empty() {
+                self.changes.push(change);
+            }
         }
-        stored::splice(self.bytes.make_mut(SPARE_BYTES), range, new);
+        self.bytes.splice(range, new);
+    }
+
+    /// Returns whether the store has the items outside their record.
+    pub(in crate::command::types) fn is_detached(&self) -> bool {
+        matches!(self.origin, Origin::Detached(_))
     }
 
     /// Returns whether the items stay out of the record, or leave it, because this command has changed only a small part.
@@ -219,57 +253,40 @@ impl PackedItems {
             // A collection at the limit would otherwise change its form again and again.
             Origin::Detached(..) => ctx.is_dear_to_rewrite(2 * self.bytes.len()),
         };
-        let is_small_change = self.patches.len() <= SMALL_CHANGE_BYTES.max(self.bytes.len() / 4);
+        let changed_bytes: usize = self.changes.iter().map(|change| change.stored_bytes()).sum();
+        let is_small_change = changed_bytes <= SMALL_CHANGE_BYTES.max(self.bytes.len() / 4);
         is_long && is_small_change && Feature::EDITED_COLLECTIONS.is_usable(ctx)
-    }
-
-    /// Returns whether the collection has had so many small changes that its type has to split it.
-    #[inline]
-    pub(in crate::command::types) fn is_edited(&self, ctx: &Ctx<'_>) -> bool {
-        let Origin::Detached(_, payload) = &self.origin else { return false };
-        let patch_bytes = (payload.len() + self.patches.len()) as u64;
-        self.is_patched(ctx) && patch_bytes > ctx.internal_limit("cmd.patch_bytes", PATCH_BYTES_MAX)
     }
 
     /// Writes the record of `key`. There must be a member.
     ///
     /// # Errors
     /// The store fails, or the key is too long.
-    pub(in crate::command::types) fn save(
-        &self,
-        ctx: &mut Ctx<'_>,
-        key: &[u8],
-        header: Header,
-        further: usize,
-    ) -> Outcome {
+    pub(in crate::command::types) fn save(self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
         if !self.is_patched(ctx) {
-            return self.put_whole(ctx, key, header, further);
+            return self.put_whole(ctx, key, header);
         }
-        let Origin::Detached(id, payload) = &self.origin else { return self.detach(ctx, key, header, further) };
-
-        let patches = &self.patches[..];
-        planted!(ctx, "cmd_patch_forgotten" => let patches = &[][..]);
-        ctx.put_record(key, Header { split: Some((*id, self.len(further)?)), ..header }, &[payload, patches])
+        let Origin::Detached(detached) = &self.origin else { return self.detach(ctx, key, header) };
+        detached.save(ctx, (key, header), &self.changes, &self.bytes, self.len(further_items(&header))?)
     }
 
-    fn put_whole(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header, further: usize) -> Outcome {
+    fn put_whole(self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
         // Each item has at least one byte.
+        let further = further_items(&header);
         let may_be_many = self.bytes.len() > ITEMS_MAX * (1 + further);
         if !may_be_many || self.len(further)? <= ITEMS_MAX as u64 || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
-            return ctx.put_record(key, header, &[&self.bytes]);
+            return ctx.put_changed_record(key, header, &[], self.bytes);
         }
 
         self.mark(ctx)?;
-        let len = u32::try_from(self.len(further)?).expect("packed items have at most 128 KiB");
-        ctx.put_record(key, header, &[&stored::count_prefix(len), &self.bytes])
+        let count = format::count_prefix(self.len(further)?);
+        ctx.put_changed_record(key, header, &count, self.bytes)
     }
 
-    /// Writes the items as a new base.
-    fn detach(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header, further: usize) -> Outcome {
+    /// Moves the items out of their record.
+    fn detach(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
         self.mark(ctx)?;
-        let id = ctx.new_id(key)?;
-        ctx.put_element(&stored::base_key(ctx.element_prefix(id)), self.bytes.to_vec());
-        ctx.put_record(key, Header { split: Some((id, self.len(further)?)), ..header }, &[&stored::DETACHED])
+        Detached::create(ctx, key, header, &self.bytes, self.len(further_items(&header))?)
     }
 
     fn mark(&self, ctx: &mut Ctx<'_>) -> Outcome {
@@ -278,52 +295,34 @@ impl PackedItems {
 }
 
 /// Writes a record whose `payload` has long items, so that later changes of its header write little.
-///
-/// # Errors
-/// The store fails, or the key is too long.
-pub(in crate::command::types) fn put_apart(
-    ctx: &mut Ctx<'_>,
-    key: &[u8],
-    header: Header,
-    payload: Vec<u8>,
-    further: usize,
-) -> Outcome {
+pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: Vec<u8>) -> Outcome {
     if !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
         return ctx.put_record(key, header, &[&payload]);
     }
-    PackedItems::in_record(payload.into()).detach(ctx, key, header, further)
+    PackedItems::in_record(payload.into()).detach(ctx, key, header)
 }
 
 /// Checks the form of a committed value, and returns its items; `None` if it has an element for each member, or cannot be read.
 pub(in crate::command::types) fn checked_items(
     value: &StoredValue<'_>,
-    further: usize,
     report: &mut Report<'_>,
 ) -> Result<Option<Vec<u8>>> {
-    let (len, items) = match (value.header.split, stored::patches_of(value.payload)) {
-        (None, _) => {
-            let (len, items_at) = stored::parse_count(value.payload);
+    let (len, items) = match value.header.split {
+        None => {
+            let (len, items_at) = format::parse_count(value.payload);
             (len, value.payload[items_at..].to_vec())
         }
-        (Some(_), None) => return Ok(None),
-        (Some((id, len)), Some(patches)) => {
-            let mut elements = Vec::new();
-            value.visit_elements(|raw, base| elements.push((raw.to_vec(), stored::patched(base, patches, 0))))?;
-            match elements.pop() {
-                Some((raw, Some(items)))
-                    if elements.is_empty() && raw == stored::base_key(element_prefix(value.epoch, id)) =>
-                {
-                    (Some(len), items)
-                }
-                _ => {
-                    report(format!("no single base fits the patches {patches:?}"));
-                    return Ok(None);
-                }
-            }
+        Some((id, DETACHED_SIZE)) => {
+            let Some((len, items)) = detached::checked(value, id)? else {
+                report(format!("the elements do not fit the record {:?}", value.payload));
+                return Ok(None);
+            };
+            (Some(len), items)
         }
+        Some(_) => return Ok(None),
     };
 
-    if len.is_some() && len != super::count(&items, further).ok() {
+    if len.is_some() && len != super::count(&items, further_items(value.header)).ok() {
         report(format!("the record counts {len:?} members, and has others"));
     }
     Ok(Some(items))

@@ -7,18 +7,22 @@
 //! | file | content |
 //! |---|---|
 //! | `handle` | the items during a command; when they leave their record on disk |
-//! | `stored` | the bytes of a stored count, and of patches |
+//! | `detached`, `patches` | items that have left their record: where a change is written; joins changes |
+//! | [`format`](mod@format) | the bytes of a stored count, and of patches |
 
+mod detached;
+pub mod format;
 mod handle;
-mod stored;
+mod patches;
 
-pub(super) use handle::{Opened, PackedItems, checked_items, open, put_apart};
-pub(super) use stored::is_base_key;
+pub(super) use detached::{delete_unread, element_bytes};
+pub(super) use handle::{Opened, PackedItems, checked_items, open, stored_len};
 
+use self::format::DETACHED_SIZE;
 use crate::base::coding::{Decoder, put_slice};
 use crate::command::Failure;
-use crate::command::db::{Ctx, damaged};
-use crate::command::model::format::Encoding;
+use crate::command::db::{Ctx, Upkeep, damaged};
+use crate::command::model::format::{Encoding, Header, Kind};
 
 /// Any collection of so many items and bytes is packed. Hashes and sorted sets count pairs.
 pub(super) const ITEMS_MAX: usize = 64;
@@ -26,6 +30,27 @@ pub(super) const BYTES_MAX: usize = 2048;
 /// The most bytes of a collection that is small for Redis. Each change copies all of them.
 const SMALL_BYTES_MAX: u64 = 128 << 10;
 const SMALL_BYTES_MAX_ON_DISK: u64 = 16 << 10;
+
+/// The upkeep of the types whose small values are packed.
+pub(super) const UPKEEP: Upkeep = Upkeep {
+    put_apart: handle::put_apart,
+    gather: detached::gather,
+    delete_elements: |ctx, id, size| {
+        if size != DETACHED_SIZE {
+            return ctx.delete_members(id, size);
+        }
+        delete_unread(ctx, id, size);
+        Ok(())
+    },
+    delete_expired: delete_unread,
+    ..Upkeep::PLAIN
+};
+
+/// Returns the number of items after each member: a value or a score, and an expiry.
+#[inline]
+pub(super) fn further_items(header: &Header) -> usize {
+    usize::from(matches!(header.kind, Kind::Hash | Kind::Zset)) + usize::from(header.fields.is_some())
+}
 
 /// Returns whether a hash, set or sorted set stays in its record. `len` counts its members.
 #[inline]

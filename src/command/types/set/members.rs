@@ -4,6 +4,8 @@
 
 use super::data::Set;
 use crate::command::db::{Class, Ctx};
+use crate::command::model::format::Kind;
+use crate::command::types::packed;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -77,7 +79,7 @@ pub(super) fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
 }
 
 pub(super) fn scard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let len = Set::open(ctx, args[1])?.map_or(Ok(0), |set| set.len())?;
+    let (len, _) = packed::stored_len(ctx, args[1], Kind::Set)?;
     out.integer(len as i64);
     Ok(())
 }

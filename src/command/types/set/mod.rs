@@ -28,14 +28,9 @@ pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Set,
     file_form: FileForm::Pieces(value::Kind::Set),
     commands: &[COMMANDS],
-    upkeep: Upkeep {
-        put_apart: member_table::put_apart,
-        delete_elements: |ctx, id, size| ctx.delete_members(id, size),
-        check: member_table::check,
-        ..Upkeep::PLAIN
-    },
+    upkeep: Upkeep { check: member_table::check, ..super::packed::UPKEEP },
     encoding: |object| data::encoding(object.header()),
-    element_bytes: super::sampled_bytes,
+    element_bytes: super::collection_bytes,
     export: transfer::export,
     importer: || Parts::importer(transfer::import),
 };

@@ -6,7 +6,7 @@ use super::format::{
     PIECE_BYTES, WHOLE_BYTES_MAX, WIDE, WIDE_STRING_BYTES_MAX, is_piece, parse_number, parse_width, put_number,
 };
 use crate::command::db::features::Feature;
-use crate::command::db::{Ctx, Object, Upkeep, damaged};
+use crate::command::db::{Ctx, Object, RecordPayload, Upkeep, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::long_double::LongDouble;
 use crate::command::{Failure, Outcome};
@@ -293,15 +293,33 @@ fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: Vec<u8>) -> O
     put_pieces(ctx, key, header, &[&bytes], bytes.len())
 }
 
+/// Returns the bytes of a string that [`put_apart`] has moved.
+fn gather(ctx: &Ctx<'_>, id: u64, len: u64, payload: &[u8]) -> Result<Option<RecordPayload>, Failure> {
+    if len > WHOLE_BYTES_MAX as u64 || parse_width(payload) != Some(WIDE) {
+        return Ok(None);
+    }
+    Ok(Some(Pieces { id, len, width: WIDE }.to_vec(ctx)?.into()))
+}
+
+/// Deletes the pieces of a string of `len` bytes.
+fn delete_pieces(ctx: &mut Ctx<'_>, id: u64, len: u64) {
+    // The numbers of wide pieces are among these.
+    let pieces = Pieces { id, len, width: 1 };
+    pieces.delete(ctx, 0, pieces.end());
+}
+
 /// The upkeep of every type whose values are stored as strings.
 pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
     put,
     put_apart,
+    gather,
     delete_elements: |ctx, id, len| {
-        // The numbers of wide pieces are among these.
-        let pieces = Pieces { id, len, width: 1 };
-        pieces.delete(ctx, 0, pieces.end());
+        delete_pieces(ctx, id, len);
         Ok(())
+    },
+    // Short strings expire in masses, and each deleted range costs later reads a little.
+    delete_expired: |ctx, id, len| {
+        if len <= WHOLE_BYTES_MAX as u64 { delete_pieces(ctx, id, len) } else { ctx.delete_collection(id) }
     },
     check: |value, report| {
         let len = value.header.split.map_or(0, |(_, len)| len);

@@ -2,7 +2,6 @@
 
 use super::directory::Directory;
 use super::format::{self, LAST, Page, Part, RANKED_PAGE};
-use super::packed::SCORE_ITEMS;
 use super::pages::{LIVE_MAX, WORN};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
@@ -14,7 +13,7 @@ use std::collections::BTreeMap;
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     let idle = value.companion::<Directory>();
-    if let Some(items) = packed::checked_items(value, SCORE_ITEMS, report)? {
+    if let Some(items) = packed::checked_items(value, report)? {
         check_packed(header.encoding, &items, report);
         return Ok(());
     }

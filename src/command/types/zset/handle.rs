@@ -8,7 +8,7 @@
 use super::format;
 use super::long::is_in_run;
 use super::members;
-use super::packed::{Packed, SCORE_ITEMS};
+use super::packed::Packed;
 use super::pages::Pages;
 use super::ranked::Ranked;
 use super::span::Span;
@@ -20,9 +20,6 @@ use crate::command::types::member;
 use crate::command::types::packed::{self, Opened};
 use crate::command::{Failure, Outcome};
 use std::ops::ControlFlow;
-
-/// A scan returns a split set at once if it is small for Redis, and has at most this many members.
-const SCANNED_AT_ONCE_MAX: u64 = 2048;
 
 /// A score and its member.
 pub(in crate::command) type ScoredMember = (f64, Vec<u8>);
@@ -289,14 +286,12 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Visits the members of a large set whose hash is `from` or greater, in the order of their hashes. A small set is visited whole.
     /// `visit` receives hash and score of each, and returns whether to continue. Returns the next cursor of a scan for `count` members.
-    pub(super) fn scan(&mut self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
-        let len_max = self.ctx.internal_limit("cmd.scanned_at_once", SCANNED_AT_ONCE_MAX);
-        let is_small = self.header.encoding != Encoding::Raw && self.len() <= len_max;
+    pub(super) fn scan(&self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
         match &self.body {
-            Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) if !is_small => {
+            Body::Packed(packed) => packed.walk(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),
+            Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) => {
                 members::scan(self.ctx, keys, from, count, visit)
             }
-            _ => self.visit(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),
         }
     }
 
@@ -335,13 +330,8 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Writes the record if it has changed. The set must not be empty.
     pub(super) fn put(mut self) -> Outcome {
-        if matches!(&self.body, Body::Packed(packed) if packed.items().is_edited(self.ctx)) {
-            let entries = self.entries(Span::ALL)?;
-            self.split(&entries.iter().map(|(score, name)| (*score, &name[..])).collect::<Vec<_>>())?;
-        }
-
-        match &self.body {
-            Body::Packed(packed) => packed.items().save(self.ctx, self.key, self.header, SCORE_ITEMS),
+        match &mut self.body {
+            Body::Packed(packed) => std::mem::take(packed).into_items().save(self.ctx, self.key, self.header),
             Body::Pages(pages, size) => {
                 let header = Header { split: Some((pages.id, *size)), ..self.header };
                 if header.split == self.header.split && pages.next_page == pages.stored_next_page {

@@ -59,15 +59,10 @@ pub(super) const TYPE: ValueType = ValueType {
         combine::COMMANDS,
         super::geo::COMMANDS,
     ],
-    upkeep: Upkeep {
-        put_apart: |ctx, key, header, payload| super::packed::put_apart(ctx, key, header, payload, packed::SCORE_ITEMS),
-        delete_elements: |ctx, id, size| ctx.delete_members(id, size),
-        check: check::check,
-        ..Upkeep::PLAIN
-    },
+    upkeep: Upkeep { check: check::check, ..super::packed::UPKEEP },
     encoding: |object| if object.header().encoding == Encoding::ByValue { "listpack" } else { "skiplist" },
     // Each member is stored twice: by name and by score.
-    element_bytes: |ctx, query| super::sampled_bytes(ctx, SizeQuery { len: 2 * query.len, ..query }),
+    element_bytes: |ctx, query| super::collection_bytes(ctx, SizeQuery { len: 2 * query.len, ..query }),
     export: transfer::export,
     importer: || Parts::importer(transfer::import),
 };

@@ -11,7 +11,7 @@ use crate::command::{Failure, Outcome};
 use std::ops::Range;
 
 /// Each member is followed by one item, its score.
-pub(super) const SCORE_ITEMS: usize = 1;
+const SCORE_ITEMS: usize = 1;
 
 /// See the module.
 #[derive(Default)]
@@ -67,6 +67,10 @@ impl Packed {
 
     pub(super) fn items(&self) -> &PackedItems {
         &self.items
+    }
+
+    pub(super) fn into_items(self) -> PackedItems {
+        self.items
     }
 
     pub(super) fn len(&self) -> usize {

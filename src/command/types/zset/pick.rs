@@ -97,7 +97,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     // Scores are strings here in both protocols.
     let (mut next, mut count, mut found) = (0, 0, Encoder::new(Protocol::Resp2));
     let bytes_max = ctx.collected().scan_bytes_max();
-    if let Some(mut zset) = Zset::open(ctx, args[1])? {
+    if let Some(zset) = Zset::open(ctx, args[1])? {
         let options = ScanOptions::parse(&args[3..], Kind::Zset)?;
         let (mut last, mut examined) = (None, 0);
         let mut visit = |hash: Option<u32>, score: f64, name: &[u8]| {

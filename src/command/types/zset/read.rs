@@ -2,7 +2,9 @@
 
 use super::bounds::{Bounds, Part};
 use super::handle::Zset;
+use crate::command::model::format::Kind;
 use crate::command::registry::{FAST, Keys, READONLY, SORTED_SET};
+use crate::command::types::packed;
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
@@ -25,7 +27,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn zcard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let len = Zset::open(ctx, args[1])?.map_or(0, |zset| zset.len());
+    let (len, _) = packed::stored_len(ctx, args[1], Kind::Zset)?;
     out.integer(len as i64);
     Ok(())
 }

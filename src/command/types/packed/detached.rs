@@ -1,0 +1,208 @@
+//! [`Detached`]: a small collection on disk whose items have left the record. It reads them, and decides where a change is written.
+//!
+//! A change joins the recent patches, and so writes only the record. When those are full, they join the older patches. When these are
+//! dear enough, all patches are *folded* into a new base. So a read takes at most two lookups besides the record, and applies at most about
+//! 200 patches, however long the collection is edited.
+//!
+//! **Why two stages:** with changes of `p` bytes in a collection of `N`, patches in the record alone cost `sqrt(2 N p)` bytes for each change.
+//! With the second stage that is about `1.9 * cbrt(N p p)`. Each further stage would save less, and cost every read another lookup.
+//! **Why no element for each member, or for each page:** whole reads, ranks and copies would visit them all.
+//!
+//! **Invariant:** the base with both stages of patches equals the items. **Tripped by** `cmd_patch_forgotten` and
+//! `cmd_older_patches_forgotten`.
+
+use super::ITEMS_MAX;
+use super::format::{self, DETACHED_SIZE, DetachedPart, DetachedPayload, put_patched};
+use super::patches::{Patch, Patches};
+use crate::base::Result;
+use crate::command::db::{Ctx, RecordPayload, StoredValue, damaged};
+use crate::command::model::format::{Header, element_prefix};
+use crate::command::{Failure, Outcome};
+use crate::lsm::Value;
+use crate::planted;
+
+/// The record is written with all its recent patches, so a change writes half of this on average.
+const RECENT_BYTES_MAX: u64 = 256;
+/// Older patches are folded once the base costs each change since the last fold at most this many bytes. Reads then save a lookup.
+const FOLD_SHARE_BYTES: u64 = 100;
+/// Room for a further member, so that patched items are seldom moved again.
+const SPARE_BYTES: usize = 144;
+/// The count of changes stops here, and so keeps two bytes.
+const CHANGES_MAX: u64 = (1 << 14) - 1;
+
+/// See the module.
+pub(super) struct Detached {
+    id: u64,
+    /// The payload of the record, which is well-formed.
+    payload: RecordPayload,
+    older: Option<Value>,
+}
+
+pub(super) fn decode(payload: &[u8]) -> Result<DetachedPayload<'_>, Failure> {
+    Ok(DetachedPayload::decode(payload).ok_or_else(|| damaged("unknown record of a small collection"))?)
+}
+
+fn read_part(ctx: &Ctx<'_>, id: u64, part: DetachedPart) -> Result<Value, Failure> {
+    let value = ctx.element(&part.key(ctx.element_prefix(id)))?;
+    Ok(value.ok_or_else(|| damaged("a small collection lacks its items"))?)
+}
+
+/// Returns `front`, followed by the result of `patches` on the `earlier` bytes.
+fn patched(front: &[u8], earlier: &[u8], patches: &[u8]) -> Result<Vec<u8>> {
+    let mut later = Vec::with_capacity(front.len() + earlier.len() + patches.len() + SPARE_BYTES);
+    later.extend_from_slice(front);
+    put_patched(&mut later, earlier, patches).ok_or_else(|| damaged("unknown patch of a small collection"))?;
+    Ok(later)
+}
+
+/// Reads the items after `front`, and the older patches.
+fn read(
+    ctx: &Ctx<'_>,
+    id: u64,
+    payload: DetachedPayload<'_>,
+    front: &[u8],
+) -> Result<(RecordPayload, Option<Value>), Failure> {
+    let older = payload.has_older.then(|| read_part(ctx, id, DetachedPart::OlderPatches)).transpose()?;
+    let base = read_part(ctx, id, DetachedPart::Base)?;
+
+    let items = match (&older, payload.recent) {
+        (None, []) if front.is_empty() => base.into(),
+        (None, recent) => patched(front, &base, recent)?.into(),
+        (Some(older), []) => patched(front, &base, older)?.into(),
+        (Some(older), recent) => patched(front, &patched(&[], &base, older)?, recent)?.into(),
+    };
+    Ok((items, older))
+}
+
+impl Detached {
+    /// Reads the collection of a record. Returns its items and the number of its members too.
+    pub(super) fn open(
+        ctx: &Ctx<'_>,
+        id: u64,
+        payload: RecordPayload,
+    ) -> Result<(Detached, RecordPayload, u64), Failure> {
+        let decoded = decode(&payload)?;
+        let members = decoded.members;
+        let (items, older) = read(ctx, id, decoded, &[])?;
+        Ok((Detached { id, payload, older }, items, members))
+    }
+
+    /// Writes the `items` of so many `members` as the base under a new id, and the record of `key`.
+    pub(super) fn create(ctx: &mut Ctx<'_>, key: &[u8], header: Header, items: &[u8], members: u64) -> Outcome {
+        let id = ctx.new_id(key)?;
+        ctx.set_element(&DetachedPart::Base.key(ctx.element_prefix(id)), Some(items));
+        put_record(ctx, key, header, id, DetachedPayload { members, ..DetachedPayload::default() })
+    }
+
+    /// Writes the `changes` of one command, after which the collection has these `items` and so many `members`.
+    pub(super) fn save(
+        &self,
+        ctx: &mut Ctx<'_>,
+        (key, header): (&[u8], Header),
+        changes: &[Patch],
+        items: &[u8],
+        members: u64,
+    ) -> Outcome {
+        planted!(ctx, "cmd_patch_forgotten" => let changes = &changes[..0]);
+        let before = decode(&self.payload)?;
+        let mut recent = Patches::of(before.recent);
+        for change in changes {
+            recent.add(*change);
+        }
+        let recent = recent.encode(items);
+        let after =
+            DetachedPayload { members, changes: before.changes.min(CHANGES_MAX - 1) + 1, recent: &recent, ..before };
+
+        // A fold may cost twice as much if it saves the collection from older patches altogether.
+        let share_max =
+            ctx.internal_limit("cmd.fold_share_bytes", FOLD_SHARE_BYTES) * if after.has_older { 1 } else { 2 };
+        let is_fold_cheap = items.len() as u64 <= share_max * after.changes;
+        let is_full = recent.len() as u64 > ctx.internal_limit("cmd.patch_bytes", RECENT_BYTES_MAX);
+        let is_due = is_full || after.has_older && is_fold_cheap;
+        if !is_due {
+            return put_record(ctx, key, header, self.id, after);
+        }
+
+        let prefix = ctx.element_prefix(self.id);
+        if !is_fold_cheap {
+            let older = self.older.as_deref().unwrap_or_default();
+            planted!(ctx, "cmd_older_patches_forgotten" => let older = &older[..0]);
+            let mut older = Patches::of(older);
+            older.add_stored(&recent);
+            let older = older.encode(items);
+
+            // Growing in steps of this size, the older patches have cost so many bytes. A fold pays once that equals the base.
+            let spent_bytes = older.len() as u64 * older.len() as u64 / (2 * recent.len() as u64);
+            if spent_bytes < items.len() as u64 {
+                ctx.put_element(&DetachedPart::OlderPatches.key(prefix), older);
+                return put_record(
+                    ctx,
+                    key,
+                    header,
+                    self.id,
+                    DetachedPayload { has_older: true, recent: &[], ..after },
+                );
+            }
+        }
+
+        if before.has_older {
+            ctx.delete_element(&DetachedPart::OlderPatches.key(prefix));
+        }
+        ctx.set_element(&DetachedPart::Base.key(prefix), Some(items));
+        put_record(ctx, key, header, self.id, DetachedPayload { members, ..DetachedPayload::default() })
+    }
+}
+
+fn put_record(ctx: &mut Ctx<'_>, key: &[u8], header: Header, id: u64, payload: DetachedPayload<'_>) -> Outcome {
+    ctx.put_record(key, Header { split: Some((id, DETACHED_SIZE)), ..header }, &[&payload.encode()])
+}
+
+/// Returns the payload with which a detached collection would lie whole in its record; `None` for any other.
+pub(super) fn gather(ctx: &Ctx<'_>, id: u64, size: u64, payload: &[u8]) -> Result<Option<RecordPayload>, Failure> {
+    if size != DETACHED_SIZE {
+        return Ok(None);
+    }
+    let payload = decode(payload)?;
+    let front = if payload.members > ITEMS_MAX as u64 { format::count_prefix(payload.members) } else { Vec::new() };
+    Ok(Some(read(ctx, id, payload, &front)?.0))
+}
+
+/// Deletes the elements of a collection without a read: those of a detached one by their keys, and others as a range.
+pub(in crate::command::types) fn delete_unread(ctx: &mut Ctx<'_>, id: u64, size: u64) {
+    if size != DETACHED_SIZE {
+        ctx.delete_collection(id);
+        return;
+    }
+    for part in [DetachedPart::OlderPatches, DetachedPart::Base] {
+        ctx.delete_element(&part.key(ctx.element_prefix(id)));
+    }
+}
+
+/// Returns the bytes of the elements of a detached collection.
+pub(in crate::command::types) fn element_bytes(ctx: &Ctx<'_>, id: u64) -> Result<u64, Failure> {
+    let mut bytes = 0;
+    for part in [DetachedPart::OlderPatches, DetachedPart::Base] {
+        let raw = part.key(ctx.element_prefix(id));
+        bytes += ctx.element(&raw)?.map_or(0, |value| raw.len() + value.len());
+    }
+    Ok(bytes as u64)
+}
+
+/// Returns the counted members and the items of a committed collection; `None` if its record and its elements do not fit together.
+pub(super) fn checked(value: &StoredValue<'_>, id: u64) -> Result<Option<(u64, Vec<u8>)>> {
+    let Some(payload) = DetachedPayload::decode(value.payload) else { return Ok(None) };
+    let mut elements = Vec::new();
+    value.visit_elements(|raw, content| elements.push((raw.to_vec(), content.to_vec())))?;
+
+    let prefix = element_prefix(value.epoch, id);
+    let mut take =
+        |part: DetachedPart| elements.pop_if(|(raw, _)| *raw == part.key(prefix)).map(|(_, content)| content);
+    let Some(base) = take(DetachedPart::Base) else { return Ok(None) };
+    let older = take(DetachedPart::OlderPatches);
+    if older.is_some() != payload.has_older || !elements.is_empty() {
+        return Ok(None);
+    }
+
+    let items = patched(&[], &base, &older.unwrap_or_default()).and_then(|items| patched(&[], &items, payload.recent));
+    Ok(items.ok().map(|items| (payload.members, items)))
+}

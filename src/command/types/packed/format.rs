@@ -1,0 +1,208 @@
+//! Format of the two further forms in which a small collection stores its packed items. Both need the feature `edited-collections`.
+//!
+//! **Counted.** The payload of the record has the number of members in front of the items, if that is above 64:
+//!
+//! | offset | size | field |
+//! |---|---|---|
+//! | 0 | 2 | `80 00`: a length of zero in two bytes, which no item has |
+//! | 2 | 4 | members, u32, little-endian |
+//! | 6 | rest | the items |
+//!
+//! **Detached.** The record is split and has the size 0, which no other list, hash, set or sorted set has. The items are the *base*, changed
+//! by the *older patches* and then by the *recent patches*. The first two are elements of part 0:
+//!
+//! | rest of the key | value |
+//! |---|---|
+//! | 0 | the older patches, if the record says so |
+//! | 1 | the base |
+//!
+//! | payload of the record | |
+//! |---|---|
+//! | varint | members |
+//! | varint | changes since the base was written; the count may stop |
+//! | u8 | 1 if there are older patches, or else 0 |
+//! | rest | the recent patches |
+//!
+//! **Patches** are steps of one pass over the earlier bytes. The bytes after the last step are kept.
+//!
+//! | size | field of a step |
+//! |---|---|
+//! | 2 | bytes that are kept, u16, little-endian |
+//! | 1 | bytes that are removed after those |
+//! | 1 | bytes that are inserted there |
+//! | that many | the inserted bytes |
+//!
+//! **Validity:** no step reaches beyond the end of the earlier bytes.
+//!
+//! Example: the base `01 61 01 37` is the field `a` = `7`. With the payload `01 01 00 | 03 00 01 01 38` its value is `8`.
+
+use crate::base::coding::{Decoder, put_u32, put_varint};
+use crate::command::model::format::ELEMENT_PREFIX_BYTES;
+
+const COUNTED: [u8; 2] = [0x80, 0];
+const COUNT_BYTES: usize = COUNTED.len() + size_of::<u32>();
+/// The size in the record of a detached collection.
+pub(in crate::command::types) const DETACHED_SIZE: u64 = 0;
+/// The bytes of a step before those that it inserts.
+pub(super) const STEP_BYTES: usize = 4;
+
+/// An element of a detached collection. The older patches come first, so that they mostly share the block of their base.
+#[derive(Clone, Copy)]
+pub(in crate::command::types) enum DetachedPart {
+    OlderPatches = 0,
+    Base = 1,
+}
+
+impl DetachedPart {
+    /// Returns the end of its store key.
+    pub(in crate::command::types) fn name(self) -> [u8; 2] {
+        [0, self as u8]
+    }
+
+    /// Returns its store key, from the prefix of its id.
+    pub(super) fn key(self, prefix: [u8; ELEMENT_PREFIX_BYTES]) -> [u8; ELEMENT_PREFIX_BYTES + 2] {
+        let mut key = [0; ELEMENT_PREFIX_BYTES + 2];
+        key[..ELEMENT_PREFIX_BYTES].copy_from_slice(&prefix);
+        key[ELEMENT_PREFIX_BYTES + 1] = self as u8;
+        key
+    }
+}
+
+/// Returns the bytes in front of the items of a counted payload.
+pub(super) fn count_prefix(members: u64) -> Vec<u8> {
+    let mut prefix = Vec::with_capacity(COUNT_BYTES);
+    prefix.extend_from_slice(&COUNTED);
+    put_u32(&mut prefix, members.try_into().expect("packed items have at most 128 KiB"));
+    prefix
+}
+
+/// Reads the number of members in the payload of a record that is not split, if it is stored. Returns the offset of the items too.
+#[inline]
+pub(super) fn parse_count(payload: &[u8]) -> (Option<u64>, usize) {
+    match payload.strip_prefix(&COUNTED).and_then(|rest| Decoder::new(rest).u32()) {
+        Some(members) => (Some(members.into()), COUNT_BYTES),
+        None => (None, 0),
+    }
+}
+
+/// The payload in the record of a detached collection; see the module.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DetachedPayload<'p> {
+    pub(super) members: u64,
+    pub(super) changes: u64,
+    pub(super) has_older: bool,
+    pub(super) recent: &'p [u8],
+}
+
+impl<'p> DetachedPayload<'p> {
+    /// Returns the bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut payload = Vec::with_capacity(8 + self.recent.len());
+        put_varint(&mut payload, self.members);
+        put_varint(&mut payload, self.changes);
+        payload.push(self.has_older.into());
+        payload.extend_from_slice(self.recent);
+        payload
+    }
+
+    /// Returns `None` if the bytes are malformed. Patches are checked when they are applied.
+    pub fn decode(payload: &'p [u8]) -> Option<DetachedPayload<'p>> {
+        let mut decoder = Decoder::new(payload);
+        let members = decoder.varint().filter(|members| *members <= u32::MAX.into())?;
+        let changes = decoder.varint()?;
+        let has_older = decoder.u8().filter(|flag| *flag <= 1)? == 1;
+        Some(DetachedPayload { members, changes, has_older, recent: decoder.rest() })
+    }
+}
+
+/// One step of patches.
+pub(super) struct PatchStep<'p> {
+    pub(super) kept: usize,
+    pub(super) removed: usize,
+    pub(super) inserted: &'p [u8],
+}
+
+impl<'p> PatchStep<'p> {
+    /// Takes the first step of `patches`; `None` at their end, or if it is cut short.
+    #[inline(always)]
+    pub(super) fn take(patches: &mut &'p [u8]) -> Option<PatchStep<'p>> {
+        let [low, high, removed, inserted, rest @ ..] = *patches else { return None };
+        let (inserted, rest) = rest.split_at_checked(*inserted as usize)?;
+        *patches = rest;
+        Some(PatchStep { kept: *low as usize | (*high as usize) << 8, removed: *removed as usize, inserted })
+    }
+
+    /// Appends the step, as several if it exceeds their fields.
+    pub(super) fn put(mut self, patches: &mut Vec<u8>) {
+        while self.kept > u16::MAX.into() {
+            patches.extend_from_slice(&[u8::MAX, u8::MAX, 0, 0]);
+            self.kept -= usize::from(u16::MAX);
+        }
+
+        while self.removed > 0 || !self.inserted.is_empty() {
+            let [low, high] = (self.kept as u16).to_le_bytes();
+            let removed = self.removed.min(u8::MAX.into());
+            let (inserted, rest) = self.inserted.split_at(self.inserted.len().min(u8::MAX.into()));
+            patches.extend_from_slice(&[low, high, removed as u8, inserted.len() as u8]);
+            patches.extend_from_slice(inserted);
+            self = PatchStep { kept: 0, removed: self.removed - removed, inserted: rest };
+        }
+    }
+}
+
+/// Appends the result of `patches` on the `earlier` bytes. Returns `None` if they are malformed.
+pub fn put_patched(out: &mut Vec<u8>, earlier: &[u8], mut patches: &[u8]) -> Option<()> {
+    let mut at = 0;
+    while let Some(PatchStep { kept, removed, inserted }) = PatchStep::take(&mut patches) {
+        if at + kept + removed > earlier.len() {
+            return None;
+        }
+        out.extend_from_slice(&earlier[at..at + kept]);
+        out.extend_from_slice(inserted);
+        at += kept + removed;
+    }
+    out.extend_from_slice(&earlier[at..]);
+    patches.is_empty().then_some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn the_example_holds() {
+        let mut recent = Vec::new();
+        PatchStep { kept: 3, removed: 1, inserted: b"8" }.put(&mut recent);
+        let payload = DetachedPayload { members: 1, changes: 1, has_older: false, recent: &recent };
+        assert_eq!(payload.encode(), b"\x01\x01\x00\x03\x00\x01\x018");
+        assert_eq!(DetachedPayload::decode(&payload.encode()), Some(payload));
+
+        let mut items = Vec::new();
+        assert_eq!(put_patched(&mut items, b"\x01a\x017", &recent), Some(()));
+        assert_eq!(items, b"\x01a\x018");
+        assert_eq!(put_patched(&mut items, b"\x01a\x01", &recent), None);
+        assert_eq!(put_patched(&mut items, b"\x01a\x017", &recent[..4]), None);
+        assert_eq!(parse_count(&count_prefix(70)), (Some(70), 6));
+    }
+
+    #[test]
+    fn a_long_step_is_divided() {
+        let earlier = vec![1; 140_000];
+        let mut patches = Vec::new();
+        PatchStep { kept: 135_000, removed: 300, inserted: &[2; 600] }.put(&mut patches);
+
+        let mut items = Vec::new();
+        put_patched(&mut items, &earlier, &patches).unwrap();
+        assert!(items == [&earlier[..135_000], &[2; 600], &earlier[135_300..]].concat());
+    }
+
+    proptest! {
+        #[test]
+        fn decoders_survive_anything(base: Vec<u8>, payload: Vec<u8>) {
+            put_patched(&mut Vec::new(), &base, &payload);
+            prop_assert!(DetachedPayload::decode(&payload).is_none_or(|decoded| decoded.encode() == payload));
+            prop_assert!(parse_count(&payload).1 <= payload.len());
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! [`Patches`]: joins a sequence of changes into patches that one pass applies.
+//!
+//! Changes of the same place replace each other, so a hot counter keeps one patch however often it is raised.
+
+use super::format::{PatchStep, STEP_BYTES};
+
+/// A stretch of `inserted` bytes from offset `at` of the later bytes. It stands for `removed` bytes of the earlier ones.
+#[derive(Clone, Copy)]
+pub(super) struct Patch {
+    pub(super) at: usize,
+    pub(super) removed: usize,
+    pub(super) inserted: usize,
+}
+
+impl Patch {
+    /// Returns the patch that replaces the bytes `old` at an offset by `new`. It leaves out the ends that both have in common.
+    pub(super) fn between(at: usize, old: &[u8], new: &[u8]) -> Patch {
+        let front = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+        let old = &old[front..];
+        let new = &new[front..];
+        let back = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
+        Patch { at: at + front, removed: old.len() - back, inserted: new.len() - back }
+    }
+
+    pub(super) fn is_empty(self) -> bool {
+        self.removed == 0 && self.inserted == 0
+    }
+
+    /// Returns about the bytes that it takes in the store.
+    pub(super) fn stored_bytes(self) -> usize {
+        STEP_BYTES + self.inserted
+    }
+
+    fn end(self) -> usize {
+        self.at + self.inserted
+    }
+}
+
+/// The difference between earlier and later bytes. **Invariant:** the patches ascend, and no two of them touch.
+pub(super) struct Patches(Vec<Patch>);
+
+impl Patches {
+    /// Reads stored patches, which must be valid.
+    pub(super) fn of(stored: &[u8]) -> Patches {
+        let mut patches = Patches(Vec::with_capacity(stored.len() / STEP_BYTES + 4));
+        patches.add_stored(stored);
+        patches
+    }
+
+    /// Adds stored patches that follow all changes so far.
+    pub(super) fn add_stored(&mut self, mut stored: &[u8]) {
+        let mut at = 0;
+        while let Some(PatchStep { kept, removed, inserted }) = PatchStep::take(&mut stored) {
+            self.add(Patch { at: at + kept, removed, inserted: inserted.len() });
+            at += kept + inserted.len();
+        }
+    }
+
+    /// Adds a change that follows all changes so far.
+    pub(super) fn add(&mut self, change: Patch) {
+        if change.is_empty() {
+            return;
+        }
+        if self.0.last().is_none_or(|last| last.end() < change.at) {
+            self.0.push(change);
+            return;
+        }
+
+        // The change and the patches that it touches become one stretch.
+        let removed_end = change.at + change.removed;
+        let first = self.0.partition_point(|patch| patch.end() < change.at);
+        let after = self.0.partition_point(|patch| patch.at <= removed_end);
+        let touched = &self.0[first..after];
+        let start = touched.first().map_or(change.at, |patch| patch.at.min(change.at));
+        let end = touched.last().map_or(removed_end, |patch| patch.end().max(removed_end));
+
+        let mut joined =
+            Patch { at: start, removed: end - start, inserted: end - start - change.removed + change.inserted };
+        for patch in touched {
+            joined.removed = joined.removed + patch.removed - patch.inserted;
+        }
+
+        for later in &mut self.0[after..] {
+            later.at = later.at - change.removed + change.inserted;
+        }
+        self.0.splice(first..after, (!joined.is_empty()).then_some(joined));
+    }
+
+    /// Returns the stored form. `later` has the bytes after all changes.
+    pub(super) fn encode(&self, later: &[u8]) -> Vec<u8> {
+        let mut stored = Vec::with_capacity(self.0.iter().map(|patch| patch.stored_bytes()).sum());
+        let mut at = 0;
+        for patch in &self.0 {
+            let inserted = &later[patch.at..patch.end()];
+            PatchStep { kept: patch.at - at, removed: patch.removed, inserted }.put(&mut stored);
+            at = patch.end();
+        }
+        stored
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::format::put_patched;
+    use super::*;
+    use proptest::prelude::*;
+
+    /// Changes `bytes`, and returns the stored patches for that.
+    fn change_all(bytes: &mut Vec<u8>, changes: Vec<(usize, u8, [u8; 3])>) -> Vec<u8> {
+        let mut patches = Patches::of(&[]);
+        for (start, lengths, new) in changes {
+            let start = start % (bytes.len() + 1);
+            let range = start..bytes.len().min(start + usize::from(lengths % 4));
+            let new = &new.map(|byte| byte % 3)[..usize::from(lengths / 64)];
+            patches.add(Patch::between(start, &bytes[range.clone()], new));
+            bytes.splice(range, new.iter().copied());
+        }
+        patches.encode(bytes)
+    }
+
+    fn patched(earlier: &[u8], patches: &[u8]) -> Vec<u8> {
+        let mut later = Vec::new();
+        put_patched(&mut later, earlier, patches).unwrap();
+        later
+    }
+
+    proptest! {
+        #[test]
+        fn joined_patches_repeat_their_changes(
+            base in prop::collection::vec(0..3_u8, 0..200),
+            first in prop::collection::vec(any::<(usize, u8, [u8; 3])>(), 0..20),
+            second in prop::collection::vec(any::<(usize, u8, [u8; 3])>(), 0..20),
+        ) {
+            let mut items = base.clone();
+            let older = change_all(&mut items, first);
+            prop_assert_eq!(&patched(&base, &older), &items);
+
+            let recent = change_all(&mut items, second);
+            let mut both = Patches::of(&older);
+            both.add_stored(&recent);
+            prop_assert_eq!(&patched(&base, &both.encode(&items)), &items);
+        }
+    }
+
+    #[test]
+    fn changes_of_one_place_replace_each_other() {
+        let mut patches = Patches::of(&[]);
+        for _ in 0..100 {
+            patches.add(Patch { at: 1, removed: 1, inserted: 1 });
+            patches.add(Patch { at: 4, removed: 0, inserted: 30 });
+            patches.add(Patch { at: 4, removed: 30, inserted: 0 });
+        }
+        assert_eq!(patches.encode(b"a9cd"), b"\x01\x00\x01\x019");
+    }
+}
