@@ -51,6 +51,7 @@ pub fn get_u32(bytes: &[u8], at: usize) -> Option<u32> {
 }
 
 /// Reads the 8 bytes at `at`, or `None` past the end.
+#[inline]
 pub fn get_u64(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }

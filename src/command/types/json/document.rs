@@ -5,6 +5,7 @@
 
 use super::format::{Link, MemberName};
 use super::rope::{Rewrite, Rope, STEP_BYTES, TextPosition};
+use super::shortcuts::Shortcuts;
 use super::stored::StoredText;
 use super::text::{self, Compact};
 use super::token;
@@ -16,7 +17,7 @@ use std::ops::ControlFlow;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JsonNode {
     /// Its first byte.
-    at: TextPosition,
+    pub(super) at: TextPosition,
     /// The first byte of its name, if it is a member; otherwise the same.
     entry: TextPosition,
     /// The number of arrays and objects around it.
@@ -57,12 +58,22 @@ struct Stop {
     is_at_goal: bool,
 }
 
+/// The reason why the scan of a text ends early.
+#[derive(Clone, Copy, PartialEq)]
+enum ScanEnd {
+    Goal,
+    ClosingBracket,
+    /// An array or object begins, which the pass may be able to step over.
+    Nested,
+}
+
 /// The state of a pass.
 struct Pass<'n> {
     goal: Goal<'n>,
     /// The levels within the array or object.
     depth: usize,
     commas: usize,
+    stops_at_nested: bool,
 }
 
 impl Pass<'_> {
@@ -84,8 +95,8 @@ impl Pass<'_> {
         true
     }
 
-    /// Passes a text. If the pass ends there, it returns the offset, and whether that is the goal.
-    fn scan(&mut self, text: &[u8]) -> Option<(usize, bool)> {
+    /// Passes a text. If the scan ends early, it returns the offset and the reason.
+    fn scan(&mut self, text: &[u8]) -> Option<(usize, ScanEnd)> {
         let mut at = 0;
         while at < text.len() {
             match text[at] {
@@ -95,18 +106,19 @@ impl Pass<'_> {
                         && text.get(at + name.token.len() - 1) == Some(&b':')
                         && text[at..].starts_with(&name.token)
                     {
-                        return Some((at, true));
+                        return Some((at, ScanEnd::Goal));
                     }
                     at = token::string_end(text, at);
                     continue;
                 }
+                b'[' | b'{' if self.stops_at_nested && self.depth == 0 => return Some((at, ScanEnd::Nested)),
                 b'[' | b'{' => self.depth += 1,
-                b']' | b'}' if self.depth == 0 => return Some((at, false)),
+                b']' | b'}' if self.depth == 0 => return Some((at, ScanEnd::ClosingBracket)),
                 b']' | b'}' => self.depth -= 1,
                 b',' if self.depth == 0 => {
                     self.commas += 1;
                     if matches!(self.goal, Goal::Commas(count) if count == self.commas) {
-                        return Some((at + 1, true));
+                        return Some((at + 1, ScanEnd::Goal));
                     }
                 }
                 _ => {}
@@ -119,14 +131,15 @@ impl Pass<'_> {
 
 /// See the module.
 pub(super) struct Document<'d, 'c> {
-    rope: Rope<'d, 'c>,
+    pub(super) rope: Rope<'d, 'c>,
+    pub(super) shortcuts: Shortcuts,
 }
 
 impl<'d, 'c> Document<'d, 'c> {
     /// Returns `None` if there is no such key.
     pub(super) fn open(ctx: &'d mut Ctx<'c>, key: &[u8]) -> Result<Option<Document<'d, 'c>>, Failure> {
         let Some(stored) = StoredText::read(ctx, key)? else { return Ok(None) };
-        Ok(Some(Document { rope: Rope::new(ctx, stored)? }))
+        Ok(Some(Document { rope: Rope::new(ctx, stored)?, shortcuts: Shortcuts::default() }))
     }
 
     pub(super) fn ctx(&self) -> &'d Ctx<'c> {
@@ -145,21 +158,46 @@ impl<'d, 'c> Document<'d, 'c> {
 
     /// Moves along an array or object, from a place between its tokens.
     fn pass(&self, mut at: TextPosition, goal: Goal<'_>) -> Result<Stop, Failure> {
-        let mut pass = Pass { goal, depth: 0, commas: 0 };
+        let steps_left = self.rope.steps_left();
+        let name = if let Goal::Name(name) = goal { Some(name) } else { None };
+        let ends = self.listed_ends();
+        let mut pass = Pass { goal, depth: 0, commas: 0, stops_at_nested: ends.is_some() };
         loop {
-            at = self.rope.skip(at, |link| pass.skips(link))?;
+            at = self.rope.skip(at, name, |link| pass.skips(link))?;
             let text = self.rope.rest(at)?;
             let end = pass.scan(text);
 
             let scanned = end.map_or(text.len(), |(offset, _)| offset);
             self.spend(1 + scanned / STEP_BYTES)?;
             at = at.plus(scanned);
-            if let Some((_, is_at_goal)) = end {
-                return Ok(Stop { at: self.rope.normal(at)?, commas: pass.commas, is_at_goal });
+            match end {
+                None => {}
+                Some((_, ScanEnd::Nested)) => match ends.and_then(|ends| ends.get(&at)) {
+                    Some(after) => at = *after,
+                    None => {
+                        pass.depth = 1;
+                        at = at.plus(1);
+                    }
+                },
+                Some((_, end)) => {
+                    self.count_pass(steps_left - self.rope.steps_left())?;
+                    let is_at_goal = end == ScanEnd::Goal;
+                    return Ok(Stop { at: self.rope.normal(at)?, commas: pass.commas, is_at_goal });
+                }
             }
         }
     }
 
+    /// Runs a search in an array or object, and counts it for the shortcuts.
+    #[inline]
+    fn search<R>(&self, container: JsonNode, search: impl FnOnce() -> Result<R, Failure>) -> Result<R, Failure> {
+        let steps_left = self.rope.steps_left();
+        let found = search()?;
+        self.count_search(container, steps_left - self.rope.steps_left())?;
+        Ok(found)
+    }
+
+    #[inline]
     fn token(&self, at: TextPosition) -> Result<&[u8], Failure> {
         let rest = self.rope.rest(at)?;
         let len = token::end(rest, 0);
@@ -198,7 +236,13 @@ impl<'d, 'c> Document<'d, 'c> {
 
     /// Appends the text of a value.
     pub(super) fn copy(&self, node: JsonNode, out: &mut Vec<u8>) -> Outcome {
-        self.rope.copy(node.at, self.end(node)?, out)
+        let first = self.first_token(node)?;
+        if token::is_container(first[0]) {
+            return self.rope.copy(node.at, self.end(node)?, out);
+        }
+        text::check_size(out.len() + first.len(), 0)?;
+        out.extend_from_slice(first);
+        Ok(())
     }
 
     /// Returns the text of a value.
@@ -214,18 +258,22 @@ impl<'d, 'c> Document<'d, 'c> {
 
     /// Returns whether a value equals a compact text; see [`token::equal`].
     pub(super) fn equals(&self, node: JsonNode, other: &[u8]) -> Result<bool, Failure> {
-        let first = self.first_byte(node)?;
-        if token::is_container(first) && first != other[0] {
+        let mut scanned = 0;
+        let first = self.first_token(node)?;
+        if !token::is_container(first[0]) {
+            return Ok(token::equal(first, other, &mut scanned));
+        }
+        if first[0] != other[0] {
             return Ok(false);
         }
-        let mut scanned = 0;
+
         let is_equal = token::equal(&self.text(node)?, other, &mut scanned);
         self.spend(scanned / STEP_BYTES)?;
         Ok(is_equal)
     }
 
     /// Returns the number of values in an array or object, and the position of its closing bracket.
-    fn extent(&self, container: JsonNode) -> Result<(usize, TextPosition), Failure> {
+    pub(super) fn extent(&self, container: JsonNode) -> Result<(usize, TextPosition), Failure> {
         let first = self.rope.normal(container.at.plus(1))?;
         let stop = self.pass(first, Goal::None)?;
         Ok((stop.commas + usize::from(stop.at != first), stop.at))
@@ -233,10 +281,14 @@ impl<'d, 'c> Document<'d, 'c> {
 
     /// Returns the number of values in an array or object.
     pub(super) fn len(&self, container: JsonNode) -> Result<usize, Failure> {
-        Ok(self.extent(container)?.0)
+        if let Some(children) = self.listed_children(container) {
+            return Ok(children.len());
+        }
+        Ok(self.search(container, || self.extent(container))?.0)
     }
 
     /// Returns the node of the entry at a normal position.
+    #[inline]
     fn entry(&self, entry: TextPosition, depth: u32, is_member: bool) -> Result<JsonNode, Failure> {
         let at = if is_member { self.rope.normal(entry.plus(self.token(entry)?.len()))? } else { entry };
         Ok(JsonNode { at, entry, depth })
@@ -260,14 +312,29 @@ impl<'d, 'c> Document<'d, 'c> {
         if count == 0 {
             return Ok(Some(node));
         }
+        let is_member = node.entry != node.at;
+
+        // The neighbour of a scalar mostly lies in the same leaf, and needs no pass.
+        let rest = self.rope.rest(node.at)?;
+        if count == 1 && !token::is_container(rest[0]) {
+            let comma = token::end(rest, 0);
+            if comma + 1 < rest.len() && rest[comma] == b',' {
+                self.spend(1 + comma / STEP_BYTES)?;
+                return self.entry(node.at.plus(comma + 1), node.depth, is_member).map(Some);
+            }
+        }
+
         let stop = self.pass(node.at, Goal::Commas(count))?;
-        stop.is_at_goal.then(|| self.entry(stop.at, node.depth, node.entry != node.at)).transpose()
+        stop.is_at_goal.then(|| self.entry(stop.at, node.depth, is_member)).transpose()
     }
 
     /// Returns the value at an index of an array.
     pub(super) fn item(&self, array: JsonNode, index: usize) -> Result<Option<JsonNode>, Failure> {
+        if let Some(children) = self.listed_children(array) {
+            return Ok(children.item(index));
+        }
         match self.first_child(array)? {
-            Some(first) => self.sibling(first, index),
+            Some(first) => self.search(array, || self.sibling(first, index)),
             None => Ok(None),
         }
     }
@@ -277,7 +344,11 @@ impl<'d, 'c> Document<'d, 'c> {
         if self.first_byte(node)? != b'{' {
             return Ok(None);
         }
-        let stop = self.pass(node.at.plus(1), Goal::Name(name))?;
+        if let Some(children) = self.listed_children(node) {
+            return children.member(self, name);
+        }
+
+        let stop = self.search(node, || self.pass(node.at.plus(1), Goal::Name(name)))?;
         if !stop.is_at_goal {
             return Ok(None);
         }
@@ -306,10 +377,7 @@ impl<'d, 'c> Document<'d, 'c> {
         let mut depth = node.depth;
         loop {
             let text = self.rope.rest(at)?;
-            let mut offset = 0;
-            while offset < text.len() && !matches!(text[offset], b'[' | b'{' | b']' | b'}') {
-                offset = if text[offset] == b'"' { token::string_end(text, offset) } else { offset + 1 };
-            }
+            let offset = token::next_bracket(text, 0);
             self.spend(1 + offset / STEP_BYTES)?;
             at = at.plus(offset);
 
@@ -356,33 +424,44 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(JsonNode { at: self.rope.normal(node.at)?, entry: self.rope.normal(node.entry)?, ..node })
     }
 
+    fn splice(&mut self, from: TextPosition, to: TextPosition, new: &[u8]) -> Outcome {
+        self.shortcuts = Shortcuts::default();
+        self.rope.splice(from, to, new)
+    }
+
     /// Replaces a value by a compact text.
     pub(super) fn replace(&mut self, node: JsonNode, text: &[u8]) -> Outcome {
-        self.rope.splice(node.at, self.end(node)?, text)
+        let old = self.first_token(node)?;
+        if token::is_container(old[0]) || token::is_container(text[0]) {
+            return self.splice(node.at, self.end(node)?, text);
+        }
+        let len = old.len();
+        self.shortcuts = Shortcuts::default();
+        self.rope.replace_scalar(node.at, len, text)
     }
 
     /// Adds `entries`, with commas between them, to the end of an array or object. Returns its former length.
     pub(super) fn append(&mut self, container: JsonNode, entries: &[u8]) -> Result<usize, Failure> {
         let (len, close) = self.extent(container)?;
         let comma: &[u8] = if len > 0 { b"," } else { b"" };
-        self.rope.splice(close, close, &[comma, entries].concat())?;
+        self.splice(close, close, &[comma, entries].concat())?;
         Ok(len)
     }
 
     /// Adds `entries`, with commas between them, before a value of an array or object.
     pub(super) fn insert_before(&mut self, node: JsonNode, entries: &[u8]) -> Outcome {
-        self.rope.splice(node.entry, node.entry, &[entries, b","].concat())
+        self.splice(node.entry, node.entry, &[entries, b","].concat())
     }
 
     /// Removes the values of one array or object from `first` to `last`, both included.
     pub(super) fn remove(&mut self, first: JsonNode, last: JsonNode) -> Outcome {
         let end = self.end(last)?;
         if self.rope.rest(end)?[0] == b',' {
-            return self.rope.splice(first.entry, end.plus(1), b"");
+            return self.splice(first.entry, end.plus(1), b"");
         }
         let before = self.rope.before(first.entry)?;
         let start = if self.rope.rest(before)?[0] == b',' { before } else { first.entry };
-        self.rope.splice(start, end, b"")
+        self.splice(start, end, b"")
     }
 
     /// Returns the writes that store the changes.

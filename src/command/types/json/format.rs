@@ -47,6 +47,8 @@ pub(super) const PAGE_LEAVES: usize = if cfg!(test) { 3 } else { 32 };
 pub(super) const IN_LEAVES: u8 = 0xff;
 const FILTER_BYTES_PER_NAME: usize = 2;
 const PROBES: u32 = 8;
+/// The varints of a link before its filter.
+const LINK_FIELDS: usize = 7;
 
 /// The structure of a part of a text; see the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,7 +91,7 @@ impl Summary {
 #[derive(Debug)]
 pub(super) struct MemberName {
     pub(super) token: Vec<u8>,
-    hash: u64,
+    pub(super) hash: u64,
 }
 
 impl MemberName {
@@ -105,6 +107,32 @@ fn probes(hash: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
         let bit = (u64::from(mixed) * (8 * bytes as u64)) >> 32;
         ((bit / 8) as usize, 1 << (bit % 8))
     })
+}
+
+/// Returns false if a filter, which is not empty, lacks the name.
+#[inline]
+fn filter_may_have(filter: &[u8], name: &MemberName) -> bool {
+    probes(name.hash, filter.len()).all(|(at, mask)| filter[at] & mask != 0)
+}
+
+/// Returns false if no leaf of a page has the name on its floor; `None` if the page is malformed. It decodes only the filters.
+pub(super) fn page_may_have(mut page: &[u8], name: &MemberName) -> Option<bool> {
+    while !page.is_empty() {
+        let mut at = 0;
+        let mut fields = 0;
+        while fields < LINK_FIELDS {
+            fields += usize::from(*page.get(at)? < 0x80);
+            at += 1;
+        }
+
+        let mut from = Decoder::new(&page[at..]);
+        let filter = from.slice()?;
+        if !filter.is_empty() && filter_may_have(filter, name) {
+            return Some(true);
+        }
+        page = from.rest();
+    }
+    Some(false)
 }
 
 /// Refers to a leaf or a page.
@@ -171,7 +199,17 @@ impl Link {
         if self.filter.is_empty() {
             return self.summary.names > 0;
         }
-        probes(name.hash, self.filter.len()).all(|(at, mask)| self.filter[at] & mask != 0)
+        filter_may_have(&self.filter, name)
+    }
+
+    /// Returns the link of a page as a search sees it whose name the page lacks.
+    pub(super) fn without_names(&self) -> Link {
+        Link { summary: Summary { names: 0, ..self.summary }, ..self.clone() }
+    }
+
+    /// Returns the link of a leaf after a change of scalars, which has left it with so many `bytes`.
+    pub(super) fn resized(self, bytes: usize) -> Link {
+        Link { summary: Summary { bytes, ..self.summary }, ..self }
     }
 
     /// Returns a page, or the payload of a record after its first byte.

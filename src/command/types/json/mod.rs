@@ -13,6 +13,7 @@
 //! | [`format`](mod@format) | the format of leaves and their index |
 //! | `stored` | reads, writes and checks whole documents, in each form |
 //! | `rope`, `document` | the text of an open document, and its changes; the values in that text |
+//! | `shortcuts` | tables for a command that searches the same text many times |
 //! | `path`, `select`, `pattern` | parses paths; finds their matches; regular expressions |
 //! | `read`, `write`, `edit` | commands that read; that replace or remove values; that change values of one type |
 //! | `transfer`, `cbor` | the forms in files and payloads |
@@ -26,6 +27,7 @@ mod pattern;
 mod read;
 mod rope;
 mod select;
+mod shortcuts;
 mod stored;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@
 //!
 //! **Work.** The rope counts the steps of its command, and fails at the limit. A step is one visit of a value, or [`STEP_BYTES`] of text.
 
-use super::format::{LEAF_BYTES, Link, PAGE_LEAVES, Summary, cut};
+use super::format::{LEAF_BYTES, Link, MemberName, PAGE_LEAVES, Summary, cut};
 use super::stored::{self, Parts, RECORD_BYTES_MAX, StoredText, malformed};
 use super::text;
 use crate::command::db::features::Feature;
@@ -65,6 +65,8 @@ struct Part<Content> {
     number: Option<u32>,
     /// `None` after a change. Then it has its content.
     link: Option<Link>,
+    /// The former link of a leaf in which only scalars were replaced. All but its bytes still holds.
+    link_before: Option<Box<Link>>,
     content: OnceCell<Content>,
 }
 
@@ -87,16 +89,17 @@ impl LeafText {
 
 impl<Content> Part<Content> {
     fn stored(link: Link) -> Part<Content> {
-        Part { number: Some(link.number), link: Some(link), content: OnceCell::new() }
+        Part { number: Some(link.number), link: Some(link), link_before: None, content: OnceCell::new() }
     }
 
     fn new(content: Content) -> Part<Content> {
-        Part { number: None, link: None, content: content.into() }
+        Part { number: None, link: None, link_before: None, content: content.into() }
     }
 
     /// Returns the content, which must have been read, for a change.
     fn change(&mut self) -> &mut Content {
         self.link = None;
+        self.link_before = None;
         self.content.get_mut().expect("the caller has read it")
     }
 }
@@ -184,6 +187,11 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(())
     }
 
+    /// Returns the steps until the limit.
+    pub(super) fn steps_left(&self) -> usize {
+        self.steps_left.get()
+    }
+
     /// Returns the length of the text.
     pub(super) fn len(&self) -> usize {
         self.bytes
@@ -250,14 +258,19 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(TextPosition { page, leaf, offset: leaves[leaf as usize].len() as u32 - 1 })
     }
 
-    /// Moves past whole pages and leaves, as long as `skips` accepts their links. Returns a normal position.
+    /// Moves past whole pages and leaves, as long as `skips` accepts their links. Returns a normal position. `name` is the goal of a search.
     #[inline]
-    pub(super) fn skip(&self, at: TextPosition, mut skips: impl FnMut(&Link) -> bool) -> Result<TextPosition, Failure> {
+    pub(super) fn skip(
+        &self,
+        at: TextPosition,
+        name: Option<&MemberName>,
+        mut skips: impl FnMut(&Link) -> bool,
+    ) -> Result<TextPosition, Failure> {
         let mut at = self.normal(at)?;
         while at.offset == 0 {
             self.spend(1)?;
             let page = self.pages.get(at.page as usize).ok_or_else(malformed)?;
-            if at.leaf == 0 && page.link.as_ref().is_some_and(&mut skips) {
+            if at.leaf == 0 && self.skips_page(page, name, &mut skips)? {
                 at = at.next_page();
             } else if self.leaves(at.page)?[at.leaf as usize].link.as_ref().is_some_and(&mut skips) {
                 at = self.normal(at.next_leaf())?;
@@ -266,6 +279,23 @@ impl<'r, 'c> Rope<'r, 'c> {
             }
         }
         Ok(at)
+    }
+
+    fn skips_page(
+        &self,
+        page: &Page,
+        name: Option<&MemberName>,
+        mut skips: impl FnMut(&Link) -> bool,
+    ) -> Result<bool, Failure> {
+        let Some(link) = &page.link else { return Ok(false) };
+        if skips(link) {
+            return Ok(true);
+        }
+
+        // Most pages of a large object lack the name. Testing their filters costs a fraction of decoding them.
+        let (Some(name), Some(parts), None) = (name, self.parts, page.content.get()) else { return Ok(false) };
+        self.spend(PAGE_LEAVES)?;
+        Ok(!parts.page_may_have(self.ctx, link, name)? && skips(&link.without_names()))
     }
 
     /// Visits each leaf from `from` to below `to`, with its range between them.
@@ -338,6 +368,19 @@ impl<'r, 'c> Rope<'r, 'c> {
             self.remove_empty_pages(from.page..from.page + 1);
         } else if text.len() > LEAF_BYTES_MAX && self.bytes > RECORD_BYTES_MAX {
             self.divide(from)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the scalar of `len` bytes at a normal position by another scalar. That saves summarizing its leaf again.
+    pub(super) fn replace_scalar(&mut self, at: TextPosition, len: usize, new: &[u8]) -> Outcome {
+        let leaf = &mut self.change_page(at.page)?[at.leaf as usize];
+        let link_before = leaf.link_before.take().or_else(|| leaf.link.clone().map(Box::new));
+        let is_undivided = leaf.len() + new.len() - len <= LEAF_BYTES_MAX;
+
+        self.splice(at, at.plus(len), new)?;
+        if is_undivided {
+            self.change_page(at.page)?[at.leaf as usize].link_before = link_before;
         }
         Ok(())
     }
@@ -448,8 +491,9 @@ impl<'r, 'c> Rope<'r, 'c> {
                     continue;
                 }
                 let number = leaf.number.unwrap_or_else(|| parts.new_number());
+                let link_before = leaf.link_before.take();
                 let text = std::mem::take(leaf.change_text());
-                leaves.push(Link::to_leaf(number, &text));
+                leaves.push(link_before.map_or_else(|| Link::to_leaf(number, &text), |link| link.resized(text.len())));
                 elements.push((number, text));
             }
             let number = page.number.unwrap_or_else(|| parts.new_number());

@@ -1,6 +1,6 @@
 //! Reads, writes and checks documents in the store, in each of their [forms](super::format).
 
-use super::format::{IN_LEAVES, LEAF_BYTES, Link, PAGE_LEAVES, Summary, cut};
+use super::format::{IN_LEAVES, LEAF_BYTES, Link, MemberName, PAGE_LEAVES, Summary, cut, page_may_have};
 use super::text;
 use crate::base::Result;
 use crate::command::db::features::Feature;
@@ -67,6 +67,12 @@ impl Parts {
         let encoded = ctx.element(&self.key(ctx, page.number))?.ok_or_else(malformed)?;
         let leaves = Link::decode_all(&encoded.into_bytes());
         leaves.filter(|leaves| Summary::of_all(leaves) == page.summary).ok_or_else(malformed)
+    }
+
+    /// Returns false if no leaf of a page has the name on its floor.
+    pub(super) fn page_may_have(self, ctx: &Ctx<'_>, page: &Link, name: &MemberName) -> Result<bool, Failure> {
+        let encoded = ctx.element(&self.key(ctx, page.number))?.ok_or_else(malformed)?;
+        page_may_have(&encoded, name).ok_or_else(malformed)
     }
 
     pub(super) fn read_leaf(self, ctx: &Ctx<'_>, leaf: &Link) -> Result<Value, Failure> {

@@ -35,6 +35,7 @@ impl Compact {
 }
 
 /// Fails if a document or a reply of this size exceeds a limit.
+#[inline]
 pub(super) fn check_size(bytes: usize, values: usize) -> Outcome {
     if bytes <= BYTES_MAX && values <= VALUES_MAX {
         return Ok(());

@@ -3,13 +3,36 @@
 //! A **token** is a bracket, a comma, a scalar, or a name together with its colon. Such text has no white space, and one spelling for each
 //! string and number. No function here panics on other bytes.
 
+use crate::base::coding::get_u64;
 use std::borrow::Cow;
 use std::cmp::Ordering;
+
+/// Returns a word whose lowest set bit lies in the first byte of `word` that equals `byte`; 0 if there is none.
+#[inline(always)]
+fn mark_first(word: u64, byte: u8) -> u64 {
+    const ONES: u64 = u64::MAX / 0xff;
+    let difference = word ^ (ONES * byte as u64);
+    difference.wrapping_sub(ONES) & !difference & (ONES << 7)
+}
 
 /// Returns the offset after the string that begins at `at`.
 #[inline]
 pub(super) fn string_end(text: &[u8], at: usize) -> usize {
+    // Eight bytes at a time: most strings end within one step, so the processor mispredicts fewer branches.
     let mut at = at + 1;
+    while let Some(word) = get_u64(text, at) {
+        let marks = mark_first(word, b'"') | mark_first(word, b'\\');
+        if marks == 0 {
+            at += 8;
+            continue;
+        }
+        at += marks.trailing_zeros() as usize / 8;
+        if text[at] == b'"' {
+            return at + 1;
+        }
+        at += 2;
+    }
+
     while at < text.len() {
         match text[at] {
             b'"' => return at + 1,
@@ -37,6 +60,15 @@ pub(super) fn end(text: &[u8], at: usize) -> usize {
             end
         }
     }
+}
+
+/// Returns the offset of the first bracket from `at` on, or else the length of the text. `at` lies between tokens.
+#[inline]
+pub(super) fn next_bracket(text: &[u8], mut at: usize) -> usize {
+    while at < text.len() && !matches!(text[at], b'[' | b'{' | b']' | b'}') {
+        at = if text[at] == b'"' { string_end(text, at) } else { at + 1 };
+    }
+    at
 }
 
 /// Lists the tokens of a text.

@@ -307,6 +307,55 @@ fn a_change_reads_and_writes_few_elements_of_a_long_document() {
     client.check();
 }
 
+/// Each search alone would scan kilobytes, and all of them together would exceed the limit of work.
+#[test]
+fn many_searches_in_one_value_scan_it_a_few_times() {
+    for version in [7, 8] {
+        let server = Server::new(version);
+        server.ask(&["JSON.SET", "k", "$", &long_document(3000)]);
+
+        let paths: Vec<String> = (0..3000).map(|number| format!("$.map.n{}", number * 7 % 3001)).collect();
+        let words: Vec<&str> = ["JSON.GET", "k"].into_iter().chain(paths.iter().map(String::as_str)).collect();
+        let found: Value = server.line(&words).parse().unwrap();
+        for (number, path) in paths.iter().enumerate() {
+            let value = number * 7 % 3001;
+            assert_eq!(found[path], if value < 3000 { json!([value]) } else { json!([]) }, "{path}");
+        }
+
+        let indexes: Vec<String> = (1..=3001).map(|index| format!("-{index}")).collect();
+        let found = server.line(&["JSON.GET", "k", &format!("$.list[{}][0]", indexes.join(","))]);
+        assert_eq!(found, format!("[{}]", vec!["7"; 3000].join(",")));
+    }
+}
+
+#[test]
+fn a_descent_finds_its_members_after_the_ends_of_values_are_listed() {
+    let server = Server::new(8);
+    let closing: String = (0..120).map(|level| format!(r#","b":{level}}}"#)).collect();
+    server.ask(&["JSON.SET", "k", "$", &format!(r#"{}[{{"c":"]"}}]{closing}"#, r#"{"a":"#.repeat(120))]);
+
+    let expected: Vec<String> = (0..120).rev().map(|level| level.to_string()).collect();
+    assert_eq!(server.line(&["JSON.GET", "k", "$..b"]), format!("[{}]", expected.join(",")));
+    assert_eq!(server.line(&["JSON.DEL", "k", "$..b"]), ":120");
+    server.check();
+}
+
+#[test]
+fn a_string_ends_at_its_first_bare_quote() {
+    for before in 0..20 {
+        for escape in ["", r"\\", r#"\""#, r#"\\\""#, "é#!"] {
+            let string = format!(r#""{}{escape}""#, "x".repeat(before));
+            for after in ["", r#","another string"]"#] {
+                assert_eq!(
+                    super::token::string_end(format!("{string}{after}").as_bytes(), 0),
+                    string.len(),
+                    "{string}"
+                );
+            }
+        }
+    }
+}
+
 #[test]
 fn a_value_that_matches_twice_is_changed_twice_although_its_leaf_is_divided() {
     let long = "x".repeat(3 * LEAF_BYTES);

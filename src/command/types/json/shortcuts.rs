@@ -1,0 +1,194 @@
+//! [`Shortcuts`]: tables that one command builds when it scans the same text again and again.
+//!
+//! A single search is cheapest as a scan. But thousands of paths into one object would each scan its leaves, and `..` would scan a value once
+//! for each level above it. So the document counts the steps of its passes, and builds a table when the scans have cost about as much.
+//!
+//! | table | after | saves |
+//! |---|---|---|
+//! | the values of one array or object | many searches in it | every further search |
+//! | the ends of all long arrays and objects | eight passes over the document | the scans of values that a pass steps over |
+//!
+//! **Invariant:** a table changes no result, and each change of the document drops all of them. No table is built that would fill the
+//! memory of the command.
+
+use super::document::{Document, GO_ON, JsonNode};
+use super::format::MemberName;
+use super::rope::{STEP_BYTES, TextPosition};
+use super::token;
+use crate::base::hash::hash64;
+use crate::command::{Failure, Outcome};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+// The bounds are low in tests, so that short documents get their tables.
+/// Searches are counted after so many passes over the document, and ends are listed after so many.
+const COUNTED_AFTER_PASSES: usize = if cfg!(test) { 1 } else { 2 };
+const ENDS_AFTER_PASSES: usize = if cfg!(test) { 2 } else { 8 };
+/// A pass counts as this many steps or more, so that no command builds a table for little work.
+const PASS_STEPS_MIN: usize = if cfg!(test) { 1 } else { 64 };
+/// A shorter search is not counted, and a shorter array or object gets no listed end.
+const LONG_STEPS_MIN: usize = if cfg!(test) { 1 } else { 16 };
+/// The values of an array or object are listed after at least this many searches.
+const SEARCHES_MIN: usize = if cfg!(test) { 2 } else { 4 };
+/// Listing a value costs as much as this many steps, besides its text.
+const LISTED_VALUE_STEPS: usize = if cfg!(test) { 0 } else { 3 };
+/// The memory of an entry in any of the tables.
+const ENTRY_BYTES: usize = 64;
+
+/// The values of an array in their order, or those of an object by the hashes of their names.
+pub(super) struct Children(Vec<(u64, JsonNode)>);
+
+impl Children {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn item(&self, index: usize) -> Option<JsonNode> {
+        self.0.get(index).map(|(_, item)| *item)
+    }
+
+    pub(super) fn member(&self, document: &Document<'_, '_>, name: &MemberName) -> Result<Option<JsonNode>, Failure> {
+        let first = self.0.partition_point(|(hash, _)| *hash < name.hash);
+        for (_, member) in self.0[first..].iter().take_while(|(hash, _)| *hash == name.hash) {
+            if document.name(*member)? == name.token {
+                return Ok(Some(*member));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The long searches in one array or object.
+#[derive(Default)]
+struct Searches {
+    count: usize,
+    steps: usize,
+    /// The steps at which its values are listed, once its size is known.
+    steps_max: Option<usize>,
+    children: Option<Rc<Children>>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Shortcuts {
+    /// The steps of all passes since the last change.
+    steps: Cell<usize>,
+    searches: RefCell<BTreeMap<TextPosition, Searches>>,
+    /// Maps an opening bracket to the position after its closing one.
+    ends: OnceCell<BTreeMap<TextPosition, TextPosition>>,
+}
+
+impl Document<'_, '_> {
+    fn has_passed(&self, passes: usize) -> bool {
+        self.shortcuts.steps.get() >= passes * (self.rope.len() / STEP_BYTES).max(PASS_STEPS_MIN)
+    }
+
+    /// Returns the ends of long arrays and objects, if they are listed.
+    #[inline]
+    pub(super) fn listed_ends(&self) -> Option<&BTreeMap<TextPosition, TextPosition>> {
+        self.shortcuts.ends.get().filter(|ends| !ends.is_empty())
+    }
+
+    /// Returns the values of an array or object, if they are listed.
+    #[inline]
+    pub(super) fn listed_children(&self, container: JsonNode) -> Option<Rc<Children>> {
+        self.shortcuts.searches.borrow().get(&container.at)?.children.clone()
+    }
+
+    /// Counts a pass of so many `steps`.
+    #[inline]
+    pub(super) fn count_pass(&self, steps: usize) -> Outcome {
+        self.shortcuts.steps.update(|sum| sum + steps);
+        if steps >= LONG_STEPS_MIN && self.shortcuts.ends.get().is_none() && self.has_passed(ENDS_AFTER_PASSES) {
+            let ends = self.list_ends()?;
+            self.shortcuts.ends.get_or_init(|| ends);
+        }
+        Ok(())
+    }
+
+    /// Counts a search of so many `steps` in an array or object.
+    #[inline]
+    pub(super) fn count_search(&self, container: JsonNode, steps: usize) -> Outcome {
+        if steps < LONG_STEPS_MIN || !self.has_passed(COUNTED_AFTER_PASSES) {
+            return Ok(());
+        }
+        self.count_long_search(container, steps)
+    }
+
+    fn count_long_search(&self, container: JsonNode, steps: usize) -> Outcome {
+        let collected = self.ctx().collected();
+        let mut all = self.shortcuts.searches.borrow_mut();
+        if !all.contains_key(&container.at) && !collected.can_spare((all.len() + 1) * ENTRY_BYTES) {
+            return Ok(());
+        }
+        let searches = all.entry(container.at).or_default();
+        searches.count += 1;
+        searches.steps += steps;
+        if searches.count < SEARCHES_MIN || searches.steps_max.is_some_and(|max| searches.steps < max) {
+            return Ok(());
+        }
+
+        // The calls below only pass over text, so none of them counts a search.
+        let (len, close) = self.extent(container)?;
+        let bytes = self.rope.distance(container.at, close)?;
+        let fits = collected.can_spare(bytes + len * ENTRY_BYTES);
+        let steps_max = if fits { bytes / STEP_BYTES + len * LISTED_VALUE_STEPS } else { usize::MAX };
+        searches.steps_max = Some(steps_max);
+        if searches.steps >= steps_max {
+            collected.add(len * ENTRY_BYTES)?;
+            searches.children = Some(Rc::new(self.list_children(container, len)?));
+        }
+        Ok(())
+    }
+
+    fn list_children(&self, container: JsonNode, len: usize) -> Result<Children, Failure> {
+        let is_object = self.first_byte(container)? == b'{';
+        let mut children = Vec::with_capacity(len);
+        let _ = self.visit_children(container, &mut |child| {
+            let hash = if is_object { hash64(self.name(child)?, 0) } else { 0 };
+            children.push((hash, child));
+            GO_ON
+        })?;
+
+        if is_object {
+            children.sort_unstable_by_key(|(hash, _)| *hash);
+        }
+        Ok(Children(children))
+    }
+
+    /// Scans the document, which is an array or object. The list stays empty if its leaves and entries might not fit.
+    fn list_ends(&self) -> Result<BTreeMap<TextPosition, TextPosition>, Failure> {
+        let collected = self.ctx().collected();
+        let mut ends = BTreeMap::new();
+        if !collected.can_spare(self.rope.len()) {
+            return Ok(ends);
+        }
+
+        // The opening brackets around the place, each with its offset in the document.
+        let mut open = Vec::new();
+        let mut leaf = TextPosition::default();
+        let mut passed = 0;
+        while passed < self.rope.len() {
+            let text = self.rope.rest(leaf)?;
+            self.spend(1 + text.len() / STEP_BYTES)?;
+
+            let mut offset = token::next_bracket(text, 0);
+            while let Some(bracket) = text.get(offset) {
+                if token::is_container(*bracket) {
+                    open.push((leaf.plus(offset), passed + offset));
+                } else if let Some((start, start_offset)) = open.pop()
+                    && passed + offset - start_offset >= LONG_STEPS_MIN * STEP_BYTES
+                    && collected.can_spare(self.rope.len() + ends.len() * ENTRY_BYTES)
+                {
+                    ends.insert(start, leaf.plus(offset + 1));
+                }
+                offset = token::next_bracket(text, offset + 1);
+            }
+
+            passed += text.len();
+            leaf = self.rope.normal(leaf.plus(text.len()))?;
+        }
+        Ok(ends)
+    }
+}
