@@ -33,6 +33,7 @@ fn engine(dir: &Path, key: &[u8]) -> Result<()> {
     db.keyspace("", KeyspaceOptions::default())?.force_compaction()?;
     db.drop_keyspace("")?;
     db.compact_range(key..)?;
+    db.compact_in_steps(&mut |_| true)?;
     db.force_compaction()?;
     db.close()
 }

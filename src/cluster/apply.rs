@@ -15,6 +15,7 @@ use crate::raft::{Entry, EntryId, Generation, LeaderTerm, Members, SnapshotReade
 use ::bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The progress of the engine's tables.
 #[derive(Default)]
@@ -160,6 +161,16 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
 
     fn staged(&self, lead: LeaderTerm) -> Option<Vec<u8>> {
         self.take_staged(lead)
+    }
+
+    fn is_nearly_full(&self) -> bool {
+        self.engine.nearly_full_flag().load(Ordering::Relaxed)
+    }
+
+    fn share_memory(&self, held_bytes: usize) -> usize {
+        self.log_bytes.store(held_bytes, Ordering::Relaxed);
+        // The logs of all groups take an eighth of the engine's budget.
+        self.engine.memory_budget().map_or(usize::MAX, |bytes| bytes as usize / 8 / self.groups)
     }
 
     fn has_room(&self, room: Result<()>) {

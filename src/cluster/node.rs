@@ -92,7 +92,7 @@ impl<E: Env> Node<E> {
     ) -> Result<Node<E>> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, ..options };
-        let engine = Engine::open_in(env.clone(), dir, options)?;
+        let engine = Engine::open_among_peers(env.clone(), dir, options)?;
         let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes);
         let log_dir = dir.join(LOG_DIR);
         let made = env.disk().create_dir_all(&log_dir);

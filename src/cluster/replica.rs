@@ -35,7 +35,7 @@ use crate::planted;
 use crate::raft::{Entry, Generation, GroupId, LeaderTerm, not_leader};
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque, btree_map};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// The most bytes of writes that may wait for a majority.
@@ -55,6 +55,10 @@ pub struct ReplicaStore<E: Env> {
     pub(super) tabled: Mutex<E, FlushedIndex>,
     /// The index of the group.
     pub(super) group: usize,
+    /// The number of groups on the engine.
+    pub(super) groups: usize,
+    /// The memory of the group's log.
+    pub(super) log_bytes: AtomicUsize,
     /// The group has the state of the cluster itself. Its entries are few and urgent, so no write stall puts them off.
     pub(super) is_later: bool,
     pub(super) cuts: Arc<Cuts<E>>,
@@ -223,6 +227,8 @@ impl<E: Env> ReplicaStore<E> {
             received: Mutex::<E, _>::default(),
             tabled: Mutex::<E, _>::default(),
             group: index,
+            groups,
+            log_bytes: AtomicUsize::new(0),
             is_later: index >= groups - later,
             cuts: cuts.clone(),
             on_applied: OnceLock::new(),
@@ -288,6 +294,12 @@ impl<E: Env> ReplicaStore<E> {
     #[cfg(feature = "replicated")]
     pub(crate) fn check_room(&self) -> Result<()> {
         self.pending.read().full.clone().map_or(Ok(()), Err)
+    }
+
+    /// Returns the memory of the group's log, as of the last tick.
+    #[doc(hidden)]
+    pub fn log_memory_bytes(&self) -> usize {
+        self.log_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes of writes that wait for a majority.

@@ -61,7 +61,7 @@ pub(crate) fn take_back<E: Env>(env: &E, dir: &Path, aside: &SetAside<E>, option
     if aside.engines()?.is_empty() {
         return Ok(false);
     }
-    let present = Engine::open_in(env.clone(), dir, without_log(options))?;
+    let present = Engine::open_among_peers(env.clone(), dir, without_log(options))?;
     let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), options.encryption.clone())?;
 
     // A group whose log has never been truncated needs no engine.
@@ -79,7 +79,7 @@ pub(crate) fn take_back<E: Env>(env: &E, dir: &Path, aside: &SetAside<E>, option
 
     if !held.is_empty() {
         let (former_dir, options) = aside.locate(number, options);
-        let former = Engine::open_in(env.clone(), &former_dir, without_log(&options))?;
+        let former = Engine::open_among_peers(env.clone(), &former_dir, without_log(&options))?;
         for generation in held {
             copy_generation(&present, &former, generation)?;
         }

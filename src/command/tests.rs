@@ -26,6 +26,7 @@ mod later;
 mod logged;
 #[cfg(feature = "json")]
 mod modules;
+mod nearly_full;
 mod orders;
 mod overlap;
 mod parts;

@@ -44,6 +44,8 @@ pub use self::handles::snapshot::Snapshot;
 pub use self::handles::txn::{Savepoint, Transaction, TransactionOptions};
 #[doc(hidden)]
 pub use self::handles::txn::{TXN_MARKS, TXN_PLANTED_BUGS};
+#[doc(hidden)]
+pub use self::parts::budget::MEMORY_BYTES_MIN;
 pub use self::parts::cold::ColdStorage;
 pub use self::parts::compaction_filter::{CompactionFilter, Verdict};
 pub use self::parts::events::{CompactionReason, Event, Listener};
@@ -170,6 +172,15 @@ pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[(
     "manifest_refused_edit_whole",
     "an edit is refused although all of it was written, and a restart finds it in force",
 )];
+
+/// Bugs that show only with megabytes of data in an engine that is never idle, which scenarios have: name and effect.
+#[doc(hidden)]
+pub const BOUND_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("memory_share_for_each_keyspace", "each keyspace takes the share of the memtables for itself"),
+    ("memory_indexes_stay_whole", "indexes and filters stay in memory, however large they get"),
+    ("space_garbage_unbounded", "garbage stays until a level is full or the engine is idle"),
+    ("space_compaction_undivided", "a compaction that does not fit the disk is tried again and again"),
+];
 
 /// Bugs of repairs that show only after a crash or damage at a certain point, which scenarios and kept cases cause: name and effect.
 #[doc(hidden)]

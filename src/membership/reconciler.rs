@@ -252,6 +252,7 @@ impl<P: Platform> Membership<P> {
         if before.as_ref().is_some_and(|before| before.revision >= metadata.revision) {
             return Ok(());
         }
+        self.node.engine().set_has_older_peers(metadata.version < crate::Release::V0_2_0.protocol());
         self.service().map_or(Ok(()), |service| service.adopt(before.as_deref(), metadata, data))?;
         if before.is_none_or(|before| before.nodes != metadata.nodes) {
             self.links.set_cluster(metadata.cluster);

@@ -5,7 +5,7 @@
 //!
 //! **Invariants:** terms never decrease along the log. The entries in memory are the last ones, without a gap.
 //!
-//! **Limits:** 24 bytes of memory for each entry, and [`RECENT_BYTES_MAX`] for their data.
+//! **Limits:** 24 bytes of memory for each entry, and [`RECENT_BYTES_MAX`] for their data, or less if the state machine says so.
 
 use super::members::is_change;
 use super::types::{Entry, EntryId};
@@ -16,6 +16,8 @@ use std::collections::VecDeque;
 
 /// Bytes of data in memory. The last entry always stays, however long it is.
 pub(super) const RECENT_BYTES_MAX: usize = if cfg!(test) { 256 } else { 64 << 20 };
+/// The limit until the state machine has named one. An open reads the whole log.
+const FIRST_RECENT_BYTES_MAX: usize = 1 << 20;
 
 /// The position of an entry on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +45,7 @@ pub(super) struct EntryIndex {
     locations: VecDeque<EntryLocation>,
     recent: VecDeque<Bytes>,
     recent_bytes: usize,
+    recent_bytes_max: usize,
     /// The indexes of the entries that change the members.
     changes: VecDeque<u64>,
 }
@@ -50,7 +53,20 @@ pub(super) struct EntryIndex {
 impl EntryIndex {
     pub(super) fn new(base: EntryId) -> EntryIndex {
         let (locations, recent, changes) = Default::default();
-        EntryIndex { base, locations, recent, recent_bytes: 0, changes }
+        let recent_bytes_max = RECENT_BYTES_MAX.min(FIRST_RECENT_BYTES_MAX);
+        EntryIndex { base, locations, recent, recent_bytes: 0, recent_bytes_max, changes }
+    }
+
+    /// Returns its approximate memory in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let location_bytes = self.locations.capacity() * size_of::<EntryLocation>();
+        location_bytes + self.recent.capacity() * size_of::<Bytes>() + self.recent_bytes
+    }
+
+    /// Limits the bytes of data in memory.
+    pub(super) fn limit_recent(&mut self, bytes_max: usize) {
+        self.recent_bytes_max = bytes_max.min(RECENT_BYTES_MAX);
+        self.trim_recent();
     }
 
     /// Returns the entry before the first one.
@@ -106,6 +122,8 @@ impl EntryIndex {
         let term = self.term(index).expect("the new base is an entry");
         let count = (index - self.base.index) as usize;
         self.locations.drain(..count);
+        // The log of a lagging node may have been long.
+        self.locations.shrink_to(4 * self.locations.len().max(1024));
         while self.recent.len() > self.locations.len() {
             let oldest = self.recent.pop_front();
             self.recent_bytes -= oldest.map_or(0, |data| data.len());
@@ -125,7 +143,11 @@ impl EntryIndex {
         }
         self.recent_bytes += entry.data.len();
         self.recent.push_back(entry.data.clone());
-        while self.recent_bytes > RECENT_BYTES_MAX && self.recent.len() > 1 {
+        self.trim_recent();
+    }
+
+    fn trim_recent(&mut self) {
+        while self.recent_bytes > self.recent_bytes_max && self.recent.len() > 1 {
             let oldest = self.recent.pop_front();
             self.recent_bytes -= oldest.map_or(0, |data| data.len());
         }

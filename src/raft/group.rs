@@ -452,13 +452,15 @@ impl<E: Env> GroupDriver<E> {
             self.copying.remove(&silent);
         }
         self.copying.retain(|replica, _| !core.is_close(*replica));
+        core.log().fit_memory(|held_bytes| self.group.machine.share_memory(held_bytes));
         let durable = self.group.machine.durable();
         planted!(self.group.env, "raft_cut_to_applied" => let durable = core.applied_to());
         // The log itself may have filled the disk, with data that is deleted by now.
         let is_thrifty = self.thrift_ticks > 0 || core.log().is_damaged();
+        let drops_lacked = is_thrifty || self.group.machine.is_nearly_full();
         let wants_flush =
             core.log().bytes_from(durable + 1) > bytes_max / 2 || is_thrifty && durable < core.applied_to();
-        let lacked = core.match_index_min().filter(|_| bytes <= bytes_max && !is_thrifty);
+        let lacked = core.match_index_min().filter(|_| bytes <= bytes_max && !drops_lacked);
         // Keep the entries that nearly caught-up followers still need.
         let close = core.others().filter(|other| core.is_close(*other)).map(|other| core.match_index(other));
         let copied = self.copying.iter().map(|(other, offered)| core.match_index(*other).max(*offered));

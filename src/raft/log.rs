@@ -392,6 +392,11 @@ impl<E: Env> GroupLog<E> {
         GroupLog::new(&self.env, &self.log, &self.dir, self.group, state, EntryIndex::new(state.base))
     }
 
+    /// Passes the memory of the log to `share`, which returns the limit for entries in memory.
+    pub(super) fn fit_memory(&mut self, share: impl FnOnce(usize) -> usize) {
+        self.entries.limit_recent(share(self.entries.memory_bytes()));
+    }
+
     /// Moves the log out, and leaves one without entries.
     pub(super) fn take(&mut self) -> GroupLog<E> {
         let empty =

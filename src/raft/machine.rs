@@ -114,6 +114,18 @@ pub trait StateMachine: Send + Sync + 'static {
     /// free space. Any thread may call it.
     fn has_room(&self, _: Result<()>) {}
 
+    /// Returns whether the disk is nearly full. The log then keeps no entries for lagging nodes.
+    #[doc(hidden)]
+    fn is_nearly_full(&self) -> bool {
+        false
+    }
+
+    /// Reports the memory that the log of this group takes, and returns how many bytes of entries it may keep there.
+    #[doc(hidden)]
+    fn share_memory(&self, _held_bytes: usize) -> usize {
+        usize::MAX
+    }
+
     /// Returns whether the data takes further entries only at the cost of memory. A follower then puts them off, and tells its leader.
     #[doc(hidden)]
     fn is_stalled(&self) -> bool {

@@ -15,6 +15,7 @@ use crate::env::Env;
 use crate::server::Server;
 use crate::server::config::{EngineKind, setting};
 use crate::server::host::{Host, Interval, Runtime};
+use crate::server::net;
 use crate::server::os::allocator;
 use crate::server::publisher::SERVER;
 
@@ -93,7 +94,13 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
         server.replication.check_replicas(tick / TICKS_PER_SECOND);
         server.backend.probe_writes();
         server.replication.tend_repair();
-        allocator::choose_pages(&server.config(), server.memory.note_memory_peak().data);
+
+        let used = server.memory.note_memory_peak();
+        allocator::choose_pages(&server.config(), used.data);
+        let cluster = server.cluster.clone().map(net::node::replicated);
+        server.backend.charge_memory(used.buffers + used.lua, cluster.as_deref());
+        server.backend.check_disk(cluster.as_deref());
+
         server.scripts.collect_garbage();
         note_stalls(server);
         server.tls.renew(&server.settings);

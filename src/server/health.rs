@@ -13,10 +13,17 @@ impl Server {
         }
         let is_full = self.backend.refuses_writes() || self.syncer.is_failing();
         let engine_wait = self.backend.engine().map(|engine| engine.log_wait().max(engine.device_wait()));
+        let fullness = match is_full {
+            true => Some("the disk refuses writes"),
+            false => self
+                .backend
+                .lacks_space()
+                .then_some("the disk is nearly full, and only writes that free space are taken"),
+        };
         let findings = [
             (HealthState::Stalled, stall(self.syncer.age().max(engine_wait.unwrap_or_default()))),
             (HealthState::Damaged, self.damage()),
-            (HealthState::Full, is_full.then(|| "the disk refuses writes".to_owned())),
+            (HealthState::Full, fullness.map(str::to_owned)),
             (HealthState::CatchingUp, self.replication.lag().map(str::to_owned)),
         ];
         let (is_failing, now_ms) = (self.replication.repair.is_failing(), self.now_ms());

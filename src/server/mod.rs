@@ -499,8 +499,8 @@ impl Server {
         if next.value(setting::LOG_FORMAT) != before.value(setting::LOG_FORMAT) {
             os::log_format::set(next.value(setting::LOG_FORMAT));
         }
-        if next.engine_bytes(None) != before.engine_bytes(None)
-            && let Err(error) = self.backend.resize(&self.env, next)
+        if next.max_memory().bytes != before.max_memory().bytes
+            && let Err(error) = self.backend.resize(next)
         {
             tracing::warn!("the caches keep their sizes: {error}");
         }

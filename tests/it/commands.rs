@@ -53,7 +53,7 @@ pub(crate) fn is_newer(name: &str) -> bool {
 }
 
 /// Known only to a Redis that runs as a Sentinel, and only to `aikv`.
-const OTHERS: [&str; 2] = ["sentinel", "backup"];
+const OTHERS: [&str; 3] = ["sentinel", "backup", "compact"];
 
 /// Intended differences.
 const DIFFERENCES: &[(&str, &str)] = &[

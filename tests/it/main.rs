@@ -5,6 +5,7 @@ mod access;
 mod any_client;
 mod aof_tool;
 mod backups;
+mod budget;
 mod capacity;
 mod cluster;
 mod cluster_users;

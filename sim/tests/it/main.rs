@@ -6,6 +6,7 @@ mod aof;
 mod aof_scenarios;
 mod aof_store_scenarios;
 mod behind_scenarios;
+mod bounds;
 mod cli;
 mod cluster;
 mod cold_scenarios;

@@ -1,11 +1,12 @@
 //! jemalloc, which allocates the memory of the server.
 //!
 //! The server allocates and frees many values of a few sizes, on several threads. jemalloc needs less time for that than the C library, and
-//! keeps fewer free pages between the values. Its background threads return unused memory to the system within ten seconds.
+//! keeps fewer free pages between the values. Its background threads return unused memory to the system within ten seconds, or
+//! within one if memory is scarce.
 
 use aidb::server::allocator::{self, Allocator, Figures};
 use rustix::thread::disable_transparent_huge_pages;
-use tikv_jemalloc_ctl::{Result, epoch, stats};
+use tikv_jemalloc_ctl::{Result, arenas, epoch, raw, stats};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
@@ -20,8 +21,21 @@ static OPTIONS: &[u8; 11] = b"thp:always\0";
 /// Describes jemalloc to the server, and forbids huge pages until the server allows them.
 pub(crate) fn register() {
     allocator::set_allocator(Allocator { name: "jemalloc", figures: || figures().ok() });
+    allocator::set_thrift_switch(shorten_decay);
     if disable_transparent_huge_pages(true).is_ok() {
         allocator::set_huge_pages_switch(|allows| _ = disable_transparent_huge_pages(!allows));
+    }
+}
+
+/// Shortens the time for which free pages are kept, in later arenas and in each present one.
+fn shorten_decay() {
+    const DECAY_MS: isize = 1000;
+    let present = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
+    for name in ["arenas.dirty_decay_ms\0".to_owned()].into_iter().chain(present) {
+        // SAFETY: both options have the type `ssize_t`, and the number of the arena is in range.
+        #[expect(unsafe_code, reason = "no safe function sets this option")]
+        // Ignore the result: an arena that no thread has used yet does not exist.
+        let _ = unsafe { raw::write(name.as_bytes(), DECAY_MS) };
     }
 }
 

@@ -87,7 +87,7 @@ pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 use self::batch::changed_records::Delta;
 use self::batch::overlay::{BatchOverlay, Refusal};
 use self::format::{LAYOUT_KEY, Layout};
-use self::upkeep::collection_cache::CollectionCache;
+use self::upkeep::collection_cache::{CollectionCache, CompanionShare};
 use self::upkeep::ids::Ids;
 use self::upkeep::last_use::LastUses;
 use crate::base::release::Release;
@@ -201,6 +201,11 @@ pub struct Common {
     refuses_writes: AtomicBool,
     /// Whether too few replicas follow closely.
     lacks_replicas: AtomicBool,
+    /// The flag of the engine for a nearly full disk.
+    is_disk_nearly_full: OnceLock<Arc<AtomicBool>>,
+    /// Whether enough other nodes have space to go on without this one.
+    peers_have_space: AtomicBool,
+    companions: Arc<CompanionShare>,
     /// The keys that clients are blocked on, and those among them whose removal ends a wait.
     awaited_keys: [AtomicU64; 2],
     /// Whether to record events for new and missed keys.
@@ -226,9 +231,17 @@ impl Common {
             Refusal::Unsaved
         } else if self.lacks_replicas.load(Ordering::Relaxed) {
             Refusal::LacksReplicas
+        } else if self.lacks_space() {
+            Refusal::LacksSpace
         } else {
             Refusal::None
         }
+    }
+
+    #[inline]
+    fn lacks_space(&self) -> bool {
+        let is_nearly_full = self.is_disk_nearly_full.get().is_some_and(|flag| flag.load(Ordering::Relaxed));
+        is_nearly_full && !self.peers_have_space.load(Ordering::Relaxed)
     }
 }
 
@@ -403,7 +416,7 @@ impl<E: Env> Databases<E> {
             is_on_disk: store.in_memory().is_none(),
             last_uses: store.in_memory().is_none().then(LastUses::default),
             memory_limit: MemoryLimit::default(),
-            companions: CollectionCache::of(&*store),
+            companions: CollectionCache::of(&*store, common.companions.clone()),
             store,
             upkeep_of,
             locks: Arc::new(LockTable::new(slots.len())),

@@ -67,6 +67,12 @@ impl Failure {
     pub const NO_KEY: Failure = Failure::Text("ERR no such key");
     /// The command needs memory, and the limit is reached.
     pub const OUT_OF_MEMORY: Failure = Failure::Text("OOM command not allowed when used memory > 'maxmemory'.");
+    /// The command may add data, and the disk is nearly full.
+    #[doc(hidden)]
+    pub const LACKS_SPACE: Failure = Failure::Text(
+        "MISCONF Errors writing to storage: No space left on the disk beyond the reserve for compactions. Delete keys or enlarge the \
+         disk; writes then resume by themselves",
+    );
     /// A restart would lose the written data.
     pub const UNSAVED: Failure = Failure::Text(
         "MISCONF a restart would lose what is written now: the server is about to end, or its last snapshot has failed, as its log \

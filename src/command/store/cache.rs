@@ -27,6 +27,8 @@ const RECORD_BYTES_MAX: usize = 2560;
 const ADMITTED_ONE_IN: usize = 4;
 /// The most buckets that the hand passes for one admission.
 const SWEEPS_MAX: usize = 8;
+/// The most admissions whose work a lower limit does at once. Later ones do the rest.
+const ADJUSTMENT_ROUNDS_MAX: usize = 16 << 10;
 /// The touches of records.
 const UNUSED: u32 = 0;
 const USED: u32 = 1;
@@ -73,6 +75,20 @@ impl<E: Env> RecordCache<E> {
     pub(super) fn resize(&self, bytes_max: usize) {
         if self.bytes_max.swap(bytes_max, Ordering::Relaxed) > bytes_max && self.held_bytes() > bytes_max {
             self.clear();
+        }
+    }
+
+    /// As [`resize`](Self::resize), for a limit that changes often. After a small step down, it evicts records one by one.
+    pub(super) fn adjust(&self, bytes_max: usize) {
+        if self.held_bytes() > 2 * bytes_max {
+            return self.resize(bytes_max);
+        }
+        if self.bytes_max.swap(bytes_max, Ordering::Relaxed) > bytes_max {
+            for _ in 0..ADJUSTMENT_ROUNDS_MAX {
+                if self.make_room() {
+                    break;
+                }
+            }
         }
     }
 

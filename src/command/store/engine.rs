@@ -3,7 +3,8 @@
 //! **Durability:** each write is passed to the operating system before it returns, so it survives the end of the process. The caller
 //! decides when to sync it against a power loss.
 //!
-//! **Memory:** a [cache of records](super::cache) borrows up to half of the engine's block cache, as it grows.
+//! **Memory:** a [cache of records](super::cache) borrows up to half of the engine's block cache, as it grows. It leaves the
+//! part for partitions of indexes alone.
 
 use super::cache::RecordCache;
 use super::memory::Partition;
@@ -40,7 +41,7 @@ impl<E: Env> EngineStore<E> {
     #[doc(hidden)]
     pub fn with_cache(engine: Engine<E>) -> EngineStore<E> {
         let cache = RecordCache::new(engine.env().clone());
-        cache.resize(engine.block_cache().capacity_bytes() as usize / 2);
+        cache.resize(engine.spare_cache_bytes() / 2);
         EngineStore { cache: Some(cache), ..EngineStore::new(engine) }
     }
 
@@ -48,12 +49,24 @@ impl<E: Env> EngineStore<E> {
     #[doc(hidden)]
     pub fn set_memory(&self, memtable_bytes: usize, cache_bytes: usize) -> Result<()> {
         self.engine.set_memory(memtable_bytes, cache_bytes)?;
-        if let Some(cache) = &self.cache {
-            cache.resize(cache_bytes / 2);
-            self.lent.store(0, Ordering::Relaxed);
-            self.lend(cache);
-        }
+        self.follow_engine();
         Ok(())
+    }
+
+    /// Gives the records their share of the engine's cache, whose size follows the budget.
+    #[doc(hidden)]
+    pub fn follow_engine(&self) {
+        let Some(cache) = &self.cache else { return };
+        let bytes_max = self.engine.spare_cache_bytes() / 2;
+        if bytes_max != cache.bytes_max() {
+            cache.adjust(bytes_max);
+            self.set_lent(cache.held_bytes().min(bytes_max));
+        }
+    }
+
+    fn set_lent(&self, lent: usize) {
+        self.lent.store(lent, Ordering::Relaxed);
+        self.engine.block_cache().lend(lent as u64);
     }
 
     /// Returns the memory of cached records in bytes, which the engine's statistics lack.
@@ -68,9 +81,7 @@ impl<E: Env> EngineStore<E> {
         let (bytes_max, lent) = (cache.bytes_max(), self.lent.load(Ordering::Relaxed));
         let (held, step) = (cache.held_bytes().min(bytes_max), bytes_max.div_ceil(LOAN_STEPS));
         if held > lent || held + 2 * step < lent {
-            let lent = (held + step).min(bytes_max);
-            self.lent.store(lent, Ordering::Relaxed);
-            self.engine.block_cache().set_capacity((2 * bytes_max - lent) as u64);
+            self.set_lent((held + step).min(bytes_max));
         }
     }
 

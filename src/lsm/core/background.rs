@@ -7,7 +7,7 @@
 //! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get an error.
 
 use super::compaction::plan::Compaction;
-use super::compaction::{RunningCompactions, picker};
+use super::compaction::{RunningCompactions, picker, steps};
 use super::state::{Core, State};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{Env, EnvCondvar, MutexGuard};
@@ -169,7 +169,7 @@ impl<E: Env> Core<E> {
 
     /// Does work early for which a write would otherwise wait: the next file, the sync before it, the roll.
     fn keep_log_ahead(&self) -> Result<()> {
-        if self.log.wants_spare() {
+        if self.log.wants_spare() && !self.room().is_tight {
             self.log.prepare_spare()?;
         }
         // Read the two positions in this order, because the end may grow meanwhile.
@@ -236,9 +236,13 @@ impl<E: Env> Core<E> {
                     .collect();
                 let busy = &state.busy;
                 planted!(self.env, "compactions_share_inputs" => let busy = &RunningCompactions::default());
-                due = picker::pick(&trees, busy, oldest);
+                let room = self.room();
+                let fit = |compaction, busy: &_| steps::fit(&self.env, compaction, busy, room.compaction_bytes);
+                due = picker::pick(&trees, busy, oldest, room).and_then(|picked| fit(picked, busy));
+                due = due.or_else(|| fit(self.pick_for_memory(&state)?, busy));
                 if due.is_none() && idle {
-                    due = picker::pick_idle(&trees, busy, oldest, rested >= LONG_IDLE);
+                    due = picker::pick_idle(&trees, busy, oldest, rested >= LONG_IDLE)
+                        .and_then(|picked| fit(picked, busy));
                     if due.is_some() {
                         self.env.reached("lsm.compaction_idle");
                     }
@@ -249,7 +253,7 @@ impl<E: Env> Core<E> {
                         wait = Some(wait.map_or(LONG_IDLE, |wait| wait.min(LONG_IDLE)));
                     }
                 }
-                due = due.or_else(|| self.pick_for_readers(&mut state, &mut wait));
+                due = due.or_else(|| fit(self.pick_for_readers(&mut state, &mut wait)?, &state.busy));
             }
             if let Some(compaction) = due {
                 self.reserve_inputs(&mut state, &compaction);

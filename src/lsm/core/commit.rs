@@ -20,7 +20,8 @@
 //!   log, the engine is poisoned too: the log's end is unknown, and a later record would follow a gap.
 //!
 //! Before the next group, full memtables are switched, and so are memtables of any keyspace that hold back too much of the log. The switch
-//! waits while there are too many full memtables or too many runs in level 0. Long before that, each group sleeps in proportion to its
+//! waits while there are too many full memtables, also for the [budget](super::memory), or too many runs in level 0.
+//! Long before that, each group sleeps in proportion to its
 //! bytes and the debt, 10 ms at most, without reading a clock. The engine of a node leaves both to its owner: see `overdraft`.
 
 use super::isolation::recent_commits::RecentCommits;
@@ -37,7 +38,7 @@ use crate::lsm::data::batch::format::{Operation, RECORD_HEADER_BYTES, record_hea
 use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
 use crate::lsm::data::memtable::{AnyMemtable, EXPECTED_TOGETHER_MAX, SortedBatch};
 use crate::lsm::parts::events::Event;
-use crate::lsm::parts::options::Durability;
+use crate::lsm::parts::options::{Durability, KeyspaceOptions};
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::parts::write_throttle::WriteThrottle;
 use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, Tree, TreeState};
@@ -67,6 +68,8 @@ const CONTENDED_GROUPS: u32 = 64;
 /// In the pipeline, a waiting writer inserts its own batch from this size on. The leader inserts a smaller one faster than that writer wakes.
 const OWN_INSERT_OPERATIONS: u64 = 4;
 const OWN_INSERT_BYTES: usize = 8 << 10;
+/// The memory of an operation in a memtable beside its own bytes, about.
+const OPERATION_BYTES: u64 = 48;
 /// The name of the leader in errors.
 const LEADER: &str = "the writer that led the others";
 /// Bytes of log between two wake-ups of the log's thread.
@@ -195,6 +198,8 @@ pub(in crate::lsm) struct Leader<E: Env> {
     pub(in crate::lsm) is_settled: bool,
     /// The groups that are left of [`CONTENDED_GROUPS`].
     pub(super) contended_groups: u32,
+    /// The memory that commits have taken since the last check of memory and disk, about.
+    pub(super) unchecked_bytes: u64,
 }
 
 /// The memtable of a keyspace, as the leader uses it.
@@ -203,12 +208,22 @@ pub(in crate::lsm) struct LeaderMemtable<E: Env> {
     pub(in crate::lsm) memtable: ActiveMemtable,
     /// Bytes at which it is full.
     pub(in crate::lsm) bytes_max: usize,
+    /// The overrides of the keyspace.
+    pub(in crate::lsm) own: KeyspaceOptions,
 }
 
 impl<E: Env> LeaderMemtable<E> {
     pub(in crate::lsm) fn new(state: &TreeState<E>) -> LeaderMemtable<E> {
         let bytes_max = state.tree.options().memtable_bytes;
-        LeaderMemtable { tree: Arc::clone(&state.tree), memtable: state.memtable.clone(), bytes_max }
+        let own = KeyspaceOptions::default();
+        LeaderMemtable { tree: Arc::clone(&state.tree), memtable: state.memtable.clone(), bytes_max, own }
+    }
+
+    /// Gives the keyspace its options, for data written from now on.
+    pub(in crate::lsm) fn configure(&mut self, core: &Core<E>, own: KeyspaceOptions) {
+        self.tree.configure(core.options_with(&own));
+        self.bytes_max = self.tree.options().memtable_bytes;
+        self.own = own;
     }
 
     fn is_full(&self) -> bool {
@@ -290,7 +305,8 @@ impl<E: Env> Core<E> {
             if is_timed && (batch.expires() || !batch.merged().is_empty()) {
                 batch.set_time(self.clock.now(&self.env))?;
             }
-            if batch.bytes() >= self.options.memtable_bytes / 2 {
+            let share = self.budget().map_or(usize::MAX, |budget| budget.active_memtable_bytes() as usize);
+            if batch.bytes() >= self.options.memtable_bytes.min(share) / 2 {
                 let sorted = SortedBatch::new(std::mem::take(batch));
                 commit.batch = sorted.map_or_else(Batch::Small, |sorted| Batch::Large(Arc::new(sorted)));
             }
@@ -582,6 +598,7 @@ impl<E: Env> Core<E> {
     fn count_group(&self, leader: &mut Leader<E>, batches: u64, operations: u64, bytes: u64) {
         let rate = self.rate(leader);
         leader.pace.note(bytes, rate);
+        leader.unchecked_bytes += bytes + operations * OPERATION_BYTES;
         self.counters.write_groups.add_alone(1);
         self.counters.write_batches.add_alone(batches);
         self.counters.write_operations.add_alone(operations);
@@ -706,6 +723,7 @@ impl<E: Env> Core<E> {
         self.check_running()?;
         assert!(bytes <= BATCH_BYTES_MAX - RECORD_HEADER_BYTES, "a batch over its limit was let through");
         self.slow_down(leader);
+        self.check_memory_and_disk(leader);
         if leader.full.is_empty() {
             return Ok(());
         }
@@ -787,6 +805,9 @@ impl<E: Env> Core<E> {
         let changed = state.trees.get_mut(&keyspace).expect("the leader writes what is there");
         assert!(full.entries.is(&changed.memtable.entries), "the leader writes what readers see");
         let full = full.into_full(end);
+        let active_bytes = self.memory.active_memtable_bytes.load(Ordering::Relaxed);
+        let active_bytes = active_bytes.saturating_sub(full.memtable.bytes() as u64);
+        self.memory.active_memtable_bytes.store(active_bytes, Ordering::Relaxed);
         assert!(changed.immutables.back().is_none_or(|before| before.end <= full.end), "log positions grow");
         changed.immutables.push_back(Arc::new(full));
         changed.tree.dead.forget_unused();
@@ -797,7 +818,11 @@ impl<E: Env> Core<E> {
 
     pub(in crate::lsm) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
         let of = state.trees.get(&keyspace).expect("only a leader drops a keyspace");
-        of.immutables.len() < self.options.immutable_memtables_max && self.takes_more_runs(of)
+        !self.awaits_flush(state, of) && self.takes_more_runs(of)
+    }
+
+    fn awaits_flush(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
+        tree.immutables.len() >= self.options.immutable_memtables_max || !self.takes_full_memtable(state, tree)
     }
 
     pub(super) fn takes_more_runs(&self, tree: &TreeState<E>) -> bool {
@@ -806,8 +831,7 @@ impl<E: Env> Core<E> {
 
     /// Returns the failure that keeps background work from making room in `keyspace`.
     pub(super) fn obstacle<'s>(&self, state: &'s State<E>, keyspace: u32) -> Option<&'s Error> {
-        let waiting = state.trees.get(&keyspace).map_or(0, |of| of.immutables.len());
-        let flushes_stuck = waiting >= self.options.immutable_memtables_max;
+        let flushes_stuck = state.trees.get(&keyspace).is_some_and(|of| self.awaits_flush(state, of));
         let failed = if flushes_stuck { &state.flush_error } else { state.compaction_failure(keyspace) };
         state.poisoned.as_ref().or(failed.as_ref())
     }

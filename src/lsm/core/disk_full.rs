@@ -1,7 +1,9 @@
 //! [`SpaceMonitor`]: frees space on a full device, and after many keys were deleted at once.
 //!
 //! A delete in a memtable frees no space, because the data it hides is removed only after a table holds the delete. So the flush thread
-//! regularly checks the memtables, and flushes those that free more space than they need. Overwrites count only when there are no writes.
+//! regularly checks the memtables, and flushes those that free more space than they need: twice as much while there are writes, so that
+//! values which keep their size do not count. The [reserve](super::room) keeps the engine's own writers from filling the device.
+//!
 //! The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
 //!
 //! 1. A write to the log or MANIFEST that finds no space is repeated with space lent by the [`Reserve`]. For the log this applies only to
@@ -21,7 +23,7 @@
 //! The marks of this file and of `reserve` are not declared, because campaigns rarely fill a device.
 
 use super::commit::Leader;
-use super::compaction::{deleted_by, hidden_by, hidden_bytes};
+use super::compaction::Hidden;
 use super::state::{Core, State};
 use crate::base::{ErrorKind, Result};
 use crate::env::{Disk, Env};
@@ -40,8 +42,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 const WORTH_BYTES: u64 = 1 << 20;
 /// While there are writes, a check reads so many entries on average. With more of them, some checks read none.
 const ENTRIES_PER_CHECK: usize = 1 << 15;
-/// While there are writes, a flush for deleted keys frees at least so many times the memtable's size.
-const DELETED_GAIN_MIN: u64 = 2;
+/// While there are writes, a flush for hidden entries frees at least so many times the memtable's size.
+const GAIN_MIN: u64 = 2;
+/// After a check that has read so many keys in tables, one further check reads none, up to a limit.
+const READS_PER_CHECK: u64 = 64;
+const PAUSED_CHECKS_MAX: u64 = 4;
 /// Space for one edit of the MANIFEST, unless keys are very long or tables very numerous.
 const EDIT_BYTES: u64 = 4 << 10;
 
@@ -59,13 +64,20 @@ pub(in crate::lsm) struct SpaceMonitor<E: Env> {
     seen: AtomicU64,
     /// Number of checks so far.
     checks: AtomicUsize,
+    /// Number of the next checks that examine no entries.
+    paused_checks: AtomicU64,
 }
 
 impl<E: Env> SpaceMonitor<E> {
     pub(in crate::lsm) fn open(env: &E, dir: &Path) -> SpaceMonitor<E> {
-        let (looked, seen) = (AtomicU64::new(0), AtomicU64::new(0));
-        let checks = AtomicUsize::new(0);
-        SpaceMonitor { reserve: Reserve::open(env, dir), is_full: AtomicBool::new(false), looked, seen, checks }
+        SpaceMonitor {
+            reserve: Reserve::open(env, dir),
+            is_full: AtomicBool::new(false),
+            looked: AtomicU64::new(0),
+            seen: AtomicU64::new(0),
+            checks: AtomicUsize::new(0),
+            paused_checks: AtomicU64::new(0),
+        }
     }
 
     /// Records whether a write found no space.
@@ -150,7 +162,8 @@ impl<E: Env> Core<E> {
     /// tries again later.
     pub(super) fn flush_for_space(&self) {
         let visible = self.visible().0;
-        if self.space.looked.load(Ordering::Relaxed) == visible && !self.space.is_full() {
+        let room = self.room();
+        if self.space.looked.load(Ordering::Relaxed) == visible && !self.space.is_full() && !room.is_tight {
             return;
         }
         // All entries are examined only once between two writes.
@@ -162,7 +175,13 @@ impl<E: Env> Core<E> {
         };
         let entries: usize = deleting.iter().map(|(_, memtable, _)| memtable.len()).sum();
         let check = self.space.checks.fetch_add(1, Ordering::Relaxed);
-        let reads_entries = check.is_multiple_of(1 + entries / ENTRIES_PER_CHECK);
+        let paused_checks = self.space.paused_checks.load(Ordering::Relaxed);
+        let is_due = if is_idle {
+            self.space.looked.load(Ordering::Relaxed) != visible
+        } else {
+            check.is_multiple_of(1 + entries / ENTRIES_PER_CHECK)
+        };
+        let reads_entries = is_due && paused_checks == 0;
         let worth_bytes = self.env.limit("lsm.space_worth", WORTH_BYTES);
         let bytes = deleting.iter().map(|(_, memtable, _)| memtable).filter(|memtable| memtable.has_ranges());
         let bytes = bytes.map(|memtable| memtable.bytes() as u64).max().filter(|bytes| *bytes >= WORTH_BYTES);
@@ -170,28 +189,39 @@ impl<E: Env> Core<E> {
         if bytes.is_some_and(|bytes| self.env.disk().free_space(&self.dir).is_ok_and(|free| free < bytes)) {
             self.space.is_full.store(true, Ordering::Release);
         }
-        let is_worth = |memtable: &AnyMemtable, version: &Version<E>| {
-            let least = worth_bytes.max(memtable.bytes() as u64);
-            if memtable.has_ranges() && (self.space.is_full() || hidden_bytes(version, memtable) >= least) {
+
+        let mut reads = 0;
+        let mut is_worth = |memtable: &AnyMemtable, version: &Version<E>| {
+            if room.wants_flush_of(memtable.bytes() as u64) || memtable.has_ranges() && self.space.is_full() {
                 return true;
             }
-            if version.tables().map(|(_, table)| table.info().bytes_with_values()).sum::<u64>() < least {
+            let least = worth_bytes.max(memtable.bytes() as u64);
+            if version.stored_bytes() < least {
                 return false;
             }
-            if is_idle {
-                return hidden_by(version, memtable) >= least;
+
+            let mut hidden = Hidden::under(version, 0);
+            hidden.note_ranges_of(memtable);
+            let under_ranges = hidden.take();
+            if under_ranges >= least || !reads_entries {
+                return under_ranges >= least;
             }
-            reads_entries && deleted_by(version, memtable) >= least * DELETED_GAIN_MIN
+            hidden.note_entries_of(memtable);
+            reads += hidden.reads;
+            under_ranges + hidden.take() >= if is_idle { least } else { least * GAIN_MIN }
         };
         let worth = deleting.iter().filter(|(_, memtable, version)| is_worth(memtable, version));
         let worth: Vec<u32> = worth.map(|(id, ..)| *id).collect();
+        let pause = (reads / READS_PER_CHECK).min(PAUSED_CHECKS_MAX);
+        self.space.paused_checks.store(pause.max(paused_checks.saturating_sub(1)), Ordering::Relaxed);
+
         let switched = worth.is_empty() || self.try_run_as_leader(|leader| self.switch_all(leader, &worth)).is_some();
-        if switched && is_idle {
+        if switched && is_idle && reads_entries {
             self.space.looked.store(visible, Ordering::Relaxed);
         }
     }
 
-    pub(super) fn switch_all(&self, leader: &mut Leader<E>, keyspaces: &[u32]) {
+    pub(in crate::lsm) fn switch_all(&self, leader: &mut Leader<E>, keyspaces: &[u32]) {
         let end = self.end_of(leader);
         for keyspace in keyspaces {
             let is_filled = leader.trees.get(keyspace).is_some_and(|writing| !writing.memtable.entries.is_empty());

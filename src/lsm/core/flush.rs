@@ -25,6 +25,7 @@ use crate::lsm::parts::file_names::table_path;
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
 use crate::planted;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
@@ -105,7 +106,7 @@ impl<E: Env> Core<E> {
         });
         let number = self.new_file_number();
         tracing::Span::current().record("table", number);
-        let mut values = Separator::new(self, tree.options(), Arc::default());
+        let mut values = Separator::new(self, tree.options(), Arc::default(), BTreeSet::new());
         let written = self.write_table(tree, full, number, &mut values);
         let written = written.and_then(|table| values.finish().and_then(|()| self.sync_dir(false)).map(|()| table));
         let table = match written {
@@ -143,6 +144,9 @@ impl<E: Env> Core<E> {
         self.env.reached("lsm.flush");
         self.truncate_log()?;
         self.space.flushed(&self.log);
+        if self.room().is_tight {
+            self.log.release_space();
+        }
         Ok(bytes)
     }
 
@@ -186,6 +190,7 @@ impl<E: Env> Core<E> {
         let mut builder = self.create_table(path, number, options, frees_space)?;
         builder.set_keyspace(tree.id, &tree.name);
         builder.warm(&self.cache);
+        self.plan_index_on_top(&mut builder);
         let mut iter = match full {
             [one] => one.memtable.iter(),
             // Newest first.
@@ -206,13 +211,15 @@ impl<E: Env> Core<E> {
             iter.next()?;
         }
         rewrite.finish(|entry| add(&mut builder, values, &mut hidden, entry))?;
-        builder.set_hidden_bytes(hidden.take());
         assert_eq!(seen, count_entries(full), "the flush saw every entry");
-        builder.add_ranges(kept.take_before(None).0);
+        let (fragments, _) = kept.take_before(None);
+        hidden.note_ranges(&fragments);
+        builder.set_hidden_bytes(hidden.take());
+        builder.add_ranges(fragments);
         if builder.entries() == 0 {
             self.env.reached("lsm.range_tombstone_alone");
         }
-        builder.finish()
+        self.finish_table(builder)
     }
 }
 
@@ -227,7 +234,7 @@ fn add<E: Env>(
     hidden: &mut Hidden<'_, E>,
     entry: Read<'_>,
 ) -> Result<()> {
-    hidden.note(entry.0);
+    hidden.note(entry.0, entry.1.kind());
     let (key, tag, value) = values.place(entry)?;
     builder.add(key, tag, value)
 }

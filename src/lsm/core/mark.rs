@@ -4,12 +4,18 @@ use super::state::Core;
 use crate::base::Result;
 use crate::base::release::{Need, Release};
 use crate::env::Env;
-use crate::lsm::parts::gate::Mark;
+use crate::lsm::parts::gate::{GateEvent, Mark};
 use crate::planted;
 
 impl<E: Env> Core<E> {
+    /// Prepares the directory for data with this `need`; see [`Engine::require`](crate::Engine::require).
+    pub(in crate::lsm) fn require(&self, need: Need<'_>) -> Result<()> {
+        self.env.observe(&GateEvent::Needs(need.release));
+        if self.gate.admit(&self.dir, need)? { self.write_mark(need) } else { Ok(()) }
+    }
+
     /// Makes the mark for `need` durable.
-    pub(in crate::lsm) fn write_mark(&self, need: Need<'_>) -> Result<()> {
+    fn write_mark(&self, need: Need<'_>) -> Result<()> {
         planted!(self.env, "gate_mark_not_written" => return Ok(()));
         let mut manifest = self.manifest.lock();
         self.check_running()?;

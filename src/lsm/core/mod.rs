@@ -7,7 +7,8 @@
 //! | `isolation`, `snapshots` | the state of open transactions and snapshots |
 //! | `background`, `flush`, `compaction`, `separate`, `wal_trim` | the threads and their work |
 //! | `overdraft` | write stalls that the owner passes on to its writers |
-//! | `disk_full` | freeing space on a full device |
+//! | `memory` | keeping the budget of memory |
+//! | `room`, `disk_full` | the free space that compactions need; freeing space on a full device |
 //! | `mark` | keeping earlier releases away |
 //! | `scrub`, `integrity` | checks of the files, in the background and on request |
 //! | `stats` | counters and their report |
@@ -20,9 +21,11 @@ pub(super) mod flush;
 pub mod integrity;
 pub(super) mod isolation;
 mod mark;
+pub(super) mod memory;
 pub(super) mod overdraft;
 pub(super) mod pipeline;
 pub(super) mod recovery;
+pub(super) mod room;
 pub(super) mod scrub;
 pub(super) mod separate;
 pub(super) mod snapshots;

@@ -23,6 +23,7 @@ use super::disk_full::SpaceMonitor;
 use super::isolation::locks::LockTable;
 use super::isolation::recent_commits::RECENT_BYTES_MAX;
 use super::isolation::recent_commits::RecentCommits;
+use super::memory::MemoryAccount;
 use super::pipeline::Pipeline;
 use super::snapshots::SnapshotRegistry;
 use super::state::{Core, Pressure, State, whole};
@@ -79,7 +80,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     }
     let events = Events::start(&env, options.listener.clone());
     let events = events.map_err(|error| Error::io("start a thread for", dir, error))?;
-    let cache = BlockCache::new(options.block_cache_bytes as u64);
+    let cache = BlockCache::new(options.first_cache_bytes());
     let mut versions = BTreeMap::new();
     for (keyspace, tree) in &durable.trees {
         versions.insert(*keyspace, found.open_tree(&env, &options, &cache, tree, &Known::default())?);
@@ -87,8 +88,9 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let manifest_no = durable.next_file.max(found.next_number());
     planted!(env, "file_number_reused" => let manifest_no = durable.next_file);
     let live: BTreeSet<_> = durable.trees.values().flat_map(ReplayedTree::files).collect();
-    let (log, mut replayed) = replay_log(&env, dir, &options, &durable)?;
-    let trees = replayed.join(&env, durable.trees, versions, &options);
+    let within_budget = options.clone().within_budget();
+    let (log, mut replayed) = replay_log(&env, dir, &within_budget, &durable)?;
+    let trees = replayed.join(&env, durable.trees, versions, &within_budget);
     if !options.wal && trees.len() > 1 {
         return Err(no_log_for_keyspaces());
     }
@@ -708,13 +710,29 @@ impl<E: Env> Parts<'_, E> {
         let told = self.log.end();
         // The edit that settles ingests replaces an inherited MANIFEST before the log goes on.
         let (full, pace, is_settled) = (Vec::new(), WriteThrottle::default(), self.manifest.orphans().is_none());
-        let leader = Leader { trees: writing, full, last_seq, recent, pace, told, is_settled, contended_groups: 0 };
+        let leader = Leader {
+            trees: writing,
+            full,
+            last_seq,
+            recent,
+            pace,
+            told,
+            is_settled,
+            contended_groups: 0,
+            unchecked_bytes: 0,
+        };
         let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("it is always there").tree);
         let mut index = TreeIndex::default();
-        self.trees.values().for_each(|of| index.add(of, &self.options));
+        let options = self.options.clone().within_budget();
+        for of in self.trees.values() {
+            index.add(of, &options);
+        }
+        let memory = MemoryAccount::new(&self.options, index.sizes);
         let state = State {
             trees: self.trees,
             index,
+            options,
+            flushed_memtables: Vec::new(),
             next_keyspace,
             busy: RunningCompactions::default(),
             compacting: 0,
@@ -752,6 +770,8 @@ impl<E: Env> Parts<'_, E> {
             clock: self.clock,
             next_file: AtomicU64::new(next_file),
             space: self.space,
+            gauge: Default::default(),
+            memory,
             pressure: Pressure::default(),
             scrub: Default::default(),
             log_underway: Default::default(),

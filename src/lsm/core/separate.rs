@@ -10,8 +10,8 @@ use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::data::ttl::format::EXPIRY_BYTES;
 use crate::lsm::data::values::format::Reference;
-use crate::lsm::data::values::{Urgency, ValueFiles, reference_of};
 use crate::lsm::data::values::{ValueFile, ValueFileWriter};
+use crate::lsm::data::values::{ValueFiles, reference_of};
 use crate::lsm::parts::file_names::value_path;
 use crate::lsm::parts::options::Options;
 use crate::planted;
@@ -40,13 +40,13 @@ pub(in crate::lsm) struct Separator<'a, E: Env> {
 }
 
 impl<'a, E: Env> Separator<'a, E> {
-    /// Creates a separator for entries whose references lead to `sources`.
+    /// Creates a separator for entries whose references lead to `sources`. It moves the values of the files `collected`.
     pub(in crate::lsm) fn new(
         core: &'a Core<E>,
         options: Arc<Options>,
         sources: Arc<ValueFiles<E>>,
+        collected: BTreeSet<u64>,
     ) -> Separator<'a, E> {
-        let collected = sources.wanted(Urgency::Asked { key_id: core.key_id() });
         let (writer, done, numbers, stored, last) = (None, Vec::new(), Vec::new(), Vec::new(), None);
         Separator { core, options, sources, collected, writer, done, done_bytes: 0, numbers, stored, last }
     }

@@ -10,7 +10,9 @@ use super::commit::{CommitQueue, Leader};
 use super::compaction::{RateLimiter, RunningCompactions};
 use super::disk_full::SpaceMonitor;
 use super::isolation::locks::LockTable;
+use super::memory::MemoryAccount;
 use super::pipeline::Pipeline;
+use super::room::RoomGauge;
 use super::scrub::Scrub;
 use super::snapshots::SnapshotRegistry;
 use super::tree_index::TreeIndex;
@@ -37,8 +39,8 @@ use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 /// The shared state of one engine.
 pub(in crate::lsm) struct Core<E: Env> {
@@ -46,6 +48,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     /// Fork count of the process that opened it.
     pub(in crate::lsm) forks: u64,
     pub(in crate::lsm) dir: PathBuf,
+    /// As the user gave them. The options of each tree have the sizes that the budget allows.
     pub(in crate::lsm) options: Options,
     pub(in crate::lsm) log: Log<E>,
     /// Without a log: the position after which the log is empty. `None` with a log.
@@ -66,6 +69,8 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) next_file: AtomicU64,
     pub(in crate::lsm) pressure: Pressure,
     pub(in crate::lsm) space: SpaceMonitor<E>,
+    pub(in crate::lsm) gauge: RoomGauge,
+    pub(in crate::lsm) memory: MemoryAccount,
     pub(in crate::lsm) limiter: RateLimiter<E>,
     pub(in crate::lsm) scrub: Scrub<E>,
     /// The present work of the log's thread.
@@ -99,6 +104,10 @@ pub(in crate::lsm) struct Core<E: Env> {
 pub(in crate::lsm) struct State<E: Env> {
     pub(in crate::lsm) trees: BTreeMap<u32, TreeState<E>>,
     pub(in crate::lsm) index: TreeIndex,
+    /// The engine's options under the present budget.
+    pub(in crate::lsm) options: Options,
+    /// Flushed memtables that readers may still hold, each with its bytes.
+    pub(super) flushed_memtables: Vec<(Weak<dyn Send + Sync>, u64)>,
     /// The next unused keyspace number.
     pub(in crate::lsm) next_keyspace: u32,
     /// The inputs and outputs of running compactions.
@@ -356,12 +365,13 @@ impl<E: Env> Core<E> {
 
     /// Publishes the memtables and tables of keyspace `id` to readers, and updates the limits for writers.
     pub(in crate::lsm) fn publish(&self, state: &mut State<E>, id: u32) {
-        let State { trees, index, .. } = state;
+        let State { trees, index, options, .. } = state;
         if let Some(tree) = trees.get(&id) {
             tree.publish();
             index.replaced.insert(id);
         }
-        index.update(id, trees.get(&id), &self.options);
+        index.update(id, trees.get(&id), options);
+        self.memory.set_sizes(index.sizes);
         let pressure = if self.cache.damage().awaits_copy() { 0.0 } else { index.pressure() };
         self.pressure.bytes_per_second.store(slow_rate(pressure), Ordering::Relaxed);
         self.pressure.last_memtable.store(!index.crowded.is_empty(), Ordering::Relaxed);
@@ -472,6 +482,7 @@ impl<E: Env> Core<E> {
         state.obsolete_values.extend(unused.map(Arc::clone));
         for full in flushed {
             changed.flushed = full.end.seq;
+            state.flushed_memtables.push((full.memtable.downgrade(), full.memtable.bytes() as u64));
             planted!(self.env, "immutable_dropped_before_install" => continue);
             let flushed = changed.immutables.pop_front().expect("the memtable was queued");
             assert!(Arc::ptr_eq(&flushed, full), "memtables are flushed in order");
@@ -649,13 +660,17 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Removes obsolete tables and value files without readers.
+    /// Removes obsolete tables and value files without readers. Then it gives the cache its size, and measures the disk.
     pub(in crate::lsm) fn purge_obsolete(&self) {
         self.snapshots.forget();
         let (tables, unused) = {
             let mut state = self.state.lock();
             let State { trees, index, .. } = &mut *state;
             index.replaced.retain(|id| trees.get(id).is_some_and(|of| !of.tree.release_old()));
+            state.flushed_memtables.retain(|(memtable, _)| memtable.strong_count() > 0);
+            let held_bytes = state.flushed_memtables.iter().map(|(_, bytes)| bytes).sum();
+            self.memory.held_memtable_bytes.store(held_bytes, Ordering::Relaxed);
+
             let tables = take_unused(&mut state.obsolete);
             let values = take_unused(&mut state.obsolete_values);
             let mut numbers: Vec<u64> = tables.iter().map(|table| table.info().file_no).collect();
@@ -663,7 +678,14 @@ impl<E: Env> Core<E> {
             state.pending.extend(&numbers);
             (tables, numbers)
         };
-        tables.iter().for_each(|table| table.forget_blocks());
+        let mut partitioned = BTreeSet::new();
+        for table in &tables {
+            if !table.forget_blocks() {
+                partitioned.insert(table.info().file_no);
+            }
+        }
+        self.cache.forget_files(&partitioned);
+
         let tables: BTreeSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
         let mut removed = self.remove_files(&unused);
         if !removed.is_empty() {
@@ -671,6 +693,9 @@ impl<E: Env> Core<E> {
         }
         removed.retain(|number| tables.contains(number));
         removed.into_iter().for_each(|number| self.events.tell(|| Event::TableDeleted { number }));
+
+        self.fit_cache();
+        self.measure_room();
     }
 }
 

@@ -6,17 +6,19 @@ mod text;
 
 pub use crate::lsm::parts::counters::LevelStatistics;
 
-use super::compaction::picker;
+use super::compaction::{garbage, picker};
 use super::state::Core;
 use crate::base::exposition::{Exposition, MetricKind};
 use crate::base::key::SeqNum;
 use crate::env::Env;
 use crate::log::LogStats;
+use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::parts::counters::ratio;
 use crate::lsm::parts::timings::Latencies;
 use crate::lsm::versions::version::SuperVersion;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The files on disk that need one encryption key.
@@ -121,8 +123,24 @@ pub struct Statistics {
     pub table_read_bytes: u64,
     /// Capacity of the cache in bytes.
     pub cache_capacity_bytes: u64,
-    /// Bytes of the indexes and filters of all tables, which stay in memory.
+    /// Bytes of indexes and filters that stay in memory: all of a table without partitions, and the top index of the others.
     pub pinned_bytes: u64,
+    /// The [budget](crate::Options::memory_bytes) of memory in bytes, 0 for none.
+    pub memory_budget_bytes: u64,
+    /// Bytes of flushed memtables that iterators still hold, or whose memory waits for the next memtable.
+    pub held_memtable_bytes: u64,
+    /// The share of the budget that running flushes and compactions have, in bytes.
+    pub background_memory_bytes: u64,
+    /// Bytes of the partitions of indexes and filters in the cache. They are a part of [`cache_bytes`](Self::cache_bytes).
+    pub partition_bytes: u64,
+    /// Lookups of partitions answered by the cache.
+    pub partition_hits: u64,
+    /// Lookups of partitions that read the table.
+    pub partition_misses: u64,
+    /// Estimated bytes of deleted, overwritten and expired values in tables and value files.
+    pub garbage_bytes: u64,
+    /// Free bytes of the disk that the engine needs to flush and compact.
+    pub disk_reserve_bytes: u64,
     /// Bytes that wait for a compaction because their level exceeds its size.
     pub pending_compaction_bytes: u64,
     /// Gets of single keys.
@@ -185,9 +203,10 @@ impl Statistics {
         ratio(self.filter_misses, self.filter_hits + self.filter_misses)
     }
 
-    /// Returns the bytes of memory used by memtables, cache, indexes and filters.
+    /// Returns the bytes of memory used by memtables, cache, indexes and filters, and under a budget by flushes and compactions.
     pub fn memory_bytes(&self) -> u64 {
-        self.memtable_bytes + self.immutable_memtable_bytes + self.cache_bytes + self.pinned_bytes
+        let memtable_bytes = self.memtable_bytes + self.immutable_memtable_bytes + self.held_memtable_bytes;
+        memtable_bytes + self.cache_bytes + self.pinned_bytes + self.background_memory_bytes
     }
 
     /// Returns an upper estimate of space amplification: the bytes of all tables and value files, divided by the bytes of the last level
@@ -257,6 +276,14 @@ impl Statistics {
         text.gauge("cache_hit_rate", "Part of the block lookups that the cache answers.", self.cache_hit_rate());
         text.gauge("pinned_bytes", "Bytes of indexes and filters in memory.", self.pinned_bytes as f64);
         text.gauge("memory_bytes", "Bytes of memtables, cache, indexes and filters.", self.memory_bytes() as f64);
+        text.gauge("memory_budget_bytes", "The budget of memory, 0 for none.", self.memory_budget_bytes as f64);
+        text.gauge("held_memtable_bytes", "Bytes of flushed memtables in memory.", self.held_memtable_bytes as f64);
+        text.gauge("background_memory_bytes", "Bytes for running compactions.", self.background_memory_bytes as f64);
+        text.gauge("partition_bytes", "Bytes of partitions of indexes in the cache.", self.partition_bytes as f64);
+        text.counter("partition_hits_total", "Partitions found in the cache.", self.partition_hits);
+        text.counter("partition_misses_total", "Partitions read from tables.", self.partition_misses);
+        text.gauge("garbage_bytes", "Estimated bytes on disk that no reader sees.", self.garbage_bytes as f64);
+        text.gauge("disk_reserve_bytes", "Free bytes that compactions need.", self.disk_reserve_bytes as f64);
         text.counter("table_reads_total", "Reads of data blocks from tables.", self.table_reads);
         text.counter("table_read_bytes_total", "Bytes read from tables.", self.table_read_bytes);
         text.counter("gets_total", "Gets of single keys.", self.gets);
@@ -357,8 +384,10 @@ impl<E: Env> Core<E> {
     /// Reads every counter.
     pub(in crate::lsm) fn statistics(&self) -> Statistics {
         let counters = &self.counters;
+        let jobs;
         let (trees, pending_compaction_bytes, background_error): (Vec<_>, _, _) = {
             let state = self.state.lock();
+            jobs = state.compacting + state.index.flushes().min(1);
             let pending = state.trees.values().map(|of| picker::debt_bytes(&of.version, &of.tree.options())).sum();
             let trees = state.trees.values().map(|of| of.tree.current()).collect();
             let error = state.poisoned.as_ref().or(state.flush_error.as_ref()).or(state.compaction_error.as_ref());
@@ -368,6 +397,8 @@ impl<E: Env> Core<E> {
         let full = || trees.iter().flat_map(|tree| &tree.immutables);
         let table_keys = trees.iter().flat_map(|tree| tree.version.key_ids());
         let (value_files, value_bytes, value_garbage_bytes) = sum_values(&trees);
+        let (partition_hits, partition_misses) = self.cache.partition_lookups();
+        let newest = ReadPoint { seq: SeqNum::MAX, time: self.clock.now(&self.env) };
         Statistics {
             keys: KeyStatistics::count(table_keys, self.log.segments().iter().map(|segment| segment.key_id)),
             levels: self.level_statistics(&trees),
@@ -400,6 +431,14 @@ impl<E: Env> Core<E> {
             cache_bytes: self.cache.bytes(),
             cache_capacity_bytes: self.cache.capacity_bytes(),
             pinned_bytes: pinned_bytes(&trees),
+            memory_budget_bytes: self.budget().map_or(0, |budget| budget.bytes),
+            held_memtable_bytes: self.memory.held_memtable_bytes.load(Ordering::Relaxed) + self.chunks.bytes(),
+            background_memory_bytes: self.budget().map_or(0, |budget| jobs as u64 * budget.job_bytes()),
+            partition_bytes: self.cache.partition_bytes(),
+            partition_hits,
+            partition_misses,
+            garbage_bytes: trees.iter().map(|tree| garbage::bytes(&tree.version, newest)).sum(),
+            disk_reserve_bytes: self.room().reserve_bytes,
             pending_compaction_bytes,
             gets: self.timings.gets(),
             table_reads: self.cache.reads(),

@@ -4,6 +4,7 @@
 //! [`update`](TreeIndex::update) before the lock is released.
 
 use super::compaction::picker;
+use super::memory::Sizes;
 use crate::env::Env;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::parts::options::Options;
@@ -31,6 +32,10 @@ pub(in crate::lsm) struct TreeIndex {
     pressures: BTreeMap<u32, f64>,
     /// Trees whose readers may still hold replaced super-versions.
     pub(super) replaced: BTreeSet<u32>,
+    /// The sums over all trees; the part of each tree; and the trees by their largest file.
+    pub(super) sizes: Sizes,
+    parts: BTreeMap<u32, Sizes>,
+    largest: BTreeSet<(u64, u32)>,
 }
 
 impl TreeIndex {
@@ -58,6 +63,19 @@ impl TreeIndex {
             Some(pressure) if pressure > 0.0 => self.pressures.insert(id, pressure),
             _ => self.pressures.remove(&id),
         };
+        self.update_sizes(id, tree.map(Sizes::of));
+    }
+
+    fn update_sizes(&mut self, id: u32, new: Option<Sizes>) {
+        let old = self.parts.remove(&id).unwrap_or_default();
+        self.largest.remove(&(old.largest_file_bytes, id));
+        if let Some(new) = new {
+            self.parts.insert(id, new);
+            self.largest.insert((new.largest_file_bytes, id));
+        }
+
+        self.sizes.replace(old, new.unwrap_or_default());
+        self.sizes.largest_file_bytes = self.largest.last().map_or(0, |(bytes, _)| *bytes);
     }
 
     /// Returns the end of the oldest full memtable of all, and its tree.

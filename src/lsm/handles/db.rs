@@ -85,12 +85,21 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// As [`Engine::open`].
     pub fn open_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<Engine<E>> {
-        Self::open_dir(env, path.as_ref(), options)
+        Self::open_dir(env, path.as_ref(), options, false)
+    }
+
+    /// Opens the engine of a node, whose cluster may have nodes of an earlier release.
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    pub(crate) fn open_among_peers(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
+        Self::open_dir(env, path, options, true)
     }
 
     #[inline(never)]
-    fn open_dir(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
+    fn open_dir(env: E, path: &Path, options: Options, has_older_peers: bool) -> Result<Engine<E>> {
         let core = Arc::new(recovery::open(env, path, options)?);
+        core.memory.has_older_peers.store(has_older_peers, Ordering::Relaxed);
+        core.fit_cache();
+
         // From this point on, dropping the handle stops the started threads.
         let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core))));
         core.start_threads()?;

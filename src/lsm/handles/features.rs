@@ -4,7 +4,6 @@ use super::db::Engine;
 use crate::base::Result;
 use crate::base::release::{Need, Release};
 use crate::env::Env;
-use crate::lsm::parts::gate::GateEvent;
 
 impl<E: Env> Engine<E> {
     /// Prepares the directory for data that only `need.release` and later ones read. Call it before such data is written. After the first
@@ -14,9 +13,16 @@ impl<E: Env> Engine<E> {
     /// The engine is to stay [compatible](crate::Options::compatible_with) with an earlier release, or the mark cannot be written.
     #[doc(hidden)]
     pub fn require(&self, need: Need<'_>) -> Result<()> {
+        self.core().require(need)
+    }
+
+    /// Sets whether the engine belongs to a cluster that may have nodes of an earlier release. It then begins no new form by itself.
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub(crate) fn set_has_older_peers(&self, has_older_peers: bool) {
         let core = self.core();
-        core.env.observe(&GateEvent::Needs(need.release));
-        if core.gate.admit(&core.dir, need)? { core.write_mark(need) } else { Ok(()) }
+        if core.memory.has_older_peers.swap(has_older_peers, std::sync::atomic::Ordering::Relaxed) != has_older_peers {
+            core.wake_for_memory();
+        }
     }
 
     /// Returns the latest release that the data is known to need.

@@ -269,34 +269,6 @@ impl<E: Env> Engine<E> {
         named.map(|state| state.tree.name.clone()).collect()
     }
 
-    /// Changes how much memory the engine takes: the size at which memtables of the default keyspace are full, and that of the block cache.
-    ///
-    /// Blocks that have no room any more go at once, a memtable that is too large with the next write. An engine that was opened without
-    /// a block cache goes on without one.
-    ///
-    /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `memtable_bytes` is out of the range of
-    /// [`Options::memtable_bytes`](crate::Options::memtable_bytes), or the engine is closed.
-    pub fn set_memory(&self, memtable_bytes: usize, block_cache_bytes: usize) -> Result<()> {
-        let core = self.core();
-        let own = KeyspaceOptions { memtable_bytes: Some(memtable_bytes), ..KeyspaceOptions::default() };
-        own.over(&core.options).validate()?;
-        core.cache.set_capacity(block_cache_bytes as u64);
-        core.check_caller()?;
-        core.run_as_leader(|leader| {
-            core.check_running()?;
-            core.tree.configure(&core.options, &own);
-            leader.trees.get_mut(&core.tree.id).expect("the default keyspace is there").bytes_max = memtable_bytes;
-            Ok(())
-        })
-    }
-
-    /// Returns the block cache.
-    #[cfg(feature = "command")]
-    pub(crate) fn block_cache(&self) -> &crate::lsm::parts::cache::BlockCache {
-        &self.core().cache
-    }
-
     /// Removes the keyspace `name` with all its data; returns false if there is none.
     ///
     /// Its handles fail from then on. Existing iterators and values remain usable, and the space is freed once none of them uses it.
@@ -335,9 +307,8 @@ impl<E: Env> Core<E> {
                     tree
                 }
             };
-            tree.configure(&self.options, options);
             let writing = leader.trees.get_mut(&tree.id).expect("the leader writes what is there");
-            writing.bytes_max = tree.options().memtable_bytes;
+            writing.configure(self, options.clone());
             Ok(tree)
         })
     }
@@ -352,14 +323,15 @@ impl<E: Env> Core<E> {
         let Some(next) = id.checked_add(1).filter(|next| *next < NOWHERE) else {
             return Err(Error::invalid_argument("numbers of keyspaces are used up"));
         };
+        let options = self.options_with(&KeyspaceOptions::default());
         let found = RecoveredTree {
             version: Version::empty(self.options.levels_max),
             flushed: last_seq,
             merge_operator: None,
-            memtable: ActiveMemtable::new(&self.env, self.options.memtable, self.options.memtable_bytes),
+            memtable: ActiveMemtable::new(&self.env, options.memtable, options.memtable_bytes),
             immutables: VecDeque::new(),
         };
-        let state = Tree::open(id, name.to_owned(), self.options.clone(), found);
+        let state = Tree::open(id, name.to_owned(), options, found);
         let writing = LeaderMemtable::new(&state);
         // The keyspace begins after everything written so far. If that were lost, its own sequence numbers would be reused.
         self.check_log_result(self.log.sync_to(self.log.end()))?;
@@ -368,7 +340,7 @@ impl<E: Env> Core<E> {
         let edit = VersionEdit { next_keyspace: Some(next), trees: vec![created], ..VersionEdit::default() };
         self.commit_edit(&mut manifest, &edit, |all| {
             all.next_keyspace = next;
-            all.index.add(&state, &self.options);
+            all.index.add(&state, &all.options);
             all.trees.insert(id, state);
         })?;
         self.env.reached("lsm.keyspace_created");

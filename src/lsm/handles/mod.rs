@@ -6,6 +6,7 @@
 //! | `txn` | transactions |
 //! | `multi_get`, `ends`, `lifetime` | gets of many keys; first and last entry; remaining time of a value |
 //! | `repair_by_copy` | the damage that is known, the scrub, and tables that a copy has replaced |
+//! | `resources` | the budget of memory, and the space on the disk |
 //! | `features` | the releases that the data needs |
 //! | `in_memory` | databases in memory |
 //! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer, ingest, repair |
@@ -20,5 +21,6 @@ pub(super) mod lifetime;
 pub(super) mod multi_get;
 pub mod ops;
 pub(super) mod repair_by_copy;
+mod resources;
 pub mod snapshot;
 pub mod txn;

@@ -50,13 +50,12 @@ impl<'k> Many<'k> {
         let Many { open, found } = self;
         let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
         open[keys.0..keys.1].iter().for_each(|sought| table.warm_filter(sought.hash));
-        let passed: Vec<LookupKey<'k>> =
-            covered().filter(|sought| table.may_contain_hash(sought.hash)).copied().collect();
-        let mut misses = Misses { in_filter: (covered().count() - passed.len()) as u64, in_block: passed.len() as u64 };
-        table.get_many(&passed, seq, |index, entry| {
+        let mut entries = 0;
+        let passed = table.get_many(&mut covered(), seq, |index, entry| {
             found[index] = Some(entry);
-            misses.in_block -= 1;
+            entries += 1;
         })?;
+        let misses = Misses { in_filter: covered().count() as u64 - passed, in_block: passed - entries };
         if table.ranges().is_some() {
             for sought in covered() {
                 found[sought.index] = under(table.cover(sought.key, seq), found[sought.index].take());

@@ -1,4 +1,4 @@
-//! [`BlockCache`]: decompressed table blocks, shared by all tables of a database, limited in bytes.
+//! [`BlockCache`]: decompressed blocks and partitions of indexes, shared by all tables of a database, limited in bytes.
 //!
 //! Readers on any thread look up a block before they read it, and insert it afterwards. Flushes and compactions insert their blocks
 //! while a quarter is free. The key is (file number, offset). File numbers are never reused, so entries never become stale.
@@ -8,17 +8,22 @@
 //!   may read the same block at once; both get the same bytes.
 //! - Shards and hash are fixed. So evictions depend only on the sequence of calls, and a simulated run can be replayed.
 //! - Scan resistant (CLOCK-Pro, by `quick_cache`): a block read once does not displace one read often.
+//! - A partition has priority over blocks, unless it belongs to the lowest level and the cache is too small for all partitions. Reads of
+//!   that level would then displace the partitions that every lookup needs.
 
 use super::damage::DamageCount;
 use super::striped::StripedCounter;
 use crate::base::hash::FixedHasher;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
+use std::any::Any;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Number of shards. A block larger than a shard is not cached.
 const SHARDS_MAX: usize = 16;
@@ -29,17 +34,70 @@ const BLOCK_BYTES_TYPICAL: u64 = 4096;
 
 type Key = (u64, u64);
 
+#[derive(Clone)]
+enum Cached {
+    Block(Bytes),
+    /// A decoded partition, whose type belongs to the tables, and its memory in bytes.
+    Partition(Arc<dyn Any + Send + Sync>, usize),
+}
+
+impl Cached {
+    #[inline]
+    fn into_block(self) -> Option<Bytes> {
+        match self {
+            Cached::Block(block) => Some(block),
+            Cached::Partition(..) => None,
+        }
+    }
+}
+
+/// Bytes that count in a sum until this is dropped.
+pub(in crate::lsm) struct Charge {
+    sum: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl Charge {
+    fn new(sum: &Arc<AtomicU64>, bytes: u64) -> Charge {
+        sum.fetch_add(bytes, Ordering::Relaxed);
+        Charge { sum: Arc::clone(sum), bytes }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.sum.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// The capacity is the difference of the two.
+#[derive(Default)]
+struct Allotment {
+    bytes: u64,
+    lent_bytes: u64,
+}
+
 /// Caches decompressed blocks up to a number of bytes. Clones are the same cache.
 #[derive(Clone)]
 pub struct BlockCache(Arc<Inner>);
 
+#[derive(Default)]
 struct Inner {
     /// `None` if the capacity is zero.
-    cache: Option<Cache<Key, Bytes, Weigh, BuildHasherDefault<FixedHasher>>>,
+    cache: Option<Cache<Key, Cached, Weigh, BuildHasherDefault<FixedHasher>>>,
+    allotment: Mutex<Allotment>,
     hits: StripedCounter,
     misses: StripedCounter,
     reads: AtomicU64,
     read_bytes: AtomicU64,
+    partition_hits: StripedCounter,
+    partition_misses: StripedCounter,
+    holds_all_partitions: AtomicBool,
+    /// The memory of loaded partitions, and that which open tables keep outside of the cache.
+    partition_bytes: Arc<AtomicU64>,
+    pinned_bytes: Arc<AtomicU64>,
+    /// The limit for the read-ahead of a cursor; 0 for the usual one.
+    ahead_bytes_max: AtomicU64,
     /// The files of an engine share nothing but its cache, so they count their damage here.
     damage: Arc<DamageCount>,
 }
@@ -47,9 +105,13 @@ struct Inner {
 #[derive(Clone)]
 struct Weigh;
 
-impl Weighter<Key, Bytes> for Weigh {
-    fn weight(&self, _: &Key, block: &Bytes) -> u64 {
-        block.len() as u64 + ENTRY_OVERHEAD_BYTES
+impl Weighter<Key, Cached> for Weigh {
+    fn weight(&self, _: &Key, cached: &Cached) -> u64 {
+        let bytes = match cached {
+            Cached::Block(block) => block.len(),
+            Cached::Partition(_, bytes) => *bytes,
+        };
+        bytes as u64 + ENTRY_OVERHEAD_BYTES
     }
 }
 
@@ -65,8 +127,8 @@ impl BlockCache {
             .expect("both capacities are set");
         let cache = (capacity_bytes > 0)
             .then(|| Cache::with_options(options, Weigh, Default::default(), DefaultLifecycle::default()));
-        let (hits, misses, reads, read_bytes) = Default::default();
-        BlockCache(Arc::new(Inner { cache, hits, misses, reads, read_bytes, damage: Arc::default() }))
+        let allotment = Mutex::new(Allotment { bytes: capacity_bytes, lent_bytes: 0 });
+        BlockCache(Arc::new(Inner { cache, allotment, ..Inner::default() }))
     }
 
     pub(in crate::lsm) fn damage(&self) -> &Arc<DamageCount> {
@@ -75,7 +137,23 @@ impl BlockCache {
 
     /// Changes the capacity. Blocks beyond it go; a cache of nothing stays one.
     pub fn set_capacity(&self, capacity_bytes: u64) {
-        if let Some(cache) = &self.0.cache {
+        self.allot(|allotment| allotment.bytes = capacity_bytes);
+    }
+
+    /// Leaves `lent_bytes` of the capacity to another cache.
+    #[cfg(feature = "command")]
+    pub(crate) fn lend(&self, lent_bytes: u64) {
+        self.allot(|allotment| allotment.lent_bytes = lent_bytes);
+    }
+
+    fn allot(&self, change: impl FnOnce(&mut Allotment)) {
+        let Some(cache) = &self.0.cache else { return };
+        let mut allotment = self.0.allotment.lock();
+        let before = allotment.bytes.saturating_sub(allotment.lent_bytes);
+        change(&mut allotment);
+
+        let capacity_bytes = allotment.bytes.saturating_sub(allotment.lent_bytes);
+        if capacity_bytes != before {
             cache.set_capacity(capacity_bytes);
         }
     }
@@ -90,18 +168,18 @@ impl BlockCache {
         let found = self.0.cache.as_ref()?.get(&(file_no, offset));
         let counter = if found.is_some() { &self.0.hits } else { &self.0.misses };
         counter.add(lane, 1);
-        found
+        found?.into_block()
     }
 
     /// Returns the block if it is cached, without counting the lookup or refreshing the entry.
     pub fn peek(&self, file_no: u64, offset: u64) -> Option<Bytes> {
-        self.0.cache.as_ref()?.peek(&(file_no, offset))
+        self.0.cache.as_ref()?.peek(&(file_no, offset))?.into_block()
     }
 
     /// Inserts a block, which must own exactly its own memory.
     pub fn insert(&self, file_no: u64, offset: u64, block: Bytes) {
         if let Some(cache) = &self.0.cache {
-            cache.insert((file_no, offset), block);
+            cache.insert((file_no, offset), Cached::Block(block));
         }
     }
 
@@ -120,6 +198,92 @@ impl BlockCache {
         if let Some(cache) = &self.0.cache {
             cache.remove(&(file_no, offset));
         }
+    }
+
+    /// Removes all that is cached of some files. It visits every entry.
+    pub(in crate::lsm) fn forget_files(&self, file_numbers: &BTreeSet<u64>) {
+        if let Some(cache) = &self.0.cache
+            && !file_numbers.is_empty()
+        {
+            cache.retain(|(file_no, _), _| !file_numbers.contains(file_no));
+        }
+    }
+
+    /// Returns a cached partition. With the `lane` of a reader, the lookup is counted and refreshes the entry.
+    #[inline]
+    pub(in crate::lsm) fn partition<P: Any + Send + Sync>(
+        &self,
+        lane: Option<usize>,
+        file_no: u64,
+        offset: u64,
+    ) -> Option<Arc<P>> {
+        let cache = self.0.cache.as_ref()?;
+        let found = match lane {
+            Some(lane) => {
+                let found = cache.get(&(file_no, offset));
+                let counter = if found.is_some() { &self.0.partition_hits } else { &self.0.partition_misses };
+                counter.add(lane, 1);
+                found
+            }
+            None => cache.peek(&(file_no, offset)),
+        };
+        match found? {
+            Cached::Partition(partition, _) => partition.downcast().ok(),
+            Cached::Block(_) => None,
+        }
+    }
+
+    /// Inserts a partition that takes `bytes` of memory.
+    pub(in crate::lsm) fn insert_partition(
+        &self,
+        key: (u64, u64),
+        partition: Arc<dyn Any + Send + Sync>,
+        bytes: usize,
+        is_of_lowest_level: bool,
+    ) {
+        let Some(cache) = &self.0.cache else { return };
+        cache.insert(key, Cached::Partition(partition, bytes));
+        if !is_of_lowest_level || self.0.holds_all_partitions.load(Ordering::Relaxed) {
+            // An entry with a hit outlives those without one.
+            cache.get(&key);
+        }
+    }
+
+    /// Sets whether the capacity is enough for the partitions of all tables.
+    pub(in crate::lsm) fn set_holds_all_partitions(&self, holds_all: bool) {
+        self.0.holds_all_partitions.store(holds_all, Ordering::Relaxed);
+    }
+
+    /// Returns the numbers of lookups of partitions that have found theirs, and of those that have not.
+    pub(in crate::lsm) fn partition_lookups(&self) -> (u64, u64) {
+        (self.0.partition_hits.get(), self.0.partition_misses.get())
+    }
+
+    /// Counts the memory of a loaded partition.
+    pub(in crate::lsm) fn charge_partition(&self, bytes: u64) -> Charge {
+        Charge::new(&self.0.partition_bytes, bytes)
+    }
+
+    pub(in crate::lsm) fn partition_bytes(&self) -> u64 {
+        self.0.partition_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts the memory that an open table keeps.
+    pub(in crate::lsm) fn charge_pinned(&self, bytes: u64) -> Charge {
+        Charge::new(&self.0.pinned_bytes, bytes)
+    }
+
+    pub(in crate::lsm) fn pinned_bytes(&self) -> u64 {
+        self.0.pinned_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Limits the read-ahead of each cursor over a table.
+    pub(in crate::lsm) fn set_ahead_bytes_max(&self, bytes: Option<u64>) {
+        self.0.ahead_bytes_max.store(bytes.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(in crate::lsm) fn ahead_bytes_max(&self) -> Option<u64> {
+        Some(self.0.ahead_bytes_max.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     /// Returns the number of lookups that found their block.

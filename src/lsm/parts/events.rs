@@ -33,7 +33,7 @@ pub enum CompactionReason {
     Runs,
     /// Readers can see nothing in the tables, so they are dropped without being read.
     Spent,
-    /// Much of a table is tombstones or expired values.
+    /// Much of a table or of a keyspace is garbage: tombstones, and values that are deleted, overwritten or expired.
     Dirty,
     /// There are no writes, and the compaction frees space.
     Idle,
@@ -43,6 +43,8 @@ pub enum CompactionReason {
     Small,
     /// Scans and gets have passed many runs of level 0.
     Reads,
+    /// Indexes and filters take too much of the [budget](crate::Options::memory_bytes), so a table is rewritten with partitions.
+    Memory,
 }
 
 /// An event of an engine; see [`Listener`]. Sizes are those of files.

@@ -137,6 +137,11 @@ impl Gate {
         (writes_marks(self.compatible_with) && !self.marked.include(need.release)).then_some(need)
     }
 
+    /// Returns whether the MANIFEST in force keeps releases before `release` away.
+    pub(in crate::lsm) fn has_mark_of(&self, release: Release) -> bool {
+        self.marked.include(release)
+    }
+
     /// Returns the mark of the MANIFEST in force.
     pub(in crate::lsm) fn mark(&self) -> Option<Mark> {
         self.marked.highest().map(Mark::of)

@@ -5,11 +5,12 @@
 //! | `options`, `merge`, `compaction_filter`, `events` | the settings of users, and their code that the engine calls |
 //! | `file_names`, `file_writer`, `crypt` | names of files, their buffer, their encryption |
 //! | `cold`, `reserve`, `set_aside` | a second directory; space for a full device; files that wait for a repair |
-//! | `cache`, `value` | blocks in memory, and the values that reads return |
+//! | `budget`, `cache`, `value` | the shares of the memory; blocks in memory; the values that reads return |
 //! | `gate` | the mark that keeps earlier releases away |
 //! | `damage`, `second_look`, `device_watch` | the marks on damaged files; damage or a passing error at an open; reads that hang |
 //! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | counters, latencies, a cell for readers, the pace of writers |
 
+pub(super) mod budget;
 pub mod cache;
 pub mod cold;
 pub(super) mod compaction_filter;

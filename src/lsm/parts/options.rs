@@ -3,6 +3,7 @@
 //! Read once by [`Engine::open_in`](crate::lsm::Engine::open_in), on the caller's thread. [`Options::validate`] refuses values out of range and
 //! names the field. Options are not stored, so each open may use others. Existing tables keep their block size, compression and filter.
 
+use super::budget::Budget;
 use super::cold::ColdStorage;
 use super::compaction_filter::CompactionFilter;
 use super::crypt::KeyRing;
@@ -109,6 +110,21 @@ pub struct Options {
     pub error_if_exists: bool,
     /// How durable a write is when it returns, unless the write overrides it. Default [`Durability::Sync`]: acknowledged means on disk.
     pub durability: Durability,
+    /// The budget for all memory of the engine: memtables of all keyspaces, cache, indexes, filters and compactions. 4 MiB at least, and
+    /// 1 MiB for each thread that flushes or compacts. Default none: each keyspace has its own memtables, and indexes and filters stay in
+    /// memory, which is about a fiftieth of the data.
+    ///
+    /// The sizes of memtables, cache, tables and levels below are then upper limits. Once the data is large, new tables have their index and
+    /// filter in partitions, which are loaded through the cache. Releases before 0.2.0 then refuse the directory, unless
+    /// [`compatible_with`](Options::compatible_with) rules partitions out.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// let db = aidb::DB::open(dir.path(), aidb::Options { memory_bytes: Some(32 << 20), ..aidb::Options::default() })?;
+    /// assert!(db.statistics().memory_bytes() <= 32 << 20);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub memory_bytes: Option<usize>,
     /// Bytes in a memtable before it is flushed. 4 KiB to 4 GiB, default 64 MiB. Larger ones mean fewer, larger tables
     /// and a longer replay at open.
     pub memtable_bytes: usize,
@@ -118,7 +134,8 @@ pub struct Options {
     pub immutable_memtables_max: usize,
     /// Bytes in a table's data block before compression. 64 B to 64 KiB, default 4 KiB, so that a point read needs one page.
     pub block_bytes: usize,
-    /// Bytes of decoded blocks in the memory cache. Default 64 MiB; 0 disables the cache.
+    /// Bytes of decoded blocks in the memory cache. Default 64 MiB; 0 disables the cache. [Partitions](Options::memory_bytes) of indexes add
+    /// to it, as far as the budget allows.
     pub block_cache_bytes: usize,
     /// Compression of tables and of value files. Default LZ4.
     pub compression: Compression,
@@ -236,6 +253,7 @@ impl Default for Options {
             create_if_missing: true,
             error_if_exists: false,
             durability: Durability::Sync,
+            memory_bytes: None,
             memtable_bytes: 64 << 20,
             memtable: MemtableKind::Wide,
             immutable_memtables_max: 2,
@@ -297,6 +315,14 @@ impl Options {
         range("wal_bytes_max", self.wal_bytes_max, 8 << 10, 1 << 40)?;
         range("manifest_bytes_max", self.manifest_bytes_max, 1 << 10, 1 << 30)?;
         range("background_threads", self.background_threads as u64, 1, 64)?;
+        if let Some(bytes) = self.memory_bytes
+            && (bytes as u64) < Budget::bytes_min(self)
+        {
+            let least = Budget::bytes_min(self);
+            return Err(Error::invalid_argument(format_args!(
+                "Options::memory_bytes is {bytes}, must be at least {least}"
+            )));
+        }
         if let Some(every) = self.scrub_every {
             range("scrub_every in seconds", every.as_secs(), 1, u32::MAX.into())?;
         }

@@ -1,6 +1,7 @@
 //! Tests of the whole engine over the operating system: the model, opening, and refused operations.
 #![allow(clippy::disallowed_methods, reason = "these tests damage real files and use real threads")]
 
+mod budget;
 mod callbacks;
 mod cold;
 mod compact_range;

@@ -19,7 +19,7 @@ use crate::log::Lsn;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
 use crate::lsm::parts::merge::{MergeOperator, Merger};
-use crate::lsm::parts::options::{KeyspaceOptions, Options};
+use crate::lsm::parts::options::Options;
 use crate::lsm::parts::swap_cell::{SwapCell, SwapGuard};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -111,8 +111,8 @@ impl<E: Env> Tree<E> {
     }
 
     /// Sets other options for data written from now on.
-    pub(in crate::lsm) fn configure(&self, base: &Options, own: &KeyspaceOptions) {
-        *self.options.write() = Arc::new(own.over(base));
+    pub(in crate::lsm) fn configure(&self, options: Options) {
+        *self.options.write() = Arc::new(options);
     }
 
     /// Returns the name of the keyspace's merge operator; `None` if it never had a merge.

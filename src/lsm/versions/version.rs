@@ -104,6 +104,11 @@ impl<E: Env> Version<E> {
         let mut sorted: Vec<Sorted<E>> = runs_of(&levels[0]).into_iter().map(Arc::from).collect();
         let runs = sorted.len();
         sorted.extend(levels[1..].iter().filter(|level| !level.is_empty()).map(|level| Arc::from(&level[..])));
+        for (at, tables) in sorted.iter().enumerate() {
+            for table in tables.iter().filter(|table| table.is_partitioned()) {
+                table.set_lowest(at + 1 == sorted.len());
+            }
+        }
         let price = price_of_top(&sorted, runs).map_or(0, |price| price.max(env.limit("lsm.read_price", PRICE_MIN)));
         Version { levels, sorted, runs, has_ranges, values: Arc::default(), debt: ReadDebt::new(price) }
     }
@@ -176,8 +181,12 @@ impl<E: Env> Version<E> {
     pub(in crate::lsm) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
         let hash = hash64(key, 0);
         for (at, table) in self.covering(key).filter(|(_, table)| table.info().seq_min <= seq) {
-            let passes = table.may_contain_hash(hash);
-            let found = if passes { table.get_hashed(key, hash, seq)? } else { None };
+            let place = table.find(key, hash, seq)?;
+            let passes = place.is_some();
+            let found = match place {
+                Some(place) => table.get_at(place, key, hash)?,
+                None => None,
+            };
             if found.is_none() {
                 let misses = Misses { in_filter: u64::from(!passes), in_block: u64::from(passes) };
                 self.count_misses(at, table.lane(), misses, counters);
@@ -225,6 +234,12 @@ impl<E: Env> Version<E> {
         let tables =
             self.sorted.iter().enumerate().filter_map(move |(at, sorted)| Some((at, sorted.get(reaching(sorted))?)));
         tables.filter(move |(_, table)| table.info().covers(key))
+    }
+
+    /// Returns the length of all tables and value files.
+    pub(in crate::lsm) fn stored_bytes(&self) -> u64 {
+        let (_, live_bytes, garbage_bytes) = self.values.sizes();
+        self.tables().map(|(_, table)| table.info().file_bytes).sum::<u64>() + live_bytes + garbage_bytes
     }
 
     /// Counts the tables of each level.
@@ -451,10 +466,13 @@ impl<E: Env> SuperVersion<E> {
         self.version.get(key, seq, counters)
     }
 
-    /// Starts to read the first block that a lookup of `key` needs. Returns false while the lookup would wait for it.
+    /// Starts to read the first block or partition that a lookup of `key` needs. Returns false while the lookup would wait for it.
     pub(in crate::lsm) fn prefetch(&self, key: &[u8]) -> bool {
-        let first = || self.version.covering(key).find_map(|(_, table)| Some((table, table.block_of(key)?)));
-        self.is_in_memory(key, &[]) || first().is_none_or(|(table, block)| table.prefetch(block))
+        if self.is_in_memory(key, &[]) {
+            return true;
+        }
+        let hash = hash64(key, 0);
+        self.version.covering(key).find_map(|(_, table)| table.prefetch(key, hash)).unwrap_or(true)
     }
 
     /// Starts to load the parts of all filters for `key` into the processor's cache.

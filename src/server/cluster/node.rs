@@ -474,6 +474,17 @@ impl Replicated for Cluster {
         (0..self.groups()).map(|group| self.node.store(group).clone() as _).collect()
     }
 
+    fn log_memory_bytes(&self) -> u64 {
+        let stores = (0..self.node.groups()).map(|group| self.node.store(group));
+        stores.map(|store| (store.log_memory_bytes() + store.undecided_bytes()) as u64).sum()
+    }
+
+    fn peers_have_free(&self, free_bytes: u64) -> bool {
+        let reports = self.reports();
+        let roomy = reports.iter().filter(|(node, status)| **node != self.number && status.free_bytes > free_bytes);
+        2 * roomy.count() > self.links.members().len()
+    }
+
     fn prepare_view(self: Arc<Self>, options: SaveOptions) -> Result<TakeView, ReplyError> {
         if !self.has_one_group() {
             self.check_cuts()?;

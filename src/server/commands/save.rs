@@ -1,4 +1,4 @@
-//! `BACKUP`, `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`.
+//! `BACKUP`, `SAVE`, `BGSAVE`, `LASTSAVE`, `BGREWRITEAOF` and `COMPACT`.
 
 use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState};
@@ -14,6 +14,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SERVER, "1.0.0", "O(1)", "Rewrites the append-only file in the background."),
     Command::new("bgsave", bgsave, "[SCHEDULE|CANCEL]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .docs(SERVER, "1.0.0", "O(1)", "Writes all databases to the RDB file in the background, or ends that."),
+    Command::new("compact", compact, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE)
+        .docs(SERVER, "1.0.0", "O(1)", "Rewrites the data on disk in the background, to free the space of deleted values."),
     Command::new("lastsave", lastsave, "", Keys::NONE, LOADING | STALE | FAST)
         .docs(SERVER, "1.0.0", "O(1)", "Returns the Unix time at which the RDB file was last written.")
         .categories(acl::ADMIN | acl::DANGEROUS).tips(&["nondeterministic_output"]),
@@ -38,6 +40,18 @@ fn rewrite(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     config.warn_of_plain(&config.data_dir.join(config.value(setting::APPENDDIRNAME)));
     state.out.simple("Background append only file rewriting started");
     Flow::Continue
+}
+
+fn compact(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let Some(engine) = server.backend.engine() else {
+        return state
+            .refuse("ERR COMPACT is for data on disk; for data in memory, BGREWRITEAOF shortens the append-only file");
+    };
+    let stopping = server.stopping.clone();
+    match server.backend.compaction.start(engine, move || stopping.is_set()) {
+        true => state.ok(),
+        false => state.refuse("ERR compact in progress"),
+    }
 }
 
 fn save(_: &Server, _: &mut SessionState, _: &[&[u8]]) -> Flow {

@@ -247,6 +247,9 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     {
         return state.refuse(format!("EXECABORT Transaction discarded because of: {}", refusal.text()));
     }
+    if server.backend.lacks_space() && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
+        return state.refuse(format!("EXECABORT Transaction discarded because of: {}", Failure::LACKS_SPACE.text()));
+    }
     let context = state.context(server);
     let room = server.memory.evict_before(context, requests.iter().map(|(command, args)| (&***command, &args[..])));
     if room.made == Eviction::Nothing && requests.iter().any(|(command, _)| command.has(DENYOOM)) {

@@ -160,12 +160,8 @@ pub enum AppendFsync {
     No,
 }
 
-/// If a process may use less memory than this, the engine's caches are reduced, whatever their settings.
-const LITTLE_BYTES: u64 = 1 << 30;
 /// The memory that one command may take for elements under any limit.
 const COLLECTED_BYTES_MIN: u64 = 32 << 20;
-/// The least size of a memtable; a smaller one would hold hardly any entries.
-const MEMTABLE_BYTES_MIN: usize = 64 << 10;
 
 /// Every setting, with its value.
 #[derive(Clone, Debug)]
@@ -409,17 +405,6 @@ impl Config {
         }
     }
 
-    /// Returns the size limits of a memtable and of the block cache. Under `maxmemory` the cache takes at most half of the limit. Three
-    /// memtables take the other half: the active one and two that are being flushed. If the process is `allowed` little memory, the same
-    /// applies to three quarters of it, which leaves the rest to the other parts of the program.
-    pub(super) fn engine_bytes(&self, allowed: Option<u64>) -> (usize, usize) {
-        let little = allowed.filter(|allowed| *allowed < LITTLE_BYTES).map(|allowed| allowed / 4 * 3);
-        let bounds = [Some(self.max_memory().bytes).filter(|bytes| *bytes > 0), little];
-        let max =
-            bounds.into_iter().flatten().min().map_or(usize::MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-        (self.memtable_bytes.min((max / 6).max(MEMTABLE_BYTES_MIN)), self.block_cache_bytes.min(max / 2))
-    }
-
     /// Returns the most memory for the elements of one command: `maxmemory`, or half of what the process is `allowed`. Data in memory has
     /// no such limit, since no value is larger than the memory.
     pub(super) fn collected_bytes_max(&self, allowed: Option<u64>) -> u64 {
@@ -564,17 +549,6 @@ fn served(name: &str, given: i64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn little_memory_bounds_the_engine() {
-        let mut config = Config::default();
-        let usual = config.engine_bytes(None);
-        assert_eq!(config.engine_bytes(Some(2 << 30)), usual);
-        assert_eq!(config.engine_bytes(Some(256 << 20)), (32 << 20, 96 << 20));
-        config.set("maxmemory", "60mb").unwrap();
-        assert_eq!(config.engine_bytes(Some(256 << 20)), (10 << 20, 30 << 20));
-        assert_eq!(config.engine_bytes(None), (10 << 20, 30 << 20));
-    }
 
     #[test]
     fn numbers_that_redis_takes_are_taken() {

@@ -181,9 +181,9 @@ settings! {
     APPENDFSYNC in appendfsync: AppendFsync = storage "appendfsync", Word(AppendFsync::WORDS), Live, "everysec",
         "when to sync writes: always, everysec or no";
     MEMTABLE_BYTES in memtable_bytes: usize = storage "memtable-bytes", bytes(64 << 10, 4 << 30), AtStart, "64mb",
-        "size at which a memtable is flushed to disk";
+        "size at which a memtable is flushed to disk; less under maxmemory or in a small container";
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
-        "size of the block cache; up to half of it caches hot keys";
+        "size of the block cache, or less as for memtable-bytes; up to half of it caches hot keys";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
         "file of keys that encrypt data on disk; the last key encrypts new files";
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",

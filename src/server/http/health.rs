@@ -74,7 +74,7 @@ pub(super) fn serves_all(server: &Server) -> Verdict {
     let state = server.health().state;
     unless(!state.is_ready(), describe(state))?;
     // In a cluster, the disks of other nodes may be full.
-    unless(server.backend.refuses_writes(), describe(HealthState::Full))?;
+    unless(server.backend.refuses_writes() || server.backend.lacks_space(), describe(HealthState::Full))?;
     if server.replication.follows() {
         return Ok(());
     }

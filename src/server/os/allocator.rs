@@ -49,6 +49,21 @@ pub(crate) fn figures() -> Option<Figures> {
     (ALLOCATOR.get()?.figures)()
 }
 
+static THRIFT: OnceLock<fn()> = OnceLock::new();
+
+/// Registers a function after which the allocator returns free pages to the system quickly.
+#[doc(hidden)]
+pub fn set_thrift_switch(switch: fn()) {
+    let _ = THRIFT.set(switch);
+}
+
+/// Makes the allocator return free pages quickly. In a small container they would displace the page cache, or get the process killed.
+pub(crate) fn be_thrifty() {
+    if let Some(switch) = THRIFT.get() {
+        switch();
+    }
+}
+
 static HUGE_PAGES: OnceLock<fn(bool)> = OnceLock::new();
 
 /// Registers a function that allows or forbids huge pages for the process.

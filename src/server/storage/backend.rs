@@ -15,6 +15,8 @@ use super::Replicated;
 use super::append_only::AppendOnlyLog;
 use super::blocking::prefetch::{Prefetcher, Wanted};
 use super::blocking::store::YieldingStore;
+use super::budget::{self, MemoryParts};
+use super::compact::ManualCompaction;
 use super::leadership::{LeadPin, LeaderBinding};
 use super::syncer::Syncer;
 use super::turn::{LockedOut, Turn};
@@ -30,7 +32,7 @@ use crate::env::{Disk, Env, OpenMode, read_file, take_device_reads};
 use crate::lsm::crypt::KeyRing;
 use crate::lsm::second_look::open_patiently;
 use crate::lsm::set_aside::SetAside;
-use crate::lsm::{Engine, Options, WAY_OUT};
+use crate::lsm::{Engine, Options, Statistics, WAY_OUT};
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use crate::server::auth::{Access, Principal};
@@ -41,7 +43,7 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::metrics::latency::LatencyLog;
 use crate::server::metrics::stats::Stats;
-use crate::server::os::system_memory;
+use crate::server::os::{allocator, system_memory};
 use crate::server::script::Scripts;
 use crate::server::table::Dispatch;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request};
@@ -62,10 +64,18 @@ pub(crate) struct Backend {
     pub(crate) sync_nanos: AtomicU64,
     /// The damaged files of a replica, until a copy has replaced them.
     pub(crate) aside: Mutex<Option<Arc<SetAside<HostEnv>>>>,
+    pub(crate) compaction: ManualCompaction,
+    /// The memory that the process was allowed at its start, if the data is on disk.
+    allowed_bytes: Option<u64>,
+    /// The memory of the Raft log, as of the last second.
+    raft_log_bytes: AtomicU64,
 }
 
 /// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
 const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
+
+/// The other nodes of a cluster have reported their free space some seconds ago, and may have written this much since.
+const UNREPORTED_BYTES: u64 = 64 << 20;
 
 /// The figures of one executed request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -290,14 +300,16 @@ pub(crate) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, Server
 
 /// Returns the options to open the engine with.
 pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, ServerError> {
-    let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
+    let allowed = system_memory::allowed_bytes(env);
+    budget::check_allowed(allowed)?;
     let encryption = keys(env, &config.key_file)?;
     // Wide pieces of strings go to value files. Records stay in the tables, since scans read them all.
     let separated_value_bytes_min = Some(command::string::format::WHOLE_BYTES_MAX + 64);
     let compatible_with = config.value(setting::COMPATIBLE_WITH);
     Ok(Options {
-        memtable_bytes,
-        block_cache_bytes,
+        memory_bytes: budget::budget_bytes(config, allowed),
+        memtable_bytes: config.memtable_bytes,
+        block_cache_bytes: config.block_cache_bytes,
         encryption,
         separated_value_bytes_min,
         compatible_with,
@@ -497,8 +509,19 @@ impl Backend {
         let appending = AppendOnlyLog::new(HostEnv, config, databases.clone());
         let aside = (engine.is_some() && cluster.is_none())
             .then(|| SetAside::of(HostEnv, &config.data_dir, &Options::default()));
+        if let Some(store) = &engine {
+            databases.refuse_growth_while(store.engine().nearly_full_flag());
+        }
+        let budget = engine.as_ref().and_then(|store| store.engine().memory_budget());
+        if let Some(bytes) = budget {
+            budget::announce(config, Some(bytes as usize));
+            databases.limit_companions(Some(budget::companion_bytes_max(bytes)));
+        }
         Ok(Backend {
             groups,
+            compaction: ManualCompaction::default(),
+            allowed_bytes: budget.and_then(|_| system_memory::allowed_bytes(&HostEnv)),
+            raft_log_bytes: AtomicU64::new(0),
             aside: Mutex::new(aside.filter(|aside| aside.bytes().is_some()).map(Arc::new)),
             engine,
             appending,
@@ -780,11 +803,51 @@ impl Backend {
         }
     }
 
-    /// Applies the memory limits of `config` to the engine, if the data is on disk.
-    pub(crate) fn resize(&self, env: &HostEnv, config: &Config) -> Result<()> {
+    /// Gives the engine the budget that follows from `config`, if the data is on disk.
+    pub(crate) fn resize(&self, config: &Config) -> Result<()> {
         let Some(store) = &self.engine else { return Ok(()) };
-        let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
-        store.set_memory(memtable_bytes, block_cache_bytes)
+        let budget = budget::budget_bytes(config, self.allowed_bytes);
+        store.engine().set_memory_budget(budget)?;
+        budget::announce(config, budget);
+        self.fit_caches(store);
+        Ok(())
+    }
+
+    /// Gives the server's caches their shares of the engine's budget.
+    fn fit_caches(&self, store: &EngineStore<HostEnv>) {
+        store.follow_engine();
+        let bytes_max = store.engine().memory_budget().map(budget::companion_bytes_max);
+        for databases in &self.groups {
+            databases.limit_companions(bytes_max);
+        }
+    }
+
+    /// Charges the server's memory to the engine's budget. Clients and Lua take `beside` bytes. Called each second.
+    pub(crate) fn charge_memory(&self, beside: u64, cluster: Option<&dyn Replicated>) {
+        let Some(store) = &self.engine else { return };
+        if store.engine().memory_budget().is_some() {
+            self.raft_log_bytes.store(cluster.map_or(0, Replicated::log_memory_bytes), Ordering::Relaxed);
+            let allocated = allocator::figures().map(|figures| figures.allocated);
+            let parts = self.parts_with(store, &store.engine().statistics());
+            store.engine().charge_memory(parts.charge(beside, allocated, self.allowed_bytes));
+        }
+        self.fit_caches(store);
+    }
+
+    /// Measures the disk, which other programs may fill or free. Called each second.
+    pub(crate) fn check_disk(&self, cluster: Option<&dyn Replicated>) {
+        let Some(engine) = self.engine() else { return };
+        let reserve_bytes = engine.measure_disk();
+        if let Some(cluster) = cluster
+            && reserve_bytes > 0
+        {
+            self.databases().set_peers_have_space(cluster.peers_have_free(2 * reserve_bytes + UNREPORTED_BYTES));
+        }
+    }
+
+    /// Returns whether commands that may add data are refused, because the disk is nearly full.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.databases().lacks_space()
     }
 
     /// Removes deleted data from the disk, and waits for that.
@@ -811,8 +874,22 @@ impl Backend {
     /// Returns the memory that the data takes, or that the engine uses, in bytes.
     pub(super) fn held_bytes(&self) -> u64 {
         match &self.engine {
-            Some(store) => store.engine().statistics().memory_bytes() + store.cached_bytes() as u64,
+            Some(store) => self.parts_with(store, &store.engine().statistics()).total(),
             None => self.databases().store().in_memory().map_or(0, |memory| memory.held_bytes() as u64),
+        }
+    }
+
+    /// Returns the parts of the memory, if the data is on disk.
+    pub(crate) fn memory_parts(&self) -> Option<MemoryParts> {
+        self.engine.as_ref().map(|store| self.parts_with(store, &store.engine().statistics()))
+    }
+
+    fn parts_with(&self, store: &EngineStore<HostEnv>, engine: &Statistics) -> MemoryParts {
+        MemoryParts {
+            records: store.cached_bytes() as u64,
+            companions: self.databases().companion_bytes() as u64,
+            raft_log: self.raft_log_bytes.load(Ordering::Relaxed),
+            ..MemoryParts::of(engine)
         }
     }
 

@@ -14,6 +14,8 @@ use save::View;
 mod append_only;
 pub(crate) mod backend;
 pub(crate) mod blocking;
+mod budget;
+mod compact;
 pub(crate) mod leadership;
 pub(crate) mod loading;
 pub(crate) mod maxmemory;
@@ -36,6 +38,12 @@ pub(crate) trait Replicated: Send + Sync {
 
     /// Returns the store of each group of slots.
     fn stores(&self) -> Vec<Arc<dyn Store>>;
+
+    /// Returns the memory of the Raft logs of all groups, and of the writes that wait for a majority, in bytes.
+    fn log_memory_bytes(&self) -> u64;
+
+    /// Returns whether a majority of the nodes, without this one, have reported more than `free_bytes` on their disks.
+    fn peers_have_free(&self, free_bytes: u64) -> bool;
 
     /// Prepares a snapshot with these options. Call it before any data is frozen.
     ///

@@ -20,6 +20,7 @@ mod golden_json;
 mod golden_log;
 mod golden_mark;
 mod golden_merges;
+mod golden_partitions;
 mod golden_ranges;
 mod golden_records;
 mod golden_values;

@@ -269,6 +269,9 @@ pub struct EngineOptions {
     /// Whether a listener receives the events, which are then checked.
     #[serde(default)]
     pub listener: bool,
+    /// The budget of memory; 0 for none. Under low limits its tables have partitions.
+    #[serde(default)]
+    pub memory_bytes: usize,
 }
 
 /// The directory of cold tables.
@@ -312,6 +315,7 @@ impl EngineOptions {
             create_if_missing: true,
             error_if_exists: false,
             durability: Durability::Sync,
+            memory_bytes: (self.memory_bytes > 0).then_some(self.memory_bytes),
             memtable_bytes: self.memtable_bytes,
             immutable_memtables_max: self.immutable_memtables_max,
             block_bytes: self.block_bytes,
@@ -385,6 +389,7 @@ impl EngineOptions {
             option(|options| options.encryption = options.encryption.min(1)),
             option(|options| options.separated = 0),
             option(|options| options.twin_memtable_bytes = 0),
+            option(|options| options.memory_bytes = 0),
         ]
     }
 }

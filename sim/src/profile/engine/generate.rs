@@ -278,6 +278,7 @@ fn newer_options(random: &mut Salted) -> EngineOptions {
         encryption: pick(&[0, 0, 1, 2, 3]) as u8,
         separated: pick(&[0, 0, 32, 100, 300]) as usize,
         listener: pick(&[0, 1]) == 1,
+        memory_bytes: pick(&[0, 4 << 20]) as usize,
         ..EngineOptions::default()
     }
 }

@@ -56,13 +56,17 @@ pub(in crate::command::db) enum Refusal {
     Follows,
     /// Too few replicas would get their data.
     LacksReplicas,
+    /// The disk is nearly full. Only commands that may add data are refused.
+    LacksSpace,
+    /// The same, in a batch whose own commands were admitted. Only those that its scripts call are refused.
+    LacksSpaceForScripts,
 }
 
 impl Refusal {
-    /// Returns the error of a command that writes.
+    /// Returns the error of every command that writes.
     pub(in crate::command::db) fn failure(self) -> Option<Failure> {
         match self {
-            Refusal::None => None,
+            Refusal::None | Refusal::LacksSpace | Refusal::LacksSpaceForScripts => None,
             Refusal::Unsaved => Some(Failure::UNSAVED),
             Refusal::Follows => Some(Failure::READ_ONLY),
             Refusal::LacksReplicas => Some(Failure::LACKS_REPLICAS),

@@ -161,7 +161,7 @@ impl Ctx<'_> {
         self.work.ran = self.work.ran.max(if spec.has(WRITE) { CommandsRun::Write } else { CommandsRun::OnlyReads });
         if self.work.refusal != Refusal::None
             && spec.has(WRITE)
-            && let Some(failure) = self.work.refusal.failure()
+            && let Some(failure) = self.refusal_of(spec)
         {
             return Err(failure);
         }
@@ -182,6 +182,18 @@ impl Ctx<'_> {
             self.work.logged.replaced |= outer_replaced;
         }
         result
+    }
+
+    /// Returns the error of a command that writes, if it is refused.
+    #[cold]
+    fn refusal_of(&self, spec: &Spec) -> Option<Failure> {
+        let lacks_space = match self.work.refusal {
+            // Once a script has changed something, finish it.
+            Refusal::LacksSpace | Refusal::LacksSpaceForScripts if self.is_called => !self.work.changed,
+            Refusal::LacksSpace => true,
+            refusal => return refusal.failure(),
+        };
+        (lacks_space && spec.has(crate::command::registry::DENYOOM)).then_some(Failure::LACKS_SPACE)
     }
 
     /// Logs a command as it arrived, if it has changed something and has not replaced its entry.

@@ -6,7 +6,8 @@
 //! **Invariants:** a companion in the cache matches the store. Undoing a command drops the companions that it changed. A failed or dropped
 //! batch drops all that it took.
 //!
-//! **Limits:** the cache holds [`BYTES_MAX`]; only the most recently used companion may be larger.
+//! **Limits:** the cache holds [`BYTES_MAX`], and the caches of all groups share a [`CompanionShare`]. Only the most recently used
+//! companion of each may be larger.
 
 use crate::base::hash::Map;
 use crate::command::store::Store;
@@ -14,14 +15,33 @@ use crate::env::{Env, Mutex};
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Small in tests, so that companions get evicted.
 const BYTES_MAX: u64 = if cfg!(test) { 4 << 10 } else { 64 << 20 };
+/// The memory of a cached companion in the two maps.
+const ENTRY_BYTES: usize = 96;
 
 /// The state in memory beside a collection, such as the outermost elements of a list.
 pub(in crate::command) trait Companion: Any + Debug + Send + Sync {
     /// Returns the approximate memory in bytes.
     fn bytes(&self) -> usize;
+}
+
+/// The memory of the companions of all groups of a process.
+#[derive(Debug, Default)]
+pub(in crate::command::db) struct CompanionShare {
+    pub(in crate::command::db) held_bytes: AtomicUsize,
+    /// 0 for no limit.
+    pub(in crate::command::db) bytes_max: AtomicUsize,
+}
+
+impl CompanionShare {
+    fn is_exceeded(&self) -> bool {
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        bytes_max > 0 && self.held_bytes.load(Ordering::Relaxed) > bytes_max
+    }
 }
 
 /// The companions of one batch, by the id of the collection.
@@ -82,6 +102,8 @@ struct Idle {
     order: BTreeMap<u64, u64>,
     clock: u64,
     bytes: usize,
+    /// The bytes that the share has of this cache.
+    reported_bytes: usize,
 }
 
 impl Idle {
@@ -92,20 +114,37 @@ impl Idle {
         Some(companion)
     }
 
-    /// Adds a companion. Returns the evicted ones, which the caller drops outside of the lock.
-    fn put(&mut self, id: u64, companion: Box<dyn Companion>, bytes_max: usize) -> Vec<Box<dyn Companion>> {
-        let mut gone: Vec<_> = self.take(id).into_iter().collect();
+    /// Adds a companion, and returns the one that it replaces.
+    fn put(&mut self, id: u64, companion: Box<dyn Companion>) -> Option<Box<dyn Companion>> {
+        let former = self.take(id);
         self.clock += 1;
         self.bytes += companion.bytes();
         self.order.insert(self.clock, id);
         self.companions.insert(id, (self.clock, companion));
-        while self.bytes > bytes_max
+        former
+    }
+
+    /// Evicts companions until both limits hold. The caller drops them outside of the lock.
+    fn evict(&mut self, bytes_max: usize, share: &CompanionShare) -> Vec<Box<dyn Companion>> {
+        let mut gone = Vec::new();
+        self.report(share);
+        while (self.bytes > bytes_max || share.is_exceeded())
             && self.companions.len() > 1
             && let Some((_, &oldest)) = self.order.first_key_value()
         {
             gone.extend(self.take(oldest));
+            self.report(share);
         }
         gone
+    }
+
+    fn report(&mut self, share: &CompanionShare) {
+        let bytes = self.bytes + self.companions.len() * ENTRY_BYTES;
+        if bytes != self.reported_bytes {
+            // In two's complement, adding a wrapped difference also subtracts.
+            share.held_bytes.fetch_add(bytes.wrapping_sub(self.reported_bytes), Ordering::Relaxed);
+            self.reported_bytes = bytes;
+        }
     }
 }
 
@@ -113,13 +152,14 @@ impl Idle {
 pub(in crate::command::db) struct CollectionCache<E: Env> {
     idle: Mutex<E, Idle>,
     bytes_max: usize,
+    share: Arc<CompanionShare>,
 }
 
 impl<E: Env> CollectionCache<E> {
     /// Creates an empty cache for the collections in `store`.
-    pub(in crate::command::db) fn of(store: &dyn Store) -> CollectionCache<E> {
+    pub(in crate::command::db) fn of(store: &dyn Store, share: Arc<CompanionShare>) -> CollectionCache<E> {
         let bytes_max = store.limit("cmd.directories", BYTES_MAX) as usize;
-        CollectionCache { idle: Mutex::<E, _>::new(Idle::default()), bytes_max }
+        CollectionCache { idle: Mutex::<E, _>::new(Idle::default()), bytes_max, share }
     }
 
     /// Takes the companion of a collection. The caller holds the key's lock.
@@ -135,13 +175,23 @@ impl<E: Env> CollectionCache<E> {
     /// Drops all companions.
     pub(in crate::command::db) fn forget(&self) {
         let gone = std::mem::take(&mut *self.idle.lock());
-        drop(gone);
+        self.share.held_bytes.fetch_sub(gone.reported_bytes, Ordering::Relaxed);
+    }
+
+    /// Evicts companions while all groups together have too many.
+    pub(in crate::command::db) fn trim(&self) {
+        if self.share.is_exceeded() {
+            let gone = self.idle.lock().evict(self.bytes_max, &self.share);
+            drop(gone);
+        }
     }
 
     /// Returns the companions of a batch. Its changes are in the store, and it still holds its locks.
     pub(in crate::command::db) fn give_back(&self, taken: &mut Taken) {
         for (id, companion) in taken.companions.drain() {
-            let gone = self.idle.lock().put(id, companion, self.bytes_max);
+            let mut idle = self.idle.lock();
+            let gone = (idle.put(id, companion), idle.evict(self.bytes_max, &self.share));
+            drop(idle);
             // Freeing a large companion takes time, so do it outside of the lock.
             drop(gone);
         }
@@ -180,7 +230,8 @@ mod tests {
 
     #[test]
     fn the_cache_keeps_what_was_used_last() {
-        let (cache, mut taken) = (CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new()), Taken::default());
+        let (cache, mut taken) =
+            (CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), Arc::default()), Taken::default());
         let mut put = |id, pages| {
             taken.keep(id, of_pages(pages), true);
             cache.give_back(&mut taken);
@@ -192,5 +243,29 @@ mod tests {
         put(4, 1000);
         assert_eq!(kept([2, 3, 4]), [false, false, true]);
         assert!(cache.take(4).is_some() && cache.take(4).is_none());
+    }
+
+    #[test]
+    fn the_caches_of_all_groups_keep_one_limit() {
+        let share = Arc::new(CompanionShare::default());
+        let caches = [(); 3].map(|()| CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), share.clone()));
+        let held_bytes = || share.held_bytes.load(Ordering::Relaxed);
+        let mut taken = Taken::default();
+        for id in 0..30 {
+            taken.keep(id, of_pages(2), true);
+            caches[id as usize % 3].give_back(&mut taken);
+        }
+
+        let limit = held_bytes() / 2;
+        share.bytes_max.store(limit, Ordering::Relaxed);
+        for cache in &caches {
+            cache.trim();
+        }
+        assert!((limit / 2..=limit).contains(&held_bytes()), "{} of {limit} bytes", held_bytes());
+
+        for cache in &caches {
+            cache.forget();
+        }
+        assert_eq!(held_bytes(), 0);
     }
 }

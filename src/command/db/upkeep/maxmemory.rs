@@ -13,7 +13,7 @@
 //! and keeps the best in a pool, where they compete with later samples. This comes close to the exact order. For expiry times the order is
 //! exact.
 //!
-//! Data on disk has no limit here. The server limits the engine's caches instead.
+//! Data on disk has no limit here. The server gives the engine a budget instead.
 
 use super::last_use::LastUses;
 use crate::base::Result;
@@ -21,7 +21,7 @@ use crate::base::hash::scatter;
 use crate::command::Failure;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::ctx::Ctx;
-use crate::command::db::batch::overlay::BatchOverlay;
+use crate::command::db::batch::overlay::{BatchOverlay, Refusal};
 use crate::command::db::{Class, Context, Databases, Plan, records};
 use crate::command::model::eviction::{By, Frequency, MaxMemory, Policy, Uses};
 use crate::command::model::format::Zone;
@@ -404,9 +404,12 @@ impl<E: Env> Databases<E> {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Runs the commands of this batch without the memory limit. The caller has checked it, and cannot stop halfway.
+    /// Runs the commands of this batch without the limits of memory and disk. The caller has checked them, and cannot stop halfway.
     pub fn admit_all(&mut self) {
         self.is_limited = false;
+        if self.plan.work.refusal == Refusal::LacksSpace {
+            self.plan.work.refusal = Refusal::LacksSpaceForScripts;
+        }
     }
 
     /// Returns whether there is memory for a request; otherwise it will be refused. A commit may change the answer, since replaced values

@@ -9,6 +9,7 @@ pub(super) mod maintain;
 pub(super) mod maxmemory;
 pub(super) mod next_expiry;
 pub(super) mod recount;
+mod resources;
 
 use super::features::Feature;
 use super::{Companion, Ctx, RecordPayload};

@@ -12,9 +12,7 @@ use super::RunningCompactions;
 use super::picker::{PickerInput, in_place};
 use super::plan::{Compaction, Work};
 use crate::env::Env;
-use crate::lsm::data::memtable::AnyMemtable;
-use crate::lsm::data::ranges::format::Fragment;
-use crate::lsm::data::ranges::{Edge, Fragments};
+use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::parts::events::CompactionReason;
@@ -22,7 +20,7 @@ use crate::lsm::versions::version::{Version, overlapping};
 use crate::planted;
 use std::sync::Arc;
 
-/// Maximal number of key ranges under range tombstones that are checked for a table or memtable. With more of them, each is small.
+/// Maximal number of key ranges under range tombstones that are checked for a table. With more of them, each is small.
 const STRETCHES_MAX: usize = 64;
 /// A table is rewritten once this much of it is covered.
 const MOSTLY_PERCENT: u64 = 50;
@@ -44,9 +42,7 @@ pub(super) fn pick<E: Env>(
     let expired = || (0..of.version.levels().len()).map(|level| (level, spent(&level)));
     let covered = || covered(of, busy, oldest);
     let (level, tables) = expired().find(|(_, tables)| !tables.is_empty()).or_else(covered)?;
-    let (tree, version) = (Arc::clone(of.tree), Arc::clone(of.version));
-    let (inputs, reason) = (vec![(level, tables)], CompactionReason::Spent);
-    Some(Compaction { tree, inputs, output_level: level, version, work: Work::Drop, reason })
+    Some(of.compaction(vec![(level, tables)], level, Work::Drop).because(CompactionReason::Spent))
 }
 
 fn is_expired<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Arc<Table<E>>, oldest: ReadPoint) -> bool {
@@ -128,24 +124,6 @@ fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldes
         .map(|(begin, end)| table.bytes_between(begin, end))
         .sum();
     covered * 100 / info.file_bytes
-}
-
-/// Returns the approximate number of bytes in tables and value files that can go once the range tombstones of the newer `memtable` are in a table.
-pub(in crate::lsm) fn hidden_bytes<E: Env>(version: &Version<E>, memtable: &AnyMemtable) -> u64 {
-    let sets = memtable.ranges();
-    let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None);
-    let by_age = by_age(version);
-    let under = |range: &Fragment| {
-        let tables = by_age.iter().flat_map(|(_, tables)| overlapping(tables, &range.begin, Edge::of_end(&range.end)));
-        tables.map(|table| with_values(table, table.bytes_between(&range.begin, &range.end))).sum::<u64>()
-    };
-    ranges.iter().take(STRETCHES_MAX).map(under).sum()
-}
-
-/// Adds their share of the table's value files to `bytes` of a table.
-fn with_values<E: Env>(table: &Table<E>, bytes: u64) -> u64 {
-    let info = table.info();
-    (u128::from(bytes) * u128::from(info.bytes_with_values()) / u128::from(info.file_bytes)) as u64
 }
 
 /// Returns true if range tombstones of `above` cover all of `table`. The tables of `above` are ascending and disjoint.

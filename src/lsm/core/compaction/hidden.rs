@@ -1,102 +1,196 @@
 //! [`Hidden`]: estimates how many bytes in older tables are hidden by newer entries. Compacting the two together frees these bytes.
 //!
 //! The number of deletes does not show this: a few deletes may hide more than a thousand small values. The thread that writes a table
-//! counts key by key and stores the sum. For an immutable memtable the sum is computed from its keys.
+//! counts key by key and stores the sum. For a memtable the sum is computed from its keys.
 //!
-//! The estimate uses filters and indexes only, so it reads nothing. A block over [`LARGE_BYTES`] counts as one value. In other blocks a key
-//! counts as an average entry. Only some of many keys are looked up.
+//! A key hides only its newest older version, which in turn accounts for those below it. So the sums of all tables add up to the garbage of
+//! their keyspace.
+//!
+//! The estimate samples twice, and deletes apart from puts:
+//!
+//! 1. Many keys are looked up in the filters and indexes that are in memory. A block over [`LARGE_BYTES`] counts as one value. In a small
+//!    table a key counts as an average entry.
+//! 2. Of the other keys that may have an older version, few are read: about 150 of 100,000. An average would be far off in a table with
+//!    counters and documents.
+//!
+//! Range tombstones are measured by the indexes in memory.
 
 use super::delete_only::by_age;
+use crate::base::hash::hash64;
 use crate::base::key::ValueKind;
 use crate::env::Env;
 use crate::lsm::data::memtable::AnyMemtable;
-use crate::lsm::data::ranges::Edge;
+use crate::lsm::data::ranges::format::Fragment;
+use crate::lsm::data::ranges::{Edge, Fragments};
 use crate::lsm::data::table::Table;
 use crate::lsm::versions::version::{Version, overlapping};
+use std::mem::take;
 use std::sync::Arc;
 
 /// A longer block mostly consists of one large value.
 const LARGE_BYTES: u64 = 64 << 10;
-/// Number of keys in each sampling step. The first 1,024 keys are all looked up, then every second one of 1,024, then every third.
-const KEYS_EACH: u64 = 1024;
+/// The entries of a smaller table are not worth a read.
+const SMALL_TABLE_BYTES: u64 = 1 << 20;
+/// A sample takes each of its first so many keys, and then one for each such part of the keys before.
+const LOOKUPS_EACH: u64 = 1024;
+const READS_EACH: u64 = 16;
+/// The most range tombstones that are measured for one table.
+const RANGES_MAX: usize = 4096;
+
+/// Chooses fewer keys the more it has seen.
+#[derive(Default)]
+struct Sampler {
+    seen: u64,
+    /// The keys since the last chosen one.
+    waiting: u64,
+}
+
+impl Sampler {
+    /// Offers a key that stands for `keys` keys. If it is chosen, returns how many it stands for then.
+    #[inline]
+    fn offer(&mut self, keys: u64, each: u64) -> Option<u64> {
+        self.waiting += keys;
+        if self.waiting <= self.seen / each {
+            return None;
+        }
+        self.seen += self.waiting;
+        Some(take(&mut self.waiting))
+    }
+}
+
+/// The two samples of one kind of entries.
+#[derive(Default)]
+struct Samples {
+    lookups: Sampler,
+    reads: Sampler,
+}
 
 /// A sum over the keys noted so far.
 pub(in crate::lsm) struct Hidden<'v, E: Env> {
     /// Older tables: runs and levels, the newest first.
-    older: Vec<(usize, &'v [Arc<Table<E>>])>,
-    seen: u64,
+    older: Vec<&'v [Arc<Table<E>>]>,
+    deletes: Samples,
+    puts: Samples,
     bytes: u64,
-    /// The large block counted last: its table and offset.
-    last: Option<(u64, u64)>,
+    /// The number of keys that were read.
+    pub(in crate::lsm) reads: u64,
 }
 
 impl<'v, E: Env> Hidden<'v, E> {
     /// Starts a sum with the tables of `version` from `level` on as the older ones.
     pub(in crate::lsm) fn under(version: &'v Version<E>, level: usize) -> Hidden<'v, E> {
-        let older = by_age(version).into_iter().filter(|(of, _)| *of >= level).collect();
-        Hidden { older, seen: 0, bytes: 0, last: None }
+        let older = by_age(version).into_iter().filter(|(of, _)| *of >= level).map(|(_, tables)| tables).collect();
+        Hidden { older, deletes: Samples::default(), puts: Samples::default(), bytes: 0, reads: 0 }
     }
 
     /// Adds the bytes that an entry of `key` hides.
-    pub(in crate::lsm) fn note(&mut self, key: &[u8]) {
-        self.seen += 1;
-        let each = self.seen / KEYS_EACH + 1;
-        if self.older.is_empty() || !self.seen.is_multiple_of(each) {
+    #[inline]
+    pub(in crate::lsm) fn note(&mut self, key: &[u8], kind: ValueKind) {
+        if self.older.is_empty() || kind.is_merge() {
             return;
         }
-        for at in 0..self.older.len() {
-            for table in overlapping(self.older[at].1, key, Edge::Through(key)) {
-                self.bytes += each * self.bytes_in(table, key);
+        let Some(keys) = self.samples(kind).lookups.offer(1, LOOKUPS_EACH) else { return };
+
+        let hash = hash64(key, 0);
+        if let Some(bytes) = self.look_up(key, hash) {
+            self.bytes += keys * bytes;
+        } else if let Some(keys) = self.samples(kind).reads.offer(keys, READS_EACH) {
+            self.reads += 1;
+            self.bytes += keys * self.read(key, hash);
+        }
+    }
+
+    fn samples(&mut self, kind: ValueKind) -> &mut Samples {
+        if kind == ValueKind::Delete { &mut self.deletes } else { &mut self.puts }
+    }
+
+    /// Lists the older tables whose range has `key`, the newest first.
+    fn tables(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Table<E>>> {
+        self.older.iter().flat_map(move |tables| overlapping(tables, key, Edge::Through(key)))
+    }
+
+    /// Returns the bytes of the older version of `key`, or `None` if only a read can tell.
+    fn look_up(&self, key: &[u8], hash: u64) -> Option<u64> {
+        for table in self.tables(key) {
+            if table.is_partitioned() {
+                return None;
+            }
+            let Ok(Some(place)) = table.peek_place(key, hash) else { continue };
+            if place.block.bytes >= LARGE_BYTES {
+                return Some(place.block.bytes);
+            }
+            let info = table.info();
+            // The device of cold tables is slow.
+            return (info.bytes_with_values() < SMALL_TABLE_BYTES || info.is_cold).then(|| average_bytes(table));
+        }
+        Some(0)
+    }
+
+    /// Returns the bytes of the older version of `key`. An error counts as no version: it is for readers to report.
+    fn read(&self, key: &[u8], hash: u64) -> u64 {
+        let bytes_in = |table: &Arc<Table<E>>| {
+            let place = table.peek_place(key, hash).ok()??;
+            match place.block.bytes {
+                bytes @ LARGE_BYTES.. => Some(bytes),
+                _ if table.info().is_cold => Some(average_bytes(table)),
+                _ => table.entry_bytes(place, key, hash).ok()?,
+            }
+        };
+        self.tables(key).find_map(bytes_in).unwrap_or(0)
+    }
+
+    /// Adds the bytes that range tombstones hide.
+    pub(in crate::lsm) fn note_ranges(&mut self, ranges: &[Fragment]) {
+        let each = ranges.len() / RANGES_MAX + 1;
+        for Fragment { begin, end, .. } in ranges.iter().step_by(each) {
+            for table in self.older.iter().flat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
+                self.bytes += each as u64 * with_values(table, table.bytes_across(begin, end));
             }
         }
     }
 
-    fn bytes_in(&mut self, table: &Table<E>, key: &[u8]) -> u64 {
-        let Some(block) = table.block_of(key) else { return 0 };
-        let info = table.info();
-        if block.bytes < LARGE_BYTES {
-            return info.bytes_with_values() / info.entries.max(1);
+    /// Adds the bytes that the range tombstones of `memtable` hide.
+    pub(in crate::lsm) fn note_ranges_of(&mut self, memtable: &AnyMemtable) {
+        let sets = memtable.ranges();
+        let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None);
+        self.note_ranges(&ranges);
+    }
+
+    /// Adds the bytes that the entries of `memtable` hide.
+    pub(in crate::lsm) fn note_entries_of(&mut self, memtable: &AnyMemtable) {
+        let mut iter = memtable.iter();
+        let mut previous: Option<Vec<u8>> = None;
+        let mut moved = iter.seek_to_first();
+        while moved.is_ok() && iter.valid() {
+            if previous.as_deref() != Some(iter.key()) {
+                iter.key().clone_into(previous.get_or_insert_default());
+                self.note(iter.key(), iter.tag().kind());
+            }
+            moved = iter.next();
         }
-        let position = Some((info.file_no, block.offset));
-        if std::mem::replace(&mut self.last, position) == position { 0 } else { block.bytes }
     }
 
     /// Returns the sum and resets it.
     pub(in crate::lsm) fn take(&mut self) -> u64 {
-        (self.seen, self.last) = (0, None);
-        std::mem::take(&mut self.bytes)
+        self.deletes = Samples::default();
+        self.puts = Samples::default();
+        take(&mut self.bytes)
     }
 }
 
-/// Returns the approximate number of bytes in tables that the entries of the newer `memtable` hide.
-pub(in crate::lsm) fn hidden_by<E: Env>(version: &Version<E>, memtable: &AnyMemtable) -> u64 {
-    hidden_by_keys(version, memtable, |_| true)
+fn average_bytes<E: Env>(table: &Table<E>) -> u64 {
+    table.info().bytes_with_values() / table.info().entries.max(1)
 }
 
-/// As [`hidden_by`], for the deleted keys only. A key that is overwritten again and again would count in each memtable.
-pub(in crate::lsm) fn deleted_by<E: Env>(version: &Version<E>, memtable: &AnyMemtable) -> u64 {
-    hidden_by_keys(version, memtable, |kind| kind == ValueKind::Delete)
+/// Adds their share of the table's value files to `bytes` of a table.
+fn with_values<E: Env>(table: &Table<E>, bytes: u64) -> u64 {
+    let info = table.info();
+    (u128::from(bytes) * u128::from(info.bytes_with_values()) / u128::from(info.file_bytes)) as u64
 }
 
-/// Sums up what the keys hide whose newest entry `counts`.
-fn hidden_by_keys<E: Env>(version: &Version<E>, memtable: &AnyMemtable, counts: impl Fn(ValueKind) -> bool) -> u64 {
-    let (mut hidden, mut iter) = (Hidden::under(version, 0), memtable.iter());
-    let mut previous: Option<Vec<u8>> = None;
-    let mut moved = iter.seek_to_first();
-    while moved.is_ok() && iter.valid() {
-        if previous.as_deref() != Some(iter.key()) {
-            iter.key().clone_into(previous.get_or_insert_default());
-            if counts(iter.tag().kind()) {
-                hidden.note(iter.key());
-            }
-        }
-        moved = iter.next();
-    }
-    hidden.take()
-}
-
-/// Returns the share of a table's tombstones in the bytes that it hides.
+/// Returns the hidden bytes that `table` does not replace: those of deleted keys, and of values that have become much smaller.
 pub(super) fn deleted_by_table<E: Env>(table: &Table<E>) -> u64 {
     let info = table.info();
-    (table.hidden_bytes() / info.entries.max(1)).saturating_mul(info.tombstones)
+    let of_tombstones = (table.hidden_bytes() / info.entries.max(1)).saturating_mul(info.tombstones);
+    of_tombstones.max(table.hidden_bytes().saturating_sub(2 * info.bytes_with_values()))
 }

@@ -4,8 +4,10 @@
 //! Runs on a background thread, or on the caller's thread for a manual compaction. It holds a lock only to install the outputs.
 //!
 //! - An output ends when it is large enough. From half of that size on it also ends where a table of the next level ends.
+//! - It ends early if its index takes too much of the memory budget, or if the compaction [splits](super::steps).
 //! - Versions of one user key never span two output tables. A range tombstone that spans two is cut.
 //! - Large values go to separate files. Values that are already there stay, unless their file is mostly garbage.
+//!   One compaction moves only the worst files, since the old values stay on the disk until it ends.
 //! - Outputs and their directory entries are durable before the MANIFEST names them. The output level determines the directory.
 //! - A compaction that fails or is interrupted removes its outputs and changes nothing.
 
@@ -15,11 +17,14 @@ use super::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer};
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env, Mono, is_out_of_files};
+use crate::lsm::core::memory::whole_bytes;
 use crate::lsm::core::separate::Separator;
 use crate::lsm::core::state::{Change, Core};
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, Fragments, RangeTombstones};
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
+use crate::lsm::data::values::Urgency;
+use crate::lsm::parts::budget::Budget;
 use crate::lsm::parts::compaction_filter::Filtering;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::events::Event;
@@ -28,10 +33,13 @@ use crate::lsm::parts::options::{CompactionStyle, Options};
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::versions::version::LevelIterator;
 use crate::planted;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Entries between two checks whether the engine is closing.
 const ENTRIES_BETWEEN_CHECKS: u64 = 256;
+/// A compaction moves values of at most so many times the size of its inputs, or of a table.
+const MOVED_TABLES_MAX: u64 = 4;
 
 /// Bytes of tables that a compaction read and wrote.
 #[derive(Clone, Copy, Debug, Default)]
@@ -176,6 +184,33 @@ struct Outputs<'a, E: Env> {
     behind: usize,
     /// Bytes in older tables that the current table hides.
     hidden: Hidden<'a, E>,
+    /// The memory at which the current table ends.
+    builder_bytes_max: u64,
+    /// In a compaction that splits: the tables below, before each of which an output has yet to end.
+    splitting_at: &'a [Arc<Table<E>>],
+}
+
+/// Returns the value files that `compaction` moves the values of.
+fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> BTreeSet<u64> {
+    let urgency = compaction.urgency.unwrap_or(Urgency::Asked { key_id: core.key_id() });
+    let usual = compaction.input_bytes().max(options.table_bytes).saturating_mul(MOVED_TABLES_MAX);
+    let bytes_max = usual.min(core.room().compaction_bytes.saturating_sub(compaction.input_bytes()));
+
+    let mut collected = BTreeSet::new();
+    let mut bytes = 0;
+    for file in compaction.version.values().wanted(urgency) {
+        if !compaction.inputs().any(|(_, table)| table.info().refers_to(file.file_no)) {
+            continue;
+        }
+        bytes += file.live_bytes;
+        // A compaction that runs for its values must move some.
+        let is_needed = collected.is_empty() && compaction.inputs.len() == 1 && !compaction.splits;
+        if bytes > bytes_max && !is_needed {
+            break;
+        }
+        collected.insert(file.file_no);
+    }
+    collected
 }
 
 impl<'a, E: Env> Outputs<'a, E> {
@@ -184,7 +219,8 @@ impl<'a, E: Env> Outputs<'a, E> {
         let options = compaction.tree.options();
         let fragments = Fragments::default();
         let is_cold = options.is_cold(compaction.output_level, compaction.version.levels().len());
-        let values = Separator::new(core, Arc::clone(&options), Arc::clone(compaction.version.values()));
+        let collected = files_to_collect(core, compaction, &options);
+        let values = Separator::new(core, Arc::clone(&options), Arc::clone(compaction.version.values()), collected);
         Outputs {
             core,
             compaction,
@@ -200,6 +236,8 @@ impl<'a, E: Env> Outputs<'a, E> {
             pace: LimitedWrites::new(Writer::Compaction),
             behind: 0,
             hidden: Hidden::under(&compaction.version, compaction.output_level + 1),
+            builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
+            splitting_at: if compaction.splits { compaction.tables_below() } else { &[] },
         }
     }
 
@@ -268,6 +306,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             written += 1;
             self.add(entry)
         })?;
+        self.split_up_to(None)?;
         if self.builder.is_none() && !self.fragments.is_empty() {
             self.builder(&[])?;
         }
@@ -288,7 +327,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         self.builder(key)?;
         let Outputs { core, done, builder, values, pace, hidden, .. } = self;
         let builder = builder.as_mut().expect("made above");
-        hidden.note(key);
+        hidden.note(key, tag.kind());
         let before = values.bytes();
         let (key, tag, stored) = values.place((key, tag, value))?;
         let bytes = key.len() + stored.len();
@@ -330,6 +369,8 @@ impl<'a, E: Env> Outputs<'a, E> {
             let mut builder = core.create_table(&path, number, options, frees_space)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
             builder.warm(&core.cache);
+            let replaced = self.compaction.inputs().filter(|(level, _)| *level > 0).map(|(_, table)| table);
+            core.plan_index_below(&mut builder, whole_bytes(replaced), whole_bytes(&self.done));
             self.builder = Some(builder);
             self.first_key.clear();
             self.first_key.extend_from_slice(key);
@@ -344,11 +385,32 @@ impl<'a, E: Env> Outputs<'a, E> {
             // Its picker has bounded the output. Parts of it might be small again, and be merged without end.
             return Ok(());
         }
+        self.split_up_to(Some(key))?;
         let passes_end = self.passes_end(key);
         let Some(builder) = &self.builder else { return Ok(()) };
         let bytes_max = if passes_end { self.options.table_bytes / 2 } else { self.options.table_bytes };
-        if builder.estimated_bytes() >= bytes_max || self.overlaps_too_much(builder, key) {
+        let is_large = builder.estimated_bytes() >= bytes_max || builder.memory_bytes() >= self.builder_bytes_max;
+        if is_large || self.overlaps_too_much(builder, key) {
             self.finish_table(Some(key))?;
+        }
+        Ok(())
+    }
+
+    /// Ends an output before each table below that begins at or before `key`, or before each one that is left.
+    #[inline]
+    fn split_up_to(&mut self, key: Option<&[u8]>) -> Result<()> {
+        while let Some((below, rest)) = self.splitting_at.split_first() {
+            let low = below.info().low();
+            if key.is_some_and(|key| key < low) {
+                break;
+            }
+            self.splitting_at = rest;
+
+            // Range tombstones may lie over tables without an entry between them.
+            if self.fragments.has_before(low) {
+                self.builder(&[])?;
+            }
+            self.finish_table(Some(low))?;
         }
         Ok(())
     }
@@ -380,12 +442,13 @@ impl<'a, E: Env> Outputs<'a, E> {
         let core = self.core;
         let (before, is_cut) = self.fragments.take_before(next);
         planted!(core.env, "range_tombstone_cut_short" => if is_cut { self.fragments.lose_first() });
+        self.hidden.note_ranges(&before);
         builder.add_ranges(before);
         builder.set_hidden_bytes(self.hidden.take());
         if is_cut {
             core.env.reached("lsm.range_tombstone_cut");
         }
-        let written = TableInfo { is_cold: self.is_cold, ..builder.finish()? };
+        let written = TableInfo { is_cold: self.is_cold, ..core.finish_table(builder)? };
         let table = core.open_table(&written)?;
         assert_eq!(*table.info(), written, "a table reads as it was written");
         self.done.push(Arc::new(table));

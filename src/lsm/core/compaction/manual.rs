@@ -12,16 +12,20 @@
 //! - All data: they are held off until the end.
 //! - A key range: they are held off only while the inputs in one level are chosen, all at once. Data that other compactions move down
 //!   meanwhile also ends up below. Each level is compacted once, so writers cannot prolong the work.
-//! - Closing the engine ends both.
+//! - In steps: as for a key range, but one table at a time. So writers never wait for long, and the disk needs little free space. This
+//!   rewrites every table.
+//! - Closing the engine ends all three.
 
 use super::RunningCompactions;
 use super::picker::{self, PickerInput};
 use super::plan::Compaction;
+use super::steps;
+use crate::base::key::SeqNum;
 use crate::base::{Result, report_panic};
 use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::state::{Core, State};
 use crate::lsm::data::manifest::format::VersionEdit;
-use crate::lsm::data::table::TableInfo;
+use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::values::Urgency;
 use crate::lsm::parts::crypt::KeyRing;
 use crate::lsm::parts::events::CompactionReason;
@@ -30,6 +34,10 @@ use crate::lsm::versions::tree::{CommitPosition, Tree, TreeState};
 use crate::lsm::versions::version::Version;
 use crate::planted;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// A compaction in steps moves the values of files with more than this percentage of garbage.
+const STEPS_GARBAGE_PERCENT: u64 = 10;
 
 impl<E: Env> Core<E> {
     /// Compacts all current tables of `trees`.
@@ -195,12 +203,57 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Runs the compaction that `claim` returns, once its inputs are free. No other compaction starts during the wait.
+    /// Compacts all current data, table by table. Before each step, `goes_on` gets the bytes that are left, and may end the work.
+    pub(in crate::lsm) fn compact_in_steps(&self, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<()> {
+        let newest = self.visible();
+        self.flush_and_wait(None)?;
+        let before = Before { newest, file_no: self.next_file.load(Ordering::Relaxed) };
+        let trees: Vec<_> = self.state.lock().trees.values().map(|of| Arc::clone(&of.tree)).collect();
+
+        let left_in = |tree: &Arc<Tree<E>>| before.left_bytes(&tree.current().version);
+        let mut later_bytes: Vec<u64> = trees.iter().rev().map(left_in).collect();
+        for tree in &trees {
+            later_bytes.pop();
+            let later: u64 = later_bytes.iter().sum();
+            loop {
+                if !goes_on(left_in(tree) + later) {
+                    return Ok(());
+                }
+                let has_run = self.compact_claimed(tree, |of, busy| self.next_step(of, busy, before))?;
+                self.purge_obsolete();
+                if !has_run {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn next_step(&self, of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, before: Before) -> Claim<E> {
+        let next = of.version.tables().find(|(level, table)| before.includes(of.version, *level, table));
+        // On a nearly full disk no other compaction runs beside these steps, and writers would stop.
+        let is_top_crowded =
+            of.version.runs().len() > of.options.l0_compaction_files.midpoint(of.options.l0_stall_files);
+        let picked = match next {
+            Some(_) if is_top_crowded => picker::part_of_top(of, busy, |_| true),
+            Some((0, table)) => picker::build(of, 0, picker::parts_with(of, std::slice::from_ref(table)), busy),
+            Some((level, table)) => picker::push_down(of, level, table, busy),
+            None if picker::with_garbage(of, &RunningCompactions::default(), before.urgency()).is_none() => {
+                return Claim::Nothing;
+            }
+            None => picker::with_garbage(of, busy, before.urgency()),
+        };
+        let room_bytes = self.room().compaction_bytes;
+        picked.and_then(|picked| steps::fit(&self.env, picked.rewriting(), busy, room_bytes)).into()
+    }
+
+    /// Runs the compaction that `claim` returns, once its inputs are free. No other compaction starts during the wait. Returns false if
+    /// there is none.
     fn compact_claimed(
         &self,
         tree: &Arc<Tree<E>>,
         claim: impl Fn(&PickerInput<'_, E>, &RunningCompactions<E>) -> Claim<E>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let mut state = self.state.lock();
         while state.manual || state.ingesting {
             self.check_going(&state)?;
@@ -225,18 +278,45 @@ impl<E: Env> Core<E> {
         self.work.notify_all();
         self.progress.notify_all();
         drop(state);
-        let Some(compaction) = claimed? else { return Ok(()) };
+        let Some(compaction) = claimed? else { return Ok(false) };
         self.env.reached("lsm.compaction_range");
         // Rewrite instead of moving, to remove hidden entries.
         let compaction = compaction.rewriting().because(CompactionReason::Asked);
         let (state, result) = self.compact_reserved(&compaction);
         drop(state);
-        result
+        result.map(|()| true)
     }
 
     fn check_going(&self, state: &State<E>) -> Result<()> {
         self.check_open()?;
         state.poisoned.clone().map_or(Ok(()), Err)
+    }
+}
+
+/// The data from before a compaction in steps. Later data is left alone, so that writers cannot prolong the work.
+#[derive(Clone, Copy)]
+struct Before {
+    newest: SeqNum,
+    /// The number of the first later file.
+    file_no: u64,
+}
+
+impl Before {
+    /// Returns true if `table` has such data above the last level, or has not been rewritten there.
+    fn includes<E: Env>(self, version: &Version<E>, level: usize, table: &Table<E>) -> bool {
+        let info = table.info();
+        if level + 1 == version.levels().len() { info.file_no < self.file_no } else { info.seq_min <= self.newest }
+    }
+
+    fn urgency(self) -> Urgency {
+        Urgency::Above { percent: STEPS_GARBAGE_PERCENT, before: self.file_no }
+    }
+
+    /// Returns the bytes of tables and values that have yet to be rewritten.
+    fn left_bytes<E: Env>(self, version: &Version<E>) -> u64 {
+        let tables = version.tables().filter(|(level, table)| self.includes(version, *level, table));
+        let in_tables: u64 = tables.map(|(_, table)| table.info().file_bytes).sum();
+        in_tables + version.values().wanted(self.urgency()).iter().map(|file| file.live_bytes).sum::<u64>()
     }
 }
 

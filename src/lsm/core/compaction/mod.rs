@@ -1,12 +1,15 @@
 //! Compaction: reduces the number of tables that a read must search, and removes entries that no reader can see.
 //!
 //! [`picker`] decides what to compact, as a pure function under the state lock. `level_sizes` gives it target sizes, and `delete_only`
-//! the tables to drop unread. `tiered` replaces it if the user chose that style. `job` runs the compaction (I/O, on a background thread or
-//! on the caller's thread for a manual one), at the rate that `rate_limiter` allows. [`Retention`] decides which entries survive, and [`Rewrite`]
+//! the tables to drop unread. `garbage` bounds the wasted space, and `steps` fits a compaction into the free space. `tiered` replaces the
+//! picker if the user chose that style. `job` runs the compaction (I/O, on a background thread or on the caller's thread for a manual
+//! one), at the rate that `rate_limiter` allows.
+//! [`Retention`] decides which entries survive, and [`Rewrite`]
 //! what is written for them. Flushes use both too.
 
 mod below;
 mod delete_only;
+pub(in crate::lsm) mod garbage;
 mod hidden;
 mod job;
 mod level_sizes;
@@ -17,11 +20,11 @@ mod rate_limiter;
 mod rewrite;
 mod running;
 mod small_tables;
+pub(super) mod steps;
 mod tiered;
 
 pub(in crate::lsm) use below::Below;
-pub(in crate::lsm) use delete_only::hidden_bytes;
-pub(in crate::lsm) use hidden::{Hidden, deleted_by, hidden_by};
+pub(in crate::lsm) use hidden::Hidden;
 pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};
 pub(in crate::lsm) use rewrite::{Read, Rewrite};
 pub(in crate::lsm) use running::RunningCompactions;

@@ -3,12 +3,13 @@
 //! Background threads call it under the state lock. The priorities are:
 //!
 //! 1. Tables that can be dropped unread ([`spent`]).
-//! 2. The level with the highest score, if that is 1 or more. The score of level 0 is its number of tables relative to
+//! 2. The compaction that frees the most, in a keyspace with too much [`garbage`].
+//! 3. The level with the highest score, if that is 1 or more. The score of level 0 is its number of tables relative to
 //!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's [`LevelSizes`].
-//! 3. Tables that mostly consist of tombstones or expired values, and a level 0 whose tombstones free much for the bytes rewritten.
-//! 4. Tables that refer to files of values which are mostly garbage.
-//! 5. Many small neighbours ([`small_tables`]).
-//! 6. Level 0, if readers have wasted enough on it ([`read_debt`](crate::lsm::versions::read_debt)).
+//! 4. Tables that mostly consist of tombstones or expired values, and a level 0 whose deletes free much for the bytes rewritten.
+//! 5. Tables that refer to files of values which are mostly garbage.
+//! 6. Many small neighbours ([`small_tables`]).
+//! 7. Level 0, if readers have wasted enough on it ([`read_debt`](crate::lsm::versions::read_debt)).
 //!
 //! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees space without
 //! further writes, and later scans read one run instead of several. A level 0 that frees little waits for a long pause. Otherwise each
@@ -30,8 +31,9 @@ use super::RunningCompactions;
 use super::hidden::deleted_by_table;
 use super::level_sizes::{LevelSizes, bytes};
 use super::plan::{Compaction, Inputs, Work};
-use super::{delete_only, small_tables, tiered};
+use super::{delete_only, garbage, small_tables, tiered};
 use crate::env::Env;
+use crate::lsm::core::room::Room;
 use crate::lsm::data::table::{Table, TableOptions};
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::Urgency;
@@ -71,6 +73,7 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
         && (0..version.levels().len() - 1).all(|level| shape.score(level) < 1.0)
         && version.tables().all(stays)
         && version.values().wanted(Urgency::Due).is_empty()
+        && garbage::is_negligible(version)
         && small_tables::find(version, options, |_, _| Some(())).is_none()
 }
 
@@ -79,10 +82,15 @@ pub(in crate::lsm) fn pick<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
+    room: Room,
 ) -> Option<Compaction<E>> {
     let spent = trees.iter().find_map(|of| delete_only::pick(of, busy, oldest));
     if let Some(spent) = spent.or_else(|| trees.iter().find_map(|of| delete_only::pick_mostly(of, busy, oldest))) {
         return Some(spent);
+    }
+    // This comes before the levels, which under steady writes always have work.
+    if let Some(freeing) = trees.iter().find_map(|of| garbage::pick(of, busy, oldest, room)) {
+        return Some(freeing);
     }
     let is_tiered = |of: &&PickerInput<'_, E>| of.options.compaction_style == CompactionStyle::Tiered;
     if let Some(merging) = trees.iter().filter(is_tiered).find_map(|of| tiered::pick(of, busy)) {
@@ -155,6 +163,23 @@ pub(in crate::lsm) fn pick_for_readers<E: Env>(
     Some(part_of_top(of, busy, |_| true)?.because(CompactionReason::Reads))
 }
 
+/// Picks a whole table to rewrite with partitions, from the last level up.
+pub(in crate::lsm) fn pick_for_memory<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+) -> Option<Compaction<E>> {
+    // A table of one block never has partitions.
+    let is_whole = |table: &Arc<Table<E>>| !table.is_partitioned() && table.blocks() > 1;
+    let levels = of.version.levels();
+    let below = (1..levels.len()).rev().find_map(|level| {
+        let mut whole = levels[level].iter().filter(|table| is_whole(table));
+        whole.find_map(|table| in_place(of, level, std::slice::from_ref(table), busy))
+    });
+    let has_whole_top = |top: &Compaction<E>| top.inputs().any(|(level, table)| level == 0 && is_whole(table));
+    let picked = below.or_else(|| part_of_top(of, busy, has_whole_top))?;
+    Some(picked.rewriting().because(CompactionReason::Memory))
+}
+
 /// Returns whether a table does more than add values, or replace them by others of about their size.
 fn frees_space<E: Env>(table: &Table<E>) -> bool {
     let info = table.info();
@@ -162,7 +187,7 @@ fn frees_space<E: Env>(table: &Table<E>) -> bool {
     deletes || !info.values.is_empty() || table.hidden_bytes() > 2 * info.file_bytes
 }
 
-/// Picks a table that refers to a file of values with much garbage, to move its live values to a new file.
+/// Picks a table that refers to a file of values with much garbage, to move its live values to a new file. The worst file comes first.
 ///
 /// Level 0 is skipped, because its tables are compacted soon anyway, and only together with tables that share their keys.
 pub(in crate::lsm) fn with_garbage<E: Env>(
@@ -170,15 +195,14 @@ pub(in crate::lsm) fn with_garbage<E: Env>(
     busy: &RunningCompactions<E>,
     urgency: Urgency,
 ) -> Option<Compaction<E>> {
-    let wanted = of.version.values().wanted(urgency);
-    if wanted.is_empty() {
-        return None;
-    }
-    let refers = |table: &Arc<Table<E>>| table.info().values.iter().any(|used| wanted.contains(&used.file_no));
-    let mut tables = of.version.tables().filter(|(level, table)| *level > 0 && refers(table));
-    tables.find_map(|(level, table)| {
-        Some(in_place(of, level, std::slice::from_ref(table), busy)?.because(CompactionReason::Dirty))
-    })
+    let picked = of.version.values().wanted(urgency).into_iter().find_map(|file| {
+        let mut tables =
+            of.version.tables().filter(|(level, table)| *level > 0 && table.info().refers_to(file.file_no));
+        tables.find_map(|(level, table)| in_place(of, level, std::slice::from_ref(table), busy))
+    })?;
+    // The other urgencies name only files that every compaction collects.
+    let urgency = matches!(urgency, Urgency::Above { .. }).then_some(urgency);
+    Some(Compaction { urgency, ..picked.because(CompactionReason::Dirty) })
 }
 
 /// Returns the next time after `now` at which more values of a table have expired.
@@ -205,14 +229,22 @@ fn with_tombstones<E: Env>(
         if !(many || has_ranges || hides_much(of, level, table, percent)) || info.seq_max > oldest.seq {
             return None;
         }
-        let last = level + 1 == of.version.levels().len();
-        let picked = if last {
-            in_place(of, level, std::slice::from_ref(table), busy)?
-        } else {
-            build(of, level, vec![table.clone()], busy)?
-        };
-        Some(picked.rewriting().because(CompactionReason::Dirty))
+        Some(push_down(of, level, table, busy)?.rewriting().because(CompactionReason::Dirty))
     })
+}
+
+/// Picks `table` for a compaction into the next level. In the last level it is rewritten in place.
+pub(super) fn push_down<E: Env>(
+    of: &PickerInput<'_, E>,
+    level: usize,
+    table: &Arc<Table<E>>,
+    busy: &RunningCompactions<E>,
+) -> Option<Compaction<E>> {
+    if level + 1 == of.version.levels().len() {
+        in_place(of, level, std::slice::from_ref(table), busy)
+    } else {
+        build(of, level, vec![Arc::clone(table)], busy)
+    }
 }
 
 /// Returns true if `table` hides as many bytes as its compaction into the next level writes, or a fifth of that for [`IDLE_PERCENT`].
@@ -221,7 +253,7 @@ fn hides_much<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, p
     if hidden == 0 || level + 1 == of.version.levels().len() {
         return false;
     }
-    let below = bytes(of.version.overlapping(of.output_of(level), info.low(), info.high()));
+    let below = of.bytes_below(level, table);
     hidden.saturating_mul(50) >= (info.file_bytes + below).saturating_mul(percent)
 }
 
@@ -235,9 +267,7 @@ pub(in crate::lsm) fn in_place<E: Env>(
     if tables.iter().any(|table| busy.has(table.info().file_no)) || busy.writes(of.tree.id, level, tables.iter()) {
         return None;
     }
-    let (tree, version) = (Arc::clone(of.tree), Arc::clone(of.version));
-    let inputs = vec![(level, tables.to_vec())];
-    Some(Compaction { tree, inputs, output_level: level, version, work: Work::Rewrite, reason: CompactionReason::Full })
+    Some(of.compaction(vec![(level, tables.to_vec())], level, Work::Rewrite))
 }
 
 /// The state of a tree for the picker.
@@ -253,6 +283,25 @@ impl<'a, E: Env> PickerInput<'a, E> {
     pub(in crate::lsm) fn new(env: &'a E, tree: &'a Arc<Tree<E>>, version: &'a Arc<Version<E>>) -> PickerInput<'a, E> {
         let options = tree.options();
         PickerInput { env, tree, version, shape: LevelSizes::of(version, &options), options }
+    }
+
+    /// Makes a compaction of this tree, for a level that is full.
+    pub(super) fn compaction(&self, inputs: Vec<Inputs<E>>, output_level: usize, work: Work) -> Compaction<E> {
+        Compaction {
+            tree: Arc::clone(self.tree),
+            inputs,
+            output_level,
+            version: Arc::clone(self.version),
+            work,
+            reason: CompactionReason::Full,
+            urgency: None,
+            splits: false,
+        }
+    }
+
+    /// Returns the bytes that `table` of `level` overlaps in its output level.
+    pub(super) fn bytes_below(&self, level: usize, table: &Table<E>) -> u64 {
+        bytes(self.version.overlapping(self.output_of(level), table.info().low(), table.info().high()))
     }
 
     /// Returns the level that `level` is compacted into.
@@ -272,7 +321,7 @@ pub(in crate::lsm) fn whole_level<E: Env>(
 }
 
 /// Picks a free part of level 0 that `fits`, preferring the one with the most tables.
-fn part_of_top<E: Env>(
+pub(super) fn part_of_top<E: Env>(
     of: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     fits: impl Fn(&Compaction<E>) -> bool,
@@ -346,9 +395,7 @@ pub(in crate::lsm) fn build<E: Env>(
     let upper = (level, upper);
     let movable = lower.is_empty() && may_move(of, std::slice::from_ref(&upper), output_level);
     let inputs = [upper, (output_level, lower)].into_iter().filter(|(_, tables)| !tables.is_empty()).collect();
-    let (tree, version) = (Arc::clone(of.tree), Arc::clone(version));
-    let (work, reason) = (Work::Rewrite, CompactionReason::Full);
-    let compaction = Compaction { tree, inputs, output_level, version, work, reason };
+    let compaction = of.compaction(inputs, output_level, Work::Rewrite);
     let overlap = |table: &Arc<Table<E>>| compaction.grandparent_bytes(table.info().low(), table.info().high());
     let max = Compaction::<E>::grandparent_bytes_max(options);
     let movable = movable && compaction.inputs().all(|(_, table)| overlap(table) <= max);

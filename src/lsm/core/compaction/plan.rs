@@ -7,6 +7,7 @@ use super::level_sizes::bytes;
 use crate::env::Env;
 use crate::lsm::data::ranges::{Edge, RangeTombstones};
 use crate::lsm::data::table::{Table, TableInfo};
+use crate::lsm::data::values::Urgency;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::options::Options;
 use crate::lsm::versions::tree::Tree;
@@ -40,12 +41,27 @@ pub(in crate::lsm) struct Compaction<E: Env> {
     pub(in crate::lsm) version: Arc<Version<E>>,
     pub(in crate::lsm) work: Work,
     pub(in crate::lsm) reason: CompactionReason,
+    /// The garbage at which it moves the values of a file, if that is not the usual amount.
+    pub(in crate::lsm) urgency: Option<Urgency>,
+    /// Each output ends before a table of the [level below](Self::tables_below), so that it overlaps one at most.
+    pub(in crate::lsm) splits: bool,
 }
 
 impl<E: Env> Compaction<E> {
     /// Returns the inputs, each with its level.
     pub(in crate::lsm) fn inputs(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
         self.inputs.iter().flat_map(|(level, tables)| tables.iter().map(|table| (*level, table)))
+    }
+
+    /// Returns the total length of the inputs.
+    pub(in crate::lsm) fn input_bytes(&self) -> u64 {
+        self.inputs.iter().map(|(_, tables)| bytes(tables)).sum()
+    }
+
+    /// Returns the tables of the first level below the output level that has any.
+    pub(in crate::lsm) fn tables_below(&self) -> &[Arc<Table<E>>] {
+        let below = self.version.levels()[self.output_level + 1..].iter();
+        below.map(Vec::as_slice).find(|tables| !tables.is_empty()).unwrap_or_default()
     }
 
     /// Returns the range tombstones of other tables that may cover some of the inputs.

@@ -32,6 +32,12 @@ impl<E: Env> RunningCompactions<E> {
         self.0.iter().flat_map(|running| &running.inputs).any(|table| table.info().file_no == file_no)
     }
 
+    /// Returns the total length of their inputs; `None` if no compaction runs.
+    pub(in crate::lsm) fn input_bytes(&self) -> Option<u64> {
+        let inputs = self.0.iter().flat_map(|running| &running.inputs);
+        (!self.0.is_empty()).then(|| inputs.map(|table| table.info().file_bytes).sum())
+    }
+
     /// Returns true if a running compaction may write tables to `level` that overlap the output of `inputs`.
     pub(in crate::lsm) fn writes<'t>(
         &self,

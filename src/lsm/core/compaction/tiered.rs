@@ -128,8 +128,7 @@ fn merging<E: Env>(of: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level:
         check_newer_stays(of.version, top);
     }
     let work = if may_move(of, &inputs, output_level) { Work::Move } else { Work::Rewrite };
-    let (tree, version) = (Arc::clone(of.tree), Arc::clone(of.version));
-    Compaction { tree, inputs, output_level, version, work, reason: CompactionReason::Runs }
+    of.compaction(inputs, output_level, work).because(CompactionReason::Runs)
 }
 
 #[cfg(test)]

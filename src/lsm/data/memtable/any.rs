@@ -12,7 +12,7 @@ use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::ranges::{MemoryRanges, RangeTombstones, Rewritten};
 use crate::lsm::parts::options::MemtableKind;
 use crate::planted;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Bugs that the simulator can switch on in a memtable.
 #[derive(Clone, Copy, Debug, Default)]
@@ -196,6 +196,15 @@ impl AnyMemtable {
     /// Returns true if there are no entries and no range tombstones.
     pub fn is_empty(&self) -> bool {
         self.len() == 0 && self.ranges.len() == 0
+    }
+
+    /// Returns a reference that has a strong count as long as the entries take memory.
+    pub(in crate::lsm) fn downgrade(&self) -> Weak<dyn Send + Sync> {
+        match &self.entries {
+            Entries::Wide(table) => Arc::<WideTable>::downgrade(table),
+            Entries::SkipList(list) => Arc::<SkipList>::downgrade(list),
+            Entries::Sorted(batch) => Arc::<SortedBatch>::downgrade(batch),
+        }
     }
 
     /// Returns true if both are handles of the same memtable.

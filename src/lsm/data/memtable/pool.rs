@@ -33,6 +33,11 @@ impl ChunkPool {
         }
     }
 
+    /// Returns the memory of the unused chunks in bytes.
+    pub(in crate::lsm) fn bytes(&self) -> u64 {
+        self.0.lock().free.iter().flatten().map(|chunk| chunk.len() as u64).sum()
+    }
+
     /// [Releases](Self::release) the chunks, unless a writer has asked for one since the last call.
     pub(in crate::lsm) fn trim(&self) {
         if !std::mem::take(&mut self.0.lock().is_used) {

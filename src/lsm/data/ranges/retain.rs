@@ -59,6 +59,11 @@ impl Fragments {
         self.0.is_empty()
     }
 
+    /// Returns true if a remaining fragment begins before `key`.
+    pub(in crate::lsm) fn has_before(&self, key: &[u8]) -> bool {
+        self.0.front().is_some_and(|first| first.begin.as_slice() < key)
+    }
+
     /// Takes the fragments before `key`, or all, and returns whether one was cut.
     pub(in crate::lsm) fn take_before(&mut self, key: Option<&[u8]>) -> (Vec<Fragment>, bool) {
         let Some(key) = key else { return (std::mem::take(&mut self.0).into(), false) };

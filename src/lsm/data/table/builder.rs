@@ -13,9 +13,9 @@
 
 use super::block::{BlockBuilder, entry_bytes_max};
 use super::compress::Backoff;
-use super::filter::FilterBuilder;
-use super::format::{BlockHandle, FOOTER_BYTES, Footer, Properties, Seal};
-use super::index::{IndexBuilder, separator, sole_tag};
+use super::format::{BlockHandle, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal};
+use super::index::{separator, sole_tag};
+use super::partition::{IndexWriter, PARTITION_BYTES, PartitionLimits, put_top_index};
 use super::{TableInfo, TableOptions};
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
@@ -58,8 +58,7 @@ pub struct TableBuilder<E: Env> {
     buffer_offset: u64,
     block: BlockBuilder,
     payload: Vec<u8>,
-    index: IndexBuilder,
-    filter: FilterBuilder,
+    index: IndexWriter,
     /// End of the last cut block, which waits for its separator.
     unindexed_end: Option<u64>,
     /// That block has one jumbo entry.
@@ -113,6 +112,7 @@ impl<E: Env> TableBuilder<E> {
             path: path.to_path_buf(),
             file_no,
             key,
+            index: IndexWriter::new(options.filter_bits_per_key),
             options,
             cache: None,
             keyspace: None,
@@ -122,8 +122,6 @@ impl<E: Env> TableBuilder<E> {
             buffer_offset: 0,
             block: BlockBuilder::default(),
             payload: Vec::new(),
-            index: IndexBuilder::default(),
-            filter: FilterBuilder::default(),
             unindexed_end: None,
             is_jumbo: false,
             smallest: None,
@@ -151,6 +149,26 @@ impl<E: Env> TableBuilder<E> {
     /// Offers the blocks to `cache`, so that the first reads of the table need not read and decompress them.
     pub(in crate::lsm) fn warm(&mut self, cache: &BlockCache) {
         self.cache = Some(cache.clone());
+    }
+
+    /// Writes index and filter in partitions if together they exceed `whole_bytes_max`. Releases before 0.2.0 cannot read such a table.
+    ///
+    /// # Panics
+    /// If there are entries already.
+    pub fn partition_above(&mut self, whole_bytes_max: usize) {
+        assert_eq!(self.entries, 0, "the limit is set before the first entry");
+        let partition_bytes = self.env.limit("lsm.partition", PARTITION_BYTES) as usize;
+        self.index.limits = Some(PartitionLimits { whole_bytes_max, partition_bytes });
+    }
+
+    /// Returns whether the table has partitions. [`finish`](Self::finish) does not change that.
+    pub(in crate::lsm) fn is_partitioned(&self) -> bool {
+        self.index.is_partitioned()
+    }
+
+    /// Returns the memory that has grown with the table, in bytes.
+    pub(in crate::lsm) fn memory_bytes(&self) -> u64 {
+        self.index.memory_bytes() as u64
     }
 
     /// Sets the keyspace of the entries, if it is not the default one.
@@ -193,8 +211,8 @@ impl<E: Env> TableBuilder<E> {
         }
         self.index_block(Some((key, tag)));
         let hash = hash64(key, 0);
-        if new_key && self.options.filter_bits_per_key > 0 {
-            self.filter.add(hash);
+        if new_key {
+            self.index.add_key(hash);
         }
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
@@ -254,8 +272,7 @@ impl<E: Env> TableBuilder<E> {
 
     /// Returns the approximate length of the file if it were finished here.
     pub fn estimated_bytes(&self) -> u64 {
-        let filter_bytes = self.filter.bytes(self.options.filter_bits_per_key);
-        self.offset() + (self.block.estimated_bytes() + self.index.bytes() + filter_bytes + FOOTER_BYTES) as u64
+        self.offset() + (self.block.estimated_bytes() + self.index.stored_bytes() + FOOTER_BYTES) as u64
     }
 
     /// Returns the last key added.
@@ -284,12 +301,8 @@ impl<E: Env> TableBuilder<E> {
         self.index_block(None);
         let data_bytes = self.offset();
         let bits_per_key = self.options.filter_bits_per_key;
-        let filter = if bits_per_key == 0 {
-            BlockHandle { offset: data_bytes, bytes: 0 }
-        } else {
-            self.put_part(|builder, out| builder.filter.finish(bits_per_key, out))
-        };
-        let index = self.put_part(|builder, out| builder.index.finish(out));
+        let blocks = self.index.blocks() as u64;
+        let (filter, index) = if self.is_partitioned() { self.put_partitions()? } else { self.put_filter_and_index() };
         let range_tombstones = match self.ranges.is_empty() {
             true => BlockHandle { offset: self.offset(), bytes: 0 },
             false => self.put_part(|builder, out| ranges::encode(out, &builder.ranges)),
@@ -314,7 +327,7 @@ impl<E: Env> TableBuilder<E> {
             raw_bytes: self.raw_bytes,
             seq_min: self.seq_min,
             seq_max: self.seq_max,
-            blocks: self.index.len() as u64,
+            blocks,
             filter_bits_per_key: u32::from(bits_per_key),
             encrypted: self.key.is_some(),
         };
@@ -322,7 +335,7 @@ impl<E: Env> TableBuilder<E> {
         self.buffer.extend(key_header.iter().flat_map(|header| header.encode(self.file_no)));
         let key_id = key_header.map_or(0, |header| header.key_id);
         let offset = self.offset();
-        footer.encode(&mut self.buffer, offset);
+        footer.encode_as(FormatVersion::of(footer.encrypted, self.is_partitioned()), &mut self.buffer, offset);
         self.write_out()?;
         if self.is_reused {
             self.file.truncate(self.offset()).map_err(|error| Error::io("cut", &self.path, error))?;
@@ -378,7 +391,35 @@ impl<E: Env> TableBuilder<E> {
         let last = (&self.last_key[..], self.last_tag);
         let is_sole = take(&mut self.is_jumbo) && last.1 >= sole_tag() && next.is_none_or(|next| next.0 != last.0);
         let (key, tag) = if is_sole { (last.0, sole_tag()) } else { next.map_or(last, |next| separator(last, next)) };
-        self.index.add(key, tag, end);
+        match next {
+            Some(_) => self.index.add_block(key, tag, end),
+            None => self.index.add_last_block(key, tag, end),
+        }
+    }
+
+    /// Writes the filter and the index of a whole table, and returns their positions.
+    fn put_filter_and_index(&mut self) -> (BlockHandle, BlockHandle) {
+        let filter = match self.options.filter_bits_per_key {
+            0 => BlockHandle { offset: self.offset(), bytes: 0 },
+            bits_per_key => self.put_part(|builder, out| builder.index.filter.finish(bits_per_key, out)),
+        };
+        (filter, self.put_part(|builder, out| builder.index.index.finish(out)))
+    }
+
+    /// Writes the partitions and the top index, and returns their positions.
+    fn put_partitions(&mut self) -> Result<(BlockHandle, BlockHandle)> {
+        let offset = self.offset();
+        let partitions = self.index.take_partitions();
+        let mut ends = Vec::with_capacity(partitions.len());
+        for partition in &partitions {
+            ends.push(self.put_part(|_, out| out.extend_from_slice(&partition.payload)).end());
+            if self.buffer.len() >= WRITE_BUFFER_BYTES {
+                self.write_out()?;
+            }
+        }
+
+        let all = BlockHandle { offset, bytes: self.offset() - offset };
+        Ok((all, self.put_part(|_, out| put_top_index(out, &partitions, &ends))))
     }
 
     /// Seals the bytes that `fill` writes, uncompressed, as a part behind the data blocks.

@@ -74,14 +74,23 @@ impl FilterBuilder {
         self.hashes.push(hash);
     }
 
+    /// Returns the number of keys.
+    pub(super) fn keys(&self) -> usize {
+        self.pieces.len() * PIECE_HASHES + self.hashes.len()
+    }
+
+    /// Returns the hashes in the order in which they were added.
+    pub(super) fn into_hashes(self) -> impl Iterator<Item = u64> {
+        self.pieces.into_iter().flatten().chain(self.hashes)
+    }
+
     /// Returns the length of the filter.
     pub fn bytes(&self, bits_per_key: u8) -> usize {
         HEADER_BYTES + self.blocks(bits_per_key) * BLOCK_BYTES
     }
 
     fn blocks(&self, bits_per_key: u8) -> usize {
-        let keys = self.pieces.len() * PIECE_HASHES + self.hashes.len();
-        let bits = keys.saturating_mul(usize::from(bits_per_key));
+        let bits = self.keys().saturating_mul(usize::from(bits_per_key));
         bits.div_ceil(BLOCK_BYTES * 8).clamp(1, BLOCKS_MAX)
     }
 

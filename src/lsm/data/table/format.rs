@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! file        := data blocks | filter? | index | range tombstones? | properties | key header? | footer  (no gap between them)
+//!              | data blocks | partitions | top index | range tombstones? | properties | key header? | footer  (versions 3 and 4)
 //! the key header is there if the table is encrypted: see `crypt::format`. All before it are sealed blocks:
 //!   payload   possibly compressed, then possibly encrypted
 //!   u8        compression of the payload: 0 none, 1 LZ4 block, 2 Snappy raw, 3 zstd frame
@@ -31,6 +32,11 @@
 //!
 //! filter (never compressed): u32 number of 256-byte blocks | u8 probes a key, 1 to 30 | [u8;3] zero | the blocks
 //!   h = hash64(user key, 0); block = (h >> 32) * blocks >> 32; bits from ten 11-bit fields a multiplication: see Filter
+//!
+//! partition (never compressed): index | filter? | u32 length of the index. Its first block begins where those of the one before end.
+//! top index (never compressed), n partitions: index whose blocks are the sealed partitions, each with the separator of its last block
+//!   | [8*n] u64 end of its data blocks | [4*n] u32 number of data blocks up to that end | u32 length of the index
+//!   In the footer, "filter" then spans all partitions, and "index" is the top index.
 //!
 //! range tombstones (never compressed): see `ranges::format`
 //!
@@ -116,11 +122,29 @@ pub enum FormatVersion {
     V1 = 1,
     /// Blocks are encrypted, and there is a key header.
     V2 = 2,
+    /// As version 1, with partitions. Needs release 0.2.0, and is written only behind the gate.
+    V3 = 3,
+    /// As version 2, with partitions.
+    V4 = 4,
 }
 
 impl FormatVersion {
     fn from_u32(number: u32) -> Option<FormatVersion> {
-        [FormatVersion::V1, FormatVersion::V2].into_iter().find(|version| *version as u32 == number)
+        use FormatVersion::{V1, V2, V3, V4};
+        [V1, V2, V3, V4].into_iter().find(|version| *version as u32 == number)
+    }
+
+    pub(super) fn of(is_encrypted: bool, is_partitioned: bool) -> FormatVersion {
+        match (is_encrypted, is_partitioned) {
+            (false, false) => FormatVersion::V1,
+            (true, false) => FormatVersion::V2,
+            (false, true) => FormatVersion::V3,
+            (true, true) => FormatVersion::V4,
+        }
+    }
+
+    pub(super) fn is_partitioned(self) -> bool {
+        matches!(self, FormatVersion::V3 | FormatVersion::V4)
     }
 }
 
@@ -234,18 +258,18 @@ pub struct Footer {
 }
 
 impl Footer {
-    fn version(&self) -> FormatVersion {
-        if self.encrypted { FormatVersion::V2 } else { FormatVersion::V1 }
-    }
-
     /// Returns the position of the key header in a table whose footer lies at `footer_offset`.
     pub fn key_header(&self, footer_offset: u64) -> Option<BlockHandle> {
         let bytes = KEY_HEADER_BYTES as u64;
         self.encrypted.then(|| BlockHandle { offset: footer_offset - bytes, bytes })
     }
 
-    /// Appends the footer, which will lie at `offset`.
+    /// Appends the footer of a table without partitions, which will lie at `offset`.
     pub fn encode(&self, out: &mut Vec<u8>, offset: u64) {
+        self.encode_as(FormatVersion::of(self.encrypted, false), out, offset);
+    }
+
+    pub(super) fn encode_as(&self, version: FormatVersion, out: &mut Vec<u8>, offset: u64) {
         let start = out.len();
         put_u64(out, self.file_no);
         put_u64(out, self.data_bytes);
@@ -258,7 +282,7 @@ impl Footer {
         }
         put_u32(out, self.filter_bits_per_key);
         put_u32(out, 0);
-        put_u32(out, self.version() as u32);
+        put_u32(out, version as u32);
         assert_eq!(out.len() - start, FOOTER_CRC_AT);
         let crc = crc32(&[self.file_no, offset], &[&out[start..]]);
         put_u32(out, crc);
@@ -272,6 +296,14 @@ impl Footer {
     /// # Errors
     /// The check that failed.
     pub fn decode(bytes: &[u8], file_no: u64, file_bytes: u64) -> Result<Footer, Damage> {
+        Ok(Footer::decode_with_version(bytes, file_no, file_bytes)?.0)
+    }
+
+    pub(super) fn decode_with_version(
+        bytes: &[u8],
+        file_no: u64,
+        file_bytes: u64,
+    ) -> Result<(Footer, FormatVersion), Damage> {
         let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| "the file is shorter than a footer")?;
         let offset = file_bytes.checked_sub(FOOTER_BYTES as u64).ok_or("the file is shorter than a footer")?;
         if bytes[FOOTER_BYTES - MAGIC.len()..] != MAGIC {
@@ -288,7 +320,7 @@ impl Footer {
             return Err("the table was written for another file number");
         }
         footer.check(offset)?;
-        Ok(footer)
+        Ok((footer, version))
     }
 
     fn parse(bytes: &[u8], version: FormatVersion) -> Option<Footer> {
@@ -313,7 +345,7 @@ impl Footer {
             seq_max,
             blocks,
             filter_bits_per_key,
-            encrypted: version == FormatVersion::V2,
+            encrypted: matches!(version, FormatVersion::V2 | FormatVersion::V4),
         })
     }
 

@@ -1,4 +1,5 @@
-//! The index of a table: finds the block that may hold a key. It is one flat array, loaded once and searched in memory.
+//! The index of a table: finds the block that may hold a key. It is one flat array, searched in memory.
+//! A [partition](super::partition) has the same for some of the blocks, and the top index for the partitions.
 //!
 //! The table's writer builds it. Every lookup and seek uses it, from any thread.
 //!
@@ -70,11 +71,16 @@ impl IndexBuilder {
         HEADER_BYTES + self.entries.len() * ENTRY_BYTES + self.keys.len()
     }
 
+    /// Returns the separator of block `at`, and its end in the file.
+    pub(super) fn entry(&self, at: usize) -> (&[u8], Tag, u64) {
+        let start = at.checked_sub(1).map_or(0, |before| self.entries[before].0);
+        let (key_end, tag, end) = self.entries[at];
+        (&self.keys[start..key_end], tag, end)
+    }
+
     /// Appends the index.
     pub fn finish(&self, out: &mut Vec<u8>) {
-        let keys: Vec<&[u8]> = (0..self.entries.len())
-            .map(|at| &self.keys[at.checked_sub(1).map_or(0, |before| self.entries[before].0)..self.entries[at].0])
-            .collect();
+        let keys: Vec<&[u8]> = (0..self.entries.len()).map(|at| self.entry(at).0).collect();
         let (first, last) = (keys.first().copied().unwrap_or_default(), keys.last().copied().unwrap_or_default());
         let prefix_len = first.iter().zip(last).take_while(|(a, b)| a == b).count();
         put_u32(out, u32::try_from(keys.len()).expect("a table has less than 2^32 blocks"));
@@ -92,6 +98,15 @@ impl IndexBuilder {
     }
 }
 
+/// Reads `count` numbers into a vector without spare capacity.
+pub(super) fn column<T>(count: usize, mut next: impl FnMut() -> Option<T>) -> Option<Vec<T>> {
+    let mut column = Vec::with_capacity(count);
+    for _ in 0..count {
+        column.push(next()?);
+    }
+    Some(column)
+}
+
 /// A loaded index.
 #[derive(Clone, Debug)]
 pub struct Index {
@@ -101,6 +116,8 @@ pub struct Index {
     suffixes: Box<[u8]>,
     heads: Vec<u64>,
     tags: Vec<Tag>,
+    /// The offset of the first block.
+    start: u64,
     ends: Vec<u64>,
     suffix_ends: Vec<u32>,
 }
@@ -111,8 +128,12 @@ impl Index {
     /// # Errors
     /// The check that failed. Allocates less than three times the length of `bytes`.
     pub fn decode(bytes: Bytes, data_bytes: u64) -> Result<Index, Damage> {
-        let index = Index::parse(bytes).ok_or("the index's length contradicts its header")?;
-        let mut start = 0;
+        Index::decode_between(&bytes, 0, data_bytes)
+    }
+
+    /// As [`decode`](Self::decode), for blocks that fill the file from `start` up to `data_end`.
+    pub(super) fn decode_between(bytes: &[u8], mut start: u64, data_end: u64) -> Result<Index, Damage> {
+        let index = Index::parse(bytes, start).ok_or("the index's length contradicts its header")?;
         for at in 0..index.len() {
             let end = index.ends[at];
             if end < start || end - start <= SEAL_BYTES as u64 {
@@ -123,22 +144,22 @@ impl Index {
                 return Err("the index's separators are out of order");
             }
         }
-        if start != data_bytes {
+        if start != data_end {
             return Err("the index's blocks do not fill the data");
         }
         Ok(index)
     }
 
-    fn parse(bytes: Bytes) -> Option<Index> {
-        let mut d = Decoder::new(&bytes);
+    fn parse(bytes: &[u8], first_offset: u64) -> Option<Index> {
+        let mut d = Decoder::new(bytes);
         let (count, prefix_len, zero) = (d.u32()? as usize, usize::from(d.u16()?), d.u16()?);
         let prefix = d.take(prefix_len)?.into();
         if count == 0 || zero != 0 || d.rest().len() / ENTRY_BYTES < count {
             return None;
         }
-        let ends = (0..count).map(|_| d.u64()).collect::<Option<Vec<_>>>()?;
-        let tags = (0..count).map(|_| d.u64().and_then(Tag::from_u64)).collect::<Option<Vec<_>>>()?;
-        let suffix_ends = (0..count).map(|_| d.u32()).collect::<Option<Vec<_>>>()?;
+        let ends = column(count, || d.u64())?;
+        let tags = column(count, || d.u64().and_then(Tag::from_u64))?;
+        let suffix_ends = column(count, || d.u32())?;
         let suffixes = d.rest();
         let (mut heads, mut start) = (Vec::with_capacity(count), 0);
         for end in &suffix_ends {
@@ -152,7 +173,7 @@ impl Index {
         if start != suffixes.len() {
             return None;
         }
-        Some(Index { prefix, suffixes: suffixes.into(), heads, tags, ends, suffix_ends })
+        Some(Index { prefix, suffixes: suffixes.into(), heads, tags, start: first_offset, ends, suffix_ends })
     }
 
     /// Returns the number of blocks, at least one.
@@ -169,7 +190,7 @@ impl Index {
     /// Returns the position of block `at`.
     #[inline]
     pub fn block(&self, at: usize) -> BlockHandle {
-        let offset = at.checked_sub(1).map_or(0, |before| self.ends[before]);
+        let offset = at.checked_sub(1).map_or(self.start, |before| self.ends[before]);
         BlockHandle { offset, bytes: self.ends[at] - offset }
     }
 

@@ -4,8 +4,9 @@
 //! within a block allocates nothing and reads nothing.
 //!
 //! **Read-ahead.** After two consecutive moves to the neighbouring block in one direction, an uncached block is read together with the
-//! following ones. Read-ahead starts at 16 KiB and doubles up to 256 KiB. Without `fill_cache` (compaction), forward reads use the maximum
-//! at once. The blocks are checked and offered to the cache one by one, as the cursor reaches them. A scan therefore does not evict
+//! following ones. Read-ahead starts at 16 KiB and doubles up to 256 KiB, or less under a small budget of memory. It ends with the
+//! partition. Without `fill_cache` (compaction), forward reads use the maximum at once.
+//! The blocks are checked and offered to the cache one by one, as the cursor reaches them. A scan therefore does not evict
 //! frequently read blocks for blocks that it reads once.
 //!
 //! **Limits.** A cursor [within](TableIterator::within) limits omits the blocks that the index shows to lie outside them, in every movement.
@@ -14,6 +15,8 @@
 use super::Table;
 use super::block::{Block, Layout};
 use super::format::BlockHandle;
+use super::lookup::Resident;
+use super::partition::TablePartition;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::{Error, Result};
 use crate::env::Env;
@@ -36,8 +39,11 @@ pub struct TableIterator<E: Env> {
     limits: Option<Arc<Limits>>,
     error: Option<Error>,
     valid: bool,
-    /// The current block: its number, its bytes (empty before the first move) and the current entry.
+    /// In a partitioned table, the partition that was [loaded](Self::load) last.
+    loaded: Option<Arc<TablePartition>>,
+    /// The current block: its number, its offset, its bytes (empty before the first move) and the current entry.
     block_at: usize,
+    block_offset: u64,
     block: Bytes,
     layout: Layout,
     entry_at: usize,
@@ -56,13 +62,16 @@ pub struct TableIterator<E: Env> {
 impl<E: Env> TableIterator<E> {
     pub(super) fn new(table: Arc<Table<E>>, fill_cache: bool) -> TableIterator<E> {
         let tag = table.info().smallest.1;
+        let ahead_bytes = if fill_cache { AHEAD_BYTES_MIN } else { ahead_bytes_max(&table) };
         TableIterator {
             table,
             fill_cache,
             limits: None,
             error: None,
             valid: false,
+            loaded: None,
             block_at: 0,
+            block_offset: 0,
             block: Bytes::new(),
             layout: Layout::default(),
             entry_at: 0,
@@ -71,7 +80,7 @@ impl<E: Env> TableIterator<E> {
             value: 0..0,
             ahead: Vec::new(),
             ahead_offset: 0,
-            ahead_bytes: if fill_cache { AHEAD_BYTES_MIN } else { AHEAD_BYTES_MAX },
+            ahead_bytes,
             backward: false,
             moves: if fill_cache { 0 } else { AHEAD_AFTER_MOVES },
         }
@@ -82,30 +91,78 @@ impl<E: Env> TableIterator<E> {
         TableIterator { limits, ..self }
     }
 
-    /// Returns the lower limit if all keys of block `at` are known to be below it.
+    /// Loads the partition that lists block `at`. Each method that takes the number of a block needs this before.
     #[inline]
-    fn limit_after(&self, at: usize) -> Option<&[u8]> {
-        let low = &self.limits.as_ref()?.low;
-        self.table.index().compare_key(at, low).is_lt().then_some(low)
+    fn load(&mut self, at: usize) -> Result<()> {
+        if let Resident::Top(top) = self.table.resident()
+            && !self.loaded.as_ref().is_some_and(|loaded| loaded.blocks().contains(&at))
+        {
+            self.loaded = Some(self.table.partition(top, top.partition_of_block(at), self.fill_cache)?);
+        }
+        Ok(())
     }
 
-    /// Returns the upper limit if all keys of block `at` are known to be at or above it.
+    /// Returns the first block whose separator is at or after `(key, tag)`, and loads its partition.
     #[inline]
-    fn limit_before(&self, at: usize) -> Option<&[u8]> {
-        let (high, index) = (&self.limits.as_ref().filter(|limits| !limits.high.is_empty())?.high, self.table.index());
-        let is_outside = match at.checked_sub(1) {
-            None => self.table.info().smallest.0 >= *high,
-            Some(_) if index.has_sole_tag(at) && (at + 1 < index.len() || self.table.given().is_none()) => {
-                index.compare_key(at, high).is_ge()
-            }
-            Some(before) => index.compare_key(before, high).is_ge(),
+    fn find(&mut self, key: &[u8], tag: Tag) -> Result<Option<usize>> {
+        let top = match self.table.resident() {
+            Resident::Whole(whole) => return Ok(whole.find(key, tag)),
+            Resident::Top(top) => top,
         };
-        is_outside.then_some(high)
+        let Some(number) = top.index.find(key, tag) else { return Ok(None) };
+
+        let partition = match self.loaded.take() {
+            Some(loaded) if top.partition_of_block(loaded.blocks().start) == number => loaded,
+            _ => self.table.partition(top, number, self.fill_cache)?,
+        };
+        let at = self.table.find_in(top, &partition, key, tag)?;
+        self.loaded = Some(partition);
+        Ok(Some(at))
+    }
+
+    /// As [`find`](Self::find), for the key that `limit` takes from the limits.
+    fn find_limit(&mut self, limit: fn(&Limits) -> &[u8]) -> Result<Option<usize>> {
+        let limits = self.limits.clone().expect("the cursor has met a limit");
+        self.find(limit(&limits), Tag::seek(SeqNum::MAX))
+    }
+
+    #[inline]
+    fn partition(&self) -> &TablePartition {
+        match self.table.resident() {
+            Resident::Whole(whole) => whole,
+            Resident::Top(_) => self.loaded.as_ref().expect("the partition was loaded"),
+        }
+    }
+
+    /// Returns true if all keys of block `at` are known to be below the lower limit.
+    #[inline]
+    fn is_below_limits(&self, at: usize) -> bool {
+        let Some(limits) = &self.limits else { return false };
+        let (index, position) = self.partition().separator(at);
+        index.compare_key(position, &limits.low).is_lt()
+    }
+
+    /// Returns true if all keys of block `at` are known to be at or above the upper limit.
+    #[inline]
+    fn is_above_limits(&self, at: usize) -> bool {
+        let Some(limits) = self.limits.as_ref().filter(|limits| !limits.high.is_empty()) else { return false };
+        if at == 0 {
+            return self.table.info().smallest.0 >= limits.high;
+        }
+
+        let (index, position) = self.partition().separator(at);
+        let names_its_key =
+            index.has_sole_tag(position) && (at + 1 < self.table.blocks() || self.table.given().is_none());
+        let (index, position) = match names_its_key {
+            true => (index, position),
+            false => self.table.resident().separator_before(self.partition(), at),
+        };
+        index.compare_key(position, &limits.high).is_ge()
     }
 
     #[inline]
     fn is_omitted(&self, at: usize) -> bool {
-        self.limit_after(at).is_some() || self.limit_before(at).is_some()
+        self.is_below_limits(at) || self.is_above_limits(at)
     }
 
     /// Runs `step` unless an earlier step failed. `step` returns true if the cursor is on an entry.
@@ -142,10 +199,12 @@ impl<E: Env> TableIterator<E> {
         }
         // If the read fails, the cursor has no block.
         self.block = Bytes::new();
-        let block = self.fetch(at)?;
-        self.layout = Block::decode(&block).map_err(|damage| self.table.damaged(at, damage))?.layout();
+        let handle = self.partition().block(at);
+        let block = self.fetch(at, handle)?;
+        self.layout = Block::decode(&block).map_err(|damage| self.table.damaged(handle.offset, damage))?.layout();
         self.block = block;
         self.block_at = at;
+        self.block_offset = handle.offset;
         Ok(())
     }
 
@@ -159,45 +218,44 @@ impl<E: Env> TableIterator<E> {
         self.moves = self.moves.saturating_add(u32::from(is_neighbour));
     }
 
-    fn fetch(&mut self, at: usize) -> Result<Bytes> {
-        let handle = self.table.index().block(at);
+    fn fetch(&mut self, at: usize, handle: BlockHandle) -> Result<Bytes> {
         // Search the cache first: its blocks are already checked and decompressed.
         if let Some(block) = self.table.cached(handle, self.fill_cache) {
             return Ok(block);
         }
-        if let Some(block) = self.take_ahead(at, handle) {
+        if let Some(block) = self.take_ahead(handle) {
             return block;
         }
         if self.moves < AHEAD_AFTER_MOVES {
-            return self.table.read_block(at, self.fill_cache);
+            return self.table.read_block(handle, self.fill_cache);
         }
-        let Some(stretch) = self.stretch(at, handle) else { return self.table.read_block(at, self.fill_cache) };
+        let Some(stretch) = self.stretch(at, handle) else { return self.table.read_block(handle, self.fill_cache) };
         // If the read fails, nothing counts as read ahead.
         let mut ahead = std::mem::take(&mut self.ahead);
         self.table.read_stored_into(stretch, &mut ahead)?;
         (self.ahead, self.ahead_offset) = (ahead, stretch.offset);
-        self.ahead_bytes = (self.ahead_bytes * 2).min(AHEAD_BYTES_MAX);
-        self.take_ahead(at, handle).expect("just read")
+        self.ahead_bytes = (self.ahead_bytes * 2).min(ahead_bytes_max(&self.table));
+        self.take_ahead(handle).expect("just read")
     }
 
     /// Returns the range to read together with block `at`; `None` if the block alone exceeds the limit.
     fn stretch(&self, at: usize, handle: BlockHandle) -> Option<BlockHandle> {
-        let index = self.table.index();
+        let index = self.partition();
         let (begin, end) = if self.backward {
-            let begins = (0..=at).rev().map(|block| index.block(block).offset);
+            let begins = (index.blocks().start..=at).rev().map(|block| index.block(block).offset);
             (begins.take_while(|begin| handle.end() - begin <= self.ahead_bytes).last()?, handle.end())
         } else {
-            let ends = (at..index.len()).map(|block| index.block(block).end());
+            let ends = (at..index.blocks().end).map(|block| index.block(block).end());
             (handle.offset, ends.take_while(|end| end - handle.offset <= self.ahead_bytes).last()?)
         };
         Some(BlockHandle { offset: begin, bytes: end - begin })
     }
 
-    /// Returns block `at` if it was read ahead.
-    fn take_ahead(&self, at: usize, handle: BlockHandle) -> Option<Result<Bytes>> {
+    /// Returns a block if it was read ahead.
+    fn take_ahead(&self, handle: BlockHandle) -> Option<Result<Bytes>> {
         let start = usize::try_from(handle.offset.checked_sub(self.ahead_offset)?).ok()?;
         let stored = self.ahead.get(start..start.checked_add(usize::try_from(handle.bytes).ok()?)?)?;
-        Some(self.table.decode(at, stored, self.fill_cache))
+        Some(self.table.decode(handle, stored, self.fill_cache))
     }
 
     /// Moves to entry `at` of the current block. `key` may still hold a key of another block.
@@ -219,32 +277,45 @@ impl<E: Env> TableIterator<E> {
 
     #[inline]
     fn take_entry(&mut self, at: usize, read: Result<(Tag, Range<usize>), super::format::Damage>) -> Result<bool> {
-        let (tag, value) = read.map_err(|damage| self.table.damaged(self.block_at, damage))?;
+        let (tag, value) = read.map_err(|damage| self.table.damaged(self.block_offset, damage))?;
         self.entry_at = at;
         self.tag = self.table.given().map_or(tag, |given| Tag::new(given, tag.kind()));
         self.value = value;
         Ok(true)
     }
 
-    fn first_of(&mut self, block_at: usize) -> Result<bool> {
-        let index = self.table.index();
-        if block_at == index.len() {
+    fn first_of(&mut self, mut block_at: usize) -> Result<bool> {
+        if block_at == self.table.blocks() {
             return Ok(false);
         }
-        let first = self.limit_after(block_at).map_or(Some(block_at), |low| index.find(low, Tag::seek(SeqNum::MAX)));
-        let Some(block_at) = first.filter(|at| self.limit_before(*at).is_none()) else { return Ok(false) };
+        self.load(block_at)?;
+        if self.is_below_limits(block_at) {
+            let Some(first) = self.find_limit(|limits| &limits.low)? else { return Ok(false) };
+            block_at = first;
+        }
+        if self.is_above_limits(block_at) {
+            return Ok(false);
+        }
+
         self.enter_block(block_at)?;
         self.stand_on(0)
     }
 
-    fn last_of(&mut self, block_at: Option<usize>) -> Result<bool> {
-        let mut last = block_at;
+    fn last_of(&mut self, mut last: Option<usize>) -> Result<bool> {
         // The second round passes the block in which the limit would lie.
-        while let Some((at, high)) = last.and_then(|at| Some((at, self.limit_before(at)?))) {
-            let found = self.table.index().find(high, Tag::seek(SeqNum::MAX));
+        let block_at = loop {
+            let Some(at) = last else { return Ok(false) };
+            self.load(at)?;
+            if !self.is_above_limits(at) {
+                break at;
+            }
+            let found = self.find_limit(|limits| &limits.high)?;
             last = found.filter(|found| *found < at).or(at.checked_sub(1));
+        };
+        if self.is_below_limits(block_at) {
+            return Ok(false);
         }
-        let Some(block_at) = last.filter(|at| self.limit_after(*at).is_none()) else { return Ok(false) };
+
         self.enter_block(block_at)?;
         self.stand_on(self.view().len() - 1)
     }
@@ -262,8 +333,12 @@ impl<E: Env> TableIterator<E> {
 
     fn lower_bound(&mut self, block_at: usize, key: &[u8], tag: Tag) -> Result<usize> {
         self.enter_block(block_at)?;
-        self.view().lower_bound(key, tag).map_err(|damage| self.table.damaged(block_at, damage))
+        self.view().lower_bound(key, tag).map_err(|damage| self.table.damaged(self.block_offset, damage))
     }
+}
+
+fn ahead_bytes_max<E: Env>(table: &Table<E>) -> u64 {
+    table.cache.ahead_bytes_max().map_or(AHEAD_BYTES_MAX, |bytes| bytes.clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX))
 }
 
 impl<E: Env> InternalIterator for TableIterator<E> {
@@ -276,13 +351,13 @@ impl<E: Env> InternalIterator for TableIterator<E> {
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
-        self.run(|this| this.last_of(this.table.index().len().checked_sub(1)))
+        self.run(|this| this.last_of(this.table.blocks().checked_sub(1)))
     }
 
     fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         let tag = self.stored(tag, Tag::ge);
         self.run(|this| {
-            let Some(block_at) = this.table.index().find(key, tag) else { return Ok(false) };
+            let Some(block_at) = this.find(key, tag)? else { return Ok(false) };
             if this.is_omitted(block_at) {
                 return this.first_of(block_at);
             }
@@ -294,8 +369,8 @@ impl<E: Env> InternalIterator for TableIterator<E> {
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         let tag = self.stored(tag, Tag::gt);
         self.run(|this| {
-            let Some(block_at) = this.table.index().find(key, tag) else {
-                return this.last_of(this.table.index().len().checked_sub(1));
+            let Some(block_at) = this.find(key, tag)? else {
+                return this.last_of(this.table.blocks().checked_sub(1));
             };
             if this.is_omitted(block_at) {
                 return this.last_of(Some(block_at));

@@ -10,7 +10,9 @@ mod filter;
 pub mod format;
 mod index;
 mod iterator;
+mod lookup;
 mod multi_get;
+mod partition;
 mod reader;
 pub mod salvage;
 mod seal;
@@ -99,6 +101,11 @@ impl TableInfo {
     /// Returns the bytes of the file and of its values in value files.
     pub(in crate::lsm) fn bytes_with_values(&self) -> u64 {
         self.file_bytes + self.values.iter().map(|used| used.bytes).sum::<u64>()
+    }
+
+    /// Returns true if the table refers to the file of values `file_no`.
+    pub(in crate::lsm) fn refers_to(&self, file_no: u64) -> bool {
+        self.values.binary_search_by_key(&file_no, |used| used.file_no).is_ok()
     }
 
     /// Returns the first key of the table's entries and range tombstones.

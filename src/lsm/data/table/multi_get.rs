@@ -8,6 +8,7 @@
 
 use super::Table;
 use super::format::BlockHandle;
+use super::lookup::EntryPlace;
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
@@ -30,33 +31,37 @@ pub(in crate::lsm) struct LookupKey<'k> {
 
 /// A key together with its block.
 struct InBlock<'k> {
-    at: usize,
-    tag: Tag,
+    place: EntryPlace,
     sought: LookupKey<'k>,
 }
 
 impl<E: Env> Table<E> {
-    /// Calls `found` with the newest entry at or below `seq` of each of `keys` that has one, and with the key's position. The keys ascend
-    /// and have passed the filter.
+    /// Calls `found` with the newest entry at or below `seq` of each of `keys` that has one, and with the key's position. The keys ascend.
+    /// Returns how many of them have passed the filter.
     pub(in crate::lsm) fn get_many(
         &self,
-        keys: &[LookupKey<'_>],
+        keys: &mut dyn Iterator<Item = &LookupKey<'_>>,
         seq: SeqNum,
         mut found: impl FnMut(usize, (Tag, Value)),
-    ) -> Result<()> {
-        let found_in = keys.iter().filter_map(|sought| Some((sought, self.find(sought.key, seq)?)));
-        let wanted: Vec<_> = found_in.map(|(sought, (tag, at))| InBlock { at, tag, sought: *sought }).collect();
+    ) -> Result<u64> {
+        let mut wanted = Vec::new();
+        for sought in keys {
+            if let Some(place) = self.find(sought.key, sought.hash, seq)? {
+                wanted.push(InBlock { place, sought: *sought });
+            }
+        }
+
         let mut search = |keys: &[InBlock<'_>], block: &bytes::Bytes| {
-            for InBlock { at, tag, sought } in keys {
-                if let Some(entry) = self.search(*at, block, sought.key, sought.hash, *tag)? {
+            for InBlock { place, sought } in keys {
+                if let Some(entry) = self.search(*place, block, sought.key, sought.hash)? {
                     found(sought.index, entry);
                 }
             }
             Ok(())
         };
         let mut missing = Vec::new();
-        for keys in wanted.chunk_by(|one, next| one.at == next.at) {
-            match self.cached(self.index().block(keys[0].at), true) {
+        for keys in wanted.chunk_by(|one, next| one.place.block == next.place.block) {
+            match self.cached(keys[0].place.block, true) {
                 Some(block) => search(keys, &block)?,
                 None => missing.push(keys),
             }
@@ -67,12 +72,12 @@ impl<E: Env> Table<E> {
             self.read_many(together, &mut search)?;
             rest = later;
         }
-        Ok(())
+        Ok(wanted.len() as u64)
     }
 
     /// Returns how many of `blocks`, starting with the first, one read covers.
     fn count_joined(&self, blocks: &[&[InBlock<'_>]]) -> usize {
-        let stretch = |keys: &[InBlock<'_>]| self.index().block(keys[0].at);
+        let stretch = |keys: &[InBlock<'_>]| keys[0].place.block;
         let begin = stretch(blocks[0]).offset;
         let joined = |pair: &&[&[InBlock<'_>]]| {
             let (one, next) = (stretch(pair[0]), stretch(pair[1]));
@@ -86,14 +91,16 @@ impl<E: Env> Table<E> {
         blocks: &[&[InBlock<'_>]],
         search: &mut impl FnMut(&[InBlock<'_>], &bytes::Bytes) -> Result<()>,
     ) -> Result<()> {
-        let [first, .., last] = blocks else { return search(blocks[0], &self.read_block(blocks[0][0].at, true)?) };
+        let [first, .., last] = blocks else {
+            return search(blocks[0], &self.read_block(blocks[0][0].place.block, true)?);
+        };
         self.reached("lsm.multi_get_joined");
-        let (begin, end) = (self.index().block(first[0].at).offset, self.index().block(last[0].at).end());
+        let (begin, end) = (first[0].place.block.offset, last[0].place.block.end());
         let stored = self.read_stored(BlockHandle { offset: begin, bytes: end - begin })?;
         for keys in blocks {
-            let handle = self.index().block(keys[0].at);
+            let handle = keys[0].place.block;
             let at = (handle.offset - begin) as usize;
-            let block = self.decode(keys[0].at, &stored[at..at + handle.bytes as usize], true)?;
+            let block = self.decode(handle, &stored[at..at + handle.bytes as usize], true)?;
             search(keys, &block)?;
         }
         Ok(())

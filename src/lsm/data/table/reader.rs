@@ -1,17 +1,20 @@
 //! [`Table`]: an open table, for lookups from any thread.
 //!
-//! - Footer, properties, index, filter and range tombstones are read and checked on open and stay in memory.
+//! - Footer, properties, index, filter and range tombstones are read and checked on open and stay in memory. Of a table with
+//!   [partitions](super::partition), the top index takes the place of index and filter.
 //! - A block is checked when it is read from the file, not when it comes from the cache. Damage is an error that names the file and the
 //!   block's offset. Damaged bytes are never returned and never cached.
 //! - The file stays open, so that it can be removed from its directory while readers continue.
 //!
-//! A lookup checks the filter, the index, one block (from the cache or with one read) and its fingerprint column. It holds no lock during
-//! the read.
+//! A [lookup](super::lookup) checks the filter, the index, one block (from the cache or with one read) and its fingerprint column. It
+//! holds no lock during the read.
 
 use super::block::Block;
 use super::filter::Filter;
-use super::format::{BlockHandle, Damage, FOOTER_BYTES, Footer, Properties, Seal};
+use super::format::{BlockHandle, Damage, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal};
 use super::index::Index;
+use super::lookup::Resident;
+use super::partition::{TablePartition, TopIndex};
 use super::{TableInfo, TableIterator};
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
@@ -21,40 +24,64 @@ use crate::lsm::data::ranges::format as ranges;
 use crate::lsm::data::ranges::{RangeTombstones, set_of};
 use crate::lsm::data::ttl::expiries::{Expiries, Sample};
 use crate::lsm::data::values::Uses;
-use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::cache::{BlockCache, Charge};
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
 use crate::lsm::parts::damage::{DamageMark, evict_around};
-use crate::lsm::parts::value::Value;
 use crate::planted;
 use bytes::Bytes;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The memory of an open table in addition to its index, filter and keys.
+const OVERHEAD_BYTES: usize = 1024;
+/// The approximate memory of a range tombstone.
+const RANGE_BYTES: u64 = 256;
 
 /// An open table.
 pub struct Table<E: Env> {
     env: E,
-    file: <E::Disk as Disk>::File,
+    pub(super) file: <E::Disk as Disk>::File,
     path: PathBuf,
-    cache: BlockCache,
+    pub(super) cache: BlockCache,
     footer_offset: u64,
     key: Option<FileKey>,
     parts: Parts,
     /// The sequence number of every entry of an ingested table. It replaces the stored 0.
     given: Option<SeqNum>,
     pub(in crate::lsm) mark: DamageMark,
+    /// No older run or level lies below it.
+    pub(super) is_lowest: AtomicBool,
+    _memory: Charge,
 }
 
 /// The parts of a table that stay in memory.
 struct Parts {
     info: TableInfo,
-    index: Index,
-    filter: Option<Filter>,
+    resident: Resident,
+    blocks: usize,
     ranges: Option<Arc<RangeTombstones>>,
     expiries: Option<Expiries>,
     hidden_bytes: u64,
     last_expired: u64,
+}
+
+impl Parts {
+    fn resident_bytes(&self) -> usize {
+        match &self.resident {
+            Resident::Whole(whole) => whole.bytes(),
+            Resident::Top(top) => top.bytes(),
+        }
+    }
+
+    /// Returns all the memory of the open table.
+    fn memory_bytes(&self) -> u64 {
+        let key_bytes = self.info.smallest.0.len() + self.info.largest.0.len();
+        let ranges = self.info.ranges.as_ref().map_or(0, |ranges| ranges.count);
+        (self.resident_bytes() + key_bytes + OVERHEAD_BYTES) as u64 + ranges * RANGE_BYTES
+    }
 }
 
 impl<E: Env> Table<E> {
@@ -66,10 +93,11 @@ impl<E: Env> Table<E> {
     /// wrong.
     pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<Table<E>> {
         let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
-        let (footer, footer_offset) = read_footer(&file, path, file_no)?;
+        let (footer, version, footer_offset) = read_footer(&file, path, file_no)?;
         let header = read_key_header(&file, path, &footer, footer_offset)?;
         let key = header.map(|header| FileKey::open(keys, FileKind::Table, file_no, header, path)).transpose()?;
-        let parts = read_parts(&file, path, &footer, footer_offset, seal_of(env, file_no, key.as_ref()))?;
+        let parts = read_parts(&file, path, (&footer, version), footer_offset, seal_of(env, file_no, key.as_ref()))?;
+        let memory = cache.charge_pinned(parts.memory_bytes());
         let mark = DamageMark::new(&cache);
         Ok(Table {
             env: env.clone(),
@@ -81,6 +109,8 @@ impl<E: Env> Table<E> {
             parts,
             given: None,
             mark,
+            is_lowest: AtomicBool::new(false),
+            _memory: memory,
         })
     }
 
@@ -114,51 +144,6 @@ impl<E: Env> Table<E> {
         self.given
     }
 
-    /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
-    ///
-    /// # Errors
-    /// The block cannot be read or is damaged.
-    pub fn get(&self, key: &[u8], seq: SeqNum) -> Result<Option<(Tag, Value)>> {
-        let hash = hash64(key, 0);
-        if self.may_contain_hash(hash) { self.get_hashed(key, hash, seq) } else { Ok(None) }
-    }
-
-    /// As [`get`](Self::get), with `hash` = `hash64(key, 0)`. The key has passed the filter.
-    #[inline]
-    pub(in crate::lsm) fn get_hashed(&self, key: &[u8], hash: u64, seq: SeqNum) -> Result<Option<(Tag, Value)>> {
-        let Some((tag, at)) = self.find(key, seq) else { return Ok(None) };
-        let bytes = self.block(at, true)?;
-        self.search(at, &bytes, key, hash, tag)
-    }
-
-    /// Returns the tag to search for, and the block that may hold the newest entry of `key` at or below `seq`.
-    #[inline]
-    pub(super) fn find(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, usize)> {
-        let seq = match self.given {
-            None => seq,
-            Some(given) if given > seq => return None,
-            Some(_) => SeqNum(0),
-        };
-        let tag = Tag::seek(seq);
-        self.parts.index.find(key, tag).map(|at| (tag, at))
-    }
-
-    /// Searches block `at`, whose contents are `bytes`, for the first entry of a key at or after a tag. The key comes with its hash.
-    #[inline]
-    pub(super) fn search(
-        &self,
-        at: usize,
-        bytes: &Bytes,
-        key: &[u8],
-        hash: u64,
-        tag: Tag,
-    ) -> Result<Option<(Tag, Value)>> {
-        let found = Block::decode(bytes).and_then(|block| block.get(key, hash, tag));
-        let found = found.map_err(|damage| self.damaged(at, damage))?;
-        let real = |tag: Tag| self.given.map_or(tag, |given| Tag::new(given, tag.kind()));
-        Ok(found.map(|(tag, range)| (real(tag), Value::from_block(bytes, range))))
-    }
-
     /// Returns the sequence number of the newest range tombstone over `key` that is visible at `seq`; 0 if there is none.
     #[inline]
     pub(in crate::lsm) fn cover(&self, key: &[u8], seq: SeqNum) -> SeqNum {
@@ -168,23 +153,6 @@ impl<E: Env> Table<E> {
     /// Returns the range tombstones.
     pub(in crate::lsm) fn ranges(&self) -> Option<&Arc<RangeTombstones>> {
         self.parts.ranges.as_ref()
-    }
-
-    /// Returns false if the filter rules out `key`.
-    pub fn may_contain(&self, key: &[u8]) -> bool {
-        self.may_contain_hash(hash64(key, 0))
-    }
-
-    /// As [`may_contain`](Self::may_contain), for a key with `hash` = `hash64(key, 0)`.
-    #[inline]
-    pub(in crate::lsm) fn may_contain_hash(&self, hash: u64) -> bool {
-        self.parts.filter.as_ref().is_none_or(|filter| filter.may_contain(hash))
-    }
-
-    /// Starts to load the part of the filter for `hash` into the processor's cache.
-    #[inline]
-    pub(in crate::lsm) fn warm_filter(&self, hash: u64) {
-        self.parts.filter.iter().for_each(|filter| filter.warm(hash));
     }
 
     /// Returns the shard hint of the calling thread.
@@ -218,25 +186,38 @@ impl<E: Env> Table<E> {
         self.parts.expiries.map_or(0, |expiries| expiries.last).max(self.parts.last_expired)
     }
 
-    /// Returns the position of the block that may hold `key`, according to filter and index.
-    pub(in crate::lsm) fn block_of(&self, key: &[u8]) -> Option<BlockHandle> {
-        let at = if self.may_contain(key) { self.index().find(key, Tag::seek(SeqNum::MAX)) } else { None };
-        at.map(|at| self.index().block(at))
-    }
-
-    /// Starts to read a block from the device, unless it is cached. Returns false while a lookup in it would wait.
-    pub(in crate::lsm) fn prefetch(&self, block: BlockHandle) -> bool {
-        self.cached(block, false).is_some() || self.file.prefetch(block.offset, block.end())
-    }
-
     /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns the memory of index and filter in bytes.
+    /// Returns the bytes of index and filter that stay in memory.
     pub fn pinned_bytes(&self) -> u64 {
-        (self.parts.index.bytes() + self.parts.filter.as_ref().map_or(0, Filter::bytes)) as u64
+        self.parts.resident_bytes() as u64
+    }
+
+    /// Returns the approximate memory of all its partitions, if they were loaded; `None` for a whole table.
+    pub(in crate::lsm) fn partition_bytes(&self) -> Option<u64> {
+        match &self.parts.resident {
+            Resident::Whole(_) => None,
+            Resident::Top(top) => Some(top.partition_bytes()),
+        }
+    }
+
+    #[inline]
+    pub(in crate::lsm) fn is_partitioned(&self) -> bool {
+        matches!(self.parts.resident, Resident::Top(_))
+    }
+
+    /// Returns the number of data blocks.
+    #[inline]
+    pub(in crate::lsm) fn blocks(&self) -> usize {
+        self.parts.blocks
+    }
+
+    /// Records whether the table lies in the lowest level, where its partitions have no priority in the cache.
+    pub(in crate::lsm) fn set_lowest(&self, is_lowest: bool) {
+        self.is_lowest.store(is_lowest, Ordering::Relaxed);
     }
 
     /// Reads the whole file again and checks everything: checksums, order, counts, filter, index.
@@ -250,21 +231,39 @@ impl<E: Env> Table<E> {
     /// As [`verify`](Self::verify). `before` gets the end of each data block before its read, and may delay or end the check.
     pub(in crate::lsm) fn verify_paced(&self, before: &mut dyn FnMut(u64) -> Result<()>) -> Result<TableInfo> {
         let (file, path) = (&self.file, self.path.as_path());
-        let (footer, footer_offset) = self.mark.watched(0, || read_footer(file, path, self.parts.info.file_no))?;
+        let (footer, version, footer_offset) =
+            self.mark.watched(0, || read_footer(file, path, self.parts.info.file_no))?;
         let header = read_key_header(file, path, &footer, footer_offset)?;
         if header.as_ref() != self.key.as_ref().map(FileKey::header) {
             return Err(Error::corruption(path, footer_offset, "the table has another key than when it was opened"));
         }
-        let mut parts = read_parts(file, path, &footer, footer_offset, self.seal())?;
+        let mut parts = read_parts(file, path, (&footer, version), footer_offset, self.seal())?;
         let mut seen = Seen { info: None, last: None, values: Uses::default(), expiring: Sample::default() };
-        for at in 0..parts.index.len() {
-            let handle = parts.index.block(at);
-            before(handle.end())?;
+        let unsealed = |handle: BlockHandle| {
             let stored = self.mark.watched(handle.offset, || read(file, path, handle))?;
             let unsealed = self.seal().unseal_owned(stored, handle.offset);
-            let checked = unsealed.and_then(|bytes| seen.check_block(&parts, at, &bytes));
-            checked.map_err(|damage| Error::corruption(path, handle.offset, damage))?;
+            unsealed.map_err(|damage| Error::corruption(path, handle.offset, damage))
+        };
+        let mut check_blocks = |partition: &TablePartition| {
+            for at in partition.blocks() {
+                let handle = partition.block(at);
+                before(handle.end())?;
+                let checked = seen.check_block(&parts, partition, at, &unsealed(handle)?);
+                checked.map_err(|damage| Error::corruption(path, handle.offset, damage))?;
+            }
+            Ok::<(), Error>(())
+        };
+        match &parts.resident {
+            Resident::Whole(whole) => check_blocks(whole)?,
+            Resident::Top(top) => {
+                for number in 0..top.len() {
+                    let handle = top.index.block(number);
+                    let partition = top.decode_partition(number, &unsealed(handle)?);
+                    check_blocks(&partition.map_err(|damage| Error::corruption(path, handle.offset, damage))?)?;
+                }
+            }
         }
+
         if let (Some(info), Some(ranges)) = (&mut seen.info, &parts.ranges) {
             let seqs = || ranges.all().iter().map(|one| one.seq);
             info.seq_min = seqs().fold(info.seq_min, SeqNum::min);
@@ -287,59 +286,49 @@ impl<E: Env> Table<E> {
         Ok(parts.info)
     }
 
-    /// Returns the total length of the blocks that hold only keys from `begin` up to but not including `end`. An empty `end` means no upper
-    /// bound.
-    pub(in crate::lsm) fn bytes_between(&self, begin: &[u8], end: &[u8]) -> u64 {
-        let (index, newest) = (self.index(), Tag::seek(SeqNum::MAX));
-        let first = match begin <= self.info().smallest.0.as_slice() {
-            true => 0,
-            false => index.find(begin, newest).map_or(index.len(), |mixed| mixed + 1),
-        };
-        let behind = if end.is_empty() { None } else { index.find(end, newest) }.unwrap_or(index.len());
-        if first >= behind {
-            return 0;
-        }
-        let last = index.block(behind - 1);
-        last.offset + last.bytes - index.block(first).offset
+    #[inline]
+    pub(super) fn resident(&self) -> &Resident {
+        &self.parts.resident
     }
 
-    pub(super) fn index(&self) -> &Index {
-        &self.parts.index
-    }
-
-    /// Returns block `at` from the cache or the file. With `fill_cache` the access is counted and the block is cached.
-    pub(super) fn block(&self, at: usize, fill_cache: bool) -> Result<Bytes> {
-        let handle = self.parts.index.block(at);
+    /// Returns a data block from the cache or the file. With `fill_cache` the access is counted and the block is cached.
+    pub(super) fn block(&self, handle: BlockHandle, fill_cache: bool) -> Result<Bytes> {
         if let Some(block) = self.cached(handle, fill_cache) {
             return Ok(block);
         }
-        self.read_block(at, fill_cache)
+        self.read_block(handle, fill_cache)
     }
 
-    /// Returns block `at` from the file.
-    pub(super) fn read_block(&self, at: usize, fill_cache: bool) -> Result<Bytes> {
-        let handle = self.parts.index.block(at);
-        let stored = self.read_stored(handle)?;
-        let block = self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.read_again(at))?;
+    /// Returns a data block from the file.
+    pub(super) fn read_block(&self, handle: BlockHandle, fill_cache: bool) -> Result<Bytes> {
+        self.cache.count_read(handle.bytes);
+        let block = self.read_part(handle)?;
         self.offer(handle, fill_cache, &block);
         Ok(block)
     }
 
-    /// Reads block `at` from the device, after it has failed its check. A cable or a controller may have changed a bit on its way.
-    #[cold]
-    fn read_again(&self, at: usize) -> Result<Bytes> {
-        let handle = self.parts.index.block(at);
-        evict_around(&self.file, handle.offset..handle.end());
-        let stored = self.read_stored(handle)?;
-        self.seal().unseal_owned(stored, handle.offset).map_err(|damage| self.damaged(at, damage))
+    /// Reads and unseals a data block or a partition.
+    pub(super) fn read_part(&self, handle: BlockHandle) -> Result<Bytes> {
+        let stored =
+            self.mark.read(&self.file, handle.offset..handle.end(), || read(&self.file, &self.path, handle))?;
+        self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.read_again(handle))
     }
 
-    /// Reads the first block from the device, to see whether that answers.
+    /// Reads a block from the device, after it has failed its check. A cable or a controller may have changed a bit on its way.
+    #[cold]
+    fn read_again(&self, handle: BlockHandle) -> Result<Bytes> {
+        evict_around(&self.file, handle.offset..handle.end());
+        let stored = self.read_stored(handle)?;
+        self.seal().unseal_owned(stored, handle.offset).map_err(|damage| self.damaged(handle.offset, damage))
+    }
+
+    /// Reads the first block or partition from the device, to see whether that answers.
     pub(in crate::lsm) fn probe(&self) {
-        let handle = self.parts.index.block(0);
-        self.file.evict(0, handle.end().next_multiple_of(64 << 10));
+        const PIECE_BYTES: u64 = 64 << 10;
+        let handle = self.parts.resident.index().block(0);
+        self.file.evict(handle.offset - handle.offset % PIECE_BYTES, handle.end().next_multiple_of(PIECE_BYTES));
         // Ignore the result: readers and the scrub report errors.
-        let _ = self.mark.watched(0, || read(&self.file, &self.path, handle));
+        let _ = self.mark.watched(handle.offset, || read(&self.file, &self.path, handle));
     }
 
     pub(super) fn cached(&self, handle: BlockHandle, fill_cache: bool) -> Option<Bytes> {
@@ -351,10 +340,14 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Removes the table's blocks from the cache, since the table will not be read again.
-    pub(in crate::lsm) fn forget_blocks(&self) {
-        let index = &self.parts.index;
-        (0..index.len()).for_each(|at| self.cache.forget(self.parts.info.file_no, index.block(at).offset));
+    /// Removes the blocks of a whole table from the cache, since it will not be read again. Returns false for a partitioned table, whose
+    /// blocks are unknown.
+    pub(in crate::lsm) fn forget_blocks(&self) -> bool {
+        let Resident::Whole(whole) = &self.parts.resident else { return false };
+        for at in whole.blocks() {
+            self.cache.forget(self.parts.info.file_no, whole.block(at).offset);
+        }
+        true
     }
 
     fn offer(&self, handle: BlockHandle, fill_cache: bool, block: &Bytes) {
@@ -376,10 +369,9 @@ impl<E: Env> Table<E> {
         self.mark.read(&self.file, stretch.offset..stretch.end(), || read_into(&self.file, &self.path, stretch, stored))
     }
 
-    /// Checks and decodes block `at` from its bytes in the file, `stored`. With `fill_cache` the block is cached.
-    pub(super) fn decode(&self, at: usize, stored: &[u8], fill_cache: bool) -> Result<Bytes> {
-        let handle = self.parts.index.block(at);
-        let block = self.seal().unseal(stored, handle.offset).or_else(|_| self.read_again(at))?;
+    /// Checks and decodes a block from its bytes in the file, `stored`. With `fill_cache` the block is cached.
+    pub(super) fn decode(&self, handle: BlockHandle, stored: &[u8], fill_cache: bool) -> Result<Bytes> {
+        let block = self.seal().unseal(stored, handle.offset).or_else(|_| self.read_again(handle))?;
         self.offer(handle, fill_cache, &block);
         Ok(block)
     }
@@ -393,9 +385,9 @@ impl<E: Env> Table<E> {
         self.env.reached(mark);
     }
 
-    /// Reports damage in block `at`.
-    pub(super) fn damaged(&self, at: usize, damage: Damage) -> Error {
-        self.mark.note(Error::corruption(&self.path, self.parts.index.block(at).offset, damage))
+    /// Reports damage in the block at `offset`.
+    pub(super) fn damaged(&self, offset: u64, damage: Damage) -> Error {
+        self.mark.note(Error::corruption(&self.path, offset, damage))
     }
 }
 
@@ -436,16 +428,16 @@ fn seal_of<'a, E: Env>(env: &E, file_no: u64, key: Option<&'a FileKey>) -> Seal<
     seal
 }
 
-/// Reads and checks the footer. Returns it with its offset.
-fn read_footer(file: &impl DiskFile, path: &Path, file_no: u64) -> Result<(Footer, u64)> {
+/// Reads and checks the footer. Returns it with its version and offset.
+fn read_footer(file: &impl DiskFile, path: &Path, file_no: u64) -> Result<(Footer, FormatVersion, u64)> {
     let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
     let offset = file_bytes
         .checked_sub(FOOTER_BYTES as u64)
         .ok_or_else(|| Error::corruption(path, 0, "the file is shorter than a footer"))?;
     let footer = read(file, path, BlockHandle { offset, bytes: FOOTER_BYTES as u64 })?;
-    let footer =
-        Footer::decode(&footer, file_no, file_bytes).map_err(|damage| Error::corruption(path, offset, damage))?;
-    Ok((footer, offset))
+    let decoded = Footer::decode_with_version(&footer, file_no, file_bytes);
+    let (footer, version) = decoded.map_err(|damage| Error::corruption(path, offset, damage))?;
+    Ok((footer, version, offset))
 }
 
 fn read_key_header(
@@ -459,23 +451,38 @@ fn read_key_header(
     header.map(Some).map_err(|damage| Error::corruption(path, handle.offset, damage))
 }
 
-/// Reads and checks everything but footer, key header and data blocks.
-fn read_parts(file: &impl DiskFile, path: &Path, footer: &Footer, footer_offset: u64, seal: Seal<'_>) -> Result<Parts> {
+/// Reads and checks everything but footer, key header, data blocks and partitions.
+fn read_parts(
+    file: &impl DiskFile,
+    path: &Path,
+    (footer, version): (&Footer, FormatVersion),
+    footer_offset: u64,
+    seal: Seal<'_>,
+) -> Result<Parts> {
     let part = |handle: BlockHandle| {
         let unsealed = seal.unseal_owned(read(file, path, handle)?, handle.offset);
         unsealed.map_err(|damage| Error::corruption(path, handle.offset, damage))
     };
     let at = |handle: BlockHandle| move |damage: Damage| Error::corruption(path, handle.offset, damage);
     let properties = Properties::decode(&part(footer.properties)?).map_err(at(footer.properties))?;
-    let index = Index::decode(part(footer.index)?, footer.data_bytes).map_err(at(footer.index))?;
-    let largest = (&properties.largest.0[..], properties.largest.1);
-    if index.len() as u64 != footer.blocks || !index.covers(index.len() - 1, largest.0, largest.1) {
-        return Err(at(footer.index)("the index contradicts footer or properties"));
-    }
-    let filter = match footer.filter.bytes {
-        0 => None,
-        _ => Some(Filter::decode(part(footer.filter)?).map_err(at(footer.filter))?),
+    let resident = if version.is_partitioned() {
+        Resident::Top(TopIndex::decode(&part(footer.index)?, footer).map_err(at(footer.index))?)
+    } else {
+        let index = Index::decode(part(footer.index)?, footer.data_bytes).map_err(at(footer.index))?;
+        if index.len() as u64 != footer.blocks {
+            return Err(at(footer.index)("the index contradicts the footer"));
+        }
+        let filter = match footer.filter.bytes {
+            0 => None,
+            _ => Some(Filter::decode(part(footer.filter)?).map_err(at(footer.filter))?),
+        };
+        Resident::Whole(TablePartition::whole(index, filter))
     };
+    let index = resident.index();
+    if !index.covers(index.len() - 1, &properties.largest.0, properties.largest.1) {
+        return Err(at(footer.index)("the index contradicts the properties"));
+    }
+
     let ranges = match footer.range_tombstones.bytes {
         0 => None,
         _ => {
@@ -492,7 +499,7 @@ fn read_parts(file: &impl DiskFile, path: &Path, footer: &Footer, footer_offset:
     let (expiries, hidden_bytes, last_expired) =
         (properties.expiries, properties.hidden_bytes, properties.last_expired);
     let info = footer.info(file_bytes, key_id, properties, ranges.as_ref().map(|ranges| ranges.info()));
-    Ok(Parts { info, index, filter, ranges, expiries, hidden_bytes, last_expired })
+    Ok(Parts { info, resident, blocks: footer.blocks as usize, ranges, expiries, hidden_bytes, last_expired })
 }
 
 /// The state of a verification.
@@ -504,19 +511,33 @@ struct Seen {
 }
 
 impl Seen {
-    fn check_block(&mut self, parts: &Parts, at: usize, bytes: &[u8]) -> Result<(), Damage> {
+    fn check_block(
+        &mut self,
+        parts: &Parts,
+        partition: &TablePartition,
+        at: usize,
+        bytes: &[u8],
+    ) -> Result<(), Damage> {
         let block = Block::decode(bytes)?;
         block.check()?;
+        let own = partition.separator(at);
+        let before = (at > 0).then(|| parts.resident.separator_before(partition, at));
+        let above = match &parts.resident {
+            Resident::Whole(_) => own,
+            Resident::Top(top) => (&top.index, top.partition_of_block(at)),
+        };
+
         let mut key = Vec::new();
         for entry in 0..block.len() {
             let (tag, value) = block.read(entry, &mut key)?;
             if self.last.as_ref().is_some_and(|(last, last_tag)| compare((last, *last_tag), (&key, tag)).is_ge()) {
                 return Err("the block's entries are not after those of the block before");
             }
-            if !parts.index.covers(at, &key, tag) || (at > 0 && parts.index.covers(at - 1, &key, tag)) {
+            let covers = |(index, at): (&Index, usize)| index.covers(at, &key, tag);
+            if !covers(own) || !covers(above) || before.is_some_and(covers) {
                 return Err("the index leads elsewhere for an entry of this block");
             }
-            if parts.filter.as_ref().is_some_and(|filter| !filter.may_contain(hash64(&key, 0))) {
+            if !partition.may_contain(hash64(&key, 0)) {
                 return Err("the filter denies a key of this block");
             }
             self.values.count(tag, &bytes[value.clone()])?;

@@ -4,6 +4,7 @@
 //! retry, the part counts as damaged.
 //!
 //! - With a valid footer and index every intact block is found, wherever the damaged ones are.
+//! - The blocks of a damaged partition are found one after another, up to the first damaged one among them.
 //! - Otherwise blocks are found one after another from the start, because the seal shows where a block ends. All blocks behind the first
 //!   damaged one are then lost, since the start of the next one is unknown.
 //! - Properties and range tombstones are found in both cases.
@@ -13,12 +14,14 @@ use super::TableInfo;
 use super::block::Block;
 use super::format::{BlockHandle, Damage, FOOTER_BYTES, Footer, Properties, Seal};
 use super::index::Index;
+use super::partition::TopIndex;
 use crate::base::key::{Tag, compare};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, insist};
 use crate::lsm::data::ranges::format::{self as ranges, Fragment};
 use crate::lsm::data::ranges::set_of;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// An unreadable range of the file.
@@ -46,7 +49,9 @@ pub struct Salvage<E: Env> {
     file_bytes: u64,
     key: Option<FileKey>,
     footer: Option<Footer>,
-    index: Option<Index>,
+    is_partitioned: bool,
+    /// The positions of the data blocks, if the index is readable.
+    index: Option<Vec<BlockHandle>>,
     properties: Option<Properties>,
     ranges: Vec<Fragment>,
     problems: Vec<Problem>,
@@ -60,9 +65,19 @@ impl<E: Env> Salvage<E> {
     pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>) -> Result<Salvage<E>> {
         let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
         let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
-        let (footer, index, properties) = (None, None, None);
-        let (path, key, ranges, problems) = (path.to_path_buf(), None, Vec::new(), Vec::new());
-        let mut salvage = Salvage { file, path, file_no, file_bytes, key, footer, index, properties, ranges, problems };
+        let mut salvage = Salvage {
+            file,
+            path: path.to_path_buf(),
+            file_no,
+            file_bytes,
+            key: None,
+            footer: None,
+            is_partitioned: false,
+            index: None,
+            properties: None,
+            ranges: Vec::new(),
+            problems: Vec::new(),
+        };
         salvage.read_footer();
         salvage.read_key(keys)?;
         salvage.read_parts();
@@ -108,8 +123,7 @@ impl<E: Env> Salvage<E> {
     pub fn blocks(&mut self, see: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>) -> Result<()> {
         let mut walk = Walk::default();
         let Some(index) = self.index.take() else { return self.search(&mut walk, see) };
-        for at in 0..index.len() {
-            let handle = index.block(at);
+        for handle in index.iter().copied() {
             match self.unsealed(handle) {
                 Ok(payload) => walk.block(&mut self.problems, handle, &payload, see)?,
                 Err(what) => walk.lost(&mut self.problems, handle, &what),
@@ -150,9 +164,12 @@ impl<E: Env> Salvage<E> {
                 .problem(BlockHandle { offset: 0, bytes: self.file_bytes }, "the file is shorter than a footer");
         };
         let handle = BlockHandle { offset, bytes };
-        let decode = |stored: Vec<u8>| Footer::decode(&stored, self.file_no, self.file_bytes).map_err(str::to_owned);
+        let decode = |stored: Vec<u8>| Ok(Footer::decode_with_version(&stored, self.file_no, self.file_bytes)?);
         match self.read(handle).and_then(decode) {
-            Ok(footer) => self.footer = Some(footer),
+            Ok((footer, version)) => {
+                self.footer = Some(footer);
+                self.is_partitioned = version.is_partitioned();
+            }
             Err(what) => self.problem(handle, format!("footer: {what}")),
         }
     }
@@ -189,14 +206,15 @@ impl<E: Env> Salvage<E> {
     /// Reads properties and index, each if it is valid.
     fn read_parts(&mut self) {
         let Some(footer) = self.footer.clone() else { return };
+        let index = if self.is_partitioned { self.read_partitions(&footer) } else { self.read_index(&footer) };
         let part = |handle: BlockHandle| self.unsealed(handle);
         let properties = part(footer.properties).and_then(|bytes| Ok(Properties::decode(&bytes)?));
-        let index = part(footer.index).and_then(|bytes| Ok(Index::decode(bytes, footer.data_bytes)?));
         let ranges = match footer.range_tombstones.bytes {
             0 => Ok(Vec::new()),
             _ => part(footer.range_tombstones).and_then(|bytes| Ok(ranges::decode(&bytes)?)),
         };
-        let filter = if footer.filter.bytes == 0 { Ok(()) } else { part(footer.filter).map(|_| ()) };
+        let has_filter = footer.filter.bytes > 0 && !self.is_partitioned;
+        let filter = if has_filter { part(footer.filter).map(|_| ()) } else { Ok(()) };
         match properties {
             Ok(properties) => self.properties = Some(properties),
             Err(what) => self.problem(footer.properties, format!("properties: {what}")),
@@ -214,6 +232,43 @@ impl<E: Env> Salvage<E> {
         if let Err(what) = filter {
             self.problem(footer.filter, format!("filter: {what}"));
         }
+    }
+
+    /// Returns the positions of the data blocks of a whole table.
+    fn read_index(&self, footer: &Footer) -> std::result::Result<Vec<BlockHandle>, String> {
+        let index = Index::decode(self.unsealed(footer.index)?, footer.data_bytes)?;
+        Ok((0..index.len()).map(|at| index.block(at)).collect())
+    }
+
+    /// Returns the positions of the data blocks of a partitioned table, unless its top index is damaged.
+    fn read_partitions(&mut self, footer: &Footer) -> std::result::Result<Vec<BlockHandle>, String> {
+        let top = TopIndex::decode(&self.unsealed(footer.index)?, footer)?;
+        let mut blocks = Vec::new();
+        for number in 0..top.len() {
+            let handle = top.index.block(number);
+            match self.unsealed(handle).and_then(|bytes| Ok(top.decode_partition(number, &bytes)?)) {
+                Ok(partition) => blocks.extend(partition.blocks().map(|at| partition.block(at))),
+                Err(what) => {
+                    self.problem(handle, format!("partition of the index: {what}"));
+                    blocks.extend(self.find_blocks(top.data(number)));
+                }
+            }
+        }
+        Ok(blocks)
+    }
+
+    /// Finds the blocks in a range of the file by their seals. The rest from the first damaged block on counts as one block.
+    fn find_blocks(&self, data: Range<u64>) -> Vec<BlockHandle> {
+        let bytes = self.read(BlockHandle { offset: data.start, bytes: data.end - data.start }).unwrap_or_default();
+        let mut blocks = Vec::new();
+        let mut offset = data.start;
+        while offset < data.end {
+            let found = self.seal().find_end(&bytes[(offset - data.start) as usize..], offset);
+            let block = BlockHandle { offset, bytes: found.map_or(data.end - offset, |len| len as u64) };
+            blocks.push(block);
+            offset = block.end();
+        }
+        blocks
     }
 
     /// Finds blocks without an index.
@@ -240,7 +295,7 @@ impl<E: Env> Salvage<E> {
                     let payload = payload.unwrap_or_default();
                     self.properties = self.properties.take().or(Properties::decode(&payload).ok());
                     // Filter, index and properties never decode as range tombstones: their first bytes would yield a fragment without a
-                    // sequence number, or with the number 0.
+                    // sequence number, or with the number 0. Partitions and the top index begin with an index.
                     if let Ok(ranges) = ranges::decode(&payload) {
                         self.ranges = ranges;
                     }

@@ -1,6 +1,9 @@
 //! Tests of whole tables: writing, opening, lookups, iteration and damage.
 #![allow(clippy::disallowed_methods, reason = "damages files behind the engine's back")]
 
+use super::format::BlockHandle;
+use super::lookup::Resident;
+use super::salvage::Salvage;
 use super::*;
 use crate::base::hash::hash64;
 use crate::base::key::{ValueKind, compare};
@@ -10,6 +13,7 @@ use crate::base::{Error, ErrorKind};
 use crate::env::{Disk, DiskFile, Env, OpenMode, StdEnv};
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::internal_iterator::testing::{VecIterator, steps, walk};
+use crate::lsm::data::ranges::Limits;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::value::Value;
 use proptest::prelude::*;
@@ -28,13 +32,33 @@ fn path(dir: &TempDir) -> PathBuf {
 }
 
 fn write(path: &Path, options: TableOptions, entries: &Entries) -> TableInfo {
+    write_within(path, options, None, entries)
+}
+
+/// Writes a table that has partitions if its index and filter exceed `whole_bytes_max`.
+fn write_within(path: &Path, options: TableOptions, whole_bytes_max: Option<usize>, entries: &Entries) -> TableInfo {
     let mut builder = TableBuilder::create(&StdEnv, path, 7, options).unwrap();
+    if let Some(bytes_max) = whole_bytes_max {
+        builder.partition_above(bytes_max);
+    }
     for (key, tag, value) in entries {
         builder.add(key, *tag, value).unwrap();
         assert_eq!(builder.last_key(), Some((&key[..], *tag)));
     }
     assert_eq!(builder.entries(), entries.len() as u64);
     builder.finish().unwrap()
+}
+
+/// Returns the position of each data block.
+fn blocks(table: &Table<StdEnv>) -> Vec<BlockHandle> {
+    let Resident::Whole(whole) = table.resident() else { panic!("the table has partitions") };
+    whole.blocks().map(|at| whole.block(at)).collect()
+}
+
+/// Returns the position of each partition.
+fn partitions(table: &Table<StdEnv>) -> Vec<BlockHandle> {
+    let Resident::Top(top) = table.resident() else { panic!("the table is whole") };
+    (0..top.len()).map(|number| top.index.block(number)).collect()
 }
 
 fn ring() -> KeyRing {
@@ -75,11 +99,11 @@ proptest! {
     fn matches_a_sorted_vec(
         raw in prop::collection::vec((prop::collection::vec(0u8..3, 0..4), 0u64..6, any::<bool>()), 1..120),
         options in any_options(), cache_bytes in prop::sample::select(vec![0u64, 500, 1 << 20]),
-        steps in steps(), fill_cache: bool,
+        steps in steps(), fill_cache: bool, whole_bytes_max in prop::option::of(0usize..600),
     ) {
         let entries = VecIterator::sorted(raw, 3);
         let dir = TempDir::new().unwrap();
-        let written = write(&path(&dir), options, &entries);
+        let written = write_within(&path(&dir), options, whole_bytes_max, &entries);
         let table = open(&path(&dir), cache_bytes).unwrap();
         prop_assert_eq!(table.info(), &written);
         prop_assert_eq!(&table.verify().unwrap(), &written);
@@ -131,7 +155,7 @@ fn versions_of_one_key_span_blocks() {
     let info = write(&path(&dir), options, &entries);
     assert_eq!((info.seq_min, info.seq_max), (SeqNum(1), SeqNum(199)));
     let table = open(&path(&dir), 0).unwrap();
-    assert!(table.index().len() > 30);
+    assert!(table.blocks() > 30);
     assert_eq!(table.get(b"hot", SeqNum(0)).unwrap(), None);
     for seq in 1..200 {
         assert_eq!(table.get(b"hot", SeqNum(seq)).unwrap(), Some((put(seq), vec![seq as u8; 30].into())));
@@ -184,7 +208,7 @@ fn jumbo_entries_have_a_block_each_and_are_not_copied() {
         write(&path(&dir), TableOptions { compression, ..TableOptions::default() }, &entries);
         let table = open(&path(&dir), 64 << 20).unwrap();
         table.verify().unwrap();
-        assert_eq!(table.index().len(), 6);
+        assert_eq!(table.blocks(), 6);
         let mut iter = table.iter(true);
         iter.seek_to_first().unwrap();
         for (key, tag, value) in &entries {
@@ -239,7 +263,7 @@ fn check_damaged(path: &Path, at: u64, entries: &Entries) {
         }
     };
     let offset = named(&table.verify().expect_err("verify reads every byte"));
-    let block = (0..table.index().len()).map(|block| table.index().block(block)).find(|block| block.offset == offset);
+    let block = blocks(&table).into_iter().find(|block| block.offset == offset);
     assert!(block.is_some_and(|block| at < block.offset + block.bytes), "byte {at} blamed on the block at {offset}");
     let mut failed = 0;
     for (key, tag, value) in entries {
@@ -298,7 +322,7 @@ fn blocks_that_changed_positions_are_refused() {
         &entries,
     );
     let table = open(&path, 0).unwrap();
-    let (first, second) = (table.index().block(1), table.index().block(2));
+    let (first, second) = (blocks(&table)[1], blocks(&table)[2]);
     assert_eq!(first.bytes, second.bytes);
     let mut bytes = std::fs::read(&path).unwrap();
     let (a, b) = (first.offset as usize, second.offset as usize);
@@ -394,13 +418,121 @@ fn what_was_read_ahead_is_not_decoded_if_it_is_cached() {
         }
     };
     scan();
-    let blocks = table.index().len() as u64;
+    let blocks = table.blocks() as u64;
     assert!(blocks > 30 && cache.misses() == blocks);
-    cache.forget(7, table.index().block(10).offset);
+    cache.forget(7, self::blocks(&table)[10].offset);
     scan();
     assert_eq!((cache.hits(), cache.misses()), (blocks - 1, blocks + 1));
-    table.forget_blocks();
+    assert!(table.forget_blocks());
     assert_eq!(cache.bytes(), 0);
+}
+
+/// Entries for several partitions of small blocks. The versions of one key span more than a partition.
+fn entries_of_partitions() -> (Entries, TableOptions) {
+    let mut entries = some_entries(1000);
+    entries.extend((1..500).rev().map(|seq| (b"versions".to_vec(), put(seq), vec![7; 50])));
+    (entries, TableOptions { block_bytes: 128, ..TableOptions::default() })
+}
+
+#[test]
+fn partitions_answer_as_a_whole_index_does() {
+    let (entries, options) = entries_of_partitions();
+    let dir = TempDir::new().unwrap();
+    write(&dir.path().join("whole"), options.clone(), &entries);
+    let whole = open(&dir.path().join("whole"), 0).unwrap();
+
+    // The second table changes to partitions in the middle.
+    for (whole_bytes_max, encryption) in [(0, None), (10_000, Some(ring()))] {
+        let path = dir.path().join(whole_bytes_max.to_string());
+        let options = TableOptions { encryption, ..options.clone() };
+        let written = write_within(&path, options, Some(whole_bytes_max), &entries);
+        let table = open(&path, 1 << 20).unwrap();
+        assert_eq!(table.verify().unwrap(), written);
+        assert!(partitions(&table).len() > 5 && table.pinned_bytes() < whole.pinned_bytes() / 20);
+        for (key, tag, value) in &entries {
+            assert_eq!(table.get(key, tag.seq()).unwrap(), Some((*tag, Value::from(&value[..]))));
+        }
+
+        // Each cursor crosses the ends of partitions, or has its limits beside them.
+        for range in entries.windows(300).step_by(211) {
+            let limits = Arc::new(Limits { low: range[0].0.clone(), high: range[299].0.clone() });
+            let walked = |table: &Arc<Table<StdEnv>>| {
+                let mut iter = table.iter(true).within(Some(limits.clone()));
+                let mut seen = Vec::new();
+                iter.seek_to_first().unwrap();
+                while iter.valid() {
+                    seen.push((iter.key().to_vec(), iter.tag()));
+                    iter.next().unwrap();
+                }
+                iter.seek_to_last().unwrap();
+                while iter.valid() {
+                    seen.push((iter.key().to_vec(), iter.tag()));
+                    iter.prev().unwrap();
+                }
+                seen
+            };
+            assert!(walked(&table) == walked(&whole));
+        }
+    }
+}
+
+#[test]
+fn a_cold_lookup_reads_one_partition_and_one_block() {
+    let (entries, options) = entries_of_partitions();
+    let dir = TempDir::new().unwrap();
+    write_within(&path(&dir), options, Some(0), &entries);
+    let cache = BlockCache::new(1 << 20);
+    let table = Table::open(&StdEnv, &path(&dir), 7, None, cache.clone()).unwrap();
+    let reads_after = |key: &[u8]| {
+        table.get(key, SeqNum::MAX).unwrap();
+        (cache.partition_lookups().1, cache.reads())
+    };
+    assert_eq!(reads_after(&entries[0].0), (1, 1));
+    assert_eq!(reads_after(&entries[20].0), (1, 2));
+    assert_eq!(reads_after(b"table:0020:absent"), (2, 2));
+
+    assert!(cache.partition_bytes() > 0 && !table.forget_blocks());
+    cache.forget_files(&[7].into());
+    assert_eq!((cache.bytes(), cache.partition_bytes()), (0, 0));
+}
+
+#[test]
+fn a_damaged_partition_fails_its_keys_and_loses_none_in_a_salvage() {
+    let (entries, options) = entries_of_partitions();
+    let dir = TempDir::new().unwrap();
+    let path = path(&dir);
+    write_within(&path, options, Some(0), &entries);
+    let table = open(&path, 0).unwrap();
+    let damaged = partitions(&table)[2];
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[damaged.offset as usize + 100] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+
+    let is_named =
+        |error: &Error| matches!(error.kind(), ErrorKind::Corruption { offset, .. } if *offset == damaged.offset);
+    assert!(is_named(&table.verify().unwrap_err()));
+    let mut failed = 0;
+    for (key, tag, value) in entries.iter().step_by(7) {
+        assert!(table.may_contain(key));
+        match table.get(key, tag.seq()) {
+            Ok(found) => assert_eq!(found, Some((*tag, Value::from(&value[..])))),
+            Err(error) => {
+                assert!(is_named(&error), "{error}");
+                failed += 1;
+            }
+        }
+    }
+    assert!((1..100).contains(&failed) && table.mark.get().is_some(), "{failed} lookups have failed");
+
+    let mut salvage = Salvage::open(&StdEnv, &path, 7, None).unwrap();
+    let mut found = 0;
+    let mut count = |_, block: &format::Block<'_>| {
+        found += block.len();
+        Ok(())
+    };
+    salvage.blocks(&mut count).unwrap();
+    assert_eq!(found, entries.len());
+    assert!(matches!(salvage.problems(), [problem] if !problem.loses_entries && problem.offset == damaged.offset));
 }
 
 /// Compares length and checksum of today's output with those of version 1.

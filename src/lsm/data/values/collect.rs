@@ -5,14 +5,13 @@
 //! refer to such a file when the engine is idle, or earlier if there is much garbage.
 //!
 //! **Bound.** In an idle engine, no file below level 0 is more than half garbage, so values take at most twice their own size. Under writes
-//! the limits are three quarters and four times, as far as compactions keep up.
+//! a single file may be three quarters garbage. The sum over a keyspace has a lower limit, which `compaction::garbage` keeps.
 //!
 //! The selection is by garbage, not by age as in RocksDB's default (the oldest quarter). Values that never change are therefore never
 //! rewritten. [`Options::separated_value_bytes_min`](crate::Options::separated_value_bytes_min) documents the benefit of separation.
 
 use super::{Live, ValueFiles};
 use crate::env::Env;
-use std::collections::BTreeSet;
 
 /// The amount of garbage that makes a file eligible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +23,16 @@ pub(in crate::lsm) enum Urgency {
     Asked { key_id: u32 },
     /// For a separate compaction while there are writes: more than three quarters.
     Due,
+    /// More than this percentage, in a file whose number is below `before`.
+    Above { percent: u64, before: u64 },
+}
+
+/// A file whose values should be moved.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::lsm) struct WastefulFile {
+    pub(in crate::lsm) file_no: u64,
+    pub(in crate::lsm) live_bytes: u64,
+    pub(in crate::lsm) garbage_bytes: u64,
 }
 
 impl<E: Env> Live<E> {
@@ -33,14 +42,28 @@ impl<E: Env> Live<E> {
             Urgency::Spare => garbage > all / 2,
             Urgency::Asked { key_id } => garbage > all / 2 || self.file.key_id() != key_id,
             Urgency::Due => garbage > all / 4 * 3,
+            Urgency::Above { percent, before } => garbage * 100 > all * percent && self.used.file_no < before,
         }
     }
 }
 
 impl<E: Env> ValueFiles<E> {
-    /// Returns the files whose values must be moved.
-    pub(in crate::lsm) fn wanted(&self, urgency: Urgency) -> BTreeSet<u64> {
-        let files = self.0.iter().filter(|(_, of)| of.is_collected(urgency));
-        files.map(|(file_no, _)| *file_no).collect()
+    /// Returns the files whose values must be moved, those with the largest share of garbage first.
+    pub(in crate::lsm) fn wanted(&self, urgency: Urgency) -> Vec<WastefulFile> {
+        let wasteful = |of: &Live<E>| WastefulFile {
+            file_no: of.used.file_no,
+            live_bytes: of.used.bytes,
+            garbage_bytes: of.garbage_bytes(),
+        };
+        let mut files: Vec<_> = self.0.values().filter(|of| of.is_collected(urgency)).map(wasteful).collect();
+
+        let gain = |file: &WastefulFile| file.garbage_bytes as f64 / file.live_bytes.max(1) as f64;
+        files.sort_by(|a, b| gain(b).total_cmp(&gain(a)));
+        files
+    }
+
+    /// Returns the most live bytes of one file.
+    pub(in crate::lsm) fn largest_live_bytes(&self) -> u64 {
+        self.0.values().map(|of| of.used.bytes).max().unwrap_or(0)
     }
 }

@@ -97,7 +97,7 @@ impl<E: Env> Core<E> {
         self.check_caller()?;
         self.check_running()?;
         tree.check_there()?;
-        let values = Separator::new(self, tree.options(), Arc::default());
+        let values = Separator::new(self, tree.options(), Arc::default(), Default::default());
         let (tables, numbers) = (Vec::new(), Vec::new());
         let mut staged = Staged { core: self, tree, builder: None, last_key: None, values, tables, numbers };
         let written = staged.write(entries).and_then(|()| staged.values.finish()).and_then(|()| self.sync_dir(false));
@@ -358,6 +358,7 @@ struct Staged<'a, E: Env> {
 impl<E: Env> Staged<'_, E> {
     fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(&mut self, entries: impl IntoIterator<Item = (K, V)>) -> Result<()> {
         let options = self.tree.options();
+        let builder_bytes_max = self.core.budget().map_or(u64::MAX, |budget| budget.builder_bytes());
         for (at, (key, value)) in entries.into_iter().enumerate() {
             let (key, value) = (key.as_ref(), value.as_ref());
             self.check(key, value)?;
@@ -365,7 +366,10 @@ impl<E: Env> Staged<'_, E> {
                 self.core.check_running()?;
                 self.core.env.yield_point();
             }
-            if self.builder.as_ref().is_some_and(|builder| builder.estimated_bytes() >= options.table_bytes) {
+            let is_large = |builder: &TableBuilder<E>| {
+                builder.estimated_bytes() >= options.table_bytes || builder.memory_bytes() >= builder_bytes_max
+            };
+            if self.builder.as_ref().is_some_and(is_large) {
                 self.finish_table()?;
             }
             self.builder()?;
@@ -405,6 +409,8 @@ impl<E: Env> Staged<'_, E> {
             let mut builder = TableBuilder::create(&core.env, &table_path(&core.dir, number), number, options)?;
             builder.set_keyspace(tree.id, &tree.name);
             builder.set_ingested_after(core.visible());
+            let whole = self.tables.iter().filter(|table| !table.is_partitioned());
+            core.plan_index_below(&mut builder, 0, whole.map(Table::pinned_bytes).sum());
             self.builder = Some(builder);
         }
         Ok(self.builder.as_mut().expect("made above"))
@@ -413,7 +419,7 @@ impl<E: Env> Staged<'_, E> {
     #[inline(never)]
     fn finish_table(&mut self) -> Result<()> {
         let Some(builder) = self.builder.take() else { return Ok(()) };
-        let written = builder.finish()?;
+        let written = self.core.finish_table(builder)?;
         let table = self.core.open_table(&written)?;
         assert_eq!(*table.info(), written, "a table reads as it was written");
         self.tables.push(table);

@@ -173,8 +173,8 @@ impl<E: Env> Engine<E> {
     #[inline(never)]
     fn open_dir_read_only(env: E, path: &Path, options: Options) -> Result<ReadOnly<E>> {
         options.validate()?;
-        let options = Options { create_if_missing: false, error_if_exists: false, ..options };
-        let cache = BlockCache::new(options.block_cache_bytes as u64);
+        let options = Options { create_if_missing: false, error_if_exists: false, ..options }.within_budget();
+        let cache = BlockCache::new(options.first_cache_bytes());
         let dir = env.disk().absolute(path);
         let look = ScanContext { env: &env, dir: &dir, options: &options, cache: &cache, known: None };
         let (seen, end) = look.settled()?;

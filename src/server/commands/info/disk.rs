@@ -58,6 +58,29 @@ pub(super) fn section(server: &Server, list: &mut FigureList) {
     list.counter("aidb_disk_write_stalls", engine.stall_delays + engine.stall_stops, "Writes that have waited for a flush or compaction.");
     list.counter("aidb_disk_write_stall_seconds", Decimal(stalled.as_secs_f64(), 6), "Seconds that writes have stalled.");
     list.counter("aidb_disk_background_errors", engine.background_errors, "Flushes and compactions that have failed.");
+    list.gauge("aidb_disk_garbage_bytes", engine.garbage_bytes, "Estimated bytes of deleted, overwritten and expired values in the tables.");
+    list.gauge("aidb_disk_reserve_bytes", engine.disk_reserve_bytes, "Free bytes that compactions need. Below them, writes that add data are refused.");
+    list.gauge("aidb_disk_nearly_full", server.backend.lacks_space(), "1 while writes that add data are refused for lack of space.");
+    list.gauge("aidb_disk_write_amplification", Decimal(engine.write_amplification(), 2), "Bytes that the engine has written per committed byte.");
+    list.counter("aidb_cache_block_hits", engine.cache_hits, "Blocks found in the cache.");
+    list.counter("aidb_cache_block_misses", engine.cache_misses, "Blocks read from tables.");
+    list.counter("aidb_cache_index_hits", engine.partition_hits, "Partitions of indexes found in the cache.");
+    list.counter("aidb_cache_index_misses", engine.partition_misses, "Partitions of indexes read from tables.");
+    add_compaction(server, list);
+}
+
+#[rustfmt::skip]
+fn add_compaction(server: &Server, list: &mut FigureList) {
+    let progress = server.backend.compaction.progress();
+    // Tools for Kvrocks poll this field.
+    list.field("is_compacting", if progress.is_running { "yes" } else { "no" });
+    list.gauge("aidb_compact_in_progress", progress.is_running, "1 while COMPACT runs.");
+    list.gauge("aidb_compact_percent", progress.percent(), "Progress of the present or last COMPACT, 0 to 100.");
+    list.gauge("aidb_compact_left_bytes", progress.left_bytes, "Bytes that COMPACT has yet to rewrite.");
+    list.counter("aidb_compact_completed", progress.completed, "Runs of COMPACT that have ended without an error.");
+    if let Some(error) = progress.error {
+        list.field("aidb_compact_last_error", one_field(&error));
+    }
 }
 
 #[rustfmt::skip]

@@ -1,7 +1,7 @@
 //! The section of `INFO` about memory, in the fields of Redis.
 //!
 //! `used_memory` is the data with its overhead, buffers of clients, and Lua. With the data on disk it
-//! includes the memory of the engine instead of the data. `used_memory_rss` is the system's figure, and also has the memory that the
+//! includes the parts of the budget instead of the data. `used_memory_rss` is the system's figure, and also has the memory that the
 //! allocator retains.
 //!
 //! Source: `genRedisInfoString` of Redis 7.0, for the fields and their relations.
@@ -66,6 +66,21 @@ pub(crate) fn section(server: &Server, list: &mut FigureList) {
     list.zeros(&["mem_not_counted_for_evict", "mem_replication_backlog", "mem_total_replication_buffers"]);
     list.gauge("mem_clients_slaves", 0, "Always 0, since replicas share the backlog.");
     list.zeros(&["mem_cluster_links", "mem_aof_buffer", "active_defrag_running", "lazyfree_pending_objects", "lazyfreed_objects"]);
+    budget(server, list);
+}
+
+/// The parts of `used_memory_dataset` with the data on disk.
+#[rustfmt::skip]
+fn budget(server: &Server, list: &mut FigureList) {
+    let Some(parts) = server.backend.memory_parts() else { return };
+    list.gauge("aidb_memory_budget_bytes", parts.budget, "The limit for used memory, from maxmemory or the container; 0 for none.");
+    list.gauge("aidb_memory_memtable_bytes", parts.memtables, "Bytes of memtables.");
+    list.gauge("aidb_memory_block_bytes", parts.blocks, "Bytes of cached blocks.");
+    list.gauge("aidb_memory_index_bytes", parts.indexes, "Bytes of indexes and filters.");
+    list.gauge("aidb_memory_compaction_bytes", parts.compactions, "Bytes for the running flushes and compactions.");
+    list.gauge("aidb_memory_record_bytes", parts.records, "Bytes of cached records of hot keys.");
+    list.gauge("aidb_memory_collection_bytes", parts.companions, "Bytes of cached parts of large collections.");
+    list.gauge("aidb_memory_raft_log_bytes", parts.raft_log, "Bytes of the Raft log in memory.");
 }
 
 /// Lua states run both scripts and functions. Their memory is reported under scripts.

@@ -1,0 +1,121 @@
+//! Bounds the garbage of a keyspace, whether the engine is idle or not. A pure function under the state lock, as the [`picker`] is.
+//!
+//! Garbage is the space of values that no reader sees: [hidden](super::hidden) and expired ones in tables, and those in value files that
+//! no table refers to. While there is more than allowed, the compaction runs that frees the most for each byte that it reads.
+//!
+//! **Bound.** Garbage takes at most a quarter of a keyspace's files, or the size of four memtables. On a disk that fills up, the limit
+//! falls with the [free space](crate::lsm::core::room). Values that a snapshot sees are no garbage. In the tiered style only value files
+//! count. **Tripped by** `space_garbage_unbounded`.
+//!
+//! Each such compaction moves the entries that hide garbage one level down, or removes references to a file. So a series of them ends.
+//!
+//! Sources: RocksDB's compensated sizes; Pebble's table statistics.
+
+use super::RunningCompactions;
+use super::picker::{self, PickerInput};
+use super::plan::Compaction;
+use crate::env::Env;
+use crate::lsm::core::room::Room;
+use crate::lsm::data::table::Table;
+use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::data::values::Urgency;
+use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::options::CompactionStyle;
+use crate::lsm::versions::version::Version;
+use crate::planted;
+use std::sync::Arc;
+
+/// The share of garbage that is allowed.
+const PERCENT_MAX: u64 = 25;
+/// So many memtables of garbage are allowed in a small keyspace. With fewer, each of its flushes would rewrite all of it.
+const MEMTABLES_ALLOWED: u64 = 4;
+/// Less garbage is never worth a compaction of its own.
+const BYTES_MIN: u64 = 1 << 20;
+
+/// Returns the estimated garbage of `version`, for readers that have all reached `oldest`.
+pub(in crate::lsm) fn bytes<E: Env>(version: &Version<E>, oldest: ReadPoint) -> u64 {
+    let in_tables = version.tables().map(|(_, table)| freed_by(table, oldest)).fold(0, u64::saturating_add);
+    // A table keeps its estimate when the tables below it are dropped.
+    in_tables.saturating_add(version.values().sizes().2).min(version.stored_bytes())
+}
+
+/// Returns true if no limit is below the garbage of `version`, unless values expire.
+pub(super) fn is_negligible<E: Env>(version: &Version<E>) -> bool {
+    let hidden = version.tables().map(|(_, table)| table.hidden_bytes());
+    hidden.fold(version.values().sizes().2, u64::saturating_add) <= BYTES_MIN
+}
+
+/// Returns the garbage that goes once `table` has been compacted down to the last level.
+fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
+    let info = table.info();
+    if info.seq_max > oldest.seq {
+        return 0;
+    }
+    let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.time));
+    let expired_bytes = if expired == 0 { 0 } else { info.bytes_with_values() / info.entries * expired };
+    table.hidden_bytes().saturating_add(expired_bytes)
+}
+
+/// Picks the most profitable compaction, if the keyspace has more garbage than it is allowed.
+pub(super) fn pick<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+    room: Room,
+) -> Option<Compaction<E>> {
+    planted!(of.env, "space_garbage_unbounded" => return None);
+    let is_leveled = of.options.compaction_style == CompactionStyle::Leveled;
+    let garbage_bytes = if is_leveled { bytes(of.version, oldest) } else { of.version.values().sizes().2 };
+    let stored_bytes = of.version.stored_bytes();
+    let usual = (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * of.options.memtable_bytes as u64);
+    if garbage_bytes <= usual.min(room.garbage_bytes_max(stored_bytes)).max(BYTES_MIN) {
+        return None;
+    }
+
+    let mut candidates = Vec::from_iter(of_values(of, busy, garbage_bytes * 100 / stored_bytes));
+    if is_leveled {
+        candidates.extend(of_top(of, busy, oldest));
+        candidates.extend(of_levels(of, busy, oldest));
+    }
+    let (_, best) = candidates.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
+    Some(best.rewriting().because(CompactionReason::Dirty))
+}
+
+/// A compaction, with the bytes that it frees for each byte that it reads.
+type Candidate<E> = (f64, Compaction<E>);
+
+fn of_top<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, oldest: ReadPoint) -> Option<Candidate<E>> {
+    let freed = |compaction: &Compaction<E>| {
+        let top = compaction.inputs().filter(|(level, _)| *level == 0);
+        top.map(|(_, table)| freed_by(table, oldest) as f64).sum::<f64>()
+    };
+    let compaction = picker::part_of_top(of, busy, |compaction| freed(compaction) > 0.0)?;
+    Some((freed(&compaction) / compaction.input_bytes() as f64, compaction))
+}
+
+fn of_levels<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, oldest: ReadPoint) -> Option<Candidate<E>> {
+    let last = of.version.levels().len() - 1;
+    let mut ranked: Vec<(f64, usize, &Arc<Table<E>>)> = Vec::new();
+    for (level, table) in of.version.tables().filter(|(level, _)| *level > 0) {
+        let freed_bytes = freed_by(table, oldest);
+        if freed_bytes > 0 {
+            let below = if level == last { 0 } else { of.bytes_below(level, table) };
+            ranked.push((freed_bytes as f64 / (table.info().file_bytes + below) as f64, level, table));
+        }
+    }
+
+    ranked.sort_by(|a, b| b.0.total_cmp(&a.0));
+    ranked.into_iter().find_map(|(gain, level, table)| Some((gain, picker::push_down(of, level, table, busy)?)))
+}
+
+/// Picks a table that refers to the worst value file. That has at least the keyspace's `percent` of garbage.
+fn of_values<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, percent: u64) -> Option<Candidate<E>> {
+    let urgency = Urgency::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX };
+    let worst = *of.version.values().wanted(urgency).first()?;
+    let compaction = picker::with_garbage(of, busy, urgency)?;
+
+    // The file goes only with the last table that refers to it.
+    let referring = of.version.tables().map(|(_, table)| table.info()).filter(|info| info.refers_to(worst.file_no));
+    let read_bytes = worst.live_bytes + referring.map(|info| info.file_bytes).sum::<u64>();
+    Some((worst.garbage_bytes as f64 / read_bytes as f64, compaction))
+}

@@ -1,0 +1,104 @@
+//! Divides a compaction that does not fit into the free space of the disk.
+//!
+//! The inputs of a compaction stay until all its outputs are written, and level 0 may overlap all the data. So on a nearly full disk the
+//! very compaction that frees space would fail. In its place runs a first step, which splits the upper tables where those below them begin:
+//!
+//! - A table of a lower level is split within its level.
+//! - The oldest tables of level 0 are split into the empty level above their output level.
+//!
+//! Each piece then overlaps one table, and its compaction needs the space of that table. The picker finds the pieces by its usual rules.
+//! A piece is never split again, since it overlaps only one table.
+//!
+//! **Invariant:** with room for its largest file, a leveled keyspace can free its garbage. **Tripped by** `space_compaction_undivided`.
+//!
+//! **Limits:** the tiered style has no steps, and neither has a level 0 that is compacted into level 1.
+
+use super::RunningCompactions;
+use super::level_sizes::bytes;
+use super::picker::{self, PickerInput};
+use super::plan::{Compaction, Work};
+use crate::env::Env;
+use crate::lsm::data::table::Table;
+use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::options::CompactionStyle;
+use crate::lsm::versions::version::overlapping;
+use crate::planted;
+use std::sync::Arc;
+
+/// Returns `compaction`, or its first step if it may write more than `room_bytes`. Returns `None` if it has to wait for running ones.
+pub(in crate::lsm) fn fit<E: Env>(
+    env: &E,
+    compaction: Compaction<E>,
+    busy: &RunningCompactions<E>,
+    room_bytes: u64,
+) -> Option<Compaction<E>> {
+    planted!(env, "space_compaction_undivided" => return Some(compaction));
+    if compaction.work != Work::Rewrite {
+        return Some(compaction);
+    }
+    let needed = compaction.input_bytes();
+    if compaction.reason == CompactionReason::Small && is_merge_of_pieces(&compaction, room_bytes) {
+        return None;
+    }
+    if needed.saturating_add(busy.input_bytes().unwrap_or(0)) <= room_bytes {
+        return Some(compaction);
+    }
+
+    let of = PickerInput::new(env, &compaction.tree, &compaction.version);
+    if of.options.is_cold(compaction.output_level, compaction.version.levels().len()) {
+        // The outputs go to another disk.
+        return Some(compaction);
+    }
+    if busy.input_bytes().is_some() {
+        return None;
+    }
+    // Without a smaller step it runs as it is. Its outputs lack the garbage, so they may fit after all.
+    let step = first_step(&of, &compaction, busy, room_bytes).map(|step| step.rewriting().because(compaction.reason));
+    if step.is_some() {
+        env.reached("lsm.compaction_divided");
+    }
+    Some(step.unwrap_or(compaction))
+}
+
+/// Returns true if the table that a merge of small tables writes would have to be split again.
+fn is_merge_of_pieces<E: Env>(merge: &Compaction<E>, room_bytes: u64) -> bool {
+    let tables = &merge.inputs[0].1;
+    let below = overlapping(merge.tables_below(), tables[0].info().low(), tables[tables.len() - 1].info().high());
+    below.len() > 1 && bytes(tables) + bytes(below) > room_bytes
+}
+
+fn first_step<E: Env>(
+    of: &PickerInput<'_, E>,
+    compaction: &Compaction<E>,
+    busy: &RunningCompactions<E>,
+    room_bytes: u64,
+) -> Option<Compaction<E>> {
+    let (level, upper) = &compaction.inputs[0];
+    if of.options.compaction_style == CompactionStyle::Tiered || *level == compaction.output_level {
+        return None;
+    }
+    let overlaps_several =
+        |compaction: &Compaction<E>| compaction.inputs.get(1).is_some_and(|(_, lower)| lower.len() > 1);
+    if *level > 0 {
+        let split = picker::in_place(of, *level, upper, busy)?;
+        return overlaps_several(compaction).then_some(Compaction { splits: true, ..split });
+    }
+
+    let oldest = oldest_within(upper, room_bytes);
+    let smaller = picker::build(of, 0, oldest.clone(), busy)?;
+    if smaller.input_bytes() <= room_bytes || !overlaps_several(&smaller) || smaller.output_level == 1 {
+        return Some(smaller);
+    }
+    // All levels between level 0 and its output level are empty, and no other compaction runs.
+    Some(Compaction { splits: true, ..of.compaction(vec![(0, oldest)], smaller.output_level - 1, Work::Rewrite) })
+}
+
+/// Returns the oldest of `tables` with at most `room_bytes` in all, but at least one.
+fn oldest_within<E: Env>(tables: &[Arc<Table<E>>], room_bytes: u64) -> Vec<Arc<Table<E>>> {
+    let mut oldest = tables.to_vec();
+    oldest.sort_by_key(|table| table.info().seq_max);
+    while oldest.len() > 1 && bytes(&oldest) > room_bytes {
+        oldest.pop();
+    }
+    oldest
+}

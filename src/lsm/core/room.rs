@@ -1,0 +1,123 @@
+//! [`Room`]: the free space of the disk, and the part of it that the engine needs to free more.
+//!
+//! A delete frees space only after a flush and a compaction, and both write first. So the *reserve* is the sum of the memtables, of the
+//! largest file, which is [one step](super::compaction::steps) of a compaction, and of some slack for the log and for tombstones. As the
+//! free space approaches the reserve:
+//!
+//! 1. Less garbage is allowed, and large compactions run in steps.
+//! 2. The disk is *tight*: memtables are flushed early, and the log keeps no spare segments.
+//! 3. It is *nearly full*: the engine raises a flag. It still takes every write, and its owner refuses those that add data.
+//!
+//! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle second.
+//!
+//! **Limit:** the reserve is no file. If another program takes the space, only the [small reserve](super::disk_full) is left.
+
+use super::state::Core;
+use crate::env::{Disk, Env};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// An engine with less data has nothing to free, and does not measure the disk.
+const DATA_BYTES_MIN: u64 = 1 << 20;
+/// The slack is this part of the space, but at least a segment of the log on all but tiny disks.
+const SLACK_PART: u64 = 64;
+const SLACK_BYTES_MIN: u64 = 16 << 20;
+const SLACK_BYTES_MAX: u64 = 1 << 30;
+/// No compaction writes more.
+const COMPACTION_BYTES_MAX: u64 = 1 << 44;
+
+/// One measurement of the disk.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::lsm) struct Room {
+    pub(in crate::lsm) reserve_bytes: u64,
+    /// The free bytes beyond the reserve.
+    spare_bytes: u64,
+    slack_bytes: u64,
+    /// Tables and value files of all keyspaces.
+    stored_bytes: u64,
+    /// The bytes that running compactions may write together.
+    pub(in crate::lsm) compaction_bytes: u64,
+    pub(in crate::lsm) is_tight: bool,
+}
+
+impl Room {
+    const AMPLE: Room = Room {
+        reserve_bytes: 0,
+        spare_bytes: u64::MAX,
+        slack_bytes: 0,
+        stored_bytes: 0,
+        compaction_bytes: u64::MAX,
+        is_tight: false,
+    };
+
+    fn of(free_bytes: u64, stored_bytes: u64, unflushed_bytes: u64, largest_file_bytes: u64) -> Room {
+        let capacity = free_bytes.saturating_add(stored_bytes + unflushed_bytes);
+        let slack_bytes = (capacity / SLACK_PART).clamp(SLACK_BYTES_MIN.min(capacity / 16), SLACK_BYTES_MAX);
+        let step_bytes = (largest_file_bytes + largest_file_bytes / 8).min(capacity / 4);
+        let reserve_bytes = slack_bytes + unflushed_bytes + step_bytes;
+        let spare_bytes = free_bytes.saturating_sub(reserve_bytes);
+        Room {
+            reserve_bytes,
+            spare_bytes,
+            slack_bytes,
+            stored_bytes,
+            // Compactions leave half of the spare space to the writers.
+            compaction_bytes: step_bytes + spare_bytes / 2,
+            // The table of a flush takes its space before the log gives any back.
+            is_tight: spare_bytes < 2 * (unflushed_bytes + slack_bytes),
+        }
+    }
+
+    /// Returns the garbage that the disk can afford in a keyspace of `stored_bytes`.
+    pub(in crate::lsm) fn garbage_bytes_max(self, stored_bytes: u64) -> u64 {
+        let of_all = self.spare_bytes.saturating_mul(2).max(self.slack_bytes / 2);
+        let share = stored_bytes as f64 / self.stored_bytes.max(stored_bytes).max(1) as f64;
+        (of_all as f64 * share) as u64
+    }
+
+    /// Returns true if memtables of `bytes` should be flushed before they are full, to free their log.
+    pub(super) fn wants_flush_of(self, bytes: u64) -> bool {
+        self.is_tight && bytes >= (self.slack_bytes / 2).max(self.spare_bytes / 4)
+    }
+}
+
+/// The last measurement. Its lock is never held during an `Env` operation.
+pub(in crate::lsm) struct RoomGauge {
+    last: Mutex<Room>,
+    pub(in crate::lsm) is_nearly_full: Arc<AtomicBool>,
+}
+
+impl Default for RoomGauge {
+    fn default() -> RoomGauge {
+        RoomGauge { last: Mutex::new(Room::AMPLE), is_nearly_full: Arc::default() }
+    }
+}
+
+impl<E: Env> Core<E> {
+    /// Returns the last measurement of the disk.
+    pub(in crate::lsm) fn room(&self) -> Room {
+        let room = *self.gauge.last.lock();
+        let bytes_max = self.env.limit("lsm.compaction_room", COMPACTION_BYTES_MAX);
+        Room { compaction_bytes: room.compaction_bytes.min(bytes_max), ..room }
+    }
+
+    /// Measures the disk. The caller does not hold the state lock.
+    pub(in crate::lsm) fn measure_room(&self) -> Room {
+        let sizes = self.memory.sizes();
+        let unflushed_bytes = sizes.full_memtable_bytes + self.memory.active_memtable_bytes.load(Ordering::Relaxed);
+        let is_small = sizes.stored_bytes + unflushed_bytes < DATA_BYTES_MIN;
+        let free_bytes = if is_small { None } else { self.env.disk().free_space(&self.dir).ok() };
+        let room = free_bytes.map_or(Room::AMPLE, |free_bytes| {
+            Room::of(free_bytes, sizes.stored_bytes, unflushed_bytes, sizes.largest_file_bytes)
+        });
+
+        let mut last = self.gauge.last.lock();
+        *last = room;
+        // Writes resume with some room, or each one would raise the flag again.
+        let was_full = self.gauge.is_nearly_full.load(Ordering::Relaxed);
+        let spare_bytes_min = if was_full { room.slack_bytes / 4 } else { 0 };
+        self.gauge.is_nearly_full.store(room.spare_bytes <= spare_bytes_min, Ordering::Relaxed);
+        room
+    }
+}

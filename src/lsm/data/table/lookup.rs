@@ -1,0 +1,249 @@
+//! The way from a key to its block: filter and index of a whole table, or top index and partition.
+//!
+//! Called on any thread. In a partitioned table each of these calls may read a partition, except for those that say otherwise. So only
+//! those may be called under the engine's state lock.
+
+use super::Table;
+use super::block::Block;
+use super::format::BlockHandle;
+use super::index::Index;
+use super::partition::{TablePartition, TopIndex};
+use crate::base::Result;
+use crate::base::hash::hash64;
+use crate::base::key::{SeqNum, Tag};
+use crate::env::{DiskFile, Env};
+use crate::lsm::data::values::reference_of;
+use crate::lsm::parts::value::Value;
+use bytes::Bytes;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The bytes of an entry in a block beside its key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 12;
+
+/// The part of index and filter that stays in memory.
+pub(super) enum Resident {
+    Whole(TablePartition),
+    Top(TopIndex),
+}
+
+impl Resident {
+    /// Returns the index that is in memory: that of the blocks, or that of the partitions.
+    pub(super) fn index(&self) -> &Index {
+        match self {
+            Resident::Whole(whole) => whole.separator(0).0,
+            Resident::Top(top) => &top.index,
+        }
+    }
+
+    /// Returns the range of the file with the data blocks under entry `at` of that index.
+    fn data(&self, at: usize) -> Range<u64> {
+        match self {
+            Resident::Whole(whole) => whole.block(at).offset..whole.block(at).end(),
+            Resident::Top(top) => top.data(at),
+        }
+    }
+
+    /// Returns an index, and the position in it, of the separator before block `at` of `partition`. That is not the first block.
+    #[inline]
+    pub(super) fn separator_before<'a>(&'a self, partition: &'a TablePartition, at: usize) -> (&'a Index, usize) {
+        match self {
+            Resident::Top(top) if at == partition.blocks().start => (&top.index, top.partition_of_block(at - 1)),
+            _ => partition.separator(at - 1),
+        }
+    }
+}
+
+/// The block that may hold an entry, and the tag to search for there.
+#[derive(Clone, Copy)]
+pub(in crate::lsm) struct EntryPlace {
+    pub(in crate::lsm) block: BlockHandle,
+    tag: Tag,
+}
+
+impl<E: Env> Table<E> {
+    /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
+    ///
+    /// # Errors
+    /// The block cannot be read or is damaged.
+    pub fn get(&self, key: &[u8], seq: SeqNum) -> Result<Option<(Tag, Value)>> {
+        let hash = hash64(key, 0);
+        match self.find(key, hash, seq)? {
+            Some(place) => self.get_at(place, key, hash),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the place of the newest entry of `key` at or below `seq`, unless filter or index rule it out. `hash` is `hash64(key, 0)`.
+    #[inline]
+    pub(in crate::lsm) fn find(&self, key: &[u8], hash: u64, seq: SeqNum) -> Result<Option<EntryPlace>> {
+        match self.resident() {
+            Resident::Whole(whole) if !whole.may_contain(hash) => Ok(None),
+            _ => self.find_behind_filter(key, hash, seq, true),
+        }
+    }
+
+    /// As [`find`](Self::find), for a key that has passed the filter in memory, if there is one.
+    fn find_behind_filter(&self, key: &[u8], hash: u64, seq: SeqNum, fill_cache: bool) -> Result<Option<EntryPlace>> {
+        let tag = match self.given() {
+            None => Tag::seek(seq),
+            Some(given) if given > seq => return Ok(None),
+            Some(_) => Tag::seek(SeqNum(0)),
+        };
+        let top = match self.resident() {
+            Resident::Whole(whole) => {
+                return Ok(whole.find(key, tag).map(|at| EntryPlace { block: whole.block(at), tag }));
+            }
+            Resident::Top(top) => top,
+        };
+
+        let Some(number) = top.index.find(key, tag) else { return Ok(None) };
+        let partition = self.partition(top, number, fill_cache)?;
+        if !partition.may_contain(hash) {
+            return Ok(None);
+        }
+        let at = self.find_in(top, &partition, key, tag)?;
+        Ok(Some(EntryPlace { block: partition.block(at), tag }))
+    }
+
+    /// Returns the block for an internal key in the `partition` to which the top index has led.
+    pub(super) fn find_in(&self, top: &TopIndex, partition: &TablePartition, key: &[u8], tag: Tag) -> Result<usize> {
+        partition.find(key, tag).ok_or_else(|| {
+            let number = top.partition_of_block(partition.blocks().start);
+            self.damaged(top.index.block(number).offset, "the partition ends before its separator")
+        })
+    }
+
+    /// Returns the entry of `key` at `place`, if there is one.
+    #[inline]
+    pub(in crate::lsm) fn get_at(&self, place: EntryPlace, key: &[u8], hash: u64) -> Result<Option<(Tag, Value)>> {
+        let bytes = self.block(place.block, true)?;
+        self.search(place, &bytes, key, hash)
+    }
+
+    /// As [`get_at`](Self::get_at), in the `bytes` of its block.
+    #[inline]
+    pub(super) fn search(
+        &self,
+        place: EntryPlace,
+        bytes: &Bytes,
+        key: &[u8],
+        hash: u64,
+    ) -> Result<Option<(Tag, Value)>> {
+        let found = Block::decode(bytes).and_then(|block| block.get(key, hash, place.tag));
+        let found = found.map_err(|damage| self.damaged(place.block.offset, damage))?;
+        let real = |tag: Tag| self.given().map_or(tag, |given| Tag::new(given, tag.kind()));
+        Ok(found.map(|(tag, range)| (real(tag), Value::from_block(bytes, range))))
+    }
+
+    /// Returns false if the filter rules out `key`. A filter that cannot be read rules out nothing.
+    pub fn may_contain(&self, key: &[u8]) -> bool {
+        let hash = hash64(key, 0);
+        match self.resident() {
+            Resident::Whole(whole) => whole.may_contain(hash),
+            Resident::Top(_) => !matches!(self.find(key, hash, SeqNum::MAX), Ok(None)),
+        }
+    }
+
+    /// Starts to load the part of the filter for `hash` into the processor's cache. Reads nothing.
+    #[inline]
+    pub(in crate::lsm) fn warm_filter(&self, hash: u64) {
+        if let Resident::Whole(whole) = self.resident() {
+            whole.warm_filter(hash);
+        }
+    }
+
+    /// Returns the place of the newest entry of `key`, and leaves the cache as it is.
+    pub(in crate::lsm) fn peek_place(&self, key: &[u8], hash: u64) -> Result<Option<EntryPlace>> {
+        match self.resident() {
+            Resident::Whole(whole) if !whole.may_contain(hash) => Ok(None),
+            _ => self.find_behind_filter(key, hash, SeqNum::MAX, false),
+        }
+    }
+
+    /// Returns about how many bytes of the disk the entry of `key` at `place` takes, with its separated value. Leaves the cache as it is.
+    pub(in crate::lsm) fn entry_bytes(&self, place: EntryPlace, key: &[u8], hash: u64) -> Result<Option<u64>> {
+        let block = self.block(place.block, false)?;
+        let Some((tag, value)) = self.search(place, &block, key, hash)? else { return Ok(None) };
+
+        let raw_bytes = (key.len() + value.len() + ENTRY_OVERHEAD_BYTES).min(block.len()) as u64;
+        let in_table = raw_bytes * place.block.bytes / block.len() as u64;
+        let apart = if tag.kind().is_ref() { reference_of(tag, &value).map_or(0, |to| to.bytes) } else { 0 };
+        Ok(Some(in_table + apart))
+    }
+
+    /// Starts the next read that a lookup of `key` needs, and returns false while the lookup would wait for it. Returns `None` if the
+    /// table lacks the key. Errors are left to the lookup.
+    pub(in crate::lsm) fn prefetch(&self, key: &[u8], hash: u64) -> Option<bool> {
+        if let Resident::Top(top) = self.resident() {
+            let stored = top.index.block(top.index.find(key, Tag::seek(SeqNum::MAX))?);
+            let is_cached = self.cache.partition::<TablePartition>(None, self.info().file_no, stored.offset).is_some();
+            if !is_cached && !self.file.prefetch(stored.offset, stored.end()) {
+                return Some(false);
+            }
+        }
+
+        let Ok(place) = self.find(key, hash, SeqNum::MAX) else { return Some(true) };
+        let block = place?.block;
+        Some(self.cached(block, false).is_some() || self.file.prefetch(block.offset, block.end()))
+    }
+
+    /// Returns partition `number` from the cache or the file. With `fill_cache` the access is counted and the partition is cached.
+    #[inline]
+    pub(super) fn partition(&self, top: &TopIndex, number: usize, fill_cache: bool) -> Result<Arc<TablePartition>> {
+        let lane = fill_cache.then(|| self.lane());
+        match self.cache.partition(lane, self.info().file_no, top.index.block(number).offset) {
+            Some(partition) => Ok(partition),
+            None => self.read_partition(top, number, fill_cache),
+        }
+    }
+
+    fn read_partition(&self, top: &TopIndex, number: usize, fill_cache: bool) -> Result<Arc<TablePartition>> {
+        let stored = top.index.block(number);
+        let payload = self.read_part(stored)?;
+        let decoded = top.decode_partition(number, &payload);
+        let mut partition = decoded.map_err(|damage| self.damaged(stored.offset, damage))?;
+
+        let bytes = partition.loaded_bytes();
+        partition.charge = Some(self.cache.charge_partition(bytes as u64));
+        let partition = Arc::new(partition);
+        if fill_cache {
+            let key = (self.info().file_no, stored.offset);
+            self.cache.insert_partition(key, partition.clone(), bytes, self.is_lowest.load(Ordering::Relaxed));
+        }
+        Ok(partition)
+    }
+
+    /// Returns the total length of the blocks that hold only keys from `begin` up to but not including `end`. An empty `end` means no upper
+    /// bound. It reads nothing, and so counts only whole partitions.
+    pub(in crate::lsm) fn bytes_between(&self, begin: &[u8], end: &[u8]) -> u64 {
+        let first = match begin <= self.info().smallest.0.as_slice() {
+            true => 0,
+            false => self.position_of(begin) + 1,
+        };
+        self.bytes_from(first, end)
+    }
+
+    /// As [`bytes_between`](Self::bytes_between), with the block or partition in which the range begins. So many short ranges sum up to
+    /// about their real size.
+    pub(in crate::lsm) fn bytes_across(&self, begin: &[u8], end: &[u8]) -> u64 {
+        self.bytes_from(self.position_of(begin), end)
+    }
+
+    /// Returns the bytes from entry `first` of the index in memory up to the entry in which `end` lies.
+    fn bytes_from(&self, first: usize, end: &[u8]) -> u64 {
+        let resident = self.resident();
+        let behind = if end.is_empty() { resident.index().len() } else { self.position_of(end) };
+        if first >= behind {
+            return 0;
+        }
+        resident.data(behind - 1).end - resident.data(first).start
+    }
+
+    /// Returns the entry of the index in memory in which `key` lies, or their number.
+    fn position_of(&self, key: &[u8]) -> usize {
+        let index = self.resident().index();
+        index.find(key, Tag::seek(SeqNum::MAX)).unwrap_or(index.len())
+    }
+}

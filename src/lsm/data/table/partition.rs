@@ -1,0 +1,353 @@
+//! Partitions: the index and the filter of a table in pieces, which readers load through the cache.
+//!
+//! A *whole* table has one [`TablePartition`], which stays in memory and takes about a fiftieth of the file. A *partitioned* table keeps
+//! only its [`TopIndex`], a hundredth of that. A partition has the index and the filter of the same blocks, so a lookup needs one
+//! partition and one block. [`mod@format`](super::format) holds the bytes.
+//!
+//! [`IndexWriter`] begins each table as a whole one, and changes to partitions when index and filter exceed their limit.
+//!
+//! - Blocks have their numbers in the table, whichever partition lists them.
+//! - The separator of a partition is that of its last block.
+//! - The filter of a partition has every key of its blocks, also one whose newer versions lie in the partition before.
+//!
+//! `Table::verify` checks all three.
+//!
+//! Source: RocksDB, "Partitioned Index Filters".
+
+use super::filter::{Filter, FilterBuilder};
+use super::format::{BlockHandle, Damage, Footer};
+use super::index::{Index, IndexBuilder, column};
+use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
+use crate::base::key::Tag;
+use crate::lsm::parts::cache::Charge;
+use bytes::Bytes;
+use std::mem::take;
+use std::ops::Range;
+
+/// A partition ends at this length, so that most stay below 4 KiB.
+pub(super) const PARTITION_BYTES: u64 = 3840;
+/// With very long keys a partition grows beyond its length. Otherwise the top index would be as large as the whole one.
+const BLOCKS_MIN: usize = 4;
+/// The memory of a loaded partition in addition to its arrays.
+const OVERHEAD_BYTES: usize = 320;
+/// The end of a partition's data and the end of its block numbers, in the top index.
+const TOP_ENTRY_BYTES: usize = 8 + 4;
+
+/// The index and the filter of consecutive blocks.
+pub(super) struct TablePartition {
+    index: Index,
+    filter: Option<Filter>,
+    /// The number of its first block.
+    first: usize,
+    /// Counts its memory while it is loaded.
+    pub(super) charge: Option<Charge>,
+}
+
+impl TablePartition {
+    /// Makes the only partition of a whole table.
+    pub(super) fn whole(index: Index, filter: Option<Filter>) -> TablePartition {
+        TablePartition { index, filter, first: 0, charge: None }
+    }
+
+    /// Returns the numbers of its blocks.
+    #[inline]
+    pub(super) fn blocks(&self) -> Range<usize> {
+        self.first..self.first + self.index.len()
+    }
+
+    /// Returns the position of block `at`.
+    #[inline]
+    pub(super) fn block(&self, at: usize) -> BlockHandle {
+        self.index.block(at - self.first)
+    }
+
+    /// As [`Index::find`].
+    #[inline]
+    pub(super) fn find(&self, key: &[u8], tag: Tag) -> Option<usize> {
+        Some(self.first + self.index.find(key, tag)?)
+    }
+
+    /// Returns the index, and the position of block `at` in it.
+    #[inline]
+    pub(super) fn separator(&self, at: usize) -> (&Index, usize) {
+        (&self.index, at - self.first)
+    }
+
+    /// Returns false if no key of its blocks has this hash.
+    #[inline]
+    pub(super) fn may_contain(&self, hash: u64) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.may_contain(hash))
+    }
+
+    /// As [`Filter::warm`].
+    #[inline]
+    pub(super) fn warm_filter(&self, hash: u64) {
+        if let Some(filter) = &self.filter {
+            filter.warm(hash);
+        }
+    }
+
+    /// Returns the memory of index and filter in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.index.bytes() + self.filter.as_ref().map_or(0, Filter::bytes)
+    }
+
+    /// Returns all its memory in bytes.
+    pub(super) fn loaded_bytes(&self) -> usize {
+        self.bytes() + OVERHEAD_BYTES
+    }
+}
+
+/// Finds the partition of a key or of a block.
+pub(super) struct TopIndex {
+    /// Its "blocks" are the partitions.
+    pub(super) index: Index,
+    data_ends: Vec<u64>,
+    block_ends: Vec<u32>,
+}
+
+impl TopIndex {
+    /// Decodes the unsealed top index of the table with `footer`.
+    pub(super) fn decode(bytes: &[u8], footer: &Footer) -> Result<TopIndex, Damage> {
+        const WRONG_LENGTH: Damage = "the top index's length contradicts its header";
+        let (index, rest) = split_at_index_end(bytes).ok_or(WRONG_LENGTH)?;
+        let index = Index::decode_between(index, footer.filter.offset, footer.filter.end())?;
+        if rest.len() != index.len() * TOP_ENTRY_BYTES {
+            return Err(WRONG_LENGTH);
+        }
+
+        let mut decoder = Decoder::new(rest);
+        let data_ends = column(index.len(), || decoder.u64()).ok_or(WRONG_LENGTH)?;
+        let block_ends = column(index.len(), || decoder.u32()).ok_or(WRONG_LENGTH)?;
+        let top = TopIndex { index, data_ends, block_ends };
+
+        let is_empty = |number: usize| top.data(number).is_empty() || top.blocks(number).is_empty();
+        if (0..top.len()).any(is_empty) {
+            return Err("the top index's partitions overlap");
+        }
+        let last = top.len() - 1;
+        if top.data(last).end != footer.data_bytes || top.blocks(last).end as u64 != footer.blocks {
+            return Err("the top index contradicts the footer");
+        }
+        Ok(top)
+    }
+
+    /// Decodes the unsealed partition `number`.
+    pub(super) fn decode_partition(&self, number: usize, bytes: &[u8]) -> Result<TablePartition, Damage> {
+        let (index, filter) = split_at_index_end(bytes).ok_or("the partition's length contradicts its end")?;
+        let data = self.data(number);
+        let index = Index::decode_between(index, data.start, data.end)?;
+        let blocks = self.blocks(number);
+        if index.len() != blocks.len() {
+            return Err("the partition contradicts the top index");
+        }
+
+        // A slice would keep the stored index in memory too.
+        let filter = match filter {
+            [] => None,
+            filter => Some(Filter::decode(Bytes::copy_from_slice(filter))?),
+        };
+        Ok(TablePartition { index, filter, first: blocks.start, charge: None })
+    }
+
+    /// Returns the number of partitions, at least one.
+    pub(super) fn len(&self) -> usize {
+        self.index.len()
+    }
+
+    /// Returns the partition that lists block `at`.
+    pub(super) fn partition_of_block(&self, at: usize) -> usize {
+        self.block_ends.partition_point(|end| *end as usize <= at)
+    }
+
+    /// Returns the range of the file with the blocks of partition `number`.
+    pub(super) fn data(&self, number: usize) -> Range<u64> {
+        number.checked_sub(1).map_or(0, |before| self.data_ends[before])..self.data_ends[number]
+    }
+
+    fn blocks(&self, number: usize) -> Range<usize> {
+        number.checked_sub(1).map_or(0, |before| self.block_ends[before] as usize)..self.block_ends[number] as usize
+    }
+
+    /// Returns its memory in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.index.bytes() + self.len() * TOP_ENTRY_BYTES
+    }
+
+    /// Returns the approximate memory that all partitions take when they are loaded.
+    pub(super) fn partition_bytes(&self) -> u64 {
+        let stored_bytes = self.index.block(self.len() - 1).end() - self.index.block(0).offset;
+        // A loaded index has the head of each separator too.
+        let head_bytes = 8 * self.blocks(self.len() - 1).end;
+        stored_bytes + (head_bytes + self.len() * OVERHEAD_BYTES) as u64
+    }
+}
+
+/// Splits a payload into its index and the rest. Its last four bytes have the length of the index.
+fn split_at_index_end(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = bytes.len().checked_sub(4)?;
+    bytes[..end].split_at_checked(get_u32(bytes, end)? as usize)
+}
+
+fn put_index_end(out: &mut Vec<u8>, index_bytes: usize) {
+    put_u32(out, u32::try_from(index_bytes).expect("an index is less than 4 GiB"));
+}
+
+/// A partition that waits for the end of the data blocks.
+pub(super) struct FinishedPartition {
+    pub(super) payload: Box<[u8]>,
+    separator: (Box<[u8]>, Tag),
+    data_end: u64,
+    block_end: usize,
+}
+
+/// Appends the top index of `partitions`, whose sealed forms have these `ends` in the file.
+pub(super) fn put_top_index(out: &mut Vec<u8>, partitions: &[FinishedPartition], ends: &[u64]) {
+    let mut index = IndexBuilder::default();
+    for (partition, end) in partitions.iter().zip(ends) {
+        let (key, tag) = &partition.separator;
+        index.add(key, *tag, *end);
+    }
+    let start = out.len();
+    index.finish(out);
+    let index_bytes = out.len() - start;
+
+    for partition in partitions {
+        put_u64(out, partition.data_end);
+    }
+    for partition in partitions {
+        put_u32(out, u32::try_from(partition.block_end).expect("a table has less than 2^32 blocks"));
+    }
+    put_index_end(out, index_bytes);
+}
+
+/// The sizes at which a table gets partitions, and at which each of them ends.
+#[derive(Clone, Copy)]
+pub(super) struct PartitionLimits {
+    pub(super) whole_bytes_max: usize,
+    pub(super) partition_bytes: usize,
+}
+
+/// Collects the index and the filter of a table, whole or in partitions.
+#[derive(Default)]
+pub(super) struct IndexWriter {
+    /// 0 for no filter.
+    bits_per_key: u8,
+    /// `None` keeps the table whole.
+    pub(super) limits: Option<PartitionLimits>,
+    /// The blocks and keys that are in no finished partition.
+    pub(super) index: IndexBuilder,
+    pub(super) filter: FilterBuilder,
+    /// For each of these blocks, the number of keys up to its end. Kept while the table is whole and has limits.
+    key_ends: Vec<usize>,
+    last_hash: u64,
+    is_partitioned: bool,
+    partitions: Vec<FinishedPartition>,
+    partition_bytes: usize,
+}
+
+impl IndexWriter {
+    pub(super) fn new(bits_per_key: u8) -> IndexWriter {
+        IndexWriter { bits_per_key, ..IndexWriter::default() }
+    }
+
+    /// Adds a user key of the current block by its hash.
+    #[inline]
+    pub(super) fn add_key(&mut self, hash: u64) {
+        if self.bits_per_key > 0 {
+            self.filter.add(hash);
+            self.last_hash = hash;
+        }
+    }
+
+    /// Ends a block that is not the last one: its separator, and the end of its sealed bytes in the file.
+    pub(super) fn add_block(&mut self, key: &[u8], tag: Tag, end: u64) {
+        self.index.add(key, tag, end);
+        let Some(limits) = self.limits else { return };
+
+        if !self.is_partitioned {
+            self.key_ends.push(self.filter.keys());
+            if self.open_bytes() > limits.whole_bytes_max {
+                self.change_to_partitions();
+            }
+        } else if self.open_bytes() >= limits.partition_bytes && self.index.len() >= BLOCKS_MIN {
+            self.finish_partition();
+            // The next block may begin with an older version of the last key.
+            self.add_key(self.last_hash);
+        }
+    }
+
+    /// Ends the last block. It never changes the form of the table.
+    pub(super) fn add_last_block(&mut self, key: &[u8], tag: Tag, end: u64) {
+        self.index.add(key, tag, end);
+        if self.is_partitioned {
+            self.finish_partition();
+        }
+    }
+
+    /// Adds the blocks so far again, into partitions.
+    #[cold]
+    fn change_to_partitions(&mut self) {
+        self.is_partitioned = true;
+        let index = take(&mut self.index);
+        let mut hashes = take(&mut self.filter).into_hashes();
+        let mut keys = 0;
+        for (at, key_end) in take(&mut self.key_ends).into_iter().enumerate() {
+            for hash in hashes.by_ref().take(key_end - keys) {
+                self.add_key(hash);
+            }
+            keys = key_end;
+
+            let (key, tag, end) = index.entry(at);
+            self.add_block(key, tag, end);
+        }
+    }
+
+    fn finish_partition(&mut self) {
+        let mut payload = Vec::with_capacity(self.open_bytes() + 4);
+        self.index.finish(&mut payload);
+        let index_bytes = payload.len();
+        if self.bits_per_key > 0 {
+            self.filter.finish(self.bits_per_key, &mut payload);
+        }
+        put_index_end(&mut payload, index_bytes);
+
+        let block_end = self.blocks();
+        let (key, tag, data_end) = self.index.entry(self.index.len() - 1);
+        self.partition_bytes += payload.len() + key.len();
+        let separator = (key.into(), tag);
+        self.partitions.push(FinishedPartition { payload: payload.into(), separator, data_end, block_end });
+
+        self.index = IndexBuilder::default();
+        self.filter = FilterBuilder::default();
+    }
+
+    pub(super) fn is_partitioned(&self) -> bool {
+        self.is_partitioned
+    }
+
+    /// Takes the finished partitions; none if the table is whole.
+    pub(super) fn take_partitions(&mut self) -> Vec<FinishedPartition> {
+        take(&mut self.partitions)
+    }
+
+    /// Returns the number of blocks so far.
+    pub(super) fn blocks(&self) -> usize {
+        self.partitions.last().map_or(0, |last| last.block_end) + self.index.len()
+    }
+
+    /// Returns the approximate bytes that it will take in the file.
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.partition_bytes + self.open_bytes()
+    }
+
+    /// Returns its approximate memory in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        // The vectors of the index double, and its encoding is another copy.
+        self.partition_bytes + 3 * self.index.bytes() + self.filter.keys() * size_of::<u64>()
+    }
+
+    fn open_bytes(&self) -> usize {
+        self.index.bytes() + self.filter.bytes(self.bits_per_key)
+    }
+}

@@ -1,0 +1,123 @@
+//! The calls about the memory of an engine, and about the space on its disk. See `core::memory` and `core::room`.
+
+use super::db::Engine;
+use crate::base::Result;
+use crate::env::Env;
+use crate::lsm::parts::options::{KeyspaceOptions, Options};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+impl<E: Env> Engine<E> {
+    /// Changes how much memory the engine takes: the size at which memtables of the default keyspace are full, and that of the block cache.
+    /// A [budget](Options::memory_bytes) may allow less.
+    ///
+    /// Blocks that have no room any more go at once, a memtable that is too large with the next write. An engine that was opened without
+    /// a block cache goes on without one.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `memtable_bytes` is out of the range of
+    /// [`Options::memtable_bytes`], or the engine is closed.
+    pub fn set_memory(&self, memtable_bytes: usize, block_cache_bytes: usize) -> Result<()> {
+        let core = self.core();
+        let own = KeyspaceOptions { memtable_bytes: Some(memtable_bytes), ..KeyspaceOptions::default() };
+        own.over(&core.options).validate()?;
+        core.memory.wanted_cache_bytes.store(block_cache_bytes as u64, Ordering::Relaxed);
+        core.fit_cache();
+
+        core.check_caller()?;
+        core.run_as_leader(|leader| {
+            core.check_running()?;
+            leader.trees.get_mut(&core.tree.id).expect("the default keyspace is there").configure(core, own);
+            Ok(())
+        })
+    }
+
+    /// Changes [`Options::memory_bytes`].
+    ///
+    /// The cache shrinks at once, and memtables that are too large are flushed. Tables whose indexes no longer fit are rewritten in the
+    /// background. An engine that was opened without a budget and without a block cache goes on without a cache.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the budget is too small; the engine is closed or poisoned.
+    pub fn set_memory_budget(&self, memory_bytes: Option<usize>) -> Result<()> {
+        let core = self.core();
+        Options { memory_bytes, ..core.options.clone() }.validate()?;
+        core.check_caller()?;
+
+        core.run_as_leader(|leader| -> Result<()> {
+            core.check_running()?;
+            core.memory.budget_bytes.store(memory_bytes.unwrap_or(0) as u64, Ordering::Relaxed);
+            let mut too_large = Vec::new();
+            for (id, writing) in &mut leader.trees {
+                writing.configure(core, writing.own.clone());
+                if writing.memtable.entries.bytes() >= writing.bytes_max {
+                    too_large.push(*id);
+                }
+            }
+
+            // The sizes of the levels have changed with the budget.
+            let mut state = core.state.lock();
+            state.options = core.options_with(&KeyspaceOptions::default());
+            for id in leader.trees.keys() {
+                core.publish(&mut state, *id);
+            }
+            drop(state);
+            core.switch_all(leader, &too_large);
+            Ok(())
+        })?;
+
+        core.chunks.release();
+        core.fit_cache();
+        core.wake_for_memory();
+        Ok(())
+    }
+
+    /// Returns the budget of memory in bytes, if there is one.
+    #[doc(hidden)]
+    pub fn memory_budget(&self) -> Option<u64> {
+        self.core().budget().map(|budget| budget.bytes)
+    }
+
+    /// Sets the memory that the caller takes from the budget. The cache gives way.
+    #[doc(hidden)]
+    pub fn charge_memory(&self, bytes: u64) {
+        let core = self.core();
+        core.memory.charged_bytes.store(bytes, Ordering::Relaxed);
+        core.fit_cache();
+    }
+
+    /// Returns the block cache.
+    #[cfg(feature = "command")]
+    pub(crate) fn block_cache(&self) -> &crate::lsm::parts::cache::BlockCache {
+        &self.core().cache
+    }
+
+    /// Returns the capacity of the cache that the partitions of indexes do not need, in bytes.
+    #[cfg(feature = "command")]
+    pub(crate) fn spare_cache_bytes(&self) -> usize {
+        self.core().memory.spare_cache_bytes.load(Ordering::Relaxed) as usize
+    }
+
+    /// Returns a flag that is set while the free space of the disk is below the [reserve](crate::Statistics::disk_reserve_bytes). The
+    /// caller should then refuse writes that add data, so that deletes can still free space.
+    #[doc(hidden)]
+    pub fn nearly_full_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.core().gauge.is_nearly_full)
+    }
+
+    /// Measures the disk for that flag, which an idle engine does not do by itself. Returns the reserve in bytes.
+    #[doc(hidden)]
+    pub fn measure_disk(&self) -> u64 {
+        self.core().measure_room().reserve_bytes
+    }
+
+    /// Flushes, and then rewrites every table, one after another. Unlike [`force_compaction`](Self::force_compaction) it lets other
+    /// compactions go on, and needs little free space. Before each step, `goes_on` gets the bytes that are left, and may end the work.
+    ///
+    /// # Errors
+    /// A flush or compaction failed; nothing is lost.
+    #[inline(never)]
+    pub fn compact_in_steps(&self, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<()> {
+        self.core().compact_in_steps(goes_on)
+    }
+}

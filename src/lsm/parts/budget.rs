@@ -1,0 +1,113 @@
+//! [`Budget`]: the shares of [`Options::memory_bytes`]. It only computes; `core::memory` applies the shares.
+//!
+//! | share | is for |
+//! |---|---|
+//! | 1/8 | the active memtables of all keyspaces |
+//! | 9/32 | full memtables: two, which may be a little over their size |
+//! | 1/16, and a buffer for each thread | flushes and compactions: read-ahead, and the index of the table being written |
+//! | their real size | open tables, memtables that only iterators hold, and the memory that the owner has charged |
+//! | the rest, 1/16 at least | the cache |
+
+use super::options::Options;
+
+/// The least budget, with up to three threads that flush or compact.
+pub const MEMORY_BYTES_MIN: usize = 4 << 20;
+/// The write buffer and the blocks of one flush or compaction.
+const JOB_BYTES: u64 = 320 << 10;
+/// A small budget makes no smaller tables and levels than these, because each file costs syncs.
+const TABLE_BYTES_MIN: u64 = 4 << 20;
+const LEVEL_BYTES_MIN: u64 = 32 << 20;
+/// The most memory for whole indexes and filters below level 0, so that the data also opens under a much smaller budget.
+const WHOLE_BYTES_MAX: u64 = 16 << 20;
+
+/// See the module.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::lsm) struct Budget {
+    pub(in crate::lsm) bytes: u64,
+    /// The threads that compact.
+    threads: u64,
+}
+
+impl Budget {
+    pub(in crate::lsm) fn new(bytes: u64, options: &Options) -> Budget {
+        Budget { bytes, threads: options.background_threads as u64 }
+    }
+
+    pub(in crate::lsm) fn of(options: &Options) -> Option<Budget> {
+        Some(Budget::new(options.memory_bytes? as u64, options))
+    }
+
+    /// Returns the least budget for the threads of `options`.
+    pub(super) fn bytes_min(options: &Options) -> u64 {
+        (MEMORY_BYTES_MIN as u64).max((options.background_threads as u64 + 1) << 20)
+    }
+
+    pub(in crate::lsm) fn active_memtable_bytes(self) -> u64 {
+        self.bytes / 8
+    }
+
+    pub(in crate::lsm) fn full_memtable_bytes(self) -> u64 {
+        self.bytes / 32 * 9
+    }
+
+    /// Returns the share of one flush or compaction.
+    pub(in crate::lsm) fn job_bytes(self) -> u64 {
+        JOB_BYTES + self.bytes / 16 / (self.threads + 1)
+    }
+
+    /// Returns the memory of an index at which a compaction ends its table.
+    pub(in crate::lsm) fn builder_bytes(self) -> u64 {
+        self.bytes / 32 / self.threads
+    }
+
+    /// Returns the read-ahead of one cursor. A compaction of level 0 has about a dozen.
+    pub(in crate::lsm) fn ahead_bytes(self) -> u64 {
+        self.bytes / 512 / self.threads
+    }
+
+    /// Returns the limit for the indexes and filters of all whole tables. Beyond it every new table has partitions.
+    pub(in crate::lsm) fn whole_bytes(self) -> u64 {
+        self.bytes / 8
+    }
+
+    /// As [`whole_bytes`](Self::whole_bytes), for those below level 0. The rest is left to level 0, whose filters every lookup asks.
+    pub(in crate::lsm) fn whole_bytes_below(self) -> u64 {
+        (self.bytes / 32).min(WHOLE_BYTES_MAX)
+    }
+
+    /// Returns the memory of whole tables at which they are rewritten. Only tables from before this budget reach it.
+    pub(in crate::lsm) fn whole_bytes_tolerated(self) -> u64 {
+        self.bytes / 4
+    }
+
+    /// Returns the capacity of the cache, if `taken_bytes` are in use beside the fixed shares.
+    pub(in crate::lsm) fn cache_bytes(self, taken_bytes: u64) -> u64 {
+        let fixed = self.active_memtable_bytes() + self.full_memtable_bytes() + (self.threads + 1) * self.job_bytes();
+        // Allocators round a block up, by as much as a quarter.
+        let rest = self.bytes.saturating_sub(fixed.saturating_add(taken_bytes)) / 6 * 5;
+        // Each change of the capacity costs the cache some of its history, so it changes in steps.
+        let step = self.bytes / 64;
+        (rest - rest % step).max(self.bytes / 16)
+    }
+}
+
+impl Options {
+    /// Returns these options with the sizes that the budget allows. Tables and levels shrink with the memtables, so that each compaction
+    /// needs little space on the disk.
+    pub(in crate::lsm) fn within_budget(self) -> Options {
+        let Some(budget) = Budget::of(&self) else { return self };
+        let memtable_bytes = budget.active_memtable_bytes();
+        Options {
+            memtable_bytes: self.memtable_bytes.min(memtable_bytes as usize),
+            table_bytes: self.table_bytes.min(memtable_bytes.max(TABLE_BYTES_MIN)),
+            level_bytes_base: self.level_bytes_base.min(memtable_bytes.saturating_mul(16).max(LEVEL_BYTES_MIN)),
+            ..self
+        }
+    }
+
+    /// Returns the capacity with which the cache begins. Under a budget there always is a cache, for the partitions.
+    pub(in crate::lsm) fn first_cache_bytes(&self) -> u64 {
+        let wanted = self.block_cache_bytes as u64;
+        Budget::of(self).map_or(wanted, |budget| wanted.max(1 << 20).min(budget.cache_bytes(0)))
+    }
+}

@@ -1,0 +1,143 @@
+//! The memory of a server with data on disk: the budget that it gives its engine, and the parts of its own that it charges to it.
+//!
+//! The budget is `maxmemory`, or five eighths of the memory that the process is allowed, whichever is less. The rest of a container is for
+//! the program and for the page cache, without which every read of a log or a table would wait for the device.
+//!
+//! Each second the server charges its other memory, and the engine's cache gives way: companions, buffers of clients, Lua, the Raft log,
+//! and all that the allocator counts beyond these.
+
+use crate::lsm::{MEMORY_BYTES_MIN, Statistics};
+use crate::server::config::Config;
+use crate::server::error::{ServerError, failure};
+use crate::server::os::allocator;
+
+/// The least memory that a process must be allowed.
+const ALLOWED_BYTES_MIN: u64 = 32 << 20;
+/// The part of it for the code and the stacks.
+const PROGRAM_BYTES: u64 = 16 << 20;
+/// Below this budget the allocator returns free pages quickly.
+const THRIFTY_BYTES_MAX: usize = 1 << 30;
+/// Companions may take this part of the budget.
+const COMPANION_PART: u64 = 6;
+
+/// Returns the engine's budget in bytes. The process is `allowed` so many, if that is known.
+pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usize> {
+    let of_setting = Some(config.max_memory().bytes).filter(|bytes| *bytes > 0);
+    let of_process = allowed.map(|allowed| allowed.saturating_sub(PROGRAM_BYTES) / 8 * 5);
+    let bytes = of_setting.into_iter().chain(of_process).min()?;
+    // Earlier releases have started with any `maxmemory`.
+    Some(usize::try_from(bytes).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN))
+}
+
+/// Fails if the process is `allowed` less memory than a server on disk needs.
+pub(super) fn check_allowed(allowed: Option<u64>) -> Result<(), ServerError> {
+    match allowed {
+        Some(bytes) if bytes < ALLOWED_BYTES_MIN => Err(failure!(
+            "this process may use {} MiB of memory, and a server with data on disk needs {} MiB at least: raise the limit of its \
+             container or service",
+            bytes >> 20,
+            ALLOWED_BYTES_MIN >> 20
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Prepares the process for a new `budget`, and warns if that is more than `maxmemory`.
+pub(super) fn announce(config: &Config, budget: Option<usize>) {
+    if budget.is_some_and(|bytes| bytes < THRIFTY_BYTES_MAX) {
+        allocator::be_thrifty();
+    }
+    if (1..MEMORY_BYTES_MIN as u64).contains(&config.max_memory().bytes) {
+        let least = MEMORY_BYTES_MIN >> 20;
+        tracing::warn!("maxmemory counts as {least}mb, which is the least for data on disk");
+    }
+}
+
+/// Returns the limit for companions under a `budget`.
+pub(super) fn companion_bytes_max(budget: u64) -> usize {
+    (budget / COMPANION_PART) as usize
+}
+
+/// The memory that serves the data on disk, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemoryParts {
+    pub(crate) budget: u64,
+    pub(crate) memtables: u64,
+    pub(crate) blocks: u64,
+    pub(crate) indexes: u64,
+    pub(crate) compactions: u64,
+    pub(crate) records: u64,
+    pub(crate) companions: u64,
+    pub(crate) raft_log: u64,
+}
+
+impl MemoryParts {
+    /// Takes the parts of the engine from its statistics. The others are 0.
+    pub(super) fn of(engine: &Statistics) -> MemoryParts {
+        let block_bytes = engine.cache_bytes.saturating_sub(engine.partition_bytes);
+        MemoryParts {
+            budget: engine.memory_budget_bytes,
+            memtables: engine.memtable_bytes + engine.immutable_memtable_bytes + engine.held_memtable_bytes,
+            // The allocator rounds each block up, as the engine's budget assumes.
+            blocks: block_bytes + block_bytes / 5,
+            indexes: engine.pinned_bytes + engine.partition_bytes,
+            compactions: engine.background_memory_bytes,
+            records: 0,
+            companions: 0,
+            raft_log: 0,
+        }
+    }
+
+    pub(super) fn total(self) -> u64 {
+        self.memtables + self.blocks + self.indexes + self.compactions + self.records + self.companions + self.raft_log
+    }
+
+    /// Returns the memory to charge to the engine. Clients and Lua take `beside` bytes, and the allocator counts `allocated` ones.
+    pub(super) fn charge(self, beside: u64, allocated: Option<u64>, allowed: Option<u64>) -> u64 {
+        // Memtables are mapped, so the allocator does not count them.
+        let known = self.total() - self.memtables + beside;
+        let unknown = allocated.map_or(0, |allocated| allocated.saturating_sub(known));
+        let tolerated = allowed.map_or(u64::MAX, |allowed| allowed.saturating_sub(self.budget) / 4);
+        self.companions + self.raft_log + beside + unknown.saturating_sub(tolerated)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budget_is_the_lower_of_setting_and_container() {
+        let mut config = Config::default();
+        assert_eq!(budget_bytes(&config, None), None);
+        assert_eq!(budget_bytes(&config, Some(128 << 20)), Some(70 << 20));
+
+        config.set("maxmemory", "60mb").unwrap();
+        assert_eq!(budget_bytes(&config, Some(128 << 20)), Some(60 << 20));
+        assert_eq!(budget_bytes(&config, Some(48 << 20)), Some(20 << 20));
+
+        config.set("maxmemory", "1").unwrap();
+        assert_eq!(budget_bytes(&config, None), Some(MEMORY_BYTES_MIN));
+    }
+
+    #[test]
+    fn a_container_that_is_too_small_is_refused_with_the_figure() {
+        assert!(check_allowed(None).is_ok() && check_allowed(Some(32 << 20)).is_ok());
+        let refusal = check_allowed(Some(24 << 20)).unwrap_err().to_string();
+        assert!(refusal.contains("may use 24 MiB") && refusal.contains("32 MiB at least"), "{refusal}");
+    }
+
+    #[test]
+    fn memory_that_nobody_has_counted_is_charged_in_a_container() {
+        let parts = MemoryParts {
+            budget: 600,
+            memtables: 200,
+            records: 100,
+            companions: 30,
+            ..MemoryParts::of(&Statistics::default())
+        };
+        assert_eq!(parts.charge(5, Some(235), Some(1000)), 35);
+        assert_eq!(parts.charge(5, Some(300), Some(1000)), 100);
+        assert_eq!(parts.charge(5, Some(300), None), 35);
+    }
+}

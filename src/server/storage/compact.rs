@@ -1,0 +1,81 @@
+//! [`ManualCompaction`]: the work behind `COMPACT`, and its progress for `INFO`.
+//!
+//! It runs on a blocking thread, one at a time, and ends with the server. A restart does not resume it.
+
+use std::sync::Arc;
+
+use crate::base::ErrorKind;
+use crate::lsm::Engine;
+use crate::server::host::{Host, HostEnv, Mutex, Runtime};
+
+/// The state of the present compaction, or of the last one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CompactionProgress {
+    pub(crate) is_running: bool,
+    /// The bytes to rewrite: at the beginning, and now.
+    all_bytes: u64,
+    pub(crate) left_bytes: u64,
+    pub(crate) error: Option<String>,
+    /// Compactions that have ended without an error.
+    pub(crate) completed: u64,
+}
+
+impl CompactionProgress {
+    /// Returns the part that is done, 0 to 100.
+    pub(crate) fn percent(&self) -> u64 {
+        match self.all_bytes {
+            0 if self.is_running => 0,
+            0 => 100,
+            all => (all - self.left_bytes) * 100 / all,
+        }
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct ManualCompaction(Arc<Mutex<CompactionProgress>>);
+
+impl ManualCompaction {
+    /// Starts to compact `engine`, until all is done or the server `is_stopping`. Returns false if a compaction runs already.
+    pub(crate) fn start(&self, engine: &Engine<HostEnv>, is_stopping: impl Fn() -> bool + Send + 'static) -> bool {
+        let mut progress = self.0.lock();
+        if progress.is_running {
+            return false;
+        }
+        *progress = CompactionProgress { is_running: true, completed: progress.completed, ..Default::default() };
+        drop(progress);
+
+        let shared = self.0.clone();
+        let engine = engine.clone();
+        Host::spawn_blocking("compact", move || {
+            tracing::info!("COMPACT has begun");
+            let compacted = engine.compact_in_steps(&mut |left_bytes| {
+                let mut progress = shared.lock();
+                progress.all_bytes = progress.all_bytes.max(left_bytes);
+                progress.left_bytes = left_bytes;
+                !is_stopping()
+            });
+
+            let mut progress = shared.lock();
+            progress.is_running = false;
+            match compacted {
+                Ok(()) if is_stopping() => {}
+                Err(error) if *error.kind() == ErrorKind::Closed => {}
+                Ok(()) => {
+                    tracing::info!("COMPACT has ended");
+                    progress.left_bytes = 0;
+                    progress.completed += 1;
+                }
+                Err(error) => {
+                    tracing::warn!("COMPACT has failed, and nothing is lost: {error}");
+                    progress.error = Some(error.to_string());
+                }
+            }
+        });
+        true
+    }
+
+    pub(crate) fn progress(&self) -> CompactionProgress {
+        self.0.lock().clone()
+    }
+}
