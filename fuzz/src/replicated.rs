@@ -1,12 +1,16 @@
 //! The calls that the nodes of a replicated map send each other, and their answers. Decoded data encodes to the same again.
 
 use aidb::replicated::format::{Answer, Attempt, SessionRecord, decode_reply, once_of, session_of, split_number};
+use aidb::replicated::format::{Granted, KeyVersion, Lookup, Request, attached, decode_leases, lease_of, revision_of};
 
-/// Decodes `input` as an attempt, as an answer, and as the keys and values of a session.
+/// Decodes `input` as an attempt, as an answer, and as the keys and values of sessions and leases.
 pub fn call(input: &[u8]) {
     if let Some(attempt) = Attempt::decode(input) {
         let mut body = Attempt::head(attempt.number, attempt.session, attempt.first_call);
         body.extend(attempt.requests.iter().flat_map(|request| request.encode()));
+        for request in &attempt.requests {
+            content(*request);
+        }
         assert_eq!(Attempt::decode(&body), Some(attempt));
     }
     if let Some(answer) = Answer::decode(input) {
@@ -14,4 +18,25 @@ pub fn call(input: &[u8]) {
         assert_eq!(Answer::decode(&answer.encode()), Some(answer));
     }
     let _ = (decode_reply(input), SessionRecord::decode(input), session_of(input), once_of(input), split_number(input));
+
+    if let Some(version) = KeyVersion::decode(input) {
+        assert_eq!(KeyVersion::decode(&version.encode()), Some(version));
+    }
+    let _ = (KeyVersion::split(input), Granted::decode(input), revision_of(input), decode_leases(input));
+    let _ = (attached(input), lease_of(input));
+}
+
+/// Decodes the operation or the look-up within a request.
+fn content(request: Request<'_>) {
+    let resent = |session: u64, request: Vec<u8>| [Attempt::head(1, session, 1), request].concat();
+
+    if let Ok(Some(operation)) = request.operation() {
+        let body = resent(1, operation.request());
+        assert_eq!(Attempt::decode(&body).unwrap().requests[0].operation().unwrap(), Some(operation));
+    }
+    if let Request::Get(key) = request
+        && let Some(lookup) = Lookup::decode(key)
+    {
+        assert_eq!(Attempt::decode(&resent(0, lookup.request())).unwrap().requests, [request]);
+    }
 }

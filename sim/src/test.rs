@@ -4,6 +4,8 @@
 mod crashes;
 mod nodes;
 
+#[cfg(all(feature = "profiles", target_os = "linux"))]
+pub(crate) use nodes::run_until_done;
 pub use nodes::{NodesTest, SimNode};
 
 use crate::page::{self, View};

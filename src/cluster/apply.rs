@@ -56,7 +56,9 @@ impl<E: Env> ReplicaStore<E> {
         batch.put(format::applied_key(self.generation()), Applied { last, members }.encode());
         let commit = self.engine.write_opt(batch, buffered())?;
         self.tabled.lock().since.push_back((commit.seq, last.index));
-        entries.iter().for_each(|entry| self.saw_applied(LeaderTerm(entry.mark.term), &entry.data));
+        for entry in entries {
+            self.saw_applied(entry);
+        }
         self.on_applied.get().iter().for_each(|tell| tell(last.index, entries));
         Ok(())
     }
@@ -171,6 +173,14 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         self.log_bytes.store(held_bytes, Ordering::Relaxed);
         // The logs of all groups take an eighth of the engine's budget.
         self.engine.memory_budget().map_or(usize::MAX, |bytes| bytes as usize / 8 / self.groups)
+    }
+
+    fn lead_begins(&self, next_index: u64) {
+        self.next_index.store(next_index, Ordering::SeqCst);
+    }
+
+    fn yield_index(&self) -> bool {
+        self.skip_index()
     }
 
     fn has_room(&self, room: Result<()>) {

@@ -36,9 +36,10 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     fn need_of(&self, key: &[u8]) -> Result<Option<Need<'static>>> {
-        match self.feature_keys.get() {
-            Some(FeatureKeys { range: (from, to), need }) if (*from..*to).contains(&key) => Ok(Some(*need)),
-            _ => need_of_key(key),
+        let features = self.feature_keys.get().copied().unwrap_or_default();
+        match features.iter().find(|FeatureKeys { range: (from, to), .. }| (*from..*to).contains(&key)) {
+            Some(feature) => Ok(Some(feature.need)),
+            None => need_of_key(key),
         }
     }
 
@@ -48,11 +49,13 @@ impl<E: Env> ReplicaStore<E> {
         self.mark_for_first(usize::MAX, &from, &to)
     }
 
-    /// Declares further `keys` of a feature, and marks the directory if the applied data has one. Call it before the node starts.
+    /// Declares the keys of further `features`, and marks the directory if the applied data has one. Call it before the node starts.
     #[cfg(feature = "replicated")]
-    pub(crate) fn watch_feature(&self, keys: FeatureKeys) -> Result<()> {
-        let (from, to) = self.feature_keys.get_or_init(|| keys).range;
-        self.mark_for_first(1, from, to)
+    pub(crate) fn watch_features(&self, features: &'static [FeatureKeys]) -> Result<()> {
+        for FeatureKeys { range: (from, to), .. } in *self.feature_keys.get_or_init(|| features) {
+            self.mark_for_first(1, from, to)?;
+        }
+        Ok(())
     }
 
     /// Marks the directory for the first `count` applied keys of a range.

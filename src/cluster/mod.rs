@@ -55,6 +55,8 @@ pub(crate) use features::FeatureKeys;
 #[doc(hidden)]
 pub use former_names::{Founding, moment, roster};
 pub use node::Node;
+#[cfg(feature = "replicated")]
+pub(crate) use replica::PlacedWrites;
 pub use replica::ReplicaStore;
 pub use stopped::{Latest, Stopped, find_node};
 

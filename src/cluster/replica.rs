@@ -13,6 +13,9 @@
 //! **Invariants:** writes are staged in the order in which readers see them. A successful read ran while the node led: it saw the node's
 //! own writes, and none of a later leader. A write leaves the pending writes only once it is in the engine.
 //!
+//! A batch may contain its own *place* in the log: the index of its entry, and the number of writes before it there. Raft then appends no
+//! entry of its own until that one is proposed. An assertion checks the index when the entry is applied.
+//!
 //! **Limits:** a batch has at most 120 MiB, as a message to another node has at most 128. At most 512 MiB of writes may be pending. More
 //! are refused.
 
@@ -35,7 +38,7 @@ use crate::planted;
 use crate::raft::{Entry, Generation, GroupId, LeaderTerm, not_leader};
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque, btree_map};
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// The most bytes of writes that may wait for a majority.
@@ -63,12 +66,24 @@ pub struct ReplicaStore<E: Env> {
     pub(super) is_later: bool,
     pub(super) cuts: Arc<Cuts<E>>,
     pub(crate) on_applied: OnceLock<Box<OnApplied>>,
-    pub(super) feature_keys: OnceLock<FeatureKeys>,
+    pub(super) feature_keys: OnceLock<&'static [FeatureKeys]>,
+    /// The index that the next proposed entry gets, while this node leads.
+    pub(super) next_index: AtomicU64,
+    /// Batches may contain their places. `next_index` then changes only under the lock of the pending writes.
+    has_places: AtomicBool,
     pending: RwLock<E, Pending>,
 }
 
 /// Gets the new applied index, with the entries up to it. After a snapshot it gets none. It runs in the rounds, and must not block.
 type OnApplied = dyn Fn(u64, &[Entry]) + Send + Sync;
+
+/// The last writes of a batch, which depend on its place in the log.
+pub(crate) struct PlacedWrites<'a> {
+    /// The most bytes that they have.
+    pub(crate) bytes_max: usize,
+    /// Gets the index of the entry and the number of its earlier writes, and adds them. It runs under a lock, and must not use the store.
+    pub(crate) add: &'a mut dyn FnMut(u64, u32, &mut WriteBatch),
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -100,11 +115,23 @@ impl Gone {
 }
 
 /// An entry that is being filled.
+#[derive(Default)]
 struct Staged {
     data: Vec<u8>,
     last_batch: u64,
+    /// The number of writes in `data`.
+    writes: u32,
+    /// Its index, if its writes contain that.
+    index: Option<u64>,
     /// It is the entry of a cut, and takes nothing else.
     is_cut: bool,
+}
+
+/// An entry that was proposed, and is not applied yet.
+struct Proposed {
+    last_batch: u64,
+    bytes: usize,
+    index: Option<u64>,
 }
 
 #[derive(Default)]
@@ -116,8 +143,7 @@ pub(super) struct Pending {
     new: BTreeMap<Bytes, New>,
     gone: Vec<Gone>,
     staged: VecDeque<Staged>,
-    /// The last batch, and the bytes, of each entry that was proposed and is not applied yet.
-    proposed: VecDeque<(u64, usize)>,
+    proposed: VecDeque<Proposed>,
     bytes: usize,
     /// The error that writes get while the nodes have no space for more.
     full: Option<Error>,
@@ -147,7 +173,7 @@ impl Pending {
                 format::put_write(&mut data, value.as_ref().map_or(Write::Delete(key), |value| Write::Put(key, value)));
             }
             self.bytes = data.len();
-            self.staged.push_back(Staged { data, last_batch: batch, is_cut: false });
+            self.staged.push_back(Staged { data, last_batch: batch, ..Staged::default() });
         }
         (self.new, self.batch) = (new, batch);
     }
@@ -191,10 +217,13 @@ impl Pending {
     }
 
     /// Drops the writes of the oldest proposed entry, which the engine has applied.
-    fn applied(&mut self, data: &[u8]) {
-        let (last, bytes) = self.proposed.pop_front().expect("entries of a lead are applied as they were proposed");
-        self.bytes -= bytes;
-        for write in format::writes(data).flatten() {
+    fn applied(&mut self, entry: &Entry) {
+        let proposed = self.proposed.pop_front().expect("entries of a lead are applied as they were proposed");
+        assert!(proposed.index.is_none_or(|index| index == entry.mark.index), "an entry has the index that it names");
+        let last = proposed.last_batch;
+        self.bytes -= proposed.bytes;
+
+        for write in format::writes(&entry.data).flatten() {
             if let Write::Put(key, _) | Write::Delete(key) = write
                 && self.new.get(key).is_some_and(|new| new.batch <= last)
             {
@@ -233,6 +262,8 @@ impl<E: Env> ReplicaStore<E> {
             cuts: cuts.clone(),
             on_applied: OnceLock::new(),
             feature_keys: OnceLock::new(),
+            next_index: AtomicU64::new(0),
+            has_places: AtomicBool::new(false),
             pending: RwLock::<E, _>::new(Pending::default()),
         };
         let stores: Vec<_> = (0..groups).map(|index| Arc::new(store(index))).collect();
@@ -328,15 +359,46 @@ impl<E: Env> ReplicaStore<E> {
         pending.see(Write::Put(format::CUT, id));
         pending.bytes += data.len();
         let last_batch = pending.batch;
-        pending.staged.push_back(Staged { data, last_batch, is_cut: true });
+        pending.staged.push_back(Staged { data, last_batch, is_cut: true, ..Staged::default() });
         true
     }
 
     /// As [`Store::write`], only under `lead`. If it succeeds, all reads since that leadership began have seen its data.
     #[cfg(feature = "replicated")]
     pub(crate) fn write_under(&self, lead: LeaderTerm, writes: &mut WriteBatch) -> Result<()> {
-        planted!(self.engine.env(), "replicated_writes_under_later_lead" => return self.stage(None, writes).map(drop));
-        self.stage(Some(lead), writes).map(drop)
+        self.write_placed(lead, writes, None)
+    }
+
+    /// As [`write_under`](Self::write_under), with further writes that depend on the place of the batch.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn write_placed(
+        &self,
+        lead: LeaderTerm,
+        writes: &mut WriteBatch,
+        placed: Option<PlacedWrites<'_>>,
+    ) -> Result<()> {
+        let under = Some(lead);
+        planted!(self.engine.env(), "replicated_writes_under_later_lead" => let under = None);
+        self.stage(under, writes, placed).map(drop)
+    }
+
+    /// Allows [`PlacedWrites`]. Call it before the node starts.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn allow_places(&self) {
+        self.has_places.store(true, Ordering::SeqCst);
+    }
+
+    /// Leaves the next index to an entry of Raft itself, unless a staged entry names its own. Returns whether it has.
+    pub(super) fn skip_index(&self) -> bool {
+        if !self.has_places.load(Ordering::SeqCst) {
+            return true;
+        }
+        let pending = self.pending.write();
+        if pending.staged.iter().any(|staged| staged.index.is_some()) {
+            return false;
+        }
+        self.next_index.fetch_add(1, Ordering::SeqCst);
+        true
     }
 
     /// Fails unless the node still has `lead`. If it has, all reads since that leadership began have seen its data.
@@ -346,8 +408,14 @@ impl<E: Env> ReplicaStore<E> {
         if self.pending.read().phase == Phase::Leading(lead) { Ok(()) } else { Err(not_leader()) }
     }
 
-    fn stage(&self, under: Option<LeaderTerm>, writes: &mut WriteBatch) -> Result<Position> {
+    fn stage(
+        &self,
+        under: Option<LeaderTerm>,
+        writes: &mut WriteBatch,
+        placed: Option<PlacedWrites<'_>>,
+    ) -> Result<Position> {
         writes.accepted()?;
+        let bytes = writes.bytes() + placed.as_ref().map_or(0, |placed| placed.bytes_max);
         let mut pending = self.pending.write();
         if !matches!(pending.phase, Phase::Leading(lead) if under.is_none_or(|under| under == lead)) {
             return Err(not_leader());
@@ -358,23 +426,31 @@ impl<E: Env> ReplicaStore<E> {
             // A range deletion is short and frees space, so it passes.
             return Err(full.clone());
         }
-        if writes.bytes() > BATCH_BYTES_MAX {
-            let what =
-                format!("a write of {} bytes is too large: a cluster takes {BATCH_BYTES_MAX} at once", writes.bytes());
+        if bytes > BATCH_BYTES_MAX {
+            let what = format!("a write of {bytes} bytes is too large: a cluster takes {BATCH_BYTES_MAX} at once");
             return Err(Error::invalid_argument(what));
         }
-        if pending.bytes + writes.bytes() > PENDING_BYTES_MAX {
+        if pending.bytes + bytes > PENDING_BYTES_MAX {
             return Err(Error::timed_out("too many writes wait for a majority of the nodes"));
         }
         if let Some(long) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - GENERATION_BYTES) {
             return Err(Error::invalid_argument(format_args!("a key of {} bytes is too long", long.key.len())));
         }
         pending.batch += 1;
-        let is_full = |staged: &Staged| staged.is_cut || staged.data.len() + writes.bytes() > ENTRY_BYTES;
+        let is_full = |staged: &Staged| staged.is_cut || staged.data.len() + bytes > ENTRY_BYTES;
         if pending.staged.back().is_none_or(is_full) {
-            pending.staged.push_back(Staged { data: format::begin_entry(), last_batch: 0, is_cut: false });
+            pending.staged.push_back(Staged { data: format::begin_entry(), ..Staged::default() });
             pending.bytes += 1;
         }
+
+        if let Some(placed) = placed {
+            assert!(self.has_places.load(Ordering::SeqCst), "the store counts its entries");
+            let index = self.next_index.load(Ordering::SeqCst) + pending.staged.len() as u64 - 1;
+            let staged = pending.staged.back_mut().expect("one was begun");
+            staged.index = Some(index);
+            (placed.add)(index, staged.writes, writes);
+        }
+
         for write in writes.iter() {
             let write = match write.kind {
                 ValueKind::Put => Write::Put(write.key, write.value),
@@ -386,6 +462,7 @@ impl<E: Env> ReplicaStore<E> {
             let staged = pending.staged.back_mut().expect("one was begun");
             let before = staged.data.len();
             format::put_write(&mut staged.data, write);
+            staged.writes += 1;
             let added = staged.data.len() - before;
             pending.bytes += added;
         }
@@ -410,15 +487,17 @@ impl<E: Env> ReplicaStore<E> {
             return None;
         }
         let staged = pending.staged.pop_front()?;
-        pending.proposed.push_back((staged.last_batch, staged.data.len()));
-        Some(staged.data)
+        let Staged { data, last_batch, index, .. } = staged;
+        pending.proposed.push_back(Proposed { last_batch, bytes: data.len(), index });
+        self.next_index.fetch_add(1, Ordering::SeqCst);
+        Some(data)
     }
 
-    /// Records that the engine has applied an entry proposed in the term of `lead`.
-    pub(super) fn saw_applied(&self, lead: LeaderTerm, data: &[u8]) {
+    /// Records that the engine has applied an entry.
+    pub(super) fn saw_applied(&self, entry: &Entry) {
         let mut pending = self.pending.write();
-        if pending.phase == Phase::Leading(lead) && !data.is_empty() {
-            pending.applied(data);
+        if pending.phase == Phase::Leading(LeaderTerm(entry.mark.term)) && !entry.data.is_empty() {
+            pending.applied(entry);
         }
     }
 }
@@ -474,7 +553,7 @@ impl<E: Env> Store for ReplicaStore<E> {
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        self.stage(None, writes)
+        self.stage(None, writes, None)
     }
 
     /// Returns at once. Replies wait for a majority instead, by [`Node::ask`](super::Node::ask).

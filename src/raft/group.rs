@@ -198,6 +198,8 @@ pub(super) struct GroupDriver<E: Env> {
     pub(super) lead: Option<LeaderTerm>,
     /// The last entry proposed, or the last one in the log when the leadership began.
     proposed: u64,
+    /// A change of the members waits until the staged writes are proposed.
+    pub(super) is_change_put_off: bool,
     asked: Vec<PendingConfirms>,
     /// Requests for confirmation that no round has handled yet: new ones, and those that arrived during a transfer.
     late: Vec<(LeaderTerm, OnConfirmed)>,
@@ -231,6 +233,7 @@ impl<E: Env> GroupDriver<E> {
             target: None,
             lead: None,
             proposed: 0,
+            is_change_put_off: false,
             asked: Vec::new(),
             late: Vec::new(),
             has_heard: false,
@@ -498,6 +501,9 @@ impl<E: Env> GroupDriver<E> {
             answer(unproved, Confirmation::Lost);
             self.lead = lead;
             self.proposed = self.core.last();
+            if lead.is_some() {
+                group.machine.lead_begins(self.proposed + 1);
+            }
         }
         let (leader, term) = self.core.leader();
         let seen = [
@@ -544,6 +550,10 @@ impl<E: Env> GroupDriver<E> {
             self.proposed = self.core.propose(data);
             proposed = true;
         }
+        if std::mem::take(&mut self.is_change_put_off) {
+            self.change_members();
+        }
+
         let (asked, late): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.late).into_iter().partition(|(of, _)| *of == lead);
         late.into_iter().for_each(|(_, answer)| answer(Confirmation::Lost));

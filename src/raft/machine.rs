@@ -110,6 +110,16 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns the next entry to propose, if writes were staged in this leader's term. The caller repeats the call until it returns none.
     fn staged(&self, lead: LeaderTerm) -> Option<Vec<u8>>;
 
+    /// Reports that this node begins to lead, and that its next entry gets `next_index`.
+    #[doc(hidden)]
+    fn lead_begins(&self, _next_index: u64) {}
+
+    /// Takes the next index for an entry of Raft itself. Returns false while staged writes rely on getting that index.
+    #[doc(hidden)]
+    fn yield_index(&self) -> bool {
+        true
+    }
+
     /// Reports that writes cannot commit for lack of disk space, or, with `Ok`, that they can again. In between, stage only writes that
     /// free space. Any thread may call it.
     fn has_room(&self, _: Result<()>) {}

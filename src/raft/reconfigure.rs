@@ -49,9 +49,13 @@ impl<E: Env> GroupDriver<E> {
             let may_vote = are_whole && core.are_there(&target.voters);
             may_vote.then(|| target.change(members))
         };
-        if let Some(change) = change {
-            tracing::debug!(group = self.group.id.0, ?change, "changing the members");
-            self.core.change(&change);
+        let Some(change) = change else { return };
+
+        if !self.group.machine.yield_index() {
+            self.is_change_put_off = true;
+            return;
         }
+        tracing::debug!(group = self.group.id.0, ?change, "changing the members");
+        self.core.change(&change);
     }
 }

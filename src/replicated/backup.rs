@@ -4,19 +4,21 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::Duration;
 
 use super::data::{check_size, checked};
-use super::expiry::{put_deadline, system_time};
-use super::format::{DEADLINE_KEYS, USER_KEYS, user_key};
+use super::expiry::{deadline_of, put_deadline, stored_number};
+use super::format::{RECORDING, SILENCE_KEYS, TIME, user_key};
+use super::lease_store::attached_lease;
 use super::node::{GROUP, node_dir, node_options};
 use super::supervisor::Shared;
+use super::versions::lease_ttl_ms;
 use super::{Revision, View};
 use crate::base::{Error, Result};
 use crate::cluster::{Bootstrap, Stopped};
 use crate::command::MemoryStore;
 use crate::command::store::Store;
-use crate::env::{DirEntry, Disk, NodeId, OpenMode, StdEnv};
+use crate::env::{DirEntry, Disk, Mono, NodeId, OpenMode, StdEnv};
 use crate::lsm::{Durability, Engine, Entry, Options, WriteBatch};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
@@ -63,9 +65,56 @@ fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Re
     renamed.map_err(|error| Error::io("create", dir, error))
 }
 
-/// Writes a view as a database in the new directory `dir`.
-pub(super) fn write<P: Platform>(view: &View, dir: &Path, options: &Options) -> Result<()> {
+/// Turns the deadlines of a view into times to live, which the engine of a backup counts by this machine's clock.
+struct RemainingTimes<P: Platform> {
+    store: Arc<dyn Store>,
+    has_leases: bool,
+    /// The time of the cluster when the backup began, and that moment.
+    begun_ms: u64,
+    begun: Mono,
+    /// The time by which this machine's clock is behind those of the other nodes.
+    lag: Duration,
+    env: P,
+}
+
+impl<P: Platform> RemainingTimes<P> {
+    /// `median_ms` is the median of the nodes' clocks, if other nodes have a part in that.
+    fn of(view: &View, median_ms: Option<u64>) -> Result<RemainingTimes<P>> {
+        let env = P::current();
+        let store = view.store.clone()?;
+        let wall_ms = env.wall().millis();
+        let median_ms = median_ms.unwrap_or(wall_ms);
+        Ok(RemainingTimes {
+            has_leases: store.get(RECORDING)?.is_some(),
+            begun_ms: median_ms.max(stored_number(&*store, TIME)?.unwrap_or(0)),
+            begun: env.now(),
+            lag: Duration::from_millis(median_ms.saturating_sub(wall_ms)),
+            store,
+            env,
+        })
+    }
+
+    /// Returns the time to live for a key of the user; none if it stays. The lag is added, so that no other machine ends it early.
+    fn of_key(&self, key: &[u8]) -> Result<Option<Duration>> {
+        let key = user_key(key);
+        if let Some(deadline_ms) = deadline_of(&*self.store, &key)? {
+            let remaining = Duration::from_millis(deadline_ms.saturating_sub(self.begun_ms));
+            return Ok(Some(remaining.saturating_sub(self.env.now().since(self.begun)).saturating_add(self.lag)));
+        }
+
+        // Nobody renews a lease in a backup.
+        let lease = if self.has_leases { attached_lease(&*self.store, &key)? } else { 0 };
+        if lease == 0 {
+            return Ok(None);
+        }
+        Ok(Some(Duration::from_millis(lease_ttl_ms(&*self.store, lease)?.unwrap_or(0)) + self.lag))
+    }
+}
+
+/// Writes a view as a database in the new directory `dir`. `median_ms` is as for [`RemainingTimes::of`].
+pub(super) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path, options: &Options) -> Result<()> {
     let env = P::current();
+    let remaining = RemainingTimes::<P>::of(view, median_ms)?;
     let dir: PathBuf = env.disk().absolute(dir).components().collect();
     if env.disk().list(&dir).is_ok_and(|entries| !entries.is_empty()) {
         return Err(Error::invalid_argument(format_args!("{} is not empty: name a new directory", dir.display())));
@@ -80,11 +129,8 @@ pub(super) fn write<P: Platform>(view: &View, dir: &Path, options: &Options) -> 
     create::<P>(&dir, |partial| {
         let engine = Engine::open_in(env, partial, Options { durability: Durability::Buffered, ..plain(options) })?;
         let add = |batch: &mut WriteBatch, Entry { key, value }| {
-            let ttl = |deadline: SystemTime| {
-                deadline.duration_since(system_time(P::current().wall().millis())).unwrap_or_default()
-            };
-            match view.expires_at(&key)? {
-                Some(deadline) => batch.put_with_ttl(key, value, ttl(deadline)),
+            match remaining.of_key(&key)? {
+                Some(ttl) => batch.put_with_ttl(key, value, ttl),
                 None => batch.put(key, value),
             }
             Ok(())
@@ -136,7 +182,7 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
 /// A node runs, is damaged or belongs to another cluster; none has the data; `backup` or its `.partial` is not empty; or the disk fails.
 pub fn rescue(nodes: impl IntoIterator<Item: AsRef<Path>>, backup: impl AsRef<Path>, options: Options) -> Result<()> {
     let nodes = nodes.into_iter().map(|dir| (StdEnv, dir.as_ref().to_owned()));
-    read_stopped(nodes, options.clone(), |view| write::<StdEnv>(&view, backup.as_ref(), &options))
+    read_stopped(nodes, options.clone(), |view| write::<StdEnv>(&view, None, backup.as_ref(), &options))
 }
 
 /// Passes the latest data of stopped nodes to `read`.
@@ -166,8 +212,10 @@ fn has_node<P: Platform>(env: &P, dir: &Path) -> bool {
 pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -> Result<View> {
     let nodes = machines.iter().filter(|env| has_node(*env, dir)).map(|env| (env.clone(), dir.to_owned()));
     read_stopped(nodes, options, |View { store, revision }| {
-        let (store, memory, mut batch) = (store?, MemoryStore::<P>::new(), WriteBatch::new());
-        let mut walk = store.walk(DEADLINE_KEYS.0, USER_KEYS.1, false)?;
+        let store = store?;
+        let memory = MemoryStore::<P>::new();
+        let mut batch = WriteBatch::new();
+        let mut walk = store.walk(TIME, SILENCE_KEYS.1, false)?;
         while let Some(key) = walk.key() {
             batch.put(key, walk.value()?);
             walk.next()?;

@@ -40,14 +40,20 @@ pub(super) struct Backlog {
 pub(super) struct Charge(Arc<Backlog>, u64);
 
 impl Backlog {
-    /// Counts a call, unless others wait and all together exceed `bytes_max`.
-    pub(super) fn charge(self: &Arc<Self>, request_bytes: usize, bytes_max: u64) -> Result<Charge> {
+    /// Counts a call, unless others wait, all together exceed `bytes_max`, and `is_stalled` says that they make no progress.
+    pub(super) fn charge(
+        self: &Arc<Self>,
+        request_bytes: usize,
+        bytes_max: u64,
+        is_stalled: impl FnOnce() -> bool,
+    ) -> Result<Charge> {
         let charge = Charge(self.clone(), request_bytes as u64 + CALL_BYTES);
-        let (calls, bytes) =
-            (self.calls.fetch_add(1, Ordering::Relaxed), self.bytes.fetch_add(charge.1, Ordering::Relaxed));
-        if bytes > 0 && bytes + charge.1 > bytes_max {
+        let calls = self.calls.fetch_add(1, Ordering::Relaxed);
+        let bytes = self.bytes.fetch_add(charge.1, Ordering::Relaxed);
+
+        if bytes > 0 && bytes + charge.1 > bytes_max && is_stalled() {
             let what = format!(
-                "{calls} calls with {bytes} bytes wait already: await some, or raise Cluster::waiting_bytes_max"
+                "{calls} calls with {bytes} bytes wait already, and the leader makes no progress: await some, or raise Cluster::waiting_bytes_max"
             );
             return Err(Error::new(ErrorKind::WouldBlock, what));
         }
@@ -156,6 +162,13 @@ impl<P: Platform> CallQueue<P> {
         drop(calls);
         self.filled.notify();
         Some(ticket)
+    }
+
+    /// Returns the time for which calls have waited without any progress of the leader.
+    pub(super) fn stalled_for(&self) -> Duration {
+        let calls = self.calls.lock();
+        let Some((_, first)) = calls.waiting.first_key_value() else { return Duration::ZERO };
+        P::current().now().since(first.since.max(calls.progress_at))
     }
 
     /// Refuses further calls. The earlier ones go on.

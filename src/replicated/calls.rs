@@ -9,12 +9,19 @@ use super::Replicated;
 use super::call_queue::{CallQueue, Charge};
 use super::cluster::address;
 use super::data::{check_size, checked};
-use super::format::{NEVER, Reply, Request, USER_KEYS, numbered, split_number, user_key};
+use super::expiry::Unexpired;
+use super::format::{
+    KeyVersion, Lookup, NEVER, Reply, Request, USER_KEYS, malformed, numbered, split_number, user_key,
+};
+use super::lease::begin_grant;
+use super::lock::{acquire, try_acquire};
 use super::node::MapNode;
 use super::promise::{Call, Promise};
-use super::runner::guarded;
+use super::queries::run_query;
 use super::supervisor::Shared;
-use super::{Revision, StatusChanges, View, Watch};
+use super::{
+    Cache, Election, Lease, LeaseId, Lock, Revision, StatusChanges, Txn, TxnOutcome, Versioned, View, Wait, Watch,
+};
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
 use crate::cluster::bus::request::format::RequestKind;
@@ -24,7 +31,7 @@ use crate::lsm::ttl;
 use crate::lsm::{Value, WriteBatch};
 use crate::membership::changes::Unanswered;
 use crate::runtime::Platform;
-use crate::runtime::tasks::{sleep, timeout, unblock};
+use crate::runtime::tasks::{sleep, timeout};
 
 /// The pause between two checks whether this node has its copy of the map.
 const COPY_PAUSE: Duration = Duration::from_millis(10);
@@ -35,7 +42,7 @@ const TASK_BYTES: usize = 8 << 10;
 ///
 /// A call begins when its method returns, and not when it is awaited. Writes take effect in that order, also through clones. A read sees a
 /// write once that one's [`Call`] has ended. Errors are those of the blocking calls, and [`WouldBlock`](crate::ErrorKind::WouldBlock)
-/// while [too many calls](super::Cluster::waiting_bytes_max) wait.
+/// while [too many calls](super::Cluster::waiting_bytes_max) wait for a leader that makes no progress.
 ///
 /// ```no_run
 /// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
@@ -57,9 +64,17 @@ pub struct AsyncReplicated<P: Platform = StdEnv> {
 
 /// Returns the request for a batch.
 fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
+    let has_ttls = batch.iter().any(|write| write.kind == ValueKind::PutTtl);
+    let entry = entry_of(batch, has_ttls)?;
+    Ok(if has_ttls { Request::Expiring(&entry) } else { Request::Write(&entry) }.encode())
+}
+
+/// Returns the writes of a batch as an entry has them. With `has_ttls`, each value has its time to live in front.
+pub(super) fn entry_of(batch: &WriteBatch, has_ttls: bool) -> Result<Vec<u8>> {
     batch.accepted()?;
     check_size(batch.bytes())?;
-    let (mut entry, expires) = (begin_entry(), batch.iter().any(|write| write.kind == ValueKind::PutTtl));
+
+    let mut entry = begin_entry();
     for write in batch.iter() {
         let key = user_key(checked(write.key)?);
         match (write.keyspace, write.kind) {
@@ -69,7 +84,7 @@ fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
                 let (ttl_us, value) = ttl::format::decode(&value).expect("the batch has encoded it");
                 put_write(&mut entry, Write::Put(&key, &numbered(ttl_us.div_ceil(1000), value)));
             }
-            (0, ValueKind::Put) if expires => put_write(&mut entry, Write::Put(&key, &numbered(NEVER, write.value))),
+            (0, ValueKind::Put) if has_ttls => put_write(&mut entry, Write::Put(&key, &numbered(NEVER, write.value))),
             (0, ValueKind::Put) => put_write(&mut entry, Write::Put(&key, write.value)),
             (0, ValueKind::Delete) => put_write(&mut entry, Write::Delete(&key)),
             (0, ValueKind::RangeDelete) => {
@@ -79,7 +94,7 @@ fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
             _ => return Err(Error::invalid_argument("a replicated map has no keyspaces or merges")),
         }
     }
-    Ok(if expires { Request::Expiring(&entry) } else { Request::Write(&entry) }.encode())
+    Ok(entry)
 }
 
 impl<P: Platform> AsyncReplicated<P> {
@@ -92,6 +107,30 @@ impl<P: Platform> AsyncReplicated<P> {
         AsyncReplicated { time: Some(time), ..self.clone() }
     }
 
+    /// Returns the same calls without a deadline and without a limit of their memory, for the work behind a lease, a lock or a cache.
+    pub(super) fn without_limits(&self) -> AsyncReplicated<P> {
+        AsyncReplicated { shared: self.shared.clone(), time: None, waiting_bytes_max: u64::MAX }
+    }
+
+    /// Returns a wait for `work` that is given up at the deadline of these calls.
+    pub(super) fn within_deadline<T>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Wait<'static, Result<T>, P> {
+        let Some(time) = self.time else { return Wait::new(work) };
+        let until = P::current().now().after(time);
+        let shared = self.shared.clone();
+        let late = move || Error::timed_out(format_args!("the wait has passed its deadline of {time:?}"));
+
+        Wait::new(async move {
+            tokio::select! {
+                biased;
+                outcome = work => outcome,
+                () = shared.alarms.sleep(until.since(P::current().now())) => Err(shared.failure().unwrap_or_else(late)),
+            }
+        })
+    }
+
     /// Puts a request into a queue. `finish` gets its reply, and holds `more_bytes` until then.
     fn enqueue<T: Send + 'static>(
         &self,
@@ -100,8 +139,10 @@ impl<P: Platform> AsyncReplicated<P> {
         more_bytes: usize,
         finish: impl FnOnce(Reply, Charge, Promise<T, P>) + Send + 'static,
     ) -> Call<T, P> {
+        let is_stalled = || self.shared.is_leaderless() || queue.stalled_for() >= self.shared.cluster.stall_time();
         let charge = check_size(request.len())
-            .and_then(|()| queue.backlog.charge(request.capacity() + more_bytes, self.waiting_bytes_max));
+            .and_then(|()| queue.backlog.charge(request.capacity() + more_bytes, self.waiting_bytes_max, is_stalled));
+
         let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
         let (promise, mut call) = if queue.writes { Call::new() } else { Call::or_else(stopped) };
         match charge {
@@ -115,15 +156,15 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Begins a call with the bytes of its request. `convert` turns its reply into its outcome.
-    fn begin<T: Send + 'static>(
+    pub(super) fn begin<T: Send + 'static>(
         &self,
         writes: bool,
         request: Result<Vec<u8>>,
-        convert: fn(Option<Vec<u8>>) -> T,
+        convert: impl FnOnce(Option<Vec<u8>>) -> Result<T> + Send + 'static,
     ) -> Call<T, P> {
         let finish = move |reply: Reply, charge, promise: Promise<T, P>| {
             drop(charge);
-            promise.keep(reply.map(convert));
+            promise.keep(reply.and_then(convert));
         };
         let queue = if writes { &self.shared.writes } else { &self.shared.reads };
         request.map_or_else(Call::failed, |request| self.enqueue(queue, request, 0, finish))
@@ -132,7 +173,17 @@ impl<P: Platform> AsyncReplicated<P> {
     /// Begins a [`get`](Replicated::get).
     pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Option<Value>, P> {
         let request = checked(key.as_ref()).map(|key| Request::Get(&user_key(key)).encode());
-        self.begin(false, request, |value| value.map(Value::from))
+        self.begin(false, request, |value| Ok(value.map(Value::from)))
+    }
+
+    /// Begins a [`get_versioned`](Replicated::get_versioned).
+    pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Call<Option<Versioned>, P> {
+        let request = checked(key.as_ref()).map(|key| Lookup::Versioned(user_key(key)).request());
+        self.begin(false, request, |reply| {
+            let Some(reply) = reply else { return Ok(None) };
+            let (version, value) = KeyVersion::split(&reply).ok_or_else(|| malformed("the version of a key"))?;
+            Ok(Some(Versioned::new(version, value.into())))
+        })
     }
 
     /// Begins a [`put`](Replicated::put).
@@ -158,30 +209,81 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Begins a [`write`](Replicated::write).
     pub fn write(&self, batch: WriteBatch) -> Call<(), P> {
-        self.begin(true, request_of(&batch), drop)
+        self.begin(true, request_of(&batch), |_| Ok(()))
+    }
+
+    /// Begins a [`put_versioned`](Replicated::put_versioned).
+    pub fn put_versioned(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<Revision, P> {
+        self.write_for_revision(Txn::new().put(key, value))
+    }
+
+    /// Begins a [`put_with_lease`](Replicated::put_with_lease).
+    pub fn put_with_lease(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Call<Revision, P> {
+        self.write_for_revision(Txn::new().put(key, value).with_lease(lease))
+    }
+
+    fn write_for_revision(&self, txn: Txn) -> Call<Revision, P> {
+        self.begin(true, txn.into_request(), |reply| Ok(TxnOutcome::of_reply(reply)?.revision))
+    }
+
+    /// Begins a [`transact`](Replicated::transact).
+    pub fn transact(&self, txn: Txn) -> Call<TxnOutcome, P> {
+        self.begin(true, txn.into_request(), TxnOutcome::of_reply)
+    }
+
+    /// Begins a [`grant`](Replicated::grant).
+    pub fn grant(&self, ttl: Duration) -> Wait<'static, Result<Lease<P>>, P> {
+        let granting = begin_grant(self, ttl, None);
+        self.within_deadline(async move {
+            let new = granting.await?.ok_or_else(|| malformed("the reply to a grant"))?;
+            new.lease.when_valid().await
+        })
+    }
+
+    /// Begins a [`lock`](Replicated::lock). The waiter leaves the queue when the result is dropped, or at the
+    /// [deadline](Self::with_timeout).
+    pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock<P>>, P> {
+        acquire(self, name.as_ref(), &[], ttl)
+    }
+
+    /// Begins a [`try_lock`](Replicated::try_lock).
+    pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Option<Lock<P>>>, P> {
+        try_acquire(self, name.as_ref(), ttl)
+    }
+
+    /// As [`election`](Replicated::election). Its waits have the [deadline](Self::with_timeout) of these calls.
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election<P> {
+        Election::new(self.clone(), name.as_ref())
+    }
+
+    /// Begins a [`cache`](Replicated::cache).
+    pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Call<Cache<P>, P> {
+        let calls = self.without_limits();
+        let prefix = prefix.as_ref().to_vec();
+        self.read_view(prefix.len(), |view| async move { Cache::start(calls, prefix, &view) })
     }
 
     /// Begins a [`compare_and_set`](Replicated::compare_and_set).
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Call<bool, P> {
         let request = checked(key.as_ref()).map(|key| Request::Swap { key: &user_key(key), old, new }.encode());
-        self.begin(true, request, |differs| differs.is_none())
+        self.begin(true, request, |differs| Ok(differs.is_none()))
     }
 
     /// Begins a [`call`](Replicated::call).
     pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
         let request = Request::Command { name: name.as_bytes(), once: None, argument: argument.as_ref() };
-        self.begin(true, Ok(request.encode()), Option::unwrap_or_default)
+        self.begin(true, Ok(request.encode()), |reply| Ok(reply.unwrap_or_default()))
     }
 
     /// Begins a [`call_once`](Replicated::call_once).
     pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
         let command = |once| Request::Command { name: name.as_bytes(), once: Some(once), argument: argument.as_ref() };
-        self.begin(true, checked(key.as_ref()).map(|key| command(key).encode()), Option::unwrap_or_default)
+        self.begin(true, checked(key.as_ref()).map(|key| command(key).encode()), |reply| Ok(reply.unwrap_or_default()))
     }
 
     /// Begins a [`snapshot`](Replicated::snapshot).
     pub fn snapshot(&self) -> Call<View, P> {
-        self.read_view(0, |_, view| async { Ok(view) })
+        self.read_view(0, |view| async { Ok(view) })
     }
 
     /// Begins a [`query`](Replicated::query).
@@ -191,39 +293,41 @@ impl<P: Platform> AsyncReplicated<P> {
                 "this node has no query {name:?}: add it by Cluster::query"
             )));
         };
-        let (name, argument) = (name.to_owned(), argument.as_ref().to_vec());
-        self.read_view(argument.len(), |node, view| async move {
-            let (_turn, time, own) = (node.queries.acquire().await, node.cluster.command_time(), name.clone());
-            let running =
-                unblock::<P, _, _>("query", move || guarded::<P, _>("query", &own, || query(&view, &argument)));
-            let stuck = |_| {
-                Error::timed_out(format!(
-                    "the query {name:?} has not returned in {time:?}; see Cluster::command_timeout"
-                ))
-            };
-            timeout::<P, _>(time, running).await.map_err(stuck)?.unwrap_or_else(|_| Err(Error::closed()))
-        })
+        let shared = self.shared.clone();
+        let name = name.to_owned();
+        let argument = argument.as_ref().to_vec();
+        self.read_view(
+            argument.len(),
+            |view| async move { run_query(&shared, name, move || query(&view, &argument)).await },
+        )
     }
 
     /// Begins a call that passes a current view to `read`, which holds `bytes`.
     fn read_view<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
         &self,
         bytes: usize,
-        read: impl FnOnce(Arc<MapNode<P>>, View) -> F + Send + 'static,
+        read: impl FnOnce(View) -> F + Send + 'static,
     ) -> Call<T, P> {
-        let (shared, time, since) = (self.shared.clone(), self.time, P::current().now());
-        shared.node().iter().for_each(|node| node.ask_for_promptness());
+        let shared = self.shared.clone();
+        let time = self.time;
+        let since = P::current().now();
+        if let Ok(node) = shared.node() {
+            node.ask_for_promptness();
+        }
+
         self.enqueue(&self.shared.reads, Request::Index.encode(), bytes + TASK_BYTES, move |reply, charge, promise| {
-            let index = reply.map(|index| index.as_deref().and_then(split_number).map_or(u64::MAX, |(index, _)| index));
-            let (index, node) = match index.and_then(|index| Ok((index, shared.node()?))) {
+            let (reply, node) = match reply.and_then(|reply| Ok((reply, shared.node()?))) {
                 Ok(found) => found,
                 Err(error) => return promise.keep(Err(error)),
             };
+            let (index, rest) = reply.as_deref().and_then(split_number).unwrap_or((u64::MAX, &[]));
+            let hidden_ms = split_number(rest).map(|(time_ms, _)| time_ms);
+
             node.clone().spawn("view", async move {
                 let left = time.map(|time| time.saturating_sub(P::current().now().since(since)));
                 let work = async {
-                    let view = node.view_at(index, left.unwrap_or(node.cluster.timeout)).await?;
-                    read(node.clone(), view).await
+                    let View { store, revision } = node.view_at(index, left.unwrap_or(node.cluster.timeout)).await?;
+                    read(View { store: store.map(|store| Unexpired::over(store, hidden_ms)), revision }).await
                 };
                 let outcome = within::<P, _>(left, work).await;
                 drop(charge);

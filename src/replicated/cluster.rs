@@ -22,6 +22,8 @@ type Query = dyn Fn(&View, &[u8]) -> Result<Vec<u8>> + Send + Sync;
 
 /// The default of [`Cluster::command_timeout`].
 const COMMAND_TIME: Duration = Duration::from_secs(20);
+/// A limit that the program has set for waiting calls counts after so long without progress.
+const STALL_TIME: Duration = Duration::from_millis(250);
 
 /// The nodes of a cluster and this one among them, with the commands that it can run.
 ///
@@ -53,6 +55,8 @@ pub struct Cluster {
     pub(super) timeout: Duration,
     command_timeout: Option<Duration>,
     pub(super) waiting_bytes_max: u64,
+    /// The program has set that limit.
+    has_waiting_limit: bool,
     pub(super) memory: Duration,
     pub(super) log_bytes: u64,
     pub(super) history_bytes: u64,
@@ -89,6 +93,7 @@ impl Cluster {
             timeout: Duration::from_secs(10),
             command_timeout: None,
             waiting_bytes_max: 256 << 20,
+            has_waiting_limit: false,
             memory: Duration::from_secs(24 * 3600),
             log_bytes: 1 << 30,
             history_bytes: 16 << 20,
@@ -159,7 +164,8 @@ impl Cluster {
 
     /// Adds a query for [`query`](super::Replicated::query): a function that reads a current view, and writes nothing.
     ///
-    /// It runs at the node that calls it, beside the commands and up to 15 other queries. A panic fails only its call.
+    /// It runs at the node that calls it, beside the commands and up to 15 other queries. A panic fails only its call. A query that
+    /// has [timed out](Self::command_timeout) counts among the 16 until it returns. While all have, further ones fail at once.
     pub fn query(
         mut self,
         name: impl Into<String>,
@@ -181,12 +187,21 @@ impl Cluster {
         self.command_timeout.unwrap_or(self.timeout.max(COMMAND_TIME))
     }
 
-    /// Limits the memory of the writes that wait at this node, and likewise that of the reads. The default is 256 MiB.
+    /// Limits the memory of the writes that wait at this node while the leader makes no progress, and likewise that of the reads.
     ///
-    /// Beyond it, [`async` calls](super::AsyncReplicated) fail at once with [`WouldBlock`](crate::ErrorKind::WouldBlock). A call counts 400
-    /// bytes beside its keys and values. A single call always passes, and so do blocking calls, since their threads limit them.
+    /// Beyond it, [`async` calls](super::AsyncReplicated) fail at once with [`WouldBlock`](crate::ErrorKind::WouldBlock) if no call has
+    /// ended for a quarter of a second. Without this setting the limit is 256 MiB, and counts after half the [`timeout`](Self::timeout), or
+    /// after three seconds without a leader.
+    ///
+    /// A call counts 400 bytes beside its keys and values. A single call always passes, and so do blocking calls, since their threads limit
+    /// them.
     pub fn waiting_bytes_max(self, bytes: u64) -> Cluster {
-        Cluster { waiting_bytes_max: bytes, ..self }
+        Cluster { waiting_bytes_max: bytes, has_waiting_limit: true, ..self }
+    }
+
+    /// Returns the time without progress after which that limit counts.
+    pub(super) fn stall_time(&self) -> Duration {
+        if self.has_waiting_limit { STALL_TIME } else { self.timeout / 2 }
     }
 
     /// Sets how long a call looks for a leader and waits for its answer. The default is 10 seconds. The time begins anew whenever the

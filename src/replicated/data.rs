@@ -1,13 +1,16 @@
 //! [`Data`]: the map as a command reads and writes it, and the limits of keys and calls.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeBounds;
 use std::time::{Duration, SystemTime};
 
-use super::expiry::{Staging, deadline_of, millis, system_time};
+use super::LeaseId;
+use super::expiry::{deadline_of, millis, system_time};
 use super::format::{NEVER, numbered, successor, user_key};
 use super::scan::{Scan, SharedHidden, span, split_put};
+use super::staging::Staging;
+use super::versions::lease_lasts;
 use crate::base::{Error, Result};
 use crate::command::store::{Store, Tree};
 use crate::lsm::Value;
@@ -55,17 +58,24 @@ pub(super) struct CommandWrites {
     deletes: BTreeSet<Vec<u8>>,
     /// Each value has its deadline in front.
     puts: Tree,
+    /// The leases of those puts that have one.
+    leases: BTreeMap<Vec<u8>, u64>,
 }
 
 impl CommandWrites {
     pub(super) fn stage(&self, staging: &mut Staging<'_>) -> Result<()> {
-        self.ranges.iter().for_each(|(low, high)| staging.delete_range(low, high));
-        self.deletes.iter().try_for_each(|key| staging.delete(key))?;
+        for (low, high) in &self.ranges {
+            staging.delete_range(low, high);
+        }
+        for key in &self.deletes {
+            staging.delete(key)?;
+        }
+
         let mut cursor = self.puts.cursor();
         cursor.seek(&[]);
         while let Some(key) = cursor.key() {
             let (deadline_ms, value) = split_put(cursor.value());
-            staging.put(key, value, deadline_ms)?;
+            staging.put(key, value, deadline_ms, self.leases.get(key).copied().unwrap_or(0))?;
             cursor.next();
         }
         Ok(())
@@ -132,8 +142,28 @@ impl<'a> Data<'a> {
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         let key = self.count_write(key.as_ref(), value.as_ref().len())?;
         self.writes.deletes.remove(&key);
+        self.writes.leases.remove(&key);
         self.writes.puts.insert(&key, &numbered(self.now_ms.saturating_add(millis(ttl)), value.as_ref()));
         Ok(())
+    }
+
+    /// Sets the value of a key, and attaches it to a lease; see [`Replicated::put_with_lease`](super::Replicated::put_with_lease).
+    ///
+    /// # Errors
+    /// As [`put`](Self::put). If the lease has ended, the whole call fails with [`NotFound`](crate::ErrorKind::NotFound).
+    pub fn put_with_lease(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<()> {
+        let lease = lease.checked()?;
+        self.put(&key, value)?;
+        self.writes.leases.insert(user_key(key.as_ref()), lease);
+        Ok(())
+    }
+
+    /// Returns whether a lease has not ended. For `LeaseId(token)`, that is whether the [holder](super::Lock::token) still has its lock.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub fn has_lease(&self, lease: LeaseId) -> Result<bool> {
+        lease_lasts(self.store, lease.0)
     }
 
     /// Removes a key.
@@ -204,6 +234,7 @@ impl fmt::Debug for Data<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::staging::StagingRules;
     use super::*;
     use crate::command::MemoryStore;
     use crate::env::StdEnv;
@@ -255,7 +286,7 @@ mod tests {
                 prop_assert_eq!(data.get(&other).unwrap().map(Vec::from), model.get(&other).cloned());
             }
             prop_assert!(data.prefix("").map(pair).eq(model.clone()));
-            let mut staging = Staging::new(&store, false);
+            let mut staging = Staging::new(&store, StagingRules::PLAIN);
             data.finish().stage(&mut staging).unwrap();
             store.write(&mut staging.batch).unwrap();
             prop_assert!(Data::new(&store, 0).prefix("").map(pair).eq(model));

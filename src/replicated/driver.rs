@@ -80,26 +80,36 @@ impl<'s, P: Platform> Driver<'s, P> {
     /// once.
     async fn attempt(&mut self, node: &Arc<MapNode<P>>, leader: NodeId, first: u64) -> bool {
         self.attempt = self.attempt.wrapping_add(1);
-        let (mut body, mut tickets) = (Attempt::head(self.attempt, self.session, self.first_call), Vec::new());
+        let mut body = Attempt::head(self.attempt, self.session, self.first_call);
+        let mut tickets = Vec::new();
+
         if self.queue.writes && self.session == 0 {
             body.extend(Request::Begin.encode());
         } else {
-            let upgraded = node.check_upgraded(leader);
+            let protocol = node.protocol_with(leader);
+            let mut unmet = None;
             self.queue.begin_attempt(|ticket, request| {
-                let fits =
-                    tickets.is_empty() || tickets.len() < self.window && body.len() + request.len() <= ATTEMPT_BYTES;
-                let is_taken = fits && (upgraded.is_ok() || !Request::needs_expiry(request));
-                if is_taken {
-                    body.extend_from_slice(request);
-                    tickets.push(ticket);
+                let is_full = tickets.len() >= self.window || body.len() + request.len() > ATTEMPT_BYTES;
+                if is_full && !tickets.is_empty() {
+                    return false;
                 }
-                is_taken
+                if let Some(need) = Request::need(request).filter(|need| need.release.protocol() > protocol) {
+                    unmet = Some((ticket, need));
+                    return false;
+                }
+                body.extend_from_slice(request);
+                tickets.push(ticket);
+                true
             });
+
             if tickets.is_empty() {
-                upgraded.unwrap_or_else(|error| _ = self.queue.withdraw(first, error, true));
+                if let Some((ticket, need)) = unmet {
+                    self.queue.withdraw(ticket, node.lacks(leader, need), true);
+                }
                 return true;
             }
         }
+
         let answer = self.exchange(node, leader, body).await;
         if answer.as_ref().is_none_or(|answer| answer.verdict == Verdict::Lost) {
             self.queue.leave_open();

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::format::{Answer, Attempt, Request, Verdict, encode_reply, numbered, split_number};
+use super::format::{Answer, Attempt, EXPIRY, Request, Verdict, encode_reply, numbered, split_number};
 use super::leader::Leader;
 use super::node::{GROUP, MapNode};
 use crate::base::ErrorKind;
@@ -136,7 +136,7 @@ impl<P: Platform> Executor<P> {
 }
 
 fn tell_queued<P: Platform>(node: &MapNode<P>, to: NodeId, attempt: u64) {
-    if node.check_upgraded(to).is_ok() && node.membership.lead(GROUP).is_some() {
+    if node.has(to, EXPIRY) && node.membership.lead(GROUP).is_some() {
         node.tell(to, Answer { attempt, verdict: Verdict::Queued, replies: Vec::new() });
     }
 }
@@ -157,7 +157,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
         }
     });
     if answer.verdict == Verdict::Done && answer.replies.is_empty() {
-        // The turn has gone to expired keys.
+        // The turn has gone to the removal of keys.
         tell_queued(node, from, attempt.number);
     }
     let executed = answer.replies.len() - usize::from(answer.verdict == Verdict::Refused);
@@ -165,20 +165,23 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     planted!(P::current(), "replicated_reply_unconfirmed" => if matches!(attempt.requests[..], [Request::Get(_)]) {
         return node.tell(from, answer);
     });
+
+    let has_ttls = attempt.requests.iter().take(executed).any(|request| matches!(request, Request::Expiring(_)));
     let own = node.clone();
     let confirmed = move |confirmation| {
         drop(pin);
-        if confirmation != Confirmation::Reached || answer.verdict == Verdict::Lost {
+        // The times to live may have run out during an election. The repetition of the attempt lets them begin anew.
+        let is_outdated = has_ttls && own.membership.node.term(GROUP) != lead.0;
+        if confirmation != Confirmation::Reached || answer.verdict == Verdict::Lost || is_outdated {
             return own.tell(from, Answer { verdict: Verdict::Lost, replies: Vec::new(), ..answer });
         }
+
         // All that was acknowledged before the call is applied by now.
-        let index = encode_reply(Ok(Some(&numbered(own.applied(), &[]))));
-        answer
-            .replies
-            .iter_mut()
-            .zip(indexes)
-            .filter(|(_, asks)| *asks)
-            .for_each(|(reply, _)| reply.clone_from(&index));
+        for (reply, is_index) in answer.replies.iter_mut().zip(indexes) {
+            if is_index {
+                *reply = encode_reply(Ok(Some(&numbered(own.applied(), reply))));
+            }
+        }
         own.tell(from, answer);
     };
     node.membership.node.ask(GROUP, lead, Box::new(confirmed));

@@ -1,33 +1,45 @@
-//! The time of the cluster, and keys that expire by it.
+//! Keys that expire by the [time of the cluster](super::clock).
 //!
 //! An expiry is a delete that the leader writes. So all nodes, views and watches agree on it, and no reader consults a clock. A key has its
 //! deadline beside it, and a place in the *schedule*, which is ordered by deadlines. See [`mod@format`].
 //!
-//! The time follows the median of the nodes' clocks, and is stored with each write. When the median falls behind, the time goes on by the
-//! leader's monotonic clock, a sixteenth slower, until the two meet. So keys still expire after clocks were set back.
+//! The leader removes keys in portions, between calls. While it is behind, calls read through [`Unexpired`], and a write of an overdue key
+//! removes that one first.
 //!
 //! A leader of an earlier release replaces values, and leaves their deadlines. So a deadline has the hash of its value, and counts for no
 //! other one.
 //!
 //! **Invariants:**
-//! - No write has an earlier time than the one before it. **Tripped by** `replicated_time_not_stored`.
 //! - No key expires before the deadline of its last put. **Tripped by** `replicated_expiry_early`.
-//! - No command sees a key whose deadline has come. **Tripped by** `replicated_schedule_not_loaded`.
+//! - No command sees a key whose deadline has come. **Tripped by** `replicated_schedule_not_loaded` and `replicated_overdue_key_seen`.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::format::{self, NEVER, SCHEDULE_KEYS, deadline_key, deadline_record, malformed, schedule_key, scheduled};
+use super::format::{self, NEVER, PROVISIONAL_KEYS, SCHEDULE_KEYS, USER_KEYS};
+use super::format::{deadline_key, deadline_record, malformed, schedule_key, scheduled, successor};
+use super::staging::Staging;
 use crate::base::Result;
 use crate::base::coding::get_u64;
-use crate::command::store::Store;
-use crate::env::{Env, Mono};
-use crate::lsm::WriteBatch;
+use crate::command::store::{FixedStore, Store, Walk};
+use crate::env::Env;
+use crate::lsm::{Value, WriteBatch};
 use crate::planted;
 
-/// One batch removes no further expired key beyond so many bytes.
-pub(super) const EXPIRY_BYTES: usize = 64 << 10;
-/// A time that is ahead of the clocks loses one part in so many.
-const SLEW: u32 = 16;
+/// A portion removes no further key beyond so many bytes.
+pub(super) const PORTION_BYTES: usize = 64 << 10;
+/// A portion passes at most so many places of the schedule, and so many tombstones that renewals have left there.
+const PORTION_PLACES: usize = 1024;
+const PORTION_TOMBSTONES: usize = 4096;
+/// The search for the next deadline passes at most so many tombstones.
+const SEARCH_TOMBSTONES: usize = 64;
+/// Provisional deadlines stay as they are for a shorter jump of the time.
+const JUMP_MS_MIN: u64 = 100;
+
+/// Returns [`PORTION_BYTES`], or less in a simulated world.
+pub(super) fn portion_bytes(env: &impl Env) -> usize {
+    env.limit("replicated.portion_bytes", PORTION_BYTES as u64) as usize
+}
 
 /// Returns a duration in milliseconds, rounded up. One that is too long for that is [`NEVER`].
 pub(super) fn millis(time: Duration) -> u64 {
@@ -38,15 +50,20 @@ pub(super) fn system_time(time_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)
 }
 
+/// Reads the number with which a stored value begins.
+pub(super) fn leading_number(value: &[u8]) -> Result<u64> {
+    get_u64(value, 0).ok_or_else(|| malformed("a record of the map"))
+}
+
 /// Reads the number with which the value of a key begins.
 pub(super) fn stored_number(store: &dyn Store, key: &[u8]) -> Result<Option<u64>> {
-    store.get(key)?.map(|value| get_u64(&value, 0).ok_or_else(|| malformed("a record of the map"))).transpose()
+    store.get(key)?.map(|value| leading_number(&value)).transpose()
 }
 
 /// Returns the deadline of a key's present value.
 pub(super) fn deadline_of(store: &dyn Store, key: &[u8]) -> Result<Option<u64>> {
     let Some(record) = store.get(&deadline_key(key))? else { return Ok(None) };
-    let deadline_ms = get_u64(&record, 0).ok_or_else(|| malformed("a deadline"))?;
+    let deadline_ms = leading_number(&record)?;
     Ok(store.get(key)?.is_some_and(|value| record == deadline_record(deadline_ms, &value)).then_some(deadline_ms))
 }
 
@@ -54,83 +71,6 @@ pub(super) fn deadline_of(store: &dyn Store, key: &[u8]) -> Result<Option<u64>> 
 pub(super) fn put_deadline(batch: &mut WriteBatch, key: &[u8], value: &[u8], deadline_ms: u64) {
     batch.put(deadline_key(key), deadline_record(deadline_ms, value));
     batch.put(schedule_key(deadline_ms, key), []);
-}
-
-/// The time of the cluster under one leadership.
-#[derive(Default)]
-pub(super) struct LeaderClock {
-    /// The last time that came from the store or from the nodes' clocks, and its moment.
-    base: (u64, Mono),
-}
-
-impl LeaderClock {
-    pub(super) fn after(stored_ms: u64, now: Mono) -> LeaderClock {
-        LeaderClock { base: (stored_ms, now) }
-    }
-
-    pub(super) fn read(&mut self, median_ms: u64, now: Mono) -> u64 {
-        let passed = now.since(self.base.1);
-        let slewed_ms = self.base.0.saturating_add((passed - passed / SLEW).as_millis() as u64);
-        if median_ms > slewed_ms {
-            self.base = (median_ms, now);
-        }
-        median_ms.max(slewed_ms)
-    }
-}
-
-/// Fills a batch with writes of the user, and with those that keep the deadlines of their keys.
-pub(super) struct Staging<'s> {
-    store: &'s dyn Store,
-    /// The store may have deadlines. Otherwise no write needs a read.
-    has_deadlines: bool,
-    pub(super) batch: WriteBatch,
-    /// The earliest deadline that the batch sets.
-    pub(super) deadline_ms_min: u64,
-}
-
-impl<'s> Staging<'s> {
-    pub(super) fn new(store: &'s dyn Store, has_deadlines: bool) -> Staging<'s> {
-        Staging { store, has_deadlines, batch: WriteBatch::new(), deadline_ms_min: NEVER }
-    }
-
-    pub(super) fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: u64) -> Result<()> {
-        self.batch.put(key, value);
-        if deadline_ms == NEVER {
-            return self.clear_deadline(key);
-        }
-        self.unschedule(key)?;
-        put_deadline(&mut self.batch, key, value, deadline_ms);
-        self.deadline_ms_min = self.deadline_ms_min.min(deadline_ms);
-        Ok(())
-    }
-
-    pub(super) fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.batch.delete(key);
-        self.clear_deadline(key)
-    }
-
-    /// The keys keep their places in the schedule until their deadlines, unless the range is the whole map.
-    pub(super) fn delete_range(&mut self, low: &[u8], high: &[u8]) {
-        self.batch.delete_range(low..high);
-        if self.has_deadlines || self.deadline_ms_min != NEVER {
-            let end = if (low, high) == format::USER_KEYS { SCHEDULE_KEYS.1.to_vec() } else { deadline_key(high) };
-            self.batch.delete_range(deadline_key(low)..end);
-        }
-    }
-
-    /// Removes a key from the stored schedule. Returns whether it was there.
-    fn unschedule(&mut self, key: &[u8]) -> Result<bool> {
-        let stored = if self.has_deadlines { stored_number(self.store, &deadline_key(key))? } else { None };
-        Ok(stored.map(|deadline_ms| self.batch.delete(schedule_key(deadline_ms, key))).is_some())
-    }
-
-    fn clear_deadline(&mut self, key: &[u8]) -> Result<()> {
-        // An earlier write of this batch may have set one.
-        if self.unschedule(key)? || self.deadline_ms_min != NEVER {
-            self.batch.delete(deadline_key(key));
-        }
-        Ok(())
-    }
 }
 
 /// A key that is not after the first one of the schedule; none if that is empty.
@@ -155,61 +95,231 @@ impl ScheduleStart {
         }
     }
 
-    /// Returns a batch that removes the first keys that expire until `now_ms`, and the start after that batch.
-    pub(super) fn expire(&self, store: &dyn Store, now_ms: u64) -> Result<(WriteBatch, ScheduleStart)> {
-        let mut walk = store.walk(self.0.as_deref().unwrap_or(SCHEDULE_KEYS.0), SCHEDULE_KEYS.1, false)?;
-        let mut batch = WriteBatch::new();
-        while let Some(place) = walk.key().filter(|_| batch.bytes() < EXPIRY_BYTES) {
+    /// Stages the removal of a portion of the keys that expire until `now_ms`. Returns the start after that.
+    pub(super) fn expire(&self, staging: &mut Staging<'_>, now_ms: u64, bytes_max: usize) -> Result<ScheduleStart> {
+        let store = staging.store();
+        let start = self.0.as_deref().unwrap_or(SCHEDULE_KEYS.0);
+        let due_end = schedule_key(now_ms.saturating_add(1), &[]);
+        let horizon = store.horizon(start, &due_end, PORTION_PLACES + 1, PORTION_TOMBSTONES)?;
+
+        let mut walk = store.walk(start, horizon.as_ref().unwrap_or(&due_end), false)?;
+        let mut places = 0;
+        while let Some(place) = walk.key() {
+            if places == PORTION_PLACES || staging.batch.bytes() >= bytes_max {
+                return Ok(ScheduleStart(Some(place.to_vec())));
+            }
             let (deadline_ms, key) = scheduled(place).ok_or_else(|| malformed("a deadline"))?;
-            if deadline_ms > now_ms {
-                break;
-            }
-            let key = format::user_key(key);
-            let is_current = stored_number(store, &deadline_key(&key))? == Some(deadline_ms);
-            batch.delete(place);
-            if is_current {
-                deadline_of(store, &key)?.iter().for_each(|_| batch.delete(&key));
-                batch.delete(deadline_key(&key));
-            }
+            staging.expire(&format::user_key(key), deadline_ms)?;
+            places += 1;
             walk.next()?;
         }
-        Ok((batch, ScheduleStart(walk.key().map(<[u8]>::to_vec))))
+        if horizon.is_some() {
+            return Ok(ScheduleStart(horizon));
+        }
+
+        // The next deadline may lie behind any number of tombstones. Those wait until their own time.
+        let horizon = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, SEARCH_TOMBSTONES)?;
+        let next =
+            store.walk(&due_end, horizon.as_deref().unwrap_or(SCHEDULE_KEYS.1), false)?.key().map(<[u8]>::to_vec);
+        Ok(ScheduleStart(next.or(horizon)))
+    }
+}
+
+/// Returns whether the store has provisional deadlines.
+pub(super) fn has_provisional(store: &dyn Store) -> Result<bool> {
+    Ok(store.walk(PROVISIONAL_KEYS.0, PROVISIONAL_KEYS.1, false)?.key().is_some())
+}
+
+/// Stages the move of a portion of the provisional deadlines by `jump_ms`. Returns whether more are left.
+pub(super) fn settle_provisional(staging: &mut Staging<'_>, jump_ms: u64, bytes_max: usize) -> Result<bool> {
+    let store = staging.store();
+    let mut end = PROVISIONAL_KEYS.1.to_vec();
+    let mut walk = store.walk(PROVISIONAL_KEYS.0, PROVISIONAL_KEYS.1, false)?;
+    let mut places = 0;
+
+    while jump_ms >= JUMP_MS_MIN
+        && let Some(record) = walk.key()
+    {
+        let key = format::user_key(format::without_prefix(record));
+        let deadline_ms = leading_number(walk.value()?)?;
+        if deadline_of(store, &key)? == Some(deadline_ms) {
+            staging.postpone(&key, deadline_ms, deadline_ms.saturating_add(jump_ms).min(NEVER - 1))?;
+        }
+
+        places += 1;
+        if places == PORTION_PLACES || staging.batch.bytes() >= bytes_max {
+            end = successor(record);
+            break;
+        }
+        walk.next()?;
+    }
+
+    staging.batch.delete_range(PROVISIONAL_KEYS.0..&end[..]);
+    Ok(end != PROVISIONAL_KEYS.1)
+}
+
+/// A store without the keys of the user that expire until a time.
+#[derive(Clone)]
+pub(super) struct Unexpired {
+    store: Arc<dyn Store>,
+    expired_ms: u64,
+}
+
+impl Unexpired {
+    /// Hides the keys that expire until `expired_ms`, if there is such a time.
+    pub(super) fn over(store: Arc<dyn Store>, expired_ms: Option<u64>) -> Arc<dyn Store> {
+        match expired_ms {
+            Some(expired_ms) => Arc::new(Unexpired { store, expired_ms }),
+            None => store,
+        }
+    }
+
+    /// Returns the deadline record of a key if that is overdue, with its time.
+    fn overdue_record(&self, key: &[u8]) -> Result<Option<(u64, Value)>> {
+        if !key.starts_with(USER_KEYS.0) {
+            return Ok(None);
+        }
+        let Some(record) = self.store.get(&deadline_key(key))? else { return Ok(None) };
+        let deadline_ms = leading_number(&record)?;
+        Ok((deadline_ms <= self.expired_ms).then_some((deadline_ms, record)))
+    }
+}
+
+/// Returns whether an overdue record is that of `value`.
+fn is_overdue(record: Option<&(u64, Value)>, value: &[u8]) -> bool {
+    record.is_some_and(|(deadline_ms, record)| *record == deadline_record(*deadline_ms, value))
+}
+
+impl FixedStore for Unexpired {
+    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        // The deadline is read first, since the leader may remove both in between.
+        let record = self.overdue_record(key)?;
+        let value = self.store.get(key)?;
+        Ok(value.filter(|value| !is_overdue(record.as_ref(), value)))
+    }
+
+    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        let mut walk = UnexpiredWalk { store: self, walk: self.store.walk(from, to, backward)? };
+        walk.skip_overdue()?;
+        Ok(Box::new(walk))
+    }
+
+    fn freeze(&self) -> Result<Arc<dyn Store>> {
+        Ok(Unexpired::over(self.store.freeze()?, Some(self.expired_ms)))
+    }
+}
+
+struct UnexpiredWalk<'s> {
+    store: &'s Unexpired,
+    walk: Box<dyn Walk + 's>,
+}
+
+impl UnexpiredWalk<'_> {
+    fn skip_overdue(&mut self) -> Result<()> {
+        while let Some(key) = self.walk.key() {
+            let record = self.store.overdue_record(key)?;
+            if record.is_none() || !is_overdue(record.as_ref(), self.walk.value()?) {
+                break;
+            }
+            self.walk.next()?;
+        }
+        Ok(())
+    }
+}
+
+impl Walk for UnexpiredWalk<'_> {
+    fn key(&self) -> Option<&[u8]> {
+        self.walk.key()
+    }
+
+    fn value(&self) -> Result<&[u8]> {
+        self.walk.value()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        self.walk.next()?;
+        self.skip_overdue()
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<()> {
+        self.walk.seek(key)?;
+        self.skip_overdue()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::staging::StagingRules;
     use super::*;
     use crate::command::MemoryStore;
     use crate::env::StdEnv;
 
-    #[test]
-    fn the_time_goes_on_slowly_until_the_clocks_have_caught_up() {
-        let mut clock = LeaderClock::after(10_000, Mono(0));
-        let times = [0, 1600, 16_000, 32_000].map(|ms| clock.read(9000 + ms, Mono(ms * 1_000_000)));
-        assert_eq!(times, [10_000, 11_500, 25_000, 41_000]);
+    const RULES: StagingRules = StagingRules { has_deadlines: true, ..StagingRules::PLAIN };
+
+    fn write<T>(store: &dyn Store, rules: StagingRules, stage: impl FnOnce(&mut Staging<'_>) -> T) -> T {
+        let mut staging = Staging::new(store, rules);
+        let result = stage(&mut staging);
+        store.write(&mut staging.batch).unwrap();
+        result
     }
 
     #[test]
     fn only_the_last_put_of_a_key_decides_its_expiry() {
         let store = MemoryStore::<StdEnv>::new();
-        let mut staging = Staging::new(&store, true);
         let keys = [b"ka", b"kb", b"kc", b"kd", b"ke", b"kf"];
-        keys.iter().for_each(|key| staging.put(*key, b"v", 10).unwrap());
-        staging.put(b"kb", b"v", NEVER).unwrap();
-        store.write(&mut staging.batch).unwrap();
-        let mut staging = Staging::new(&store, true);
-        staging.put(b"kc", b"v", NEVER).unwrap();
-        staging.delete_range(b"kd", b"ke");
-        staging.put(b"kd", b"v", NEVER).unwrap();
-        staging.put(b"ke", b"v", 11).unwrap();
-        staging.batch.put(b"kf", b"by an earlier release");
-        store.write(&mut staging.batch).unwrap();
+        write(&store, RULES, |staging| {
+            for key in keys {
+                staging.put(key, b"v", 10, 0).unwrap();
+            }
+            staging.put(b"kb", b"v", NEVER, 0).unwrap();
+        });
+        write(&store, RULES, |staging| {
+            staging.put(b"kc", b"v", NEVER, 0).unwrap();
+            staging.delete_range(b"kd", b"ke");
+            staging.put(b"kd", b"v", NEVER, 0).unwrap();
+            staging.put(b"ke", b"v", 11, 0).unwrap();
+            staging.batch.put(b"kf", b"by an earlier release");
+        });
 
-        let (mut batch, start) = ScheduleStart::default().expire(&store, 10).unwrap();
-        store.write(&mut batch).unwrap();
+        let start =
+            write(&store, RULES, |staging| ScheduleStart::default().expire(staging, 10, PORTION_BYTES).unwrap());
         assert_eq!(keys.map(|key| store.get(key).unwrap().is_some()), [false, true, true, true, true, true]);
-        store.write(&mut start.expire(&store, start.due_ms()).unwrap().0).unwrap();
+        write(&store, RULES, |staging| start.expire(staging, start.due_ms(), PORTION_BYTES).unwrap());
         assert_eq!(store.walk(b"d", b"f", false).unwrap().key(), None, "no record stays");
+    }
+
+    #[test]
+    fn overdue_keys_are_hidden_from_gets_and_walks() {
+        let store: Arc<dyn Store> = Arc::new(MemoryStore::<StdEnv>::new());
+        write(&*store, RULES, |staging| {
+            for (key, deadline_ms) in [(b"ka", 10), (b"kb", 11), (b"kc", 9)] {
+                staging.put(key, b"v", deadline_ms, 0).unwrap();
+            }
+        });
+
+        let visible = Unexpired::over(store, Some(10));
+        assert_eq!([b"ka", b"kb"].map(|key| visible.get(key).unwrap().is_some()), [false, true]);
+        for backward in [false, true] {
+            let mut walk = visible.walk(USER_KEYS.0, USER_KEYS.1, backward).unwrap();
+            assert_eq!(walk.key(), Some(&b"kb"[..]));
+            walk.next().unwrap();
+            assert_eq!(walk.key(), None);
+        }
+    }
+
+    #[test]
+    fn only_provisional_deadlines_move_with_a_jump() {
+        let store = MemoryStore::<StdEnv>::new();
+        write(&store, StagingRules { is_provisional: true, ..RULES }, |staging| {
+            for key in [b"ka", b"kb", b"kc"] {
+                staging.put(key, b"v", 10, 0).unwrap();
+            }
+        });
+        write(&store, RULES, |staging| staging.put(b"kc", b"v", 20, 0).unwrap());
+
+        while write(&store, RULES, |staging| settle_provisional(staging, 1000, 1).unwrap()) {}
+        let deadlines = [b"ka", b"kb", b"kc"].map(|key| deadline_of(&store, key).unwrap());
+        assert_eq!(deadlines, [Some(1010), Some(1010), Some(20)]);
+        assert!(!has_provisional(&store).unwrap());
     }
 }

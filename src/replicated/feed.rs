@@ -1,15 +1,18 @@
 //! [`Feed`]: the entries that this node has applied, for its watches and views.
 //!
-//! The history of the map is the Raft log, so watches add no write. While a watch exists, the last entries stay in memory. A watch that is
-//! further behind reads the log.
+//! The history of the map is the Raft log, so watches add no write. Each applied entry goes to the [`Dispatch`]. While a watch exists,
+//! the last entries also stay in memory, for watches that are a little behind. A watch that is further behind reads the log.
 //!
 //! A follower usually learns of a commit with the next entry or heartbeat. While readers wait at one, it asks all nodes to be *prompt*.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 
+use super::dispatch::{Delivery, Dispatch, WatchedKeys};
+use super::format::EXPIRY;
 use super::node::{GROUP, MapNode};
 use super::promise::Call;
 use super::wakeup::Wakeup;
@@ -40,9 +43,10 @@ struct Recent {
 pub(super) struct Feed<P: Platform> {
     applied: AtomicU64,
     recent: Mutex<P, Recent>,
+    dispatch: Mutex<P, Dispatch>,
     /// The number of watches.
     pub(super) watches: AtomicU64,
-    /// Wakes the watches.
+    /// Wakes the watches that are behind, or wait for the node to open.
     pub(super) wakeup: Wakeup<P>,
     /// Wakes the tasks that wait for an index.
     advanced: Changes,
@@ -53,11 +57,28 @@ pub(super) struct Feed<P: Platform> {
 impl<P: Platform> Feed<P> {
     /// Records the applied index, with the last `entries` up to it.
     pub(super) fn publish(&self, applied: u64, entries: &[Entry]) {
-        let (mut recent, size) = (self.recent.lock(), |entry: &Entry| size_of::<Entry>() + entry.data.len());
+        let env = P::current();
+        for entry in entries {
+            env.observe(entry);
+        }
+        self.remember(applied, entries);
+
+        let wakers = self.dispatch.lock().publish(&env, applied, entries);
+        for waker in wakers {
+            waker.wake();
+        }
+        self.wakeup.notify();
+        self.advanced.notify();
+    }
+
+    fn remember(&self, applied: u64, entries: &[Entry]) {
+        let size = |entry: &Entry| size_of::<Entry>() + entry.data.len();
+        let mut recent = self.recent.lock();
         let is_watched = self.watches.load(Ordering::Relaxed) > 0;
         if !is_watched || self.applied() + entries.len() as u64 != applied {
             *recent = Recent::default();
         }
+
         if is_watched {
             recent.entries.extend(entries.iter().cloned());
             recent.bytes += entries.iter().map(size).sum::<usize>();
@@ -66,9 +87,41 @@ impl<P: Platform> Feed<P> {
             }
         }
         self.applied.store(applied, Ordering::Release);
-        drop(recent);
+    }
+
+    /// As [`Dispatch::subscribe`].
+    pub(super) fn subscribe(&self, keys: WatchedKeys) -> u64 {
+        let mut dispatch = self.dispatch.lock();
+        let subscription = dispatch.subscribe(keys);
+        self.watches.store(dispatch.len() as u64, Ordering::Relaxed);
+        subscription
+    }
+
+    pub(super) fn unsubscribe(&self, subscription: u64) {
+        let mut dispatch = self.dispatch.lock();
+        let waker = dispatch.unsubscribe(subscription);
+        self.watches.store(dispatch.len() as u64, Ordering::Relaxed);
+        drop(dispatch);
+        drop(waker);
+    }
+
+    /// As [`Dispatch::take`].
+    pub(super) fn take(&self, subscription: u64, index: u64, waker: &Waker) -> Option<Delivery> {
+        self.dispatch.lock().take(subscription, index, waker)
+    }
+
+    /// As [`Dispatch::quiet_until`].
+    pub(super) fn quiet_until(&self, subscription: u64, index: u64) -> u64 {
+        self.dispatch.lock().quiet_until(subscription, index)
+    }
+
+    /// Wakes all watches, after an event that may end them.
+    pub(super) fn wake_all(&self) {
+        let wakers = self.dispatch.lock().take_wakers();
+        for waker in wakers {
+            waker.wake();
+        }
         self.wakeup.notify();
-        self.advanced.notify();
     }
 
     pub(super) fn applied(&self) -> u64 {
@@ -95,17 +148,17 @@ pub(super) struct Promptness {
 }
 
 impl<P: Platform> MapNode<P> {
-    /// Begins to read applied entries from `index` on; there are none if the log has dropped them. Wakes the watches afterwards. The call
-    /// fails as closed if this opening ends first.
+    /// Begins to read applied entries from `index` on; there are none if the log has dropped them. The call fails as closed if this
+    /// opening ends first.
     pub(super) fn read_log(self: &Arc<Self>, index: u64) -> Call<Option<Vec<Entry>>, P> {
-        let ((promise, call), node) = (Call::or_else(Error::closed), self.clone());
+        let (promise, call) = Call::or_else(Error::closed);
+        let node = self.clone();
         self.spawn("history", async move {
             let _alone = node.feed.reading.lock().await;
             let bytes = P::current().limit("replicated.read_bytes", READ_BYTES);
             promise.keep(run_blocking::<P, _>(|| {
                 node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes)
             }));
-            node.feed.wakeup.notify();
         });
         call
     }
@@ -119,7 +172,8 @@ impl<P: Platform> MapNode<P> {
 
     /// Makes all nodes prompt for a while, unless this one leads.
     pub(super) fn ask_for_promptness(&self) {
-        let (now, mut promptness) = (P::current().now(), self.promptness.lock());
+        let now = P::current().now();
+        let mut promptness = self.promptness.lock();
         if now < promptness.asks_at
             || self.membership.reached_leader(GROUP).is_none_or(|leader| leader == self.membership.number)
         {
@@ -128,8 +182,11 @@ impl<P: Platform> MapNode<P> {
         promptness.asks_at = now.after(PROMPT_PAUSE);
         drop(promptness);
         self.be_prompt();
-        let others = self.membership.links.members().others().filter(|node| self.check_upgraded(*node).is_ok());
-        others.for_each(|node| self.membership.links.ask(node, FrameKind::Ask, Vec::new()));
+        for node in self.membership.links.members().others() {
+            if self.has(node, EXPIRY) {
+                self.membership.links.ask(node, FrameKind::Ask, Vec::new());
+            }
+        }
     }
 
     /// Keeps the nodes prompt while this one has watches. Ends the promptness for which no node asks any more.

@@ -18,6 +18,27 @@
 //! An ASK frame without a body says that readers wait at the sender. This frame, request 7 and [`Verdict::Queued`] go only to nodes of
 //! [`VERSION_WITH_EXPIRY`].
 //!
+//! Nodes of 0.2.0 also send each other the calls below. A `revision` is a cluster (8), an index (8) and a number of writes (4).
+//!
+//! A command with the name `ff`, which no text has, carries an [`Operation`] as its argument:
+//!
+//! | kind | operation | fields | reply |
+//! |---|---|---|---|
+//! | 1 | transaction | lease (8; 0 for none), varint: number of checks, the checks, two slices: writes as in request 7 | whether the checks hold (1), revision |
+//! | 2 | grant | time to live (8), maybe: name of a lock, slice: value, only if the lock is free (1) | a [`Granted`]; empty if it is not free |
+//! | 3 | revoke | lease (8) | |
+//!
+//! A [`Check`] is: negated (1), slice: key, and 1 exists; 2 and a slice: value; 3 created at, 4 modified at or 5 unchanged since, and a
+//! revision; or 6 and a lease (8) that lasts.
+//!
+//! | first byte of a get's key | [`Lookup`] | reply |
+//! |---|---|---|
+//! | `k` | the value | it |
+//! | `v` | the value with its revisions | slice: its [`KeyVersion`]; the value |
+//! | `w` | renewal of the leases (8 each) that follow | those of them that have ended (8 each) |
+//!
+//! The reply to request 6 is an index (8). A time (8) follows if the view has to hide the keys that expire until then.
+//!
 //! An [`Answer`] is the body of a TOLD frame: the number of the attempt (8), its [`Verdict`] (1), and each [`Reply`] as a slice. A reply
 //! is empty, or 1 and a value, or 2, the kind of an error (1) and its text.
 //!
@@ -33,13 +54,24 @@
 //! | `c` | the time of the cluster at the last write (8) |
 //! | `d`, a key of the user | its deadline (8), a hash of its value (8) |
 //! | `e`, deadline (8), a key of the user | empty. It counts only while `d` has the same deadline |
+//! | `p`, a key of the user | its deadline (8), if that was set while the clocks were in dispute |
+//! | `u` | the revision since which the map records revisions |
+//! | `ul` | the number of the last lease (8) |
+//! | `v`, a key of the user | its [`KeyVersion`]: cluster (8); varints: lease, index and writes of the creation, those of the last change |
+//! | `w`, lease (8) | its time to live (8); 0 while its keys are being removed |
+//! | `x`, lease (8), a key of the group | empty: the key is attached. For a key of the user it counts only while `v` has the same lease |
+//! | `y`, slice: name of a lock, lease (8) | the value of that holder or waiter |
+//! | `z`, lease (8) | the time (8) for which earlier leaders have had no renewal |
 //!
-//! Numbers in keys are big-endian. Times are milliseconds since 1970. In an entry, the delete of a key directly after that of its `e` is an
-//! expiry.
+//! The keys from `u` on need release 0.2.0. Earlier releases ignore `p`.
+//!
+//! Numbers in keys are big-endian. Times are milliseconds since 1970. In an entry, the delete of a key directly after that of its `e` or
+//! its `x` is an expiry.
 //!
 //! Example: attempt 1 with a get of `a` is `0100000000000000 0000000000000000 0000000000000000 05 02 6b61`.
 
-use crate::base::coding::{Decoder, get_u64, put_slice, put_u64};
+use super::Revision;
+use crate::base::coding::{Decoder, get_u64, put_slice, put_u32, put_u64, put_varint};
 use crate::base::hash::hash64;
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind};
@@ -59,12 +91,28 @@ pub(super) const TIME: &[u8] = b"c";
 pub(super) const DEADLINE_KEYS: (&[u8], &[u8]) = (b"d", b"e");
 pub(super) const SCHEDULE_KEYS: (&[u8], &[u8]) = (b"e", b"f");
 
+/// The keys of deadlines that were set while the clocks were in dispute.
+pub(super) const PROVISIONAL_KEYS: (&[u8], &[u8]) = (b"p", b"q");
+/// The key of the revision since which the map records revisions, and that of the number of the last lease.
+pub(super) const RECORDING: &[u8] = b"u";
+pub(super) const LAST_LEASE: &[u8] = b"ul";
+/// The keys of versions, leases, attachments, places in the queues of locks, and silences.
+const VERSION_KEYS: (&[u8], &[u8]) = (b"v", b"w");
+pub(super) const LEASE_KEYS: (&[u8], &[u8]) = (b"w", b"x");
+const ATTACHMENT: &[u8] = b"x";
+const QUEUE: &[u8] = b"y";
+pub(super) const SILENCE_KEYS: (&[u8], &[u8]) = (b"z", b"{");
+/// The name of the command that carries an [`Operation`].
+const OPERATION: &[u8] = b"\xff";
+
 /// The deadline, or the time to live, of a key that does not expire.
 pub const NEVER: u64 = u64::MAX;
 /// The first version of the protocol whose leaders let keys expire.
 pub const VERSION_WITH_EXPIRY: u32 = EXPIRY.release.protocol();
 /// The need of a map with deadlines. An earlier leader would let no key expire.
 pub(super) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
+/// The need of a map with revisions of keys, leases or locks. An earlier leader would keep none of them up to date.
+pub(super) const LEASES: Need<'static> = Need { release: Release::V0_2_0, feature: "leases-and-revisions" };
 
 /// Returns the error for bytes that this version cannot read.
 pub(super) fn malformed(what: &str) -> Error {
@@ -90,6 +138,58 @@ pub(super) fn schedule_key(deadline_ms: u64, key: &[u8]) -> Vec<u8> {
 pub(super) fn scheduled(key: &[u8]) -> Option<(u64, &[u8])> {
     let (deadline, key) = key.strip_prefix(SCHEDULE_KEYS.0)?.split_first_chunk()?;
     Some((u64::from_be_bytes(*deadline), key))
+}
+
+/// Returns the key of a provisional deadline for a [`user_key`].
+pub(super) fn provisional_key(key: &[u8]) -> Vec<u8> {
+    [PROVISIONAL_KEYS.0, without_prefix(key)].concat()
+}
+
+/// Returns a key of the group without its first byte.
+pub(super) fn without_prefix(key: &[u8]) -> &[u8] {
+    key.get(1..).unwrap_or_default()
+}
+
+/// Returns the key of the version for a [`user_key`], or the end of the versions for that of the user's keys.
+pub(super) fn version_key(key: &[u8]) -> Vec<u8> {
+    key.strip_prefix(USER_KEYS.0).map_or_else(|| VERSION_KEYS.1.to_vec(), |key| [VERSION_KEYS.0, key].concat())
+}
+
+/// Returns the key of a lease.
+pub(super) fn lease_key(lease: u64) -> Vec<u8> {
+    [LEASE_KEYS.0, &lease.to_be_bytes()].concat()
+}
+
+/// Returns the key of a lease's silence.
+pub(super) fn silence_key(lease: u64) -> Vec<u8> {
+    [SILENCE_KEYS.0, &lease.to_be_bytes()].concat()
+}
+
+/// Reads the lease from a [`lease_key`], a [`silence_key`] or a [`queue_key`].
+pub fn lease_of(key: &[u8]) -> Option<u64> {
+    key.last_chunk().copied().map(u64::from_be_bytes)
+}
+
+/// Returns the key that attaches a key of the group to a lease.
+pub(super) fn attachment_key(lease: u64, key: &[u8]) -> Vec<u8> {
+    [ATTACHMENT, &lease.to_be_bytes(), key].concat()
+}
+
+/// Reads the key of the group from an [`attachment_key`].
+pub fn attached(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(ATTACHMENT)?.get(size_of::<u64>()..)
+}
+
+/// Returns the beginning of all keys in the queue of a lock.
+pub(super) fn queue_prefix(name: &[u8]) -> Vec<u8> {
+    let mut prefix = QUEUE.to_vec();
+    put_slice(&mut prefix, name);
+    prefix
+}
+
+/// Returns the place of a lease in the queue of a lock.
+pub(super) fn queue_key(name: &[u8], lease: u64) -> Vec<u8> {
+    [&queue_prefix(name)[..], &lease.to_be_bytes()].concat()
 }
 
 /// Returns the key of the session that the handle of a node has.
@@ -269,14 +369,339 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// Returns whether the request with these bytes needs a leader of [`VERSION_WITH_EXPIRY`].
-    pub(super) fn needs_expiry(encoded: &[u8]) -> bool {
-        matches!(Request::take(&mut Decoder::new(encoded)), Some(Request::Expiring(_)))
+    /// Returns the feature that a leader needs for the request with these bytes.
+    pub(super) fn need(encoded: &[u8]) -> Option<Need<'static>> {
+        match Request::take(&mut Decoder::new(encoded))? {
+            Request::Expiring(_) => Some(EXPIRY),
+            Request::Command { name: OPERATION, .. } => Some(LEASES),
+            Request::Get(key) if !key.starts_with(USER_KEYS.0) => Some(LEASES),
+            _ => None,
+        }
+    }
+
+    /// Returns whether it runs a command of the user.
+    pub(super) fn is_user_command(self) -> bool {
+        matches!(self, Request::Command { name, .. } if name != OPERATION)
+    }
+
+    /// Returns the operation that it carries, if it is one.
+    ///
+    /// # Errors
+    /// The operation is malformed.
+    pub fn operation(self) -> Result<Option<Operation<&'a [u8]>>, Error> {
+        match self {
+            Request::Command { name: OPERATION, argument, .. } => {
+                Operation::decode(argument).map(Some).ok_or_else(|| malformed("an operation"))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Returns whether it changes nothing, and so needs no session.
     pub fn is_read(self) -> bool {
         matches!(self, Request::Get(_) | Request::Index)
+    }
+}
+
+fn take_flag(from: &mut Decoder<'_>) -> Option<bool> {
+    match from.u8()? {
+        0 => Some(false),
+        1 => Some(true),
+        _ => None,
+    }
+}
+
+/// The bytes of a revision.
+pub(super) const REVISION_BYTES: usize = 8 + 8 + 4;
+
+/// Appends a revision.
+pub(super) fn put_revision(out: &mut Vec<u8>, revision: Revision) {
+    put_u64(out, revision.cluster);
+    put_u64(out, revision.index);
+    put_u32(out, revision.writes);
+}
+
+fn take_revision(from: &mut Decoder<'_>) -> Option<Revision> {
+    Some(Revision { cluster: from.u64()?, index: from.u64()?, writes: from.u32()? })
+}
+
+/// Reads the revision at the beginning of `bytes`.
+pub fn revision_of(bytes: &[u8]) -> Option<Revision> {
+    take_revision(&mut Decoder::new(bytes))
+}
+
+/// Returns the bytes of a list of leases.
+pub(super) fn encode_leases(leases: &[u64]) -> Vec<u8> {
+    leases.iter().flat_map(|lease| lease.to_le_bytes()).collect()
+}
+
+/// Reads a list of leases. Returns `None` if it is malformed.
+pub fn decode_leases(bytes: &[u8]) -> Option<Vec<u64>> {
+    let (leases, rest) = bytes.as_chunks();
+    rest.is_empty().then(|| leases.iter().copied().map(u64::from_le_bytes).collect())
+}
+
+/// The meaning of the key in a [`Request::Get`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lookup {
+    /// Reads the value of this [`user_key`].
+    Value(Vec<u8>),
+    /// Reads its version too.
+    Versioned(Vec<u8>),
+    /// Renews these leases.
+    Renewal(Vec<u64>),
+}
+
+impl Lookup {
+    /// Returns the bytes of its request.
+    pub fn request(&self) -> Vec<u8> {
+        match self {
+            Lookup::Value(key) => Request::Get(key).encode(),
+            Lookup::Versioned(key) => Request::Get(&version_key(key)).encode(),
+            Lookup::Renewal(leases) => Request::Get(&[LEASE_KEYS.0, &encode_leases(leases)].concat()).encode(),
+        }
+    }
+
+    /// Reads the key of a request. Returns `None` if it is malformed.
+    pub fn decode(key: &[u8]) -> Option<Lookup> {
+        match key.split_first()? {
+            (b'k', _) => Some(Lookup::Value(key.to_vec())),
+            (b'v', key) => Some(Lookup::Versioned(user_key(key))),
+            (b'w', leases) => decode_leases(leases).map(Lookup::Renewal),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a request is a renewal, which has a path of its own.
+    pub(super) fn is_renewal(request: Request<'_>) -> bool {
+        matches!(request, Request::Get(key) if key.starts_with(LEASE_KEYS.0))
+    }
+}
+
+/// The revisions and the lease of a key. Both revisions are of one cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyVersion {
+    /// The place after the put that has created the key.
+    pub created: Revision,
+    /// The place after its last put.
+    pub modified: Revision,
+    /// Its lease, 0 for none.
+    pub lease: u64,
+}
+
+impl KeyVersion {
+    /// The most bytes of the stored value.
+    pub(super) const BYTES_MAX: usize = 8 + 10 + 2 * (10 + 5);
+
+    /// Returns the stored value.
+    pub fn encode(self) -> Vec<u8> {
+        let mut out = numbered(self.modified.cluster, &[]);
+        put_varint(&mut out, self.lease);
+        for revision in [self.created, self.modified] {
+            put_varint(&mut out, revision.index);
+            put_varint(&mut out, revision.writes.into());
+        }
+        out
+    }
+
+    /// Reads the stored value.
+    pub fn decode(value: &[u8]) -> Option<KeyVersion> {
+        let mut from = Decoder::new(value);
+        let cluster = from.u64()?;
+        let lease = from.varint()?;
+        let mut revision =
+            || Some(Revision { cluster, index: from.varint()?, writes: from.varint()?.try_into().ok()? });
+        Some(KeyVersion { created: revision()?, modified: revision()?, lease })
+    }
+
+    /// Returns the reply to [`Lookup::Versioned`].
+    pub(super) fn with_value(self, value: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_slice(&mut out, &self.encode());
+        out.extend_from_slice(value);
+        out
+    }
+
+    /// Reads that reply.
+    pub fn split(reply: &[u8]) -> Option<(KeyVersion, &[u8])> {
+        let mut from = Decoder::new(reply);
+        Some((KeyVersion::decode(from.slice()?)?, from.rest()))
+    }
+}
+
+/// The question of a [`Check`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Predicate<B> {
+    /// The key exists.
+    Exists,
+    /// It has this value.
+    Value(B),
+    /// It was created at this revision.
+    Created(Revision),
+    /// Its last put has this revision.
+    Modified(Revision),
+    /// Its last put has this revision, or an earlier one.
+    UnchangedSince(Revision),
+    /// This lease has not ended. The key is not read.
+    Lease(u64),
+}
+
+/// A condition of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check<B> {
+    /// Whether it holds if the predicate does not.
+    pub is_negated: bool,
+    /// A [`user_key`].
+    pub key: B,
+    /// Its question.
+    pub predicate: Predicate<B>,
+}
+
+impl<B: AsRef<[u8]>> Check<B> {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(self.is_negated.into());
+        put_slice(out, self.key.as_ref());
+        let mut put_revision_as = |kind: u8, revision: &Revision| {
+            out.push(kind);
+            put_revision(out, *revision);
+        };
+        match &self.predicate {
+            Predicate::Exists => out.push(1),
+            Predicate::Value(value) => {
+                out.push(2);
+                put_slice(out, value.as_ref());
+            }
+            Predicate::Created(revision) => put_revision_as(3, revision),
+            Predicate::Modified(revision) => put_revision_as(4, revision),
+            Predicate::UnchangedSince(revision) => put_revision_as(5, revision),
+            Predicate::Lease(lease) => {
+                out.push(6);
+                put_u64(out, *lease);
+            }
+        }
+    }
+}
+
+fn take_check<'a>(from: &mut Decoder<'a>) -> Option<Check<&'a [u8]>> {
+    let is_negated = take_flag(from)?;
+    let key = from.slice()?;
+    let predicate = match from.u8()? {
+        1 => Predicate::Exists,
+        2 => Predicate::Value(from.slice()?),
+        3 => Predicate::Created(take_revision(from)?),
+        4 => Predicate::Modified(take_revision(from)?),
+        5 => Predicate::UnchangedSince(take_revision(from)?),
+        6 => Predicate::Lease(from.u64()?),
+        _ => return None,
+    };
+    Some(Check { is_negated, key, predicate })
+}
+
+/// The request for a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseOrder<B> {
+    /// Its time to live.
+    pub ttl_ms: u64,
+    /// The lock in whose queue it gets the last place.
+    pub lock: Option<B>,
+    /// The value of that place.
+    pub value: B,
+    /// Whether it is granted only if that queue is empty.
+    pub only_if_free: bool,
+}
+
+/// A write that needs the revisions of keys, or leases. `B` is a string of bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operation<B> {
+    /// Applies the writes `then` if all checks hold, and else the others. Their puts attach to `lease`, unless that is 0.
+    Transaction { lease: u64, checks: Vec<Check<B>>, then: B, otherwise: B },
+    /// Grants a lease.
+    Grant(LeaseOrder<B>),
+    /// Ends a lease, and deletes its keys.
+    Revoke(u64),
+}
+
+impl<B: AsRef<[u8]>> Operation<B> {
+    /// Returns the bytes of its request.
+    pub fn request(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        match self {
+            Operation::Transaction { lease, checks, then, otherwise } => {
+                out.push(1);
+                put_u64(&mut out, *lease);
+                put_varint(&mut out, checks.len() as u64);
+                for check in checks {
+                    check.put(&mut out);
+                }
+                put_slice(&mut out, then.as_ref());
+                put_slice(&mut out, otherwise.as_ref());
+            }
+            Operation::Grant(order) => {
+                out.push(2);
+                put_u64(&mut out, order.ttl_ms);
+                put_maybe(&mut out, order.lock.as_ref().map(B::as_ref));
+                put_slice(&mut out, order.value.as_ref());
+                out.push(order.only_if_free.into());
+            }
+            Operation::Revoke(lease) => {
+                out.push(3);
+                put_u64(&mut out, *lease);
+            }
+        }
+        Request::Command { name: OPERATION, once: None, argument: &out }.encode()
+    }
+}
+
+impl<'a> Operation<&'a [u8]> {
+    fn decode(argument: &'a [u8]) -> Option<Self> {
+        let mut from = Decoder::new(argument);
+        let operation = match from.u8()? {
+            1 => {
+                let lease = from.u64()?;
+                let mut checks = Vec::new();
+                for _ in 0..from.varint()? {
+                    checks.push(take_check(&mut from)?);
+                }
+                Operation::Transaction { lease, checks, then: from.slice()?, otherwise: from.slice()? }
+            }
+            2 => Operation::Grant(LeaseOrder {
+                ttl_ms: from.u64().filter(|ttl_ms| *ttl_ms > 0)?,
+                lock: take_maybe(&mut from)?,
+                value: from.slice()?,
+                only_if_free: take_flag(&mut from)?,
+            }),
+            3 => Operation::Revoke(from.u64()?),
+            _ => return None,
+        };
+        from.is_empty().then_some(operation)
+    }
+}
+
+/// The reply to a grant: three numbers (8 each), and its revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Granted {
+    /// The new lease.
+    pub lease: u64,
+    /// The first lease in the queue of the lock: the holder.
+    pub first: u64,
+    /// The lease before the new one in that queue, 0 for none.
+    pub previous: u64,
+}
+
+impl Granted {
+    /// Returns the reply without its revision.
+    pub(super) fn encode(self) -> Vec<u8> {
+        encode_leases(&[self.lease, self.first, self.previous])
+    }
+
+    /// Reads the reply.
+    pub fn decode(reply: &[u8]) -> Option<(Granted, Revision)> {
+        let mut from = Decoder::new(reply);
+        let granted = Granted { lease: from.u64()?, first: from.u64()?, previous: from.u64()? };
+        Some((granted, take_revision(&mut from)?))
     }
 }
 
@@ -445,6 +870,11 @@ mod tests {
         assert_eq!((deadline_key(b"kx"), deadline_key(USER_KEYS.1)), (b"dx".to_vec(), b"e".to_vec()));
         assert_eq!(schedule_key(258, b"kx"), b"e\0\0\0\0\0\0\x01\x02x");
         assert_eq!(scheduled(&schedule_key(258, b"kx")), Some((258, &b"x"[..])));
+        assert_eq!((version_key(b"kx"), version_key(USER_KEYS.1)), (b"vx".to_vec(), b"w".to_vec()));
+        assert_eq!(attached(&attachment_key(258, b"kx")), Some(&b"kx"[..]));
+        assert_eq!(queue_key(b"ab", 258), b"y\x02ab\0\0\0\0\0\0\x01\x02");
+        assert_eq!([lease_key(258), silence_key(258)], [b"w\0\0\0\0\0\0\x01\x02", b"z\0\0\0\0\0\0\x01\x02"]);
+        assert_eq!(provisional_key(b"kx"), b"px");
         assert_eq!(session_of(&session_key(2)), Some(2));
         assert_eq!(expiry_key(258, b"x"), b"t\0\0\0\0\0\0\x01\x02x");
         assert_eq!(SessionRecord { last_call: 1, used_ms: 2 }.encode(), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0");

@@ -23,10 +23,12 @@ const ENTRY_BYTES: u64 = 192;
 pub(super) struct Allowance(u64);
 
 impl Allowance {
-    /// Returns the batch to stage for `batch`, or the error of `room`. The disk `is_tight` while flushes fail.
+    /// Returns the batch to stage for `batch`, or the error of `room`. The batch will grow by `late_bytes`. The disk `is_tight` while
+    /// flushes fail.
     pub(super) fn admit(
         &mut self,
         batch: WriteBatch,
+        late_bytes: usize,
         room: Result<()>,
         is_tight: bool,
         log_bytes: u64,
@@ -37,7 +39,12 @@ impl Allowance {
                 return Ok(batch);
             }
         }
-        let (mut admitted, mut has_range, mut deletes, mut puts) = (WriteBatch::new(), false, false, false);
+
+        // Each write keeps its position, by which its revision is counted.
+        let mut admitted = WriteBatch::new();
+        let mut has_range = false;
+        let mut deletes = false;
+        let mut puts = false;
         for write in batch.iter() {
             match write.kind {
                 ValueKind::RangeDelete => admitted.delete_range(write.key..write.value),
@@ -54,8 +61,9 @@ impl Allowance {
         }
         // As ranges, many deletes might exceed the size of an entry.
         let Err(full) = room else { return Ok(if admitted.bytes() <= RANGES_BYTES_MAX { admitted } else { batch }) };
-        let (bytes, bytes_max) =
-            (admitted.bytes() as u64 + ENTRY_BYTES, (log_bytes / LOG_PART).clamp(BYTES_MIN, BYTES_MAX));
+
+        let bytes = (admitted.bytes() + late_bytes) as u64 + ENTRY_BYTES;
+        let bytes_max = (log_bytes / LOG_PART).clamp(BYTES_MIN, BYTES_MAX);
         if !has_range || puts || bytes > bytes_max {
             if !(has_range || deletes) || self.0 + bytes > bytes_max {
                 return Err(full);

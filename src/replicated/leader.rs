@@ -14,17 +14,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::expiry::{EXPIRY_BYTES, LeaderClock, ScheduleStart, Staging, deadline_of, millis, stored_number};
-use super::format::{self, Attempt, CALLS_MAX, NEVER, Request, SessionRecord, Verdict};
-use super::format::{encode_reply, malformed, numbered, split_number};
-use super::full_disk::Allowance;
+use super::Revision;
+use super::expiry::{PORTION_BYTES, Unexpired, deadline_of, millis, stored_number};
+use super::format::{self, Attempt, CALLS_MAX, LEASES, LeaseOrder, Lookup, NEVER, Operation, REVISION_BYTES, Request};
+use super::format::{SessionRecord, Verdict, encode_reply, malformed, numbered, split_number};
 use super::node::{GROUP, MapNode};
 use super::runner::Invocation;
+use super::staging::Staging;
+use super::term::{LateWrites, Term};
 use super::term_store::TermStore;
+use super::versions::{holds, read_versioned};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::format::{Write, writes};
 use crate::command::store::Store;
-use crate::env::{Mono, MutexGuard, NodeId};
+use crate::env::NodeId;
 use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::raft::{LeaderTerm, not_leader};
@@ -37,30 +40,55 @@ const ANSWER_BYTES: usize = 8 << 20;
 const TURN: Duration = Duration::from_millis(50);
 /// After a stuck command, the next one waits so long for the hand-over to begin. It might get stuck too, and prevent that.
 const HAND_OVER_TIME: Duration = Duration::from_millis(500);
-
-/// The state of a leadership. Each write is staged under its lock.
-#[derive(Default)]
-pub(super) struct TermState {
-    lead: LeaderTerm,
-    clock: LeaderClock,
-    /// The time of the last call or expiry, and the time in the store.
-    now_ms: u64,
-    stored_ms: u64,
-    schedule: ScheduleStart,
-    allowance: Allowance,
-    /// A call is between its reads and its writes. The time stands still for it.
-    is_in_call: bool,
-    /// No command begins before this moment.
-    commands_from: Mono,
-}
+/// The time to live of a put begins anew if its reply is later than this.
+const LATE_REPLY_MS: u64 = 500;
+/// The bytes of the stored reply to an operation, beside its revision.
+const OPERATION_REPLY_BYTES: usize = 64;
 
 /// A session during an attempt.
 #[derive(Default)]
 struct OpenSession {
     number: u64,
     last_call: u64,
+    /// The time of that call.
+    used_ms: u64,
     /// The first call whose reply is stored.
     first_stored: Option<u64>,
+}
+
+/// The decision about the next call of an attempt.
+#[derive(PartialEq)]
+enum Admission {
+    Now,
+    /// The turn has gone to other work. The node sends the call again at once.
+    NextTurn,
+    /// The node sends it again after a pause.
+    AfterPause,
+}
+
+/// The state of the map that a call reads.
+#[derive(Clone, Copy)]
+struct CallContext {
+    now_ms: u64,
+    /// The store still has keys that have expired until this time.
+    hidden_ms: Option<u64>,
+    recording: Option<Revision>,
+}
+
+/// The outcome of a call, beside its writes.
+#[derive(Default)]
+struct CallEffect {
+    reply: Vec<u8>,
+    /// The reply ends with the revision after so many writes of the batch.
+    revision_after: Option<u32>,
+    /// The lease that it grants, with its time to live.
+    granted: Option<(u64, Duration)>,
+}
+
+impl CallEffect {
+    fn of(reply: Vec<u8>) -> CallEffect {
+        CallEffect { reply, ..CallEffect::default() }
+    }
 }
 
 /// The store of the map under one leadership.
@@ -74,73 +102,15 @@ impl<'n, P: Platform> Leader<'n, P> {
         Leader { node, store: TermStore { replica: node.membership.node.store(GROUP).clone(), lead, is_revoked: None } }
     }
 
-    /// Locks the state of this leadership. The first call reads it from the store.
-    fn state(&self) -> Result<MutexGuard<'n, P, TermState>> {
-        let (mut state, env) = (self.node.term_state.lock(), P::current());
-        if state.lead != self.store.lead {
-            let stored_ms = stored_number(&self.store, format::TIME)?.unwrap_or(0);
-            planted!(env, "replicated_time_not_stored" => let stored_ms = 0);
-            let (clock, schedule) = (LeaderClock::after(stored_ms, env.now()), ScheduleStart::load(&env, &self.store)?);
-            *state = TermState {
-                lead: self.store.lead,
-                clock,
-                now_ms: stored_ms,
-                stored_ms,
-                schedule,
-                ..TermState::default()
-            };
-        }
-        Ok(state)
+    pub(super) fn term(&self) -> Result<Term<'_, P>> {
+        Term::lock(self.node, &self.store)
     }
 
-    /// Stages a batch with the time.
-    fn write(&self, state: &mut TermState, mut batch: WriteBatch) -> Result<()> {
-        if state.now_ms > state.stored_ms {
-            batch.put(format::TIME, numbered(state.now_ms, &[]));
-        }
-        let room = self.store.replica.check_room();
-        let is_tight = self.store.replica.lacks_space();
-        self.store.write(&mut state.allowance.admit(batch, room, is_tight, self.node.cluster.log_bytes)?)?;
-        state.stored_ms = state.now_ms;
-        Ok(())
-    }
-
-    /// Advances the time, and removes one batch of expired keys. Returns whether there was one.
-    fn advance(&self, state: &mut TermState) -> Result<bool> {
-        if state.is_in_call {
-            return Ok(false);
-        }
-        state.now_ms = state.clock.read(self.node.membership.now_ms(), P::current().now());
-        let until_ms = state.now_ms;
-        planted!(P::current(), "replicated_expiry_early" => let until_ms = until_ms + 100);
-        if state.schedule.due_ms() > until_ms {
-            return Ok(false);
-        }
-        let (mut batch, schedule) = state.schedule.expire(&self.store, until_ms)?;
-        let has_expired = !batch.is_empty();
-        if has_expired {
-            // This write also keeps a watch from taking the next delete for an expiry.
-            batch.put(format::TIME, numbered(state.now_ms, &[]));
-            self.write(state, batch)?;
-        }
-        state.schedule = schedule;
-        Ok(has_expired)
-    }
-
-    /// Advances the time for a call. Returns false if the call has to wait for the removal of further expired keys.
-    fn prepare(&self, state: &mut TermState, request: Request<'_>) -> Result<bool> {
-        let is_plain = matches!(request, Request::Begin | Request::Write(_));
-        match self.advance(state) {
-            // Reads go on, and so do the deletes that free the disk.
-            Err(error) if *error.kind() == ErrorKind::NoSpace && (is_plain || request.is_read()) => return Ok(true),
-            advanced => advanced?,
-        };
-        match request {
-            _ if is_plain || state.schedule.due_ms() > state.now_ms => Ok(true),
-            Request::Get(key) | Request::Swap { key, .. } => {
-                Ok(deadline_of(&self.store, key)?.is_none_or(|deadline_ms| deadline_ms > state.now_ms))
-            }
-            _ => Ok(false),
+    /// Runs `read` on the store without the keys that expire until `hidden_ms`.
+    fn read_visible<T>(&self, hidden_ms: Option<u64>, read: impl FnOnce(&dyn Store) -> T) -> T {
+        match hidden_ms {
+            None => read(&self.store),
+            Some(_) => read(&*Unexpired::over(Arc::new(self.store.clone()), hidden_ms)),
         }
     }
 
@@ -148,23 +118,38 @@ impl<'n, P: Platform> Leader<'n, P> {
     pub(super) fn execute(&self, from: NodeId, attempt: &Attempt<'_>, replies: &mut Vec<Vec<u8>>) -> Result<Verdict> {
         let Some(mut session) = self.session(attempt.session)? else { return Ok(Verdict::Expired) };
         let is_repeated = attempt.session != 0 && attempt.first_call <= session.last_call;
-        let (until, mut bytes) = (P::current().now().after(TURN), 0);
+        let until = P::current().now().after(TURN);
+        let mut bytes = 0;
+        let mut has_granted = false;
+
         for (call, request) in (attempt.first_call..).zip(attempt.requests.iter().copied()) {
-            let mut state = self.state()?;
-            let reply = match request {
-                _ if is_repeated && call <= session.last_call => self.recorded(session.number, call)?,
-                Request::Command { .. } if P::current().now() < state.commands_from => {
-                    return Ok(if replies.is_empty() { Verdict::NotLeader } else { Verdict::Done });
+            let reply = if is_repeated {
+                if call > session.last_call {
+                    break;
                 }
-                _ if is_repeated || !self.prepare(&mut state, request)? => break,
-                Request::Begin => self.begin_session(&mut state, from, attempt.number)?,
-                Request::Get(key) => {
-                    drop(state);
-                    encode_reply(Ok(self.store.get(key)?.as_deref()))
+                self.repeat(&session, call, request)?
+            } else {
+                // A holder cannot renew its lease before it has the answer, and a command may take long.
+                if has_granted && request.is_user_command() {
+                    break;
                 }
-                Request::Index => Vec::new(),
-                write => self.record(state, &mut session, attempt.first_call, call, write)?,
+                let operation = request.operation()?;
+                has_granted |= matches!(operation, Some(Operation::Grant(_)));
+
+                let mut term = self.term()?;
+                match self.admit(&mut term, from, request, operation.as_ref(), replies.is_empty())? {
+                    Admission::Now => {}
+                    Admission::AfterPause if replies.is_empty() => return Ok(Verdict::NotLeader),
+                    Admission::AfterPause | Admission::NextTurn => break,
+                }
+                match request {
+                    Request::Begin => self.begin_session(&mut term, from, attempt.number)?,
+                    Request::Get(key) => self.look_up(term, key)?,
+                    Request::Index => self.view_time(&term, from),
+                    _ => self.record(term, &mut session, (attempt.first_call, call), request, operation)?,
+                }
             };
+
             bytes += reply.len();
             replies.push(reply);
             if bytes > ANSWER_BYTES || P::current().now() >= until {
@@ -174,140 +159,366 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(Verdict::Done)
     }
 
+    /// Advances the time for a call, and does the work that has to come before it.
+    fn admit(
+        &self,
+        term: &mut Term<'_, P>,
+        from: NodeId,
+        request: Request<'_>,
+        operation: Option<&Operation<&[u8]>>,
+        is_first: bool,
+    ) -> Result<Admission> {
+        if request.is_user_command() && P::current().now() < term.state.commands_from {
+            return Ok(Admission::AfterPause);
+        }
+
+        // Each attempt pays for one portion, however many keys are due.
+        term.advance();
+        let has_expired = is_first
+            && match term.expire_portion() {
+                // Reads go on, and so do the deletes that free the disk.
+                Err(error) if *error.kind() == ErrorKind::NoSpace => false,
+                expired => expired?,
+            };
+        if self.awaits_grace(term, request, operation)? {
+            return Ok(Admission::AfterPause);
+        }
+
+        let is_versioned_read = matches!(request, Request::Get(key) if !key.starts_with(format::USER_KEYS.0));
+        if term.state.recording.is_none() && (operation.is_some() || is_versioned_read) {
+            if term.state.is_in_call {
+                return Ok(Admission::AfterPause);
+            }
+            term.start_recording()?;
+        }
+
+        if let Some(Operation::Revoke(lease)) = operation
+            && !term.revoke(*lease)?
+        {
+            return Ok(Admission::NextTurn);
+        }
+
+        // The views of an earlier release hide no keys, so they wait for the last portion.
+        let has_hidden_keys = term.has_due_keys(term.state.time.expired_ms());
+        if request == Request::Index && has_hidden_keys && (has_expired || !is_first) && !self.node.has(from, LEASES) {
+            return Ok(Admission::NextTurn);
+        }
+        Ok(Admission::Now)
+    }
+
+    /// Returns whether a call might read a key that is due, and that a waiting put may still renew.
+    fn awaits_grace(
+        &self,
+        term: &Term<'_, P>,
+        request: Request<'_>,
+        operation: Option<&Operation<&[u8]>>,
+    ) -> Result<bool> {
+        let time = &term.state.time;
+        if !time.is_in_grace() || !term.has_due_keys(time.now_ms()) {
+            return Ok(false);
+        }
+        let is_in_doubt = |key: &[u8]| -> Result<bool> {
+            let key = format::user_key(format::without_prefix(key));
+            let deadline_ms = deadline_of(&self.store, &key)?.unwrap_or(NEVER);
+            Ok(time.expired_ms() < deadline_ms && deadline_ms <= time.now_ms())
+        };
+
+        match (request, operation) {
+            (Request::Begin | Request::Write(_) | Request::Expiring(_), _) => Ok(false),
+            (Request::Get(key) | Request::Swap { key, .. }, _) => is_in_doubt(key),
+            (_, Some(Operation::Transaction { checks, .. })) => Ok(!checks.is_empty()),
+            (_, Some(_)) => Ok(false),
+            (Request::Index | Request::Command { .. }, None) => Ok(true),
+        }
+    }
+
+    /// Reads a key, or its version too.
+    fn look_up(&self, term: Term<'_, P>, key: &[u8]) -> Result<Vec<u8>> {
+        let hidden_ms = term.hidden_until(term.state.time.expired_ms());
+        match (Lookup::decode(key), term.state.recording) {
+            (Some(Lookup::Value(key)), _) => {
+                drop(term);
+                let value = self.read_visible(hidden_ms, |store| store.get(&key))?;
+                Ok(encode_reply(Ok(value.as_deref())))
+            }
+            (Some(Lookup::Versioned(key)), Some(recording)) => {
+                // The lock keeps writes from coming between the value and its version.
+                let found = self.read_visible(hidden_ms, |store| read_versioned(store, &key, recording))?;
+                let reply = found.map(|(version, value)| version.with_value(&value));
+                Ok(encode_reply(Ok(reply.as_deref())))
+            }
+            _ => Err(malformed("a read")),
+        }
+    }
+
+    /// Returns the end of the reply for a view: the time until which it hides keys, or nothing.
+    fn view_time(&self, term: &Term<'_, P>, from: NodeId) -> Vec<u8> {
+        match term.hidden_until(term.state.time.expired_ms()) {
+            Some(hidden_ms) if self.node.has(from, LEASES) => numbered(hidden_ms, &[]),
+            _ => Vec::new(),
+        }
+    }
+
     /// Reads a session; none if it has expired.
     fn session(&self, number: u64) -> Result<Option<OpenSession>> {
         if number == 0 {
             return Ok(Some(OpenSession::default()));
         }
         let Some(record) = self.store.get(&format::session_key(number))? else { return Ok(None) };
-        let last_call = SessionRecord::decode(&record).ok_or_else(|| malformed("a session"))?.last_call;
-        Ok(Some(OpenSession { number, last_call, first_stored: SessionRecord::first_stored(&record) }))
+        let SessionRecord { last_call, used_ms } =
+            SessionRecord::decode(&record).ok_or_else(|| malformed("a session"))?;
+        Ok(Some(OpenSession { number, last_call, used_ms, first_stored: SessionRecord::first_stored(&record) }))
     }
 
     /// Gives the handle of a node a new session, in place of its previous one.
-    fn begin_session(&self, state: &mut TermState, node: NodeId, attempt: u64) -> Result<Vec<u8>> {
-        let (handle, attempt) = (self.store.get(&format::handle_key(node.0))?, numbered(attempt, &[]));
+    fn begin_session(&self, term: &mut Term<'_, P>, node: NodeId, attempt: u64) -> Result<Vec<u8>> {
+        let handle = self.store.get(&format::handle_key(node.0))?;
         let (mut session, begun_by) = handle.as_deref().and_then(split_number).unwrap_or_default();
+        let attempt = numbered(attempt, &[]);
+
         if begun_by != attempt {
             let mut batch = WriteBatch::new();
             // Its range delete lets the batch pass on a full disk, where the handle needs a session to free space.
             end_session(session, &mut batch);
             session = stored_number(&self.store, format::LAST_SESSION)?.unwrap_or(0) + 1;
+            let record = SessionRecord { last_call: 0, used_ms: term.state.time.now_ms() };
             batch.put(format::LAST_SESSION, numbered(session, &[]));
             batch.put(format::handle_key(node.0), numbered(session, &attempt));
-            batch.put(format::session_key(session), SessionRecord { last_call: 0, used_ms: state.now_ms }.encode());
-            self.write(state, batch)?;
+            batch.put(format::session_key(session), record.encode());
+            term.write(batch, None)?;
         }
         Ok(encode_reply(Ok(Some(&numbered(session, &[])))))
     }
 
     /// Returns the reply to a call that was executed before.
-    fn recorded(&self, session: u64, call: u64) -> Result<Vec<u8>> {
-        let slot = self.store.get(&format::reply_key(session, call))?;
+    fn repeat(&self, session: &OpenSession, call: u64, request: Request<'_>) -> Result<Vec<u8>> {
+        let slot = self.store.get(&format::reply_key(session.number, call))?;
         let reply = slot.as_deref().and_then(split_number).filter(|(of, _)| *of == call);
-        Ok(reply.map_or(Vec::new(), |(_, reply)| reply.to_vec()))
-    }
+        let reply = reply.map_or(Vec::new(), |(_, reply)| reply.to_vec());
 
-    /// Executes a call of the attempt that begins with `first_call`, and writes its effect together with its reply.
-    fn record(
-        &self,
-        mut state: MutexGuard<'n, P, TermState>,
-        session: &mut OpenSession,
-        first_call: u64,
-        call: u64,
-        request: Request<'_>,
-    ) -> Result<Vec<u8>> {
-        let (now_ms, mut staging) = (state.now_ms, Staging::new(&self.store, state.schedule.due_ms() != NEVER));
-        state.is_in_call = true;
-        drop(state);
-        let applied = self.apply(request, now_ms, &mut staging);
-        let mut state = self.state()?;
-        state.is_in_call = false;
-        let outdated = (staging.deadline_ms_min != NEVER).then(|| self.node.admit_deadlines());
-        let (reply, mut batch) = match applied.and_then(|reply| outdated.transpose().map(|_| reply)) {
-            Ok(reply) => (reply, staging.batch),
-            // The next leader runs the command again.
-            Err(error) if self.node.commands.is_closed() || self.node.passes_on(&error) => return Err(not_leader()),
-            Err(error) => (encode_reply(Err(&error)), WriteBatch::new()),
-        };
-        state.schedule.note(staging.deadline_ms_min);
-        if let Some(first) = session.first_stored.take_if(|first| *first < first_call) {
-            (first..=session.last_call)
-                .take(CALLS_MAX)
-                .for_each(|call| batch.delete(format::reply_key(session.number, call)));
+        if let Request::Expiring(entry) = request
+            && reply.is_empty()
+        {
+            // Ignore the result: the call has taken effect, whatever becomes of its deadlines.
+            let _ = self.restart_ttls(entry, session.used_ms);
         }
-        planted!(P::current(), "replicated_session_not_recorded" => let call = 0);
-        if !reply.is_empty() {
-            batch.put(format::reply_key(session.number, call), numbered(call, &reply));
-            session.first_stored.get_or_insert(call);
-        }
-        let record = SessionRecord { last_call: call, used_ms: now_ms };
-        batch.put(format::session_key(session.number), record.encode_with(session.first_stored));
-        self.write(&mut state, batch)?;
         Ok(reply)
     }
 
-    /// Stages the writes of a call. Returns its reply.
-    fn apply(&self, request: Request<'_>, now_ms: u64, staging: &mut Staging<'_>) -> Result<Vec<u8>> {
-        match request {
-            Request::Write(entry) | Request::Expiring(entry) => {
-                for write in writes(entry) {
-                    match write.ok_or_else(|| malformed("a write"))? {
-                        Write::Put(key, value) if matches!(request, Request::Write(_)) => {
-                            staging.put(key, value, NEVER)?
-                        }
-                        Write::Put(key, value) => {
-                            let (ttl_ms, value) = split_number(value).ok_or_else(|| malformed("a write"))?;
-                            staging.put(key, value, now_ms.saturating_add(ttl_ms))?;
-                        }
-                        Write::Delete(key) => staging.delete(key)?,
-                        Write::DeleteRange(from, to) => staging.delete_range(from, to.unwrap_or(format::USER_KEYS.1)),
-                    }
-                }
-            }
-            Request::Swap { key, old, .. } if self.store.get(key)?.as_deref() != old => {
-                return Ok(encode_reply(Ok(Some(&[]))));
-            }
-            Request::Swap { key, new: Some(new), .. } => staging.put(key, new, NEVER)?,
-            Request::Swap { key, new: None, .. } => staging.delete(key)?,
-            Request::Command { name, once: None, argument } => {
-                return self.run_command(name, argument, now_ms, staging);
-            }
-            Request::Command { name, once: Some(key), argument } => {
-                if let Some(reply) = self.store.get(&format::once_key(key))? {
-                    return Ok(reply.to_vec());
-                }
-                let reply = self.run_command(name, argument, now_ms, staging)?;
-                staging.batch.put(format::once_key(key), &reply);
-                staging.batch.put(format::expiry_key(now_ms, key), []);
-                return Ok(reply);
-            }
-            Request::Begin | Request::Get(_) | Request::Index => unreachable!("they have no session"),
+    /// Lets the keys that a call has put at about `put_ms` live from now on, if that is much later. Its caller has waited through an
+    /// election, and renews them only after the reply.
+    fn restart_ttls(&self, entry: &[u8], put_ms: u64) -> Result<()> {
+        let mut term = self.term()?;
+        term.advance();
+        let now_ms = term.state.time.now_ms();
+        if now_ms < put_ms + LATE_REPLY_MS {
+            return Ok(());
         }
-        Ok(Vec::new())
+
+        let rules = term.rules();
+        let mut staging = Staging::new(&self.store, rules);
+        for write in writes(entry).flatten() {
+            let Write::Put(key, value) = write else { continue };
+            let Some((ttl_ms, value)) = split_number(value) else { continue };
+            let Some(deadline_ms) = deadline_of(&self.store, key)? else { continue };
+            let is_of_this_call =
+                put_ms.saturating_add(ttl_ms).checked_sub(deadline_ms).is_some_and(|ms| ms < LATE_REPLY_MS);
+            if is_of_this_call && self.store.get(key)?.as_deref() == Some(value) {
+                staging.postpone(key, deadline_ms, now_ms.saturating_add(ttl_ms).min(NEVER - 1))?;
+            }
+        }
+
+        if !staging.batch.is_empty() {
+            term.admit_deadline(staging.deadline_ms_min, rules)?;
+            term.write(staging.batch, None)?;
+        }
+        Ok(())
     }
 
-    fn run_command(&self, name: &[u8], argument: &[u8], now_ms: u64, staging: &mut Staging<'_>) -> Result<Vec<u8>> {
-        let (name, time) = (String::from_utf8_lossy(name), self.node.cluster.command_time());
+    /// Executes a call of the attempt that begins with `first_call`, and writes its effect together with its reply.
+    fn record<'t>(
+        &'t self,
+        mut term: Term<'t, P>,
+        session: &mut OpenSession,
+        (first_call, call): (u64, u64),
+        request: Request<'_>,
+        operation: Option<Operation<&[u8]>>,
+    ) -> Result<Vec<u8>> {
+        let rules = term.rules();
+        let now_ms = term.state.time.now_ms();
+        let context = CallContext { now_ms, hidden_ms: term.hidden_until(now_ms), recording: rules.recording };
+        let mut staging = Staging::new(&self.store, rules);
+
+        let applied = if let Some(Operation::Grant(order)) = &operation {
+            self.grant(&mut term, order, &mut staging.batch)
+        } else {
+            // Reads and renewals go on meanwhile.
+            term.state.is_in_call = true;
+            drop(term);
+            let applied = self.apply(request, operation, context, &mut staging);
+            term = self.term()?;
+            term.state.is_in_call = false;
+            applied
+        };
+
+        let admitted = applied.and_then(|effect| term.admit_deadline(staging.deadline_ms_min, rules).map(|()| effect));
+        let effect = match admitted {
+            Ok(effect) => effect,
+            // The next leader runs the command again.
+            Err(error) if self.node.commands.is_closed() || self.node.passes_on(&error) => return Err(not_leader()),
+            Err(error) => {
+                staging = Staging::new(&self.store, rules);
+                CallEffect::of(encode_reply(Err(&error)))
+            }
+        };
+
+        // The handle has the replies of its earlier attempts.
+        if let Some(first) = session.first_stored.take_if(|first| *first < first_call) {
+            for call in (first..=session.last_call).take(CALLS_MAX) {
+                staging.batch.delete(format::reply_key(session.number, call));
+            }
+        }
+        planted!(P::current(), "replicated_session_not_recorded" => let call = 0);
+        planted!(P::current(), "replicated_revision_kept" => staging.versions.forget_puts());
+
+        let granted = effect.granted;
+        let reply = self.write_call(&mut term, session, call, effect, staging)?;
+        if let Some((lease, ttl)) = granted {
+            term.state.leases.grant(lease, ttl, P::current().now());
+            self.node.renewals.wake_if_idle();
+        }
+        Ok(reply)
+    }
+
+    /// Stages the writes of a call with its session and its reply. Returns the complete reply.
+    fn write_call(
+        &self,
+        term: &mut Term<'_, P>,
+        session: &mut OpenSession,
+        call: u64,
+        CallEffect { mut reply, revision_after, .. }: CallEffect,
+        Staging { mut batch, versions, .. }: Staging<'_>,
+    ) -> Result<Vec<u8>> {
+        let reply_key = format::reply_key(session.number, call);
+        if !reply.is_empty() {
+            session.first_stored.get_or_insert(call);
+            if revision_after.is_none() {
+                batch.put(&reply_key, numbered(call, &reply));
+            }
+        }
+        let record = SessionRecord { last_call: call, used_ms: term.state.time.now_ms() };
+        batch.put(format::session_key(session.number), record.encode_with(session.first_stored));
+
+        if versions.is_empty() && revision_after.is_none() {
+            return term.write(batch, None).map(|()| reply);
+        }
+        let mut add = |place: Revision, batch: &mut WriteBatch| {
+            versions.add_to(batch, place);
+            if let Some(writes) = revision_after {
+                format::put_revision(&mut reply, place.later_by(writes));
+                batch.put(&reply_key, numbered(call, &reply));
+            }
+        };
+        let bytes_max = versions.bytes_max() + OPERATION_REPLY_BYTES + REVISION_BYTES;
+        term.write(batch, Some(LateWrites { bytes_max, add: &mut add }))?;
+        Ok(reply)
+    }
+
+    fn grant(&self, term: &mut Term<'_, P>, order: &LeaseOrder<&[u8]>, batch: &mut WriteBatch) -> Result<CallEffect> {
+        let now_ms = term.state.time.now_ms();
+        let Some(granted) = term.state.holders.grant(&self.store, order, now_ms, batch)? else {
+            return Ok(CallEffect::default());
+        };
+        Ok(CallEffect {
+            reply: encode_reply(Ok(Some(&granted.encode()))),
+            revision_after: Some(batch.len() as u32),
+            granted: Some((granted.lease, Duration::from_millis(order.ttl_ms))),
+        })
+    }
+
+    /// Stages the writes of a call other than a grant.
+    fn apply(
+        &self,
+        request: Request<'_>,
+        operation: Option<Operation<&[u8]>>,
+        context: CallContext,
+        staging: &mut Staging<'_>,
+    ) -> Result<CallEffect> {
+        match (request, operation) {
+            (_, Some(Operation::Transaction { lease, checks, then, otherwise })) => {
+                let recording = context.recording.expect("an operation starts the records");
+                let mut succeeded = true;
+                for check in &checks {
+                    succeeded =
+                        succeeded && self.read_visible(context.hidden_ms, |store| holds(store, check, recording))?;
+                }
+
+                staging.write_all(if succeeded { then } else { otherwise }, Some(context.now_ms), lease)?;
+                let reply = encode_reply(Ok(Some(&[succeeded.into()])));
+                return Ok(CallEffect { reply, revision_after: Some(staging.last_write), granted: None });
+            }
+            // The admission of a revoke has done its work.
+            (_, Some(_)) => {}
+            (Request::Write(entry), None) => staging.write_all(entry, None, 0)?,
+            (Request::Expiring(entry), None) => staging.write_all(entry, Some(context.now_ms), 0)?,
+            (Request::Swap { key, old, new }, None) => {
+                if self.read_visible(context.hidden_ms, |store| store.get(key))?.as_deref() != old {
+                    return Ok(CallEffect::of(encode_reply(Ok(Some(&[])))));
+                }
+                match new {
+                    Some(new) => staging.put(key, new, NEVER, 0)?,
+                    None => staging.delete(key)?,
+                }
+            }
+            (Request::Command { name, once: None, argument }, None) => {
+                return self.run_command(name, argument, context, staging).map(CallEffect::of);
+            }
+            (Request::Command { name, once: Some(key), argument }, None) => {
+                if let Some(reply) = self.store.get(&format::once_key(key))? {
+                    return Ok(CallEffect::of(reply.to_vec()));
+                }
+                let reply = self.run_command(name, argument, context, staging)?;
+                staging.batch.put(format::once_key(key), &reply);
+                staging.batch.put(format::expiry_key(context.now_ms, key), []);
+                return Ok(CallEffect::of(reply));
+            }
+            (Request::Begin | Request::Get(_) | Request::Index, None) => unreachable!("they have no session"),
+        }
+        Ok(CallEffect::default())
+    }
+
+    fn run_command(
+        &self,
+        name: &[u8],
+        argument: &[u8],
+        context: CallContext,
+        staging: &mut Staging<'_>,
+    ) -> Result<Vec<u8>> {
+        let name = String::from_utf8_lossy(name);
         let Some(command) = self.node.cluster.commands.get(&*name).cloned() else {
             let leader = self.node.own_address();
             let what = format!("the leader {leader} has no command {name:?}: give all nodes the same Cluster::command");
             return Err(Error::invalid_argument(what));
         };
+
         let invocation = Invocation {
             name: name.to_string(),
             command,
             argument: argument.to_vec(),
             store: self.store.clone(),
-            now_ms,
+            now_ms: context.now_ms,
+            hidden_ms: context.hidden_ms,
         };
+        let time = self.node.cluster.command_time();
         let (reply, writes) = self.node.commands.run(invocation, time).ok_or_else(|| self.give_up(&name, time))??;
         if reply.len() > REPLY_BYTES_MAX {
-            let (len, most) = (reply.len(), REPLY_BYTES_MAX >> 20);
+            let len = reply.len();
+            let most = REPLY_BYTES_MAX >> 20;
             return Err(Error::invalid_argument(format!(
                 "the command {name:?} returns {len} bytes; the most is {most} MiB"
             )));
         }
+
         writes.stage(staging)?;
         Ok(encode_reply(Ok(Some(&reply[..]).filter(|reply| !reply.is_empty()))))
     }
@@ -315,56 +526,66 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Hands over, since the cause of a stuck command may lie in this process. Returns the reply to its call. That is recorded, so that the
     /// same call does not stop the next leader too.
     fn give_up(&self, name: &str, time: Duration) -> Error {
-        let (node, leader) = (self.node.clone(), self.node.own_address());
+        let leader = self.node.own_address();
         let what = format!(
             "the command {name:?} has not returned at {leader} in {time:?}, and changes nothing; see Cluster::command_timeout"
         );
-        if !node.commands.is_closed() {
+        if !self.node.commands.is_closed() {
             tracing::warn!("{what}");
-            node.term_state.lock().commands_from = P::current().now().after(HAND_OVER_TIME);
+            self.node.term_state.lock().commands_from = P::current().now().after(HAND_OVER_TIME);
+            let node = self.node.clone();
             // Ignore the result: without a successor this node goes on.
             self.node.spawn("hand-over", async move { _ = node.hand_over(node.cluster.timeout).await });
         }
         Error::timed_out(what)
     }
 
-    /// Removes some expired keys of the user. Returns the time until the next ones are due.
+    /// Removes some keys whose time or lease is over. Returns the time until the next ones are due.
     pub(super) fn expire_keys(&self) -> Result<Duration> {
-        let mut state = self.state()?;
-        if self.advance(&mut state)? {
+        let tended = self.term()?.tend();
+        // An error may have come after a write.
+        if !matches!(tended, Ok((false, _))) {
             self.propose();
         }
-        Ok(Duration::from_millis(state.schedule.due_ms().saturating_sub(state.now_ms)))
+        tended.map(|(_, due_in)| due_in)
     }
 
     /// Removes some expired sessions and keys of `call_once`. Returns whether there are more.
     pub(super) fn expire_sessions(&self) -> Result<bool> {
-        let before_ms = self.state()?.now_ms.saturating_sub(millis(self.node.cluster.memory));
+        let before_ms = self.term()?.state.time.now_ms().saturating_sub(millis(self.node.cluster.memory));
         let mut batch = WriteBatch::new();
+
         let mut walk = self.store.walk(&format::expiry_key(0, &[]), &format::expiry_key(before_ms, &[]), false)?;
-        while let Some(key) = walk.key().filter(|_| batch.bytes() < EXPIRY_BYTES) {
+        while batch.bytes() < PORTION_BYTES
+            && let Some(key) = walk.key()
+        {
             batch.delete(format::once_key(format::once_of(key).ok_or_else(|| malformed("a key of call_once"))?));
             batch.delete(key);
             walk.next()?;
         }
+
         let mut walk = self.store.walk(format::SESSION_KEYS.0, format::SESSION_KEYS.1, false)?;
-        while let Some(key) = walk.key().filter(|_| batch.bytes() < EXPIRY_BYTES) {
-            let known = format::session_of(key).zip(SessionRecord::decode(walk.value()?));
-            if let Some((session, _)) = known.filter(|(_, record)| record.used_ms < before_ms) {
+        while batch.bytes() < PORTION_BYTES
+            && let Some(key) = walk.key()
+        {
+            if let Some(session) = format::session_of(key)
+                && SessionRecord::decode(walk.value()?).is_some_and(|record| record.used_ms < before_ms)
+            {
                 end_session(session, &mut batch);
             }
             walk.next()?;
         }
-        let has_more = batch.bytes() >= EXPIRY_BYTES;
+
+        let has_more = batch.bytes() >= PORTION_BYTES;
         if !batch.is_empty() {
-            self.write(&mut *self.state()?, batch)?;
+            self.term()?.write(batch, None)?;
             self.propose();
         }
         Ok(has_more)
     }
 
     /// Staged writes are proposed when a caller asks for them.
-    fn propose(&self) {
+    pub(super) fn propose(&self) {
         self.node.membership.node.ask(GROUP, self.store.lead, Box::new(drop));
     }
 }

@@ -17,6 +17,9 @@
 //! # Ok::<(), aidb::Error>(())
 //! ```
 //!
+//! It also has [leases](Replicated::grant), [locks](Replicated::lock), [elections](Replicated::election),
+//! [transactions](Replicated::transact), [watches](Replicated::watch) and [caches](Replicated::cache).
+//!
 //! # Outcomes
 //!
 //! A write takes effect once, however often the leader changes meanwhile. If it fails with [`ErrorKind::Unknown`](crate::ErrorKind), it may
@@ -26,10 +29,13 @@
 // production, and no second transport exists. The leader executes a `get`, which then waits for no follower to learn of a commit.
 
 mod backup;
+mod cache;
 mod call_queue;
 mod calls;
+mod clock;
 mod cluster;
 mod data;
+mod dispatch;
 mod driver;
 mod executor;
 mod expiry;
@@ -37,32 +43,50 @@ mod feed;
 #[doc(hidden)]
 pub mod format;
 mod full_disk;
+mod keeper;
 mod leader;
+mod lease;
+mod lease_store;
+mod lease_table;
+mod lock;
 mod node;
 mod promise;
+mod queries;
+mod renewals;
 mod revision;
 mod runner;
 mod scan;
+mod staging;
 mod statistics;
 mod status;
 mod supervisor;
+mod term;
 mod term_store;
+mod txn;
+mod versions;
 mod view;
+mod wait;
 mod wakeup;
 mod watcher;
 
 #[doc(hidden)]
 pub use backup::load_stopped;
 pub use backup::rescue;
+pub use cache::{Cache, Cached};
 pub use calls::AsyncReplicated;
 pub use cluster::{Cluster, KnownNodes};
 pub use data::Data;
+pub use lease::{Lease, LeaseId};
+pub use lock::{Elected, Election, Lock};
 pub use promise::Call;
 pub use revision::Revision;
 pub use scan::Scan;
 pub use statistics::Statistics;
 pub use status::{NodeStatus, Status, StatusChanges};
+pub use txn::{Condition, Txn, TxnOutcome};
+pub use versions::Versioned;
 pub use view::View;
+pub use wait::Wait;
 pub use watcher::{Change, ChangeKind, Watch};
 
 #[doc(inline)]
@@ -103,6 +127,14 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
     ("repair_stops_logging", "a damaged node acknowledges no entry during its copy"),
     ("replicated_writes_under_later_lead", "a command writes what it has computed under an earlier leadership"),
+    ("replicated_overdue_key_seen", "a call sees an expired key that waits for its removal"),
+    ("replicated_revision_kept", "a put leaves the revision of its key as it was"),
+    ("replicated_lease_not_restarted", "a new leader gives the leases no time"),
+    ("replicated_silence_forgotten", "a lease that nobody renews outlasts repeated elections"),
+    ("replicated_holder_trusts_too_long", "a holder relies on its lease after the leader may have ended it"),
+    ("replicated_lock_jumps_queue", "a waiter takes the lock when the one before it gives up"),
+    ("replicated_cache_never_reloads", "a cache stays as it is after its revision is gone"),
+    ("replicated_dispatch_misses_range", "a watch misses a deleted range that begins before its prefix"),
 ];
 
 /// This process's node of a replicated map; see the [module](self). Threads share it by reference.
@@ -210,8 +242,8 @@ impl<P: Platform> Replicated<P> {
     /// Sets the value of a key, which expires after `ttl` by the [time of the cluster](Data::now). Any later write of the key replaces that
     /// deadline.
     ///
-    /// The leader then deletes the key, and watches see [`ChangeKind::Expire`]. No key expires while a command runs. If most clocks jump
-    /// forward, keys expire early by as much. `examples/lease_lock.rs` has a lock that is safe even then.
+    /// The leader then deletes the key, and watches see [`ChangeKind::Expire`]. No key expires while a command runs. The time runs on
+    /// during an outage, and if most clocks jump forward, keys expire early by as much. A [lease](Self::grant) has neither fault.
     ///
     /// # Errors
     /// A node runs a release without keys that expire. Those [of all calls](Self#errors-of-all-calls).
@@ -241,6 +273,92 @@ impl<P: Platform> Replicated<P> {
     /// Those [of all calls](Self#errors-of-all-calls).
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
         self.calls.compare_and_set(key, old, new).wait()
+    }
+
+    /// As [`get`](Self::get), with the revisions and the lease of the key.
+    ///
+    /// # Errors
+    /// A node runs a release before 0.2.0. Those [of all calls](Self#errors-of-all-calls).
+    pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>> {
+        self.calls.get_versioned(key).wait()
+    }
+
+    /// As [`put`](Self::put), and returns the revision of the write.
+    ///
+    /// # Errors
+    /// As [`transact`](Self::transact).
+    pub fn put_versioned(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision> {
+        self.calls.put_versioned(key, value).wait()
+    }
+
+    /// Checks the conditions of a transaction, and writes one of its two batches. No other write comes in between.
+    ///
+    /// # Errors
+    /// A node runs a release before 0.2.0. [`NotFound`](crate::ErrorKind::NotFound): a put is for a lease that has ended. Those of
+    /// [`write`](Self::write).
+    pub fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
+        self.calls.transact(txn).wait()
+    }
+
+    /// Grants a lease, which this node renews until the handle is closed or dropped. It expires `ttl` after the last renewal.
+    ///
+    /// The leader measures that time by its monotonic clock. After an election or an outage, every lease gets its full time again.
+    ///
+    /// ```no_run
+    /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
+    /// let lease = db.grant(std::time::Duration::from_secs(5))?;
+    /// db.put_with_lease("service/web/1", "10.0.0.1:80", lease.id())?;
+    /// lease.ended().wait(); // only if this node was cut off from a working cluster for five seconds
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// `ttl` is not from 100 ms to a year, or a node runs a release before 0.2.0. Those [of all calls](Self#errors-of-all-calls), with
+    /// `TimedOut` in place of `Unknown`: a lease that nobody has got expires by itself.
+    pub fn grant(&self, ttl: Duration) -> Result<Lease<P>> {
+        self.calls.grant(ttl).wait()
+    }
+
+    /// Sets the value of a key, which is deleted when the lease ends. Returns the revision of the write. Any later write of the key
+    /// replaces its lease.
+    ///
+    /// # Errors
+    /// As [`transact`](Self::transact).
+    pub fn put_with_lease(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<Revision> {
+        self.calls.put_with_lease(key, value, lease).wait()
+    }
+
+    /// Blocks until this caller holds a lock, after all that have asked earlier. If its process dies, the lock is free after `ttl`.
+    ///
+    /// The names of locks are apart from the keys. A lock is not reentrant: a second call waits for the first handle, also in one thread.
+    /// For a deadline, use [`with_timeout`](AsyncReplicated::with_timeout).
+    ///
+    /// # Errors
+    /// As [`grant`](Self::grant). Once the caller is in the queue, it waits through outages, and fails only when the node ends.
+    pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock<P>> {
+        self.calls.lock(name, ttl).wait()
+    }
+
+    /// As [`lock`](Self::lock), but returns `None` at once if another caller holds the lock.
+    ///
+    /// # Errors
+    /// As [`grant`](Self::grant).
+    pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock<P>>> {
+        self.calls.try_lock(name, ttl).wait()
+    }
+
+    /// Returns the election with this name, to campaign in it or to follow its leader.
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election<P> {
+        self.calls.election(name)
+    }
+
+    /// Loads the keys that begin with `prefix` into memory, and keeps them up to date until the cache is dropped.
+    ///
+    /// # Errors
+    /// As [`snapshot`](Self::snapshot).
+    pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache<P>> {
+        self.calls.cache(prefix).wait()
     }
 
     /// Runs a [command](Cluster::command) at the leader, and returns its reply of up to 8 MiB.
@@ -350,16 +468,23 @@ impl<P: Platform> Replicated<P> {
     /// Writes a [current view](Self::snapshot) as a plain database into the new directory `dir`, while the cluster serves.
     ///
     /// [`DB::open`](crate::DB) reads it, and [`Cluster::founded_on`] begins a cluster with it. It is encrypted if the node's data is. It
-    /// lacks the keys of [`call_once`](Self::call_once). Until it is complete and durable, its name ends with `.partial`.
+    /// lacks locks, revisions and the keys of [`call_once`](Self::call_once). Keys keep their remaining time to live, and those of a lease
+    /// get the time of that. Until it is complete and durable, its name ends with `.partial`.
     ///
     /// # Errors
     /// `dir` or its `.partial` is not empty, the disk fails, or as [`snapshot`](Self::snapshot).
     pub fn backup(&self, dir: impl AsRef<Path>) -> Result<()> {
-        backup::write::<P>(&self.snapshot()?, dir.as_ref(), &self.calls.shared.options)
+        let view = self.snapshot()?;
+        let node = self.calls.shared.node()?;
+        let median_ms = (!node.is_alone()).then(|| node.membership.now_ms());
+        drop(node);
+        backup::write::<P>(&view, median_ms, dir.as_ref(), &self.calls.shared.options)
     }
 
     /// Lets the calls that have begun end, hands the leadership over, and closes the data. Dropping the handle does the same, without the
     /// error. The node stays a member, and the others need a majority without it.
+    ///
+    /// Leases and locks whose handles still live are renewed no more, and expire. Drop them first to end them at once.
     ///
     /// # Errors
     /// The node had ended by a failure, or the disk fails.

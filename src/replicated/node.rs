@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-
 use super::backup::found;
 use super::executor::Executor;
 use super::expiry::stored_number;
 use super::feed::{Feed, Promptness};
-use super::format::{Answer, Attempt, DEADLINE_KEYS, EXPIRY, TIME, VERSION_WITH_EXPIRY};
-use super::leader::TermState;
+use super::format::{Answer, Attempt, DEADLINE_KEYS, EXPIRY, LEASES, Lookup, RECORDING, SILENCE_KEYS, TIME};
+use super::renewals::Renewals;
 use super::runner::CommandRunner;
 use super::supervisor::Shared;
+use super::term::TermState;
 use super::{Cluster, Revision, View};
+use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::cluster::bus::format::FrameKind;
 use crate::cluster::format::{APPLIED, Applied};
@@ -38,8 +38,11 @@ use crate::runtime::{Platform, Runtime};
 
 /// The index of the group with the map. The meta group is behind it.
 pub(super) const GROUP: usize = 0;
-/// The most queries that run at once.
-const QUERIES_MAX: usize = 16;
+/// The keys that earlier releases would misread.
+const FEATURES: &[FeatureKeys] = &[
+    FeatureKeys { range: DEADLINE_KEYS, need: EXPIRY },
+    FeatureKeys { range: (RECORDING, SILENCE_KEYS.1), need: LEASES },
+];
 /// The pause between two attempts to hand over.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(50);
 /// An opening waits for the replay of the log, until that makes no progress for so long. It looks after each pause.
@@ -59,13 +62,13 @@ pub(super) struct MapNode<P: Platform> {
     runtime: P::Runtime,
     writes: Executor<P>,
     reads: Executor<P>,
+    pub(super) renewals: Renewals<P>,
     threads: Mutex<P, Vec<P::Join>>,
     /// The commit index in the log at the opening, and whether that log had entries.
     committed: u64,
     had_entries: bool,
     pub(super) term_state: Mutex<P, TermState>,
     pub(super) commands: CommandRunner<P>,
-    pub(super) queries: Semaphore,
     pub(super) feed: Arc<Feed<P>>,
     pub(super) promptness: Mutex<P, Promptness>,
     /// The last time at which the data here is known to have been current, 0 for none.
@@ -137,7 +140,8 @@ impl<P: Platform> MapNode<P> {
             Err(_) if !is_new && dir.has(NodeFile::Lost) => return MapNode::open(shared, stopping),
             opened => opened?,
         };
-        membership.node.store(GROUP).watch_feature(FeatureKeys { range: DEADLINE_KEYS, need: EXPIRY })?;
+        membership.node.store(GROUP).watch_features(FEATURES)?;
+        membership.node.store(GROUP).allow_places();
         Ok(Arc::new(MapNode {
             committed: membership.node.raft().serve_readers(GroupId::at(GROUP), cluster.history_bytes),
             had_entries: membership.node.progress(GROUP).1 > BASE.index,
@@ -147,10 +151,10 @@ impl<P: Platform> MapNode<P> {
             runtime: P::Runtime::current(),
             writes: Executor::default(),
             reads: Executor::default(),
+            renewals: Renewals::default(),
             threads: Default::default(),
             term_state: Default::default(),
             commands: CommandRunner::default(),
-            queries: Semaphore::new(QUERIES_MAX),
             feed: shared.feed.clone(),
             promptness: Default::default(),
             current_ms: AtomicU64::new(0),
@@ -165,16 +169,23 @@ impl<P: Platform> MapNode<P> {
             .store(GROUP)
             .on_applied
             .get_or_init(|| Box::new(move |index, entries| feed.publish(index, entries)));
-        for (name, writes) in [("aidb-writes", true), ("aidb-reads", false)] {
-            let node = self.clone();
-            let run = move || {
-                let died = |message: &str| node.with_shared(|shared| shared.fail(Error::panicked(name, message)));
-                report_panic(|| node.executor(writes).run(&node, writes), died);
-            };
-            let thread = P::current().spawn(name, run);
-            self.threads.lock().push(thread.map_err(|error| refused(failure!("cannot start a thread: {error}")))?);
-        }
+
+        self.start_thread("aidb-writes", |node| node.writes.run(node, true))?;
+        self.start_thread("aidb-reads", |node| node.reads.run(node, false))?;
+        self.start_thread("aidb-leases", |node| node.renewals.run(node))?;
         self.membership.start(self, Vec::new()).map_err(refused)
+    }
+
+    /// Starts a thread whose panic ends the node.
+    fn start_thread(self: &Arc<Self>, name: &'static str, work: fn(&Arc<Self>)) -> Result<()> {
+        let node = self.clone();
+        let run = move || {
+            let died = |message: &str| node.with_shared(|shared| shared.fail(Error::panicked(name, message)));
+            report_panic(|| work(&node), died);
+        };
+        let thread = P::current().spawn(name, run);
+        self.threads.lock().push(thread.map_err(|error| refused(failure!("cannot start a thread: {error}")))?);
+        Ok(())
     }
 
     /// Waits until the node has applied the entries that its log knows to be committed. A full disk may prevent that.
@@ -209,10 +220,14 @@ impl<P: Platform> MapNode<P> {
     /// Hands the leadership over, and closes data and connections.
     pub(super) async fn stop(&self) -> Result<()> {
         self.membership.leave().await;
-        [&self.writes, &self.reads].into_iter().for_each(Executor::close);
+        self.writes.close();
+        self.reads.close();
+        self.renewals.close();
         self.commands.close();
         let threads = std::mem::take(&mut *self.threads.lock());
-        threads.into_iter().for_each(|thread| _ = thread.join());
+        for thread in threads {
+            thread.join();
+        }
         let closed = self.membership.close();
         self.membership.disconnect().await;
         closed
@@ -242,6 +257,15 @@ impl<P: Platform> MapNode<P> {
         if writes { &self.writes } else { &self.reads }
     }
 
+    /// Lets the thread of the writes look for keys to remove.
+    pub(super) fn wake_writes(&self) {
+        self.writes.wake();
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.membership.links.members().len() == 1
+    }
+
     /// Starts a task that ends with this opening.
     pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.enter(|| self.membership.links.spawn(name, task));
@@ -264,8 +288,8 @@ impl<P: Platform> MapNode<P> {
 
     /// Returns the data that this node has applied. Fails while the node has no copy of the map, or less than before its restart.
     pub(super) fn view(&self) -> Result<View> {
-        let (node, is_alone) = (&self.membership.node, self.membership.links.members().len() == 1);
-        let is_new = node.is_recovering(GROUP) && !is_alone;
+        let node = &self.membership.node;
+        let is_new = node.is_recovering(GROUP) && !self.is_alone();
         let index_min = self.applied().max(self.committed).max(BASE.index + u64::from(is_new || self.had_entries));
         let data = node.store(GROUP).applied_data();
         let applied = data.get(APPLIED)?.and_then(|applied| Applied::decode(&applied));
@@ -278,43 +302,59 @@ impl<P: Platform> MapNode<P> {
         Ok(View { store: Ok(data), revision: Revision::after(self.membership.links.cluster(), index) })
     }
 
-    /// Fails if a node ran a release without keys that expire when it was last connected, or poses as one.
-    pub(super) fn check_upgraded(&self, node: NodeId) -> Result<()> {
-        if let Some(limit) = self.cluster.compatible_with
-            && limit < EXPIRY.release
-        {
-            let release = EXPIRY.release;
-            return Err(Error::invalid_argument(format_args!(
-                "keys that expire need release {release}, and Options::compatible_with is {limit}: open the node without it"
-            )));
-        }
-        if self.membership.links.last_version(node).is_none_or(|version| version >= VERSION_WITH_EXPIRY) {
-            return Ok(());
-        }
-        let address = self.membership.links.members().address(node).map(ToString::to_string).unwrap_or_default();
-        Err(Error::invalid_argument(format_args!(
-            "{address} runs a release without keys that expire, or has Options::compatible_with set: upgrade all nodes first"
-        )))
+    /// Returns the version of the protocol that this node may use with another one, as that was last connected.
+    pub(super) fn protocol_with(&self, node: NodeId) -> u32 {
+        let own = self.cluster.compatible_with.unwrap_or(Release::CURRENT).protocol();
+        own.min(self.membership.links.last_version(node).unwrap_or(own))
     }
 
-    /// Prepares the write of a deadline: checks that all nodes let keys expire, and marks the directory.
-    pub(super) fn admit_deadlines(&self) -> Result<()> {
-        let membership = &self.membership;
-        let engine = membership.node.engine();
-        // Once the map has deadlines, older nodes are refused.
-        if engine.needed_release().is_none_or(|needed| needed < EXPIRY.release) {
-            for node in membership.links.members().all() {
-                self.check_upgraded(node)?;
-            }
-            // The metadata speaks for the nodes that this one has not met.
-            let recorded = membership.metadata().map_or(0, |metadata| metadata.version);
-            if membership.common_version(recorded) < VERSION_WITH_EXPIRY {
-                return Err(Error::invalid_argument(
-                    "a node that is not connected may run a release without keys that expire: upgrade and start all nodes first",
-                ));
-            }
+    /// Returns whether both this node and another one have a feature, and do not pose as a release without it.
+    pub(super) fn has(&self, node: NodeId, need: Need<'_>) -> bool {
+        self.protocol_with(node) >= need.release.protocol()
+    }
+
+    /// Returns the error for a feature that this node or another one [lacks](Self::has).
+    pub(super) fn lacks(&self, node: NodeId, need: Need<'_>) -> Error {
+        let feature = words_for(need);
+        let release = need.release;
+        if let Some(limit) = self.cluster.compatible_with.filter(|limit| *limit < release) {
+            return Error::invalid_argument(format_args!(
+                "{feature} need release {release}, and Options::compatible_with is {limit}: open the node without it"
+            ));
         }
-        engine.require(EXPIRY)
+
+        let address = self.membership.links.members().address(node).map(ToString::to_string).unwrap_or_default();
+        Error::invalid_argument(format_args!(
+            "{address} runs a release without {feature}, or has Options::compatible_with set: upgrade all nodes first"
+        ))
+    }
+
+    /// Fails unless all nodes have a feature.
+    pub(super) fn check_all_have(&self, need: Need<'_>) -> Result<()> {
+        let membership = &self.membership;
+        // Once the map has data of that release, older nodes are refused.
+        if membership.node.engine().needed_release().is_some_and(|needed| needed >= need.release) {
+            return Ok(());
+        }
+        if let Some(node) = membership.links.members().all().find(|node| !self.has(*node, need)) {
+            return Err(self.lacks(node, need));
+        }
+
+        // The metadata speaks for the nodes that this one has not met.
+        let recorded = membership.metadata().map_or(0, |metadata| metadata.version);
+        if membership.common_version(recorded) < need.release.protocol() {
+            let feature = words_for(need);
+            return Err(Error::invalid_argument(format_args!(
+                "a node that is not connected may run a release without {feature}: upgrade and start all nodes first"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Prepares the write of a feature's data: checks that all nodes have the feature, and marks the directory.
+    pub(super) fn admit(&self, need: Need<'_>) -> Result<()> {
+        self.check_all_have(need)?;
+        self.membership.node.engine().require(need)
     }
 
     /// Returns a value that changes when the connection to a node does.
@@ -330,13 +370,33 @@ impl<P: Platform> MapNode<P> {
         }
     }
 
+    /// Sends a renewal of leases to the leader. It may get lost.
+    pub(super) fn send_renewal(&self, leader: NodeId, attempt: Vec<u8>) {
+        if leader == self.membership.number {
+            self.renewals.push(leader, attempt);
+        } else {
+            self.membership.links.ask(leader, FrameKind::Ask, attempt);
+        }
+    }
+
     /// Sends an answer to the node of its attempt. It may get lost.
     pub(super) fn tell(&self, to: NodeId, answer: Answer) {
         if to != self.membership.number {
             return self.membership.links.ask(to, FrameKind::Told, answer.encode());
         }
-        self.with_shared(|shared| _ = shared.writes.receive(answer).and_then(|other| shared.reads.receive(other)));
+        self.with_shared(|shared| {
+            if let Some(answer) = shared.writes.receive(answer)
+                && let Some(answer) = shared.reads.receive(answer)
+            {
+                shared.keeper.receive(&answer);
+            }
+        });
     }
+}
+
+/// Names a feature in an error.
+fn words_for(need: Need<'_>) -> &'static str {
+    if need == EXPIRY { "keys that expire" } else { "leases and revisions of keys" }
 }
 
 /// Returns the options of a node's engine, for all its openings. Refuses those that a node cannot honour.
@@ -390,17 +450,26 @@ impl<P: Platform> Service<P> for MapNode<P> {
             self.be_prompt();
             return kind == FrameKind::Ask;
         }
-        match kind {
-            FrameKind::Told => Answer::decode(body).map(|answer| self.tell(self.membership.number, answer)),
-            _ => Attempt::decode(body)
-                .map(|attempt| self.executor(!attempt.requests[0].is_read()).push(from, body.to_vec())),
+        if kind == FrameKind::Told {
+            let Some(answer) = Answer::decode(body) else { return false };
+            self.tell(self.membership.number, answer);
+            return true;
         }
-        .is_some()
+
+        let Some(attempt) = Attempt::decode(body) else { return false };
+        let first = attempt.requests[0];
+        if Lookup::is_renewal(first) {
+            self.renewals.push(from, body.to_vec());
+        } else {
+            self.executor(!first.is_read()).push(from, body.to_vec());
+        }
+        true
     }
 
     fn changed(&self) {
         self.review_promptness();
         self.writes.wake();
+        self.renewals.wake_if_idle();
         self.with_shared(Shared::notify);
     }
 

@@ -58,11 +58,6 @@ impl<T, P: Platform> Call<T, P> {
         queue.upgrade().is_some_and(|queue| queue.withdraw(*ticket, Error::timed_out("the call was cancelled"), false))
     }
 
-    /// Takes the outcome, if the call has ended.
-    pub(super) fn take(&self) -> Option<Result<T>> {
-        self.slot.state.lock().0.take()
-    }
-
     /// Blocks until the call has ended.
     ///
     /// # Errors

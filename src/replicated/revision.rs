@@ -31,6 +31,11 @@ impl Revision {
     pub(super) fn after(cluster: u64, index: u64) -> Revision {
         Revision { cluster, index: index + 1, writes: 0 }
     }
+
+    /// Returns the place after so many further writes of its entry.
+    pub(super) fn later_by(self, writes: u32) -> Revision {
+        Revision { writes: self.writes + writes, ..self }
+    }
 }
 
 impl Ord for Revision {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::cluster::Command;
 use super::data::{CommandWrites, Data};
+use super::expiry::Unexpired;
 use super::term_store::TermStore;
 use crate::base::panics::message;
 use crate::base::{Error, ErrorKind, Result};
@@ -40,6 +41,8 @@ pub(super) struct Invocation<P: Platform> {
     pub(super) argument: Vec<u8>,
     pub(super) store: TermStore<P>,
     pub(super) now_ms: u64,
+    /// The store still has keys that have expired until this time.
+    pub(super) hidden_ms: Option<u64>,
 }
 
 /// The exchange with one thread.
@@ -52,9 +55,10 @@ struct CommandThread<P: Platform> {
 
 impl<P: Platform> CommandThread<P> {
     fn serve(&self) {
-        while let Some(Invocation { name, command, argument, store, now_ms }) = self.next() {
+        while let Some(Invocation { name, command, argument, store, now_ms, hidden_ms }) = self.next() {
             let store = TermStore { is_revoked: Some(self.is_retired.clone()), ..store };
-            let mut data = Data::new(&store, now_ms);
+            let store = Unexpired::over(Arc::new(store), hidden_ms);
+            let mut data = Data::new(&*store, now_ms);
             let effect =
                 guarded::<P, _>("command", &name, || command(&mut data, &argument)).map(|reply| (reply, data.finish()));
             self.slots.lock().1 = Some(effect);

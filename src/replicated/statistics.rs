@@ -17,6 +17,8 @@ pub struct Statistics {
     pub waiting_bytes: u64,
     /// The watches of this handle.
     pub watches: u64,
+    /// The leases that this handle renews, with those of its locks and their waiters.
+    pub leases: u64,
     /// The command that this node runs as the leader, and its time so far.
     pub running_command: Option<(String, Duration)>,
     /// The commands that have exceeded [their time](super::Cluster::command_timeout) here, and still keep a thread each.
@@ -36,6 +38,7 @@ impl<P: Platform> Shared<P> {
             waiting_calls: backlogs.iter().map(|backlog| backlog.calls.load(Ordering::Relaxed)).sum(),
             waiting_bytes: backlogs.iter().map(|backlog| backlog.bytes.load(Ordering::Relaxed)).sum(),
             watches: self.feed.watches.load(Ordering::Relaxed),
+            leases: self.keeper.count() as u64,
             free_bytes: P::current().disk().free_space(&self.dir).ok(),
             ..Statistics::default()
         };

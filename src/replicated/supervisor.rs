@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -10,8 +11,11 @@ use super::Cluster;
 use super::call_queue::CallQueue;
 use super::driver::Driver;
 use super::feed::Feed;
+use super::keeper::LeaseKeeper;
 use super::node::{GROUP, MapNode};
 use super::promise::Promise;
+use super::queries::QueryPermits;
+use super::wait::Alarms;
 use super::wakeup::Wakeup;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Mutex, NodeId};
@@ -21,6 +25,8 @@ use crate::runtime::{Platform, Runtime};
 
 /// The pause before a node that has failed opens again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+/// A node counts as leaderless after so long without a leader. That is longer than an election.
+const LEADERLESS_TIME: Duration = Duration::from_secs(3);
 
 /// The state of a handle.
 pub(super) struct Shared<P: Platform> {
@@ -30,6 +36,10 @@ pub(super) struct Shared<P: Platform> {
     pub(super) writes: Arc<CallQueue<P>>,
     pub(super) reads: Arc<CallQueue<P>>,
     pub(super) feed: Arc<Feed<P>>,
+    pub(super) keeper: LeaseKeeper<P>,
+    pub(super) alarms: Alarms<P>,
+    pub(super) queries: QueryPermits,
+    is_leaderless: AtomicBool,
     state: Mutex<P, State<P>>,
     /// Announces changes of the state, of leaders and of connections.
     pub(super) changes: Changes,
@@ -60,6 +70,10 @@ impl<P: Platform> Shared<P> {
             dir: P::current().disk().absolute(dir),
             options,
             feed: Arc::default(),
+            keeper: LeaseKeeper::default(),
+            alarms: Alarms::default(),
+            queries: QueryPermits::default(),
+            is_leaderless: AtomicBool::new(false),
             status_changed: Wakeup::default(),
             state: Default::default(),
             changes: Changes::default(),
@@ -97,6 +111,25 @@ impl<P: Platform> Shared<P> {
         Some((node, leader))
     }
 
+    /// Returns whether the node has had no leader for [`LEADERLESS_TIME`].
+    pub(super) fn is_leaderless(&self) -> bool {
+        self.is_leaderless.load(Ordering::SeqCst)
+    }
+
+    /// Keeps [`is_leaderless`](Self::is_leaderless) up to date. Never completes.
+    async fn watch_leader(&self) {
+        let has_leader = || self.leader().is_some();
+        loop {
+            if timeout::<P, _>(LEADERLESS_TIME, self.changes.until(has_leader)).await.is_err() {
+                self.is_leaderless.store(true, Ordering::SeqCst);
+                self.feed.wake_all();
+                self.changes.until(has_leader).await;
+                self.is_leaderless.store(false, Ordering::SeqCst);
+            }
+            self.changes.until(|| !has_leader()).await;
+        }
+    }
+
     /// Returns the error of a call whose time is over.
     pub(super) fn timed_out(&self, time: Duration) -> Error {
         let of_node = |node: Arc<MapNode<P>>| {
@@ -113,11 +146,17 @@ impl<P: Platform> Shared<P> {
     /// Ends the node for good, and all calls with `error`, unless it has ended before.
     pub(super) fn fail(&self, error: Error) {
         let mut state = self.state.lock();
-        let (error, stopping) = (state.failure.get_or_insert(error).clone(), state.stopping.clone());
+        let error = state.failure.get_or_insert(error).clone();
+        let stopping = state.stopping.clone();
         drop(state);
-        [&self.writes, &self.reads].into_iter().for_each(|queue| queue.close(error.clone()));
+
+        self.writes.close(error.clone());
+        self.reads.close(error);
+        self.keeper.close();
+        self.alarms.close();
         stopping.set();
         self.notify();
+        self.feed.wake_all();
     }
 
     /// Begins an opening. Returns the latch that ends it; none if the handle is closed.
@@ -148,6 +187,18 @@ pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
         // Ignore the result: the supervisor may have panicked.
         let _ = sender.send(());
     });
+
+    let own = shared.clone();
+    P::Runtime::spawn("leases", async move {
+        tokio::select! {
+            biased;
+            () = own.changes.until(|| own.failure().is_some()) => {}
+            () = own.alarms.run() => {}
+            () = own.keeper.run(&own) => {}
+            () = own.watch_leader() => {}
+        }
+    });
+
     let mut opened = Some(opened);
     let ended = serve(&shared, &mut opened).await;
     shared.fail(ended.clone().err().unwrap_or_else(Error::closed));

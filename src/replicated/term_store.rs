@@ -41,6 +41,10 @@ impl<E: Env> Store for TermStore<E> {
         self.checked(self.replica.walk(from, to, backward))
     }
 
+    fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
+        self.checked(self.replica.horizon(from, to, live_max, dead_max))
+    }
+
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         self.replica.write_under(self.lead, writes).map(|()| Position::default())
     }

@@ -8,7 +8,8 @@ use std::time::SystemTime;
 use super::data::checked;
 use super::expiry::{deadline_of, system_time};
 use super::format::user_key;
-use super::{Revision, Scan};
+use super::versions::{read_versioned, recording_of};
+use super::{Revision, Scan, Versioned};
 use crate::base::{Error, Result};
 use crate::command::store::Store;
 use crate::lsm::db_iter::Bounds;
@@ -31,6 +32,21 @@ impl View {
     /// The key is too long, the disk fails, or the node is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.store.clone()?.get(&user_key(checked(key.as_ref())?))
+    }
+
+    /// Returns the value of a key with its revisions.
+    ///
+    /// # Errors
+    /// The map [records no revisions](Versioned) yet, or as [`get`](Self::get).
+    pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>> {
+        let store = self.store.clone()?;
+        let Some(recording) = recording_of(&*store, self.revision.cluster)? else {
+            return Err(Error::invalid_argument(
+                "this view is from before the map has recorded revisions: call Replicated::get_versioned once, and take a new one",
+            ));
+        };
+        let found = read_versioned(&*store, &user_key(checked(key.as_ref())?), recording)?;
+        Ok(found.map(|(version, value)| Versioned::new(version, value)))
     }
 
     /// Returns when a key expires, by the time of the cluster; none if it stays, or does not exist.

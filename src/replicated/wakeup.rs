@@ -1,5 +1,6 @@
 //! [`Wakeup`]: lets threads and tasks repeat a step whenever something has changed, until it is ready.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -12,6 +13,18 @@ use crate::runtime::Platform;
 pub(super) struct Wakeup<P: Platform> {
     changes: AtomicU64,
     notifier: Notifier<P>,
+}
+
+/// Forgets a task when its future is dropped.
+struct EnteredTask<'w, P: Platform> {
+    wakeup: &'w Wakeup<P>,
+    key: WakerKey,
+}
+
+impl<P: Platform> Drop for EnteredTask<'_, P> {
+    fn drop(&mut self) {
+        self.wakeup.leave(&mut self.key);
+    }
 }
 
 impl<P: Platform> Wakeup<P> {
@@ -36,6 +49,16 @@ impl<P: Platform> Wakeup<P> {
             }
             self.notifier.wait(&env, left, || self.changes.load(Ordering::SeqCst) != seen);
         }
+    }
+
+    /// Completes when `holds` returns true. It is called now, and after each change.
+    pub(super) async fn until(&self, mut holds: impl FnMut() -> bool) {
+        let mut entered = EnteredTask { wakeup: self, key: WakerKey::default() };
+        let step = |context: &mut Context<'_>| {
+            self.enter(&mut entered.key, context);
+            if holds() { Poll::Ready(()) } else { Poll::Pending }
+        };
+        poll_fn(step).await;
     }
 
     /// Wakes a task at the next change. Call it before the step.

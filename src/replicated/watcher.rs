@@ -1,26 +1,28 @@
 //! [`Watch`]: the changes of the keys with a prefix, as this node applies them.
 //!
-//! A watch is a position in the log, and reads only when its owner asks. So a slow one holds the changes of one read, and delays no write.
+//! A watch that keeps up gets its changes from the [`dispatch`](super::dispatch). One that is behind reads the log, and only when its owner
+//! asks. So a slow one holds a bounded number of changes, and delays no write.
 //!
 //! **Invariant:** a watch yields each committed write after its revision once, in the order of the log, or ends with an error.
 //! **Tripped by** `replicated_watch_skips_gap` and `replicated_watch_repeats_entry`.
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::Stream;
 
-use super::format::{USER_KEYS, malformed, scheduled};
+use super::dispatch::{Delivery, WatchedKeys, logged_writes};
+use super::node::MapNode;
 use super::scan::span;
 use super::supervisor::Shared;
+use super::wait::block_on;
 use super::{Call, Revision};
 use crate::base::{Error, ErrorKind, Result};
-use crate::cluster::format::{Write, writes};
 use crate::env::StdEnv;
 use crate::log::notifier::WakerKey;
 use crate::lsm::Value;
@@ -52,7 +54,7 @@ pub enum ChangeKind {
     Put,
     /// The key was deleted, whether it existed or not.
     Delete,
-    /// The key was deleted because its time to live was over.
+    /// The key was deleted because its time to live was over, or its lease has expired.
     Expire,
     /// All keys from this one on were deleted. The range is cut to the watched prefix.
     DeleteRange {
@@ -68,46 +70,77 @@ pub enum ChangeKind {
 ///
 /// - [`NotFound`](ErrorKind::NotFound): the revision is gone, since this node's [log](super::Cluster::history_bytes) begins later, or since
 ///   it is of another cluster. Read a new [`snapshot`](super::Replicated::snapshot), and watch from its revision.
+/// - [`TimedOut`](ErrorKind::TimedOut): the node has no leader, and the watch [requires one](Self::require_leader).
 /// - Any other: the handle is closed, the node has ended, or its disk fails. A new watch can go on from [`revision`](Self::revision).
 #[must_use = "a watch reads nothing until it is iterated"]
 pub struct Watch<P: Platform = StdEnv> {
     shared: Arc<Shared<P>>,
-    /// The watched keys of the group: from `low` to below `high`.
-    low: Vec<u8>,
-    high: Vec<u8>,
+    keys: WatchedKeys,
+    subscription: u64,
     /// The changes from the place `yielded` to the place `read`.
     changes: VecDeque<Change>,
     yielded: Revision,
     read: Revision,
     /// The read of the log that is under way.
     reading: Option<Call<Option<Vec<Entry>>, P>>,
+    /// Its place among the watches that wait for the node, and not for a change.
     waker: WakerKey,
+    requires_leader: bool,
     has_ended: bool,
 }
 
 impl<P: Platform> Watch<P> {
+    /// Watches the keys of the user with a prefix.
     pub(super) fn new(shared: Arc<Shared<P>>, prefix: &[u8], after: Revision) -> Watch<P> {
-        shared.feed.watches.fetch_add(1, Ordering::Relaxed);
-        shared.node().iter().for_each(|node| node.ask_for_promptness());
-        let ((low, high), read) =
-            (span(Bounds::from_prefix(prefix)), after.max(Revision::after(after.cluster, BASE.index)));
+        let (low, high) = span(Bounds::from_prefix(prefix));
+        Watch::of_keys(shared, WatchedKeys { low, high }, after)
+    }
+
+    /// Watches the keys of the group with a prefix.
+    pub(super) fn of_group_prefix(shared: Arc<Shared<P>>, prefix: Vec<u8>, after: Revision) -> Watch<P> {
+        let high = Bounds::from_prefix(&prefix).high.expect("no key of the group begins with ff");
+        Watch::of_keys(shared, WatchedKeys { low: prefix, high }, after)
+    }
+
+    fn of_keys(shared: Arc<Shared<P>>, keys: WatchedKeys, after: Revision) -> Watch<P> {
+        let subscription = shared.feed.subscribe(keys.clone());
+        if let Ok(node) = shared.node() {
+            node.ask_for_promptness();
+        }
+
+        let read = after.max(Revision::after(after.cluster, BASE.index));
         planted!(P::current(), "replicated_watch_repeats_entry" => let read = Revision { writes: 0, ..read });
         Watch {
             shared,
-            low,
-            high,
+            keys,
+            subscription,
             changes: VecDeque::new(),
             yielded: after,
             read,
             reading: None,
             waker: WakerKey::default(),
+            requires_leader: false,
             has_ended: false,
         }
     }
 
-    /// Returns the place up to which it has yielded all changes. While the watch waits, this also passes the writes of other keys.
+    /// Lets the watch end with [`TimedOut`](ErrorKind::TimedOut) once this node has had no leader for three seconds. Otherwise a node that
+    /// is cut off looks the same as a prefix without changes.
+    pub fn require_leader(mut self) -> Watch<P> {
+        self.requires_leader = true;
+        self
+    }
+
+    /// Returns the place up to which it has yielded all changes. This also passes the writes of other keys.
     pub fn revision(&self) -> Revision {
-        if self.changes.is_empty() { self.read } else { self.yielded }
+        if !self.changes.is_empty() {
+            return self.yielded;
+        }
+        if self.has_ended {
+            return self.read;
+        }
+        let index = self.shared.feed.quiet_until(self.subscription, self.read.index);
+        self.read.max(Revision { index, writes: 0, ..self.read })
     }
 
     /// Blocks until the next change, for `time` at most. Returns `None` if none has come.
@@ -115,8 +148,7 @@ impl<P: Platform> Watch<P> {
     /// # Errors
     /// The error that [ends](Self) the watch, and afterwards [`Closed`](ErrorKind::Closed).
     pub fn next_timeout(&mut self, time: Duration) -> Result<Option<Change>> {
-        let next = self.shared.clone().feed.wakeup.wait(Some(time), || self.step());
-        next.map(|next| next.unwrap_or_else(|| Err(Error::closed()))).transpose()
+        block_on::<P, _>(Some(time), self.recv()).transpose()
     }
 
     /// Awaits the next change. No change is lost if the future is dropped.
@@ -124,20 +156,19 @@ impl<P: Platform> Watch<P> {
     /// # Errors
     /// As [`next_timeout`](Self::next_timeout).
     pub async fn recv(&mut self) -> Result<Change> {
-        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context))
-            .await
-            .unwrap_or_else(|| Err(Error::closed()))
+        poll_fn(|context| self.poll_change(context)).await.unwrap_or_else(|| Err(Error::closed()))
     }
 
-    fn step(&mut self) -> Poll<Option<Result<Change>>> {
+    fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Change>>> {
         while !self.has_ended {
             if let Some(change) = self.changes.pop_front() {
                 self.yielded = change.revision;
                 return Poll::Ready(Some(Ok(change)));
             }
+
             self.changes = VecDeque::new();
             self.yielded = self.read;
-            if let Err(error) = ready!(self.read_on()) {
+            if let Err(error) = ready!(self.read_on(context)) {
                 self.has_ended = true;
                 return Poll::Ready(Some(Err(error)));
             }
@@ -145,19 +176,72 @@ impl<P: Platform> Watch<P> {
         Poll::Ready(None)
     }
 
-    /// Reads the next entries, or begins to.
-    fn read_on(&mut self) -> Poll<Result<()>> {
-        let Ok(node) = self.shared.node() else {
-            return self.shared.failure().map_or(Poll::Pending, |failure| Poll::Ready(Err(failure)));
+    /// Gets further changes, or moves on by some entries.
+    fn read_on(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        let mut advanced = self.advance(context);
+        if advanced.is_pending() {
+            // The watch is registered by now, so it misses neither event.
+            if let Some(failure) = self.shared.failure() {
+                advanced = Poll::Ready(Err(failure));
+            } else if self.requires_leader && self.shared.is_leaderless() {
+                let why = self.shared.node().map_or_else(|error| error.to_string(), |node| node.obstacle());
+                advanced = Poll::Ready(Err(Error::timed_out(format_args!("the watch has no leader: {why}"))));
+            }
+        }
+        advanced
+    }
+
+    fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        let node = match self.open_node()? {
+            Some(node) => node,
+            None => {
+                self.shared.feed.wakeup.enter(&mut self.waker, context);
+                let Some(node) = self.open_node()? else { return Poll::Pending };
+                node
+            }
         };
+
+        if self.reading.is_none()
+            && let Some(delivery) = node.feed.take(self.subscription, self.read.index, context.waker())
+        {
+            return self.accept(delivery);
+        }
+        self.shared.feed.wakeup.enter(&mut self.waker, context);
+        self.catch_up(&node, context)
+    }
+
+    /// Returns the node, once it is open and knows its cluster.
+    fn open_node(&mut self) -> Result<Option<Arc<MapNode<P>>>> {
+        let Ok(node) = self.shared.node() else { return Ok(None) };
         match (self.read.cluster, node.membership.links.cluster()) {
-            (_, 0) => return Poll::Pending,
+            (_, 0) => return Ok(None),
             (0, cluster) => self.read.cluster = cluster,
-            (own, cluster) if own != cluster => return Poll::Ready(Err(self.gone("it is of another cluster"))),
+            (own, cluster) if own != cluster => return Err(self.gone("it is of another cluster")),
             _ => {}
         }
-        if let Some(reading) = &self.reading {
-            let Some(read) = reading.take() else { return Poll::Pending };
+        Ok(Some(node))
+    }
+
+    /// Takes the changes of the subscription.
+    fn accept(&mut self, Delivery { mut changes, end_index, is_current }: Delivery) -> Poll<Result<()>> {
+        // The watch may have begun at a later revision than this node had, or have read further in the log.
+        changes.retain(|change| change.revision > self.read);
+        if !changes.is_empty() && P::current().buggify("replicated.revision_gone") {
+            return Poll::Ready(Err(self.gone("the simulation has dropped the log")));
+        }
+
+        for change in &mut changes {
+            change.revision.cluster = self.read.cluster;
+        }
+        self.changes = changes;
+        self.read = self.read.max(Revision { index: end_index, writes: 0, ..self.read });
+        if self.changes.is_empty() && is_current { Poll::Pending } else { Poll::Ready(Ok(())) }
+    }
+
+    /// Reads the next entries from memory or from the log, or begins to.
+    fn catch_up(&mut self, node: &Arc<MapNode<P>>, context: &mut Context<'_>) -> Poll<Result<()>> {
+        if let Some(reading) = &mut self.reading {
+            let read = ready!(Pin::new(reading).poll(context));
             self.reading = None;
             return Poll::Ready(match read {
                 Ok(Some(entries)) => entries.iter().try_for_each(|entry| self.add(entry)),
@@ -167,6 +251,7 @@ impl<P: Platform> Watch<P> {
                 Err(error) => Err(error),
             });
         }
+
         if self.read.index > node.feed.applied() {
             return Poll::Pending;
         }
@@ -188,37 +273,19 @@ impl<P: Platform> Watch<P> {
     /// Adds the watched changes of the next entry.
     fn add(&mut self, entry: &Entry) -> Result<()> {
         assert_eq!(entry.mark.index, self.read.index, "a watch reads each entry");
-        let mut unscheduled = None;
-        for (count, write) in (1..).zip(writes(&entry.data)) {
-            let write = match write.ok_or_else(|| malformed("an entry"))? {
-                Write::DeleteRange(key, Some(end)) if end.strip_suffix(&[0]) == Some(key) => Write::Delete(key),
-                write => write,
-            };
-            if count > self.read.writes {
-                self.changes.extend(self.change_of(write, unscheduled, Revision { writes: count, ..self.read }));
+        for logged in logged_writes(entry) {
+            let mut logged = logged?;
+            logged.revision.cluster = self.read.cluster;
+            if logged.revision > self.read {
+                self.changes.extend(self.keys.change_of(&mut logged));
             }
-            unscheduled = if let Write::Delete(key) = write { scheduled(key).map(|(_, key)| key) } else { None };
         }
-        self.changes.back_mut().into_iter().for_each(|last| last.ends_batch = true);
+
+        if let Some(last) = self.changes.back_mut() {
+            last.ends_batch = true;
+        }
         self.read = Revision::after(self.read.cluster, entry.mark.index);
         Ok(())
-    }
-
-    /// Returns a write as a change, if it is watched. The write before it has removed the key `unscheduled` from the schedule.
-    fn change_of(&self, write: Write<'_>, unscheduled: Option<&[u8]>, revision: Revision) -> Option<Change> {
-        let (low, high) = (&self.low[..], &self.high[..]);
-        let of_user = |key: &[u8]| key.strip_prefix(USER_KEYS.0).map(<[u8]>::to_vec);
-        let (key, value, kind) = match write {
-            Write::Put(key, _) | Write::Delete(key) if !(low..high).contains(&key) => return None,
-            Write::Put(key, value) => (key, Some(value.into()), ChangeKind::Put),
-            Write::Delete(key) if key.strip_prefix(USER_KEYS.0) == unscheduled => (key, None, ChangeKind::Expire),
-            Write::Delete(key) => (key, None, ChangeKind::Delete),
-            Write::DeleteRange(from, to) => {
-                let (from, to) = (from.max(low), to.unwrap_or(high).min(high));
-                (from < to).then(|| (from, None, ChangeKind::DeleteRange { end: of_user(to) }))?
-            }
-        };
-        Some(Change { key: of_user(key)?, value, kind, revision, ends_batch: false })
     }
 }
 
@@ -226,7 +293,7 @@ impl<P: Platform> Iterator for Watch<P> {
     type Item = Result<Change>;
 
     fn next(&mut self) -> Option<Result<Change>> {
-        self.shared.clone().feed.wakeup.wait(None, || self.step())?
+        block_on::<P, _>(None, poll_fn(|context| self.poll_change(context)))?
     }
 }
 
@@ -234,16 +301,14 @@ impl<P: Platform> Stream for Watch<P> {
     type Item = Result<Change>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Change>>> {
-        let watch = self.get_mut();
-        watch.shared.feed.wakeup.enter(&mut watch.waker, context);
-        watch.step()
+        self.get_mut().poll_change(context)
     }
 }
 
 impl<P: Platform> Drop for Watch<P> {
     fn drop(&mut self) {
         self.shared.feed.wakeup.leave(&mut self.waker);
-        self.shared.feed.watches.fetch_sub(1, Ordering::Relaxed);
+        self.shared.feed.unsubscribe(self.subscription);
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use aidb::replicated::{ChangeKind, Cluster, Data, Replicated, View, rescue};
+use aidb::replicated::{AsyncReplicated, ChangeKind, Cluster, Data, Replicated, Txn, View, rescue};
 use aidb::{DB, Error, ErrorKind, Options, Result, WriteBatch};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -379,6 +379,7 @@ fn nodes_of_the_last_release_are_upgraded_one_by_one() {
     db.hand_over().unwrap();
     assert_eq!((second.ask("grace"), db.call("book", "alan").unwrap()), ("grace: 1B".to_owned(), b"2A".to_vec()));
     refused(db.put_with_ttl("taken/lease", "", PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
+    refused(db.grant(PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
 
     // A new node leads an old one.
     drop(second);
@@ -392,6 +393,7 @@ fn nodes_of_the_last_release_are_upgraded_one_by_one() {
         ["ada: 1A", "barbara: anew", "4 seats are taken"]
     );
     refused(db.put_with_ttl("taken/lease", "", PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
+    refused(db.get_versioned("taken/ada"), ErrorKind::InvalidArgument, "upgrade all nodes first");
 
     drop(third);
     let last = upgrade(2);
@@ -425,4 +427,46 @@ fn the_example_goes_on_after_its_leader_is_killed() {
     let told = String::from_utf8_lossy(&output.stdout);
     let rest = "killed\ngrace: 1B\nedsger: 2A\nbarbara: 2B\nalan: sold out\n4 seats are taken\n";
     assert!(output.status.success() && told.ends_with(rest), "{told}{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+#[ignore = "long: waits for two leases to expire"]
+fn the_example_elects_a_leader_through_a_freeze_and_a_kill() {
+    let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/leader_election");
+    if !example.exists() {
+        return eprintln!("skipped: only a whole `cargo test` builds the examples");
+    }
+    let output = Command::new(example).output().unwrap();
+    let told = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && told.matches(" leads").count() >= 3,
+        "{told}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+}
+
+#[test]
+fn tasks_of_any_runtime_take_turns_at_a_lock() {
+    let site = Site::new(16);
+    let db = site.open(0, site.alone()).unwrap();
+    db.put("count", [0]).unwrap();
+    let mut cache = db.cache("count").unwrap();
+
+    let increment = |db: AsyncReplicated| async move {
+        let lock = db.lock("count", PATIENCE).await?;
+        let next = [db.get("count").await?.unwrap()[0] + 1];
+        db.transact(Txn::new().when(lock.held()).put("count", next)).await?;
+        lock.unlock_async().await
+    };
+    // This runtime has no timers.
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let tasks: Vec<_> = (0..20).map(|_| runtime.spawn(increment(db.to_async().with_timeout(PATIENCE)))).collect();
+    for task in tasks {
+        runtime.block_on(task).unwrap().unwrap();
+    }
+
+    while cache.get("count").unwrap() != [20] {
+        cache.changed().wait_timeout(PATIENCE).unwrap().unwrap();
+    }
+    assert_eq!(db.statistics().leases, 0);
 }

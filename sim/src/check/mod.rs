@@ -72,6 +72,8 @@ pub mod quiescence;
 pub mod redis;
 pub(crate) mod register;
 pub mod replicas;
+#[cfg(target_os = "linux")]
+pub(crate) mod replicated;
 pub mod scrub;
 pub mod secrets;
 pub mod serial;
@@ -120,7 +122,8 @@ pub fn checker(kind: &str) -> &'static str {
         "copy-apart" | "wait-broken" => "history of writes",
         "lost-reply" | "stale-cache" | "wrong-rights" | "broken-pause" => "model of the sessions",
         "lost-message" | "messages-apart" => "subscribers",
-        "lost-lease" => "leases",
+        "lost-lease" | "false-holder" => "leases",
+        "wrong-outcome" | "wrong-revision" | "wrong-expiry" | "wrong-change" | "wrong-cache" => "model of the map",
         "stale-metadata" | "lost-setting" => "registers",
         "false-refusal" | "stranger-admitted" => "members",
         "no-progress" => "liveness",

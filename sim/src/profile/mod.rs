@@ -24,6 +24,7 @@ pub mod node;
 pub mod redis;
 #[doc(hidden)]
 pub mod replica;
+pub mod replicated;
 mod shared;
 pub mod steps;
 pub mod txn;
@@ -52,7 +53,7 @@ pub enum Profile {
     Txn,
     /// The part of [`Node`](Profile::Node) with one server.
     Redis,
-    /// Several nodes that hold the same data: crashes, disk faults, and a network with faults.
+    /// Several nodes that hold the same data: crashes, disk faults, and a network with faults. It also runs the cases of [`replicated`].
     Cluster,
     /// The part of [`Node`](Profile::Node) with a master and its replicas.
     Replica,

@@ -216,6 +216,18 @@ impl Progress {
     }
 }
 
+/// Runs `program` on `count` nodes of the world with `seed`, as a test does, until all are done. Call it outside the nodes.
+#[cfg(all(feature = "profiles", target_os = "linux"))]
+pub(crate) fn run_until_done(
+    env: &SimEnv,
+    seed: u64,
+    count: u8,
+    program: impl Fn(&SimNode) -> Result<(), String> + 'static,
+) {
+    let program: Program = Rc::new(program);
+    run_nodes(env, &Rc::new(Progress::new(seed, count)), &program, PATIENCE);
+}
+
 /// Runs outside the nodes, from their first start to their last end.
 fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience: Duration) {
     host::world().machines.borrow_mut().prepare(progress.count());

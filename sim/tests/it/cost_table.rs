@@ -121,13 +121,18 @@ fn calls_of_replicated() {
         Column { name: "operations", factor: 1.10, allowance: 0.3 },
         Column { name: "written", factor: 1.10, allowance: 8.0 },
     ];
-    const CALLS: [(&str, Call); 4] = [
+    const CALLS: [(&str, Call); 8] = [
         ("put", |map, step| map.put(key(step), [7; VALUE_BYTES])),
         ("get", |map, step| map.get(key(step)).map(drop)),
         ("compare_and_set", |map, step| {
             map.compare_and_set(key(step), Some(&[7; VALUE_BYTES]), Some(b"new")).map(drop)
         }),
         ("call", |map, step| map.call("store", key(step)).map(drop)),
+        // From here on the map records revisions.
+        ("put_versioned", |map, step| map.put_versioned(key(step), [7; VALUE_BYTES]).map(drop)),
+        ("put beside revisions", |map, step| map.put(key(step), [7; VALUE_BYTES])),
+        ("get_versioned", |map, step| map.get_versioned(key(step)).map(drop)),
+        ("lock and unlock", |map, _| map.lock("lock", Duration::from_secs(5))?.unlock()),
     ];
 
     let calm = aidb_sim::test(0..1).faults(|_| aidb_sim::FaultConfig::default()).shrink_runs(0);

@@ -12,8 +12,8 @@
 mod disks;
 mod examples;
 mod leases;
+mod profile;
 mod scenarios;
-mod watches;
 
 use super::programs::said;
 use aidb::env::{Env, EnvJoin};
@@ -217,11 +217,6 @@ impl Evidence {
 fn open_map(node: &SimNode, cluster: Cluster) -> Result<Map> {
     let options = Options { memtable_bytes: 64 << 10, ..Options::default() };
     Replicated::open_in(node.env(), "/db", cluster.log_bytes(1 << 20), options)
-}
-
-/// Reads a number; none is 0.
-fn number(value: Option<Value>) -> u64 {
-    value.map_or(0, |value| text(value.into()).parse().unwrap())
 }
 
 /// Checks that `run` finds a planted bug, and says `finding`.

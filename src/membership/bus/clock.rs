@@ -13,7 +13,7 @@
 //! | differ, and this node has just started | is that of a node which has agreed on one. Without such a node it is the earlier one, which ends no key early |
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use crate::env::{Mutex, NodeId};
 use crate::runtime::Platform;
@@ -26,6 +26,8 @@ const SETTLED: usize = 5;
 const CHANGE_MIN: u64 = 100;
 /// Clocks agree if they differ by less, in milliseconds. The log warns of one that does not, and again after it was within half of that.
 const AGREED_WITHIN: u64 = 1000;
+/// The dispute once the nodes have agreed.
+const NO_DISPUTE: u64 = u64::MAX;
 
 /// The two clocks of this node at one moment, in milliseconds.
 #[derive(Clone, Copy)]
@@ -67,12 +69,14 @@ pub struct Clocks<P: Platform> {
     reports: Mutex<P, Reports>,
     /// The milliseconds from the monotonic clock to the time of the cluster.
     offset: AtomicI64,
+    /// See [`dispute_ms`](Self::dispute_ms).
+    dispute: AtomicU64,
 }
 
 impl<P: Platform> Clocks<P> {
     /// Begins with this node's wall clock.
     pub(super) fn new(own: Reading) -> Clocks<P> {
-        Clocks { reports: Default::default(), offset: AtomicI64::new(own.own_offset()) }
+        Clocks { reports: Default::default(), offset: AtomicI64::new(own.own_offset()), dispute: AtomicU64::new(0) }
     }
 
     fn offset(&self) -> i64 {
@@ -94,6 +98,12 @@ impl<P: Platform> Clocks<P> {
         if self.reports.lock().is_agreed { self.now_ms() } else { 0 }
     }
 
+    /// Returns how far the later one of two clocks that differ is ahead of the time; none once the nodes have agreed on that. The time may
+    /// still jump forward by as much.
+    pub(crate) fn dispute_ms(&self) -> Option<u64> {
+        Some(self.dispute.load(Ordering::SeqCst)).filter(|ms| *ms != NO_DISPUTE)
+    }
+
     /// Returns how far the time of the cluster is ahead of this node's wall clock. Differences that are too small to be corrected are 0.
     pub fn correction_ms(&self, own: Reading) -> i64 {
         Some(self.offset().saturating_sub(own.own_offset())).filter(|ms| ms.unsigned_abs() >= CHANGE_MIN).unwrap_or(0)
@@ -109,6 +119,7 @@ impl<P: Platform> Clocks<P> {
     pub(crate) fn follow_own(&self, own: Reading) {
         self.follow(own.own_offset());
         self.reports.lock().is_agreed = true;
+        self.dispute.store(NO_DISPUTE, Ordering::SeqCst);
     }
 
     /// Records the wall clock of another node and its [`agreed_ms`](Self::agreed_ms), as they were shortly before `own`. Returns a warning
@@ -117,6 +128,7 @@ impl<P: Platform> Clocks<P> {
         let mut reports = self.reports.lock();
         if !reports.is_agreed && agreed_ms != 0 {
             reports.is_agreed = true;
+            self.dispute.store(NO_DISPUTE, Ordering::SeqCst);
             self.follow(own.offset_to(agreed_ms));
         }
         let of = reports.offsets.entry(node).or_default();
@@ -130,6 +142,8 @@ impl<P: Platform> Clocks<P> {
         let nearer = if low.abs_diff(current) <= high.abs_diff(current) { low } else { high };
         let agree = low.abs_diff(high) < AGREED_WITHIN;
         reports.is_agreed |= agree;
+        // A reader takes the time first. So it never sees a jump of the time together with the dispute before it.
+        self.dispute.store(if reports.is_agreed { NO_DISPUTE } else { low.abs_diff(high) }, Ordering::SeqCst);
         if !reports.is_agreed {
             self.follow(low);
         } else if agree || nearer.abs_diff(current) < AGREED_WITHIN {
@@ -217,6 +231,15 @@ mod tests {
             clocks.note(NodeId(2), RIGHT, agreed_ms, at(own));
             assert_eq!(time(&clocks), RIGHT);
         }
+    }
+
+    #[test]
+    fn a_dispute_lasts_until_the_third_clock_ends_it() {
+        let clocks = Clocks::new(at(RIGHT));
+        clocks.note(NodeId(2), RIGHT - HOUR, 0, at(RIGHT));
+        assert_eq!((time(&clocks), clocks.dispute_ms()), (RIGHT - HOUR, Some(HOUR)));
+        clocks.note(NodeId(3), RIGHT, 0, at(RIGHT));
+        assert_eq!((time(&clocks), clocks.dispute_ms()), (RIGHT, None));
     }
 
     #[test]

@@ -100,6 +100,7 @@ impl<E: Env> GroupDriver<E> {
             && takes_entries
             && self.splice.proposed.is_none()
             && self.splice.ticks >= self.splice.due
+            && self.group.machine.yield_index()
         {
             let index = self.core.propose(Vec::new());
             self.splice.proposed = Some(EntryId { index, term: self.core.leader().1 });

@@ -17,6 +17,8 @@ mod golden_database;
 mod golden_edited;
 mod golden_encryption;
 mod golden_json;
+#[cfg(target_os = "linux")]
+mod golden_leases;
 mod golden_log;
 mod golden_mark;
 mod golden_merges;

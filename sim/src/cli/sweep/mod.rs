@@ -14,7 +14,7 @@ use crate::Violation;
 use crate::campaign::replay_line;
 use crate::case::Case;
 use crate::check::checker;
-use crate::profile::Profile;
+use crate::profile::{Profile, replicated};
 use crate::shrink::Size;
 use clap::Args;
 use plan::{Coverage, Finding, Job, Plan, Small, Trial};
@@ -67,11 +67,29 @@ pub(crate) struct Command {
     worker: bool,
 }
 
-/// `engine`, or `engine:200..900`.
+/// `engine`, or `engine:200..900`. The name `replicated` stands for the seeds of `cluster` that run a replicated map.
 #[derive(Clone, Debug)]
 struct Turn {
     profile: Profile,
+    /// The number that is added to its seeds.
+    first_seed: u64,
     seeds: Option<Range<u64>>,
+}
+
+impl Turn {
+    fn of(profile: Profile) -> Turn {
+        Turn { profile, first_seed: 0, seeds: None }
+    }
+
+    fn replicated() -> Turn {
+        Turn { first_seed: replicated::FIRST_SEED, ..Turn::of(Profile::Cluster) }
+    }
+
+    /// Returns its profile and its seeds, which are `usual` unless it has its own.
+    fn share(&self, usual: &Range<u64>) -> (Profile, Range<u64>) {
+        let seeds = self.seeds.as_ref().unwrap_or(usual);
+        (self.profile, seeds.start.saturating_add(self.first_seed)..seeds.end.saturating_add(self.first_seed))
+    }
 }
 
 impl FromStr for Turn {
@@ -79,7 +97,8 @@ impl FromStr for Turn {
 
     fn from_str(text: &str) -> Result<Turn, String> {
         let (name, range) = text.split_once(':').map_or((text, None), |(name, range)| (name, Some(range)));
-        Ok(Turn { profile: name.parse()?, seeds: range.map(seeds).transpose()? })
+        let turn = if name == "replicated" { Turn::replicated() } else { Turn::of(name.parse()?) };
+        Ok(Turn { seeds: range.map(seeds).transpose()?, ..turn })
     }
 }
 
@@ -97,11 +116,10 @@ impl Command {
         let turns: Vec<(Profile, Range<u64>)> = match &self.profile[..] {
             [] => {
                 let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
-                runnable.map(|profile| (*profile, self.seeds.clone())).collect()
+                let all = runnable.copied().map(Turn::of).chain([Turn::replicated()]);
+                all.map(|turn| turn.share(&self.seeds)).collect()
             }
-            turns => {
-                turns.iter().map(|turn| (turn.profile, turn.seeds.clone().unwrap_or(self.seeds.clone()))).collect()
-            }
+            turns => turns.iter().map(|turn| turn.share(&self.seeds)).collect(),
         };
         let names = names(&turns);
         let known: Vec<_> = turns.iter().flat_map(|(profile, _)| profile.planted_bugs()).collect();

@@ -58,7 +58,8 @@ pub type Step = steps::Step<Op, End>;
 pub struct Workload {
     /// The number of nodes.
     pub nodes: u8,
-    /// The number of groups; keys are assigned to them in turn.
+    /// The number of groups; keys are assigned to them in turn. With 0 the nodes are those of a
+    /// [replicated map](crate::profile::replicated).
     #[serde(default = "one")]
     pub groups: u8,
     /// The size of each group's memtable in bytes.
@@ -89,6 +90,11 @@ pub struct Workload {
 }
 
 impl Workload {
+    /// Returns whether its nodes are those of a replicated map.
+    pub(crate) fn is_of_map(&self) -> bool {
+        self.groups == 0
+    }
+
     /// Returns whether it has steps that only whole servers take.
     pub(crate) fn needs_server(&self) -> bool {
         !self.changes.is_empty() || !self.saves.is_empty()
@@ -114,7 +120,7 @@ impl Work for Workload {
     fn plainer(&self) -> Vec<Workload> {
         vec![
             self.with(|of| of.nodes = 3),
-            self.with(|of| of.groups = 1),
+            self.with(|of| of.groups = of.groups.min(1)),
             self.with(|of| of.ballast_bytes = 0),
             self.with(|of| of.memtable_bytes = 1 << 20),
             self.with(|of| of.away_ms_max = 0),
@@ -126,6 +132,9 @@ impl Work for Workload {
     }
 
     fn subject(&self) -> String {
+        if self.is_of_map() {
+            return format!("{} nodes of a replicated map", self.nodes);
+        }
         format!("{} nodes, {} groups", self.nodes, self.groups)
     }
 }

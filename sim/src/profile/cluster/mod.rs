@@ -6,6 +6,8 @@
 //! which must work without the others: each key must be readable and writable within ten simulated seconds. When all nodes are back, they
 //! must reach the same content as soon.
 //!
+//! The seeds from [`FIRST_SEED`](replicated::FIRST_SEED) on are those of a [replicated map](replicated).
+//!
 //! Changes of the members and backups are steps of the server, so profile [`node`](super::node) draws them.
 //!
 //! | file | holds |
@@ -32,12 +34,15 @@ pub(super) mod requests;
 #[cfg(target_os = "linux")]
 mod shared;
 
-use super::{Run, Workload};
+use super::{Run, Workload, replicated};
 use crate::case::Case;
 use std::collections::BTreeSet;
 
 /// Builds the case of `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
+    if seed >= replicated::FIRST_SEED || planted.iter().any(|bug| replicated::PLANTED.contains(&bug.as_str())) {
+        return replicated::case(seed, planted);
+    }
     Case::new(generate::world(seed, planted), Workload::Cluster(generate::workload(seed)))
 }
 
@@ -49,6 +54,10 @@ pub fn run(case: &Case) -> Run {
     let Workload::Cluster(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
     if workload.needs_server() {
         return super::node::run(case);
+    }
+    #[cfg(target_os = "linux")]
+    if workload.is_of_map() {
+        return replicated::run(&case.world, workload);
     }
     #[cfg(target_os = "linux")]
     return drive::run(&case.world, workload);
@@ -101,5 +110,9 @@ pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
 
 /// Returns the bugs that can be planted.
 pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
-    all_planted_bugs().into_iter().filter(|(bug, _)| !BY_TESTS.contains(bug) && !BY_SERVERS.contains(bug)).collect()
+    let mut bugs = all_planted_bugs();
+    bugs.retain(|(bug, _)| !BY_TESTS.contains(bug) && !BY_SERVERS.contains(bug));
+    #[cfg(target_os = "linux")]
+    bugs.extend(aidb::replicated::PLANTED_BUGS.iter().filter(|(bug, _)| replicated::PLANTED.contains(bug)));
+    bugs
 }

@@ -10,17 +10,20 @@ mod work_queue;
 use super::{open_map, seeds, text};
 use aidb::replicated::Cluster;
 use aidb_sim::test_scale::scaled;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 #[test]
 fn no_line_under_the_lock_is_lost() {
     aidb_sim::test(seeds(0..scaled(1, 200))).shrink_runs(20).nodes(3).run(
-        |node, written: &RefCell<BTreeSet<String>>| {
-            let db = open_map(node, lease_lock::with_commands(Cluster::over(node.net())))?;
-            if node.number() == 1 && written.borrow().is_empty() {
+        |node, (written, has_stopped): &(RefCell<BTreeSet<String>>, Cell<bool>)| {
+            let db = open_map(node, Cluster::over(node.net()))?;
+            if node.number() == 1 && !has_stopped.get() {
                 // This holder never gives the lock back.
-                lease_lock::lock(&db)?;
+                let _lock = db.lock("document", lease_lock::LEASE)?;
+                has_stopped.set(true);
+                db.close()?;
+                return Err(aidb::Error::not_found("the holder stops"));
             }
             for line in (0..2).map(|line| format!("line {line} of node {}", node.number())) {
                 if !written.borrow().contains(&line) {
@@ -31,7 +34,7 @@ fn no_line_under_the_lock_is_lost() {
             node.done();
             db.close()
         },
-        |disks, written| {
+        |disks, (written, _)| {
             let document = text(aidb_sim::map(disks, "/db")?.get("document")?.unwrap().into());
             assert_eq!(document.lines().map(str::to_owned).collect::<BTreeSet<_>>(), *written.borrow());
             Ok(())

@@ -1,84 +1,445 @@
-//! The checker of the cluster's time and of keys that expire, under clocks that jump and leaders that change.
-//!
-//! A command grants and renews leases, and notes each deadline and its own time in plain keys. The next command compares:
-//!
-//! - The time never goes back.
-//! - A lease exists exactly until its last deadline.
-//!
-//! In the end each lease expires without a further call, and a watch sees that.
+//! Leases, locks, revisions, caches and mass expiry, each in a story: in simulated time, and without other faults.
 
-use super::{finds, number, open_map, seeds, text};
-use aidb::Result;
-use aidb::env::Env;
-use aidb::replicated::{ChangeKind, Cluster, Data};
-use aidb_sim::test_scale::scaled;
-use aidb_sim::{FaultConfig, Rate, SimNode};
-use std::cell::Cell;
-use std::time::{Duration, UNIX_EPOCH};
+use super::scenarios::{SECOND, kind, scenario};
+use super::{Map, open_map};
+use aidb::env::{Env, EnvJoin};
+use aidb::replicated::{ChangeKind, Cluster, Condition, Data, KnownNodes, LeaseId, Replicated, Revision, Txn};
+use aidb::{ErrorKind, Options, Release, Result, WriteBatch};
+use aidb_sim::{FaultConfig, SimEnv, SimNode};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-const STEPS: u32 = 12;
-
-/// Grants the lease of a node for some tenths of a second. Returns its findings, which count once the call has committed.
-fn grant(data: &mut Data, argument: &[u8]) -> Result<Vec<u8>> {
-    let (now_ms, ttl_ms) =
-        (data.now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64, 100 * u64::from(argument[1]));
-    if now_ms < number(data.get("time")?) {
-        return Ok("the time goes back".into());
-    }
-    for node in 1..=3 {
-        match (data.get(format!("lease/{node}"))?, now_ms < number(data.get(format!("deadline/{node}"))?)) {
-            (Some(_), false) => return Ok("a lease outlives its deadline".into()),
-            (None, true) => return Ok("a lease ends before its deadline".into()),
-            _ => {}
-        }
-    }
-    data.put("time", now_ms.to_string())?;
-    data.put(format!("deadline/{}", argument[0]), (now_ms + ttl_ms).to_string())?;
-    data.put_with_ttl(format!("lease/{}", argument[0]), "", Duration::from_millis(ttl_ms))?;
-    Ok(Vec::new())
+/// The places of some nodes, which one thread directs. The first three are on the list.
+struct Places {
+    env: SimEnv,
+    disks: Vec<SimEnv>,
+    addresses: Vec<String>,
 }
 
-fn program(node: &SimNode, steps: &[Cell<u32>; 3]) -> Result<()> {
-    let (env, steps) = (node.env(), &steps[usize::from(node.number()) - 1]);
-    let db = open_map(node, Cluster::over(node.net()).command("grant", grant))?;
-    while steps.get() < STEPS {
-        env.sleep(Duration::from_millis(env.below(800)));
-        if env.below(3) == 0 {
-            db.hand_over()?;
-        }
-        let finding = text(db.call("grant", [node.number(), env.below(10) as u8])?);
-        assert!(finding.is_empty(), "{finding}");
-        steps.set(steps.get() + 1);
+impl Places {
+    fn cluster(&self, node: usize) -> Cluster {
+        let pause = |_: &mut Data, _: &[u8]| {
+            SimEnv::default().sleep(4 * SECOND);
+            Ok(Vec::new())
+        };
+        Cluster::new(&self.addresses[node], &self.addresses[..3]).log_bytes(1 << 20).command("pause", pause)
     }
-    let (view, key) = (db.snapshot()?, format!("lease/{}", node.number()));
-    if view.get(&key)?.is_some() {
-        assert_eq!(db.watch(key, view.revision()).next().unwrap()?.kind, ChangeKind::Expire);
+
+    fn open_with(&self, node: usize, cluster: Cluster, options: Options) -> Map {
+        Replicated::open_in(self.disks[node].clone(), "/db", cluster, options).unwrap()
     }
-    drop(view);
-    node.done();
-    db.close()
+
+    fn open(&self, node: usize) -> Map {
+        self.open_with(node, self.cluster(node), Options::default())
+    }
+
+    /// Opens the first nodes, and waits until they serve.
+    fn three(&self) -> [Map; 3] {
+        let nodes = [0, 1, 2].map(|node| self.open(node));
+        nodes[0].put("ready", "").unwrap();
+        nodes
+    }
 }
 
-fn run(test: aidb_sim::Test) {
-    let faults = |seed: u64| match FaultConfig::survivable_by_nodes(seed) {
-        usual if seed % 2 == 1 => usual,
-        usual => FaultConfig { clock: Rate::one_in(1), wall_step_us_max: 20_000_000, ..usual },
+fn play(story: fn(&Places) -> Result<()>) {
+    let note = |node: &SimNode, addresses: &RefCell<Vec<String>>| {
+        addresses.replace(node.net().addresses());
+        Ok(())
     };
-    test.faults(faults).nodes(3).run(program, |disks, _| {
-        assert_eq!(aidb_sim::map(disks, "/db")?.prefix("lease/").count(), 0, "an expired lease is back");
+    let test = aidb_sim::test(0..1).faults(|_| FaultConfig::default()).shrink_runs(0);
+    test.nodes(4).run(note, move |disks, addresses| {
+        story(&Places { env: SimEnv::default(), disks: disks.to_vec(), addresses: addresses.take() })
+    });
+}
+
+fn open_alone(node: &SimNode, cluster: impl FnOnce(Cluster) -> Cluster) -> Result<Map> {
+    Replicated::open_in(node.env(), "/db", cluster(Cluster::over(node.net()).log_bytes(1 << 20)), Options::default())
+}
+
+#[test]
+fn a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile() {
+    play(|places| {
+        let [db, second, third] = places.three();
+        let lease = db.grant(2 * SECOND)?;
+        let revision = db.put_with_lease("service", "up", lease.id())?;
+        let mut watch = db.watch("service", revision);
+        let mut strict = db.watch("service", revision).require_leader();
+
+        drop((second, third));
+        assert!(lease.lost().wait_timeout(2 * SECOND).is_some() && !lease.is_valid());
+        assert_eq!(kind(strict.next_timeout(6 * SECOND)), ErrorKind::TimedOut);
+
+        let _others = [1, 2].map(|node| places.open(node));
+        assert_eq!(watch.next_timeout(5 * SECOND)?, None, "no renewal is a change");
+        assert!(lease.is_valid() && db.get("service")?.is_some());
         Ok(())
     });
 }
 
 #[test]
-fn a_lease_lasts_until_its_deadline() {
-    run(aidb_sim::test(seeds(0..scaled(2, 400))).shrink_runs(20));
+fn puts_that_have_waited_through_an_outage_keep_their_keys() {
+    play(|places| {
+        let [db, second, third] = places.three();
+        let mut watch = db.watch("service/", db.snapshot()?.revision());
+        let is_over = Rc::new(Cell::new(false));
+        let services = [0, 1, 2].map(|service| {
+            let calls = db.to_async();
+            let is_over = is_over.clone();
+            places.env.spawn_local("service", move || {
+                while !is_over.get() {
+                    if calls.put_with_ttl(format!("service/{service}"), "up", 4 * SECOND).wait().is_ok() {
+                        SimEnv::default().sleep(SECOND * 3 / 2);
+                    }
+                }
+            })
+        });
+
+        places.env.sleep(SECOND);
+        drop((second, third));
+        places.env.sleep(6 * SECOND);
+        let _others = [1, 2].map(|node| places.open(node));
+        assert_eq!(db.snapshot()?.prefix("service/").count(), 3);
+        places.env.sleep(2 * SECOND);
+
+        is_over.set(true);
+        while let Some(change) = watch.next_timeout(SECOND / 10)? {
+            assert_eq!(change.kind, ChangeKind::Put);
+        }
+        for service in services {
+            service.join();
+        }
+        Ok(())
+    });
 }
 
 #[test]
-#[ignore = "long: searches seeds"]
-fn the_checker_of_leases_finds_its_planted_bugs() {
-    finds("replicated_expiry_early", "ends before its deadline", run);
-    finds("replicated_schedule_not_loaded", "outlives its deadline", run);
-    finds("replicated_time_not_stored", "the time goes back", run);
+fn a_renewal_waits_behind_no_command_and_writes_nothing() {
+    play(|places| {
+        let nodes = places.three();
+        let leases = nodes.each_ref().map(|db| db.grant(SECOND).unwrap());
+        let pause = nodes[0].to_async().call("pause", "");
+        assert!(leases.iter().all(|lease| lease.lost().wait_timeout(SECOND).is_none()));
+        pause.wait()?;
+
+        let before = nodes[0].snapshot()?.revision();
+        places.env.sleep(2 * SECOND);
+        assert_eq!(nodes[0].snapshot()?.revision(), before);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lease_that_nobody_renews_ends_under_repeated_elections() {
+    play(|places| {
+        let [first, second, holder] = places.three();
+        let lease = holder.grant(SECOND)?;
+        holder.put_with_lease("service", "up", lease.id())?;
+        holder.close()?;
+        assert!(lease.has_ended());
+
+        let ends = (0..20).find(|_| {
+            places.env.sleep(SECOND / 4);
+            let leader = if first.status().unwrap().is_leader() { &first } else { &second };
+            leader.hand_over().unwrap();
+            first.get("service").unwrap().is_none()
+        });
+        assert!(ends.is_some_and(|elections| elections >= 2), "{ends:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn waiters_get_a_lock_in_their_order() {
+    play(|places| {
+        let nodes = places.three();
+        let holder = nodes[0].lock("job", 5 * SECOND)?;
+        assert!(nodes[1].try_lock("job", SECOND)?.is_none() && nodes[1].try_lock("job/1", SECOND)?.is_some());
+        assert_eq!(kind(nodes[1].to_async().with_timeout(SECOND / 4).lock("job", SECOND).wait()), ErrorKind::TimedOut);
+
+        let mut waiters = Vec::new();
+        for number in 0..5 {
+            waiters.push(nodes[number % 3].to_async().lock("job", 5 * SECOND));
+            nodes[number % 3].put("entered", "")?;
+        }
+        // The second one gives up.
+        drop(waiters.remove(1));
+
+        // No write takes a lock from its holder.
+        let mut batch = WriteBatch::new();
+        batch.delete_range::<&[u8]>(..);
+        nodes[1].write(batch)?;
+
+        let mut holder = holder;
+        for waiter in waiters {
+            let fenced = Txn::new().when(holder.held()).put("work", "");
+            assert!(nodes[2].transact(fenced.clone())?.succeeded);
+            let token = holder.token();
+            holder.unlock()?;
+
+            holder = waiter.wait_timeout(SECOND).expect("it is its turn")?;
+            assert!(holder.token() > token && holder.is_held() && !nodes[2].transact(fenced)?.succeeded);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_next_candidate_leads_when_the_leader_is_gone() {
+    play(|places| {
+        let [first, second, observer] = places.three();
+        let election = observer.election("scheduler");
+        assert_eq!(election.leader().wait()?, None);
+
+        let leadership = first.election("scheduler").campaign("first", SECOND).wait()?;
+        first.put_with_lease("plan", "of the first", leadership.lease().id())?;
+        let known = election.next_leader(None).wait()?.unwrap();
+        assert_eq!((&known.value[..], known.token), (&b"first"[..], leadership.token()));
+
+        let candidacy = second.election("scheduler").campaign("second", SECOND);
+        first.close()?;
+        assert!(!leadership.is_held());
+        let successor = candidacy.wait()?;
+        assert_eq!(second.get("plan")?, None);
+        assert_eq!(election.next_leader(Some(&known)).wait()?.unwrap().token, successor.token());
+        Ok(())
+    });
+}
+
+#[test]
+fn revisions_stay_exact_while_a_node_joins() {
+    play(|places| {
+        let nodes = places.three();
+        let mut watch = nodes[1].watch("key", nodes[0].snapshot()?.revision());
+        let joining = Cluster::join(&places.addresses[3], &places.addresses[0]).log_bytes(1 << 20);
+        let fourth = places.open_with(3, joining, Options::default());
+
+        let mut revisions = Vec::new();
+        while !fourth.status()?.nodes.iter().all(|node| node.votes) || revisions.is_empty() {
+            let calls = nodes.each_ref().map(|db| db.to_async().put_versioned("key", ""));
+            revisions.extend(calls.map(|call| call.wait().unwrap()));
+            places.env.sleep(SECOND / 50);
+        }
+
+        revisions.sort();
+        for revision in &revisions {
+            assert_eq!(watch.next().unwrap()?.revision, *revision);
+        }
+        let last = fourth.get_versioned("key")?.unwrap();
+        assert_eq!((last.created, last.modified), (revisions[0], revisions[revisions.len() - 1]));
+        Ok(())
+    });
+}
+
+#[test]
+fn new_forms_wait_for_the_last_node_and_then_keep_older_ones_out() {
+    play(|places| {
+        let former = || Options { compatible_with: Some(Release::V0_1_1), ..Options::default() };
+        let nodes = [places.open(0), places.open(1), places.open_with(2, places.cluster(2), former())];
+        nodes[2].put_with_ttl("key", "value", 100 * SECOND)?;
+        for db in &nodes {
+            let errors = [
+                db.grant(SECOND).unwrap_err(),
+                db.lock("lock", SECOND).unwrap_err(),
+                db.get_versioned("key").unwrap_err(),
+                db.transact(Txn::new()).unwrap_err(),
+            ];
+            for error in errors {
+                assert!(
+                    *error.kind() == ErrorKind::InvalidArgument && error.to_string().contains("compatible_with"),
+                    "{error}"
+                );
+            }
+            assert_eq!(db.cache("")?.get("key").unwrap(), b"value");
+        }
+
+        let [first, _second, third] = nodes;
+        third.close()?;
+        let third = places.open(2);
+        third.snapshot()?;
+        places.env.sleep(SECOND);
+        first.grant(SECOND)?.close()?;
+        third.snapshot()?;
+        third.close()?;
+        let refused = Replicated::open_in(places.disks[2].clone(), "/db", places.cluster(2), former()).unwrap_err();
+        assert!(refused.to_string().contains("leases-and-revisions"), "{refused}");
+        Ok(())
+    });
+}
+
+#[test]
+fn tokens_and_conditions_stay_right_after_a_recovery() {
+    play(|places| {
+        let [db, second, third] = places.three();
+        let before = db.put_versioned("key", "old")?;
+        let lock = db.lock("lock", SECOND)?;
+        db.snapshot()?;
+        drop((db, second, third));
+
+        let alone = Cluster::new(&places.addresses[0], &places.addresses[..1]).log_bytes(1 << 20).recover();
+        let db = places.open_with(0, alone, Options::default());
+        assert!(db.lock("lock", SECOND)?.token() > lock.token());
+        assert!(!db.transact(Txn::new().when(Condition::modified("key", before)))?.succeeded);
+
+        let seen = db.get_versioned("key")?.unwrap();
+        let replace = Txn::new().when(Condition::unchanged_since("key", seen.modified)).put("key", "new");
+        assert_eq!([db.transact(replace.clone())?.succeeded, db.transact(replace)?.succeeded], [true, false]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lease_takes_all_its_keys_and_no_other() {
+    scenario(1, |node, _: &()| {
+        let db = open_alone(node, |cluster| cluster)?;
+        let lease = db.grant(SECOND)?;
+        let id = lease.id();
+        let mut batch = WriteBatch::new();
+        // They are more than one portion.
+        for key in 0..200u8 {
+            batch.put([key; 400], "");
+        }
+        db.transact(Txn::new().then(batch).with_lease(id))?;
+
+        // Three keys leave the lease, each in another way.
+        db.put([1; 400], "plain")?;
+        db.put_with_ttl([2; 400], "expiring", 100 * SECOND)?;
+        let mut batch = WriteBatch::new();
+        batch.delete_range([3; 400]..[4; 400]);
+        batch.put([3; 400], "anew");
+        db.write(batch)?;
+        assert_eq!(db.get_versioned([0; 400])?.unwrap().lease, Some(id));
+
+        db.backup("/backup")?;
+        let backup = aidb::Engine::open_read_only_in(node.env(), "/backup", Options::default())?;
+        assert_eq!(backup.iter().count(), 200);
+
+        let mut watch = db.watch([0], db.snapshot()?.revision());
+        lease.close()?;
+        assert_eq!((db.snapshot()?.iter().count(), watch.next().unwrap()?.kind), (3, ChangeKind::Delete));
+        for ended in [id, LeaseId(0)] {
+            assert_eq!(kind(db.put_with_lease("late", "", ended)), ErrorKind::NotFound);
+        }
+        assert_eq!(kind(db.grant(SECOND / 100)), ErrorKind::InvalidArgument);
+
+        node.env().sleep(2 * SECOND);
+        let backup = aidb::Engine::open_read_only_in(node.env(), "/backup", Options::default())?;
+        assert_eq!(backup.iter().count(), 3, "nobody renews a lease in a backup");
+        db.close()
+    });
+}
+
+#[test]
+fn calls_neither_wait_for_a_mass_expiry_nor_see_its_keys() {
+    scenario(1, |node, _: &()| {
+        let count = |data: &mut Data, _: &[u8]| Ok(vec![data.prefix("").count() as u8]);
+        let open = || open_alone(node, |cluster| cluster.command("count", count));
+        let db = open()?;
+        let mut batch = WriteBatch::new();
+        // Each portion removes one of them.
+        for key in 0..40u8 {
+            batch.put_with_ttl([key; 30_000], "", SECOND);
+        }
+        db.write(batch)?;
+        let revision = db.snapshot()?.revision();
+        db.close()?;
+        node.env().sleep(2 * SECOND);
+
+        let db = open()?;
+        let last = [39; 30_000];
+        assert_eq!((db.call("count", "")?, db.get(last)?, db.snapshot()?.iter().count()), (vec![0], None, 0));
+        assert!(db.local().get(last)?.is_some(), "the removal is not over");
+
+        let mut watch = db.watch(last, revision);
+        assert!(db.compare_and_set(last, None, Some(b"anew"))?);
+        assert_eq!([watch.next().unwrap()?.kind, watch.next().unwrap()?.kind], [ChangeKind::Expire, ChangeKind::Put]);
+        db.close()
+    });
+}
+
+#[test]
+fn a_quiet_watch_and_a_cache_outlast_the_log() {
+    scenario(1, |node, _: &()| {
+        let db = open_map(node, Cluster::over(node.net()))?;
+        db.put("config/a", "1")?;
+        let mut cache = db.cache("config/")?;
+        let mut watch = db.watch("config/", db.snapshot()?.revision());
+        db.put("config/b", "2")?;
+        for _ in 0..20 {
+            db.put("other", vec![0; 250_000])?;
+        }
+        node.env().sleep(SECOND);
+        assert_eq!(kind(db.watch("config/", Revision::default()).next().unwrap()), ErrorKind::NotFound);
+
+        assert_eq!(watch.next().unwrap()?.key, b"config/b");
+        assert_eq!(watch.revision(), db.snapshot()?.revision());
+        assert_eq!(cache.changed().wait()?.len(), 2);
+        db.close()?;
+        assert_eq!((kind(cache.changed().wait()), cache.get("config/b").is_some()), (ErrorKind::Closed, true));
+        Ok(())
+    });
+}
+
+#[test]
+fn some_seeds_of_a_test_lose_the_revision_of_a_watch() {
+    let losses = Rc::new(RefCell::new(BTreeMap::new()));
+    let noted = losses.clone();
+    let test = aidb_sim::test(0..12).faults(|_| FaultConfig { buggify: true, ..FaultConfig::default() });
+    let program = move |node: &SimNode, _: &()| {
+        let db = open_alone(node, |cluster| cluster)?;
+        let mut cache = db.cache("")?;
+        let mut watch = db.watch("", db.snapshot()?.revision());
+        let mut is_lost = false;
+        for count in 1..10 {
+            db.put([count as u8], "")?;
+            is_lost = is_lost || watch.next().unwrap().is_err();
+            while cache.current().len() < count {
+                cache.changed().wait()?;
+            }
+        }
+        *noted.borrow_mut().entry(is_lost).or_insert(0) += 1;
+        db.close()
+    };
+    test.nodes(1).run(program, |_, ()| Ok(()));
+    assert_eq!(losses.borrow().len(), 2, "{losses:?}");
+}
+
+#[test]
+fn queries_that_have_timed_out_keep_their_permits() {
+    scenario(1, |node, _: &()| {
+        let begun = Arc::new(AtomicU32::new(0));
+        let counted = begun.clone();
+        let db = open_alone(node, |cluster| {
+            cluster.command_timeout(SECOND).query("report", move |_, _| {
+                if counted.fetch_add(1, Ordering::Relaxed) < 16 {
+                    SimEnv::default().sleep(5 * SECOND);
+                }
+                Ok(Vec::new())
+            })
+        })?;
+
+        for _ in 0..3 {
+            let calls: Vec<_> = (0..10).map(|_| db.to_async().query("report", "")).collect();
+            assert!(calls.into_iter().all(|call| kind(call.wait()) == ErrorKind::TimedOut));
+        }
+        assert_eq!(begun.load(Ordering::Relaxed), 16);
+        node.env().sleep(5 * SECOND);
+        db.query("report", "")?;
+        db.close()
+    });
+}
+
+#[test]
+fn calls_beyond_the_limit_pass_while_the_leader_makes_progress() {
+    scenario(1, |node, _: &()| {
+        let db = open_alone(node, |cluster| cluster.waiting_bytes_max(1000))?;
+        db.put("ready", "")?;
+        let calls: Vec<_> = (0..50).map(|key| db.to_async().put([key], [0; 1000])).collect();
+        for call in calls {
+            call.wait()?;
+        }
+        db.close()
+    });
 }

@@ -9,10 +9,10 @@ use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a program whose only error is [`kill`].
-fn scenario<K: Default + 'static>(nodes: u8, program: impl Fn(&SimNode, &K) -> Result<()> + 'static) {
+pub(super) fn scenario<K: Default + 'static>(nodes: u8, program: impl Fn(&SimNode, &K) -> Result<()> + 'static) {
     scenario_on(None, nodes, program);
 }
 
@@ -35,7 +35,7 @@ fn kill(node: &SimNode, db: Map) -> Result<()> {
     Err(Error::not_found("killed"))
 }
 
-fn kind<T: std::fmt::Debug>(result: Result<T>) -> ErrorKind {
+pub(super) fn kind<T: std::fmt::Debug>(result: Result<T>) -> ErrorKind {
     result.unwrap_err().kind().clone()
 }
 
@@ -222,8 +222,9 @@ fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
         }
         assert_eq!(watch.next_timeout(SECOND)?, None);
         assert_eq!(kind(db.watch("", "2.0@1".parse()?).next().unwrap()), ErrorKind::NotFound, "another cluster");
-        (0..20).try_for_each(|_| db.put("other", vec![0; 250_000]))?;
+        (0..20).try_for_each(|_| db.put("job/3", vec![0; 250_000]))?;
         node.env().sleep(SECOND);
+        assert_eq!(watch.next().unwrap()?.key, b"job/3", "the first change has waited in its buffer");
         assert_eq!((kind(watch.next().unwrap()), watch.next().is_none()), (ErrorKind::NotFound, true));
         let mut watch = db.watch("", db.snapshot()?.revision());
         db.close()?;

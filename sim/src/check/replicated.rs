@@ -1,0 +1,394 @@
+//! [`MapHistory`]: the model of a replicated map. It is a map with deadlines, revisions and leases, and has the state after every write.
+//!
+//! The log gives the order of the writes: the first node that applies an entry shows it. The model takes the writes of the user's keys, the
+//! time, and the deadlines from there. It derives the revisions itself, and learns of times to live and leases from the calls. Each put has
+//! a value of its own, so a call is found by its values.
+//!
+//! | judged | rule | violation |
+//! |---|---|---|
+//! | a write | an acknowledged one took effect once, during its call; a refused one never does | `wrong-outcome` |
+//! | a transaction | its conditions chose the batch, in the state before its first write | `wrong-outcome` |
+//! | a read | it shows a state from during its call, with the revisions of that | `wrong-read`, `wrong-revision` |
+//! | a time to live | the time never goes back; a key lasts that long, and no call sees it afterwards | `wrong-expiry` |
+//! | a lease, a lock | while a handle is valid, no key of it has expired, and no later token holds its lock | `false-holder` |
+//! | a watch | it yields the next write of its prefix, and passes none | `wrong-change` |
+//! | a cache | it has the keys of its revision | `wrong-cache` |
+
+use aidb::cluster::format::{Write, writes};
+use aidb::raft::Entry;
+use aidb::replicated::format::{USER_KEYS, attached, revision_of, split_number};
+use aidb::replicated::{Cached, Change, ChangeKind, Revision};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A broken rule: the kind of the violation, and its description.
+pub(crate) type Finding = (&'static str, String);
+
+/// The keys of the group for the time, and the first bytes of those for a deadline and for a place in the schedule.
+const TIME: &[u8] = b"c";
+const DEADLINE: &[u8] = b"d";
+const SCHEDULE: &[u8] = b"e";
+/// The first byte of the group's keys for leases.
+const LEASE: &[u8] = b"w";
+/// The key of the revision since which the map records revisions.
+const RECORDING: &[u8] = b"u";
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn revision_at(index: u64, writes: u32) -> Revision {
+    format!("{index}.{writes}@0").parse().expect("the text of a revision")
+}
+
+/// A key in the model.
+#[derive(Clone, Debug)]
+pub(crate) struct ModelKey {
+    pub(crate) value: String,
+    pub(crate) created: Revision,
+    pub(crate) modified: Revision,
+    deadline_ms: Option<u64>,
+}
+
+/// A committed write of the user's keys.
+#[derive(Clone, Debug)]
+struct Committed {
+    revision: Revision,
+    key: String,
+    value: Option<String>,
+    kind: ChangeKind,
+    /// The time of the cluster before and after its entry.
+    time_ms: (u64, u64),
+    /// The keys after it.
+    keys: BTreeMap<String, ModelKey>,
+}
+
+impl Committed {
+    /// Returns the key and the kind of its change for a watch of `prefix`, which does not end with 0xff.
+    fn seen_from(&self, prefix: &str) -> Option<(String, ChangeKind)> {
+        let ChangeKind::DeleteRange { end } = &self.kind else {
+            return self.key.starts_with(prefix).then(|| (self.key.clone(), self.kind.clone()));
+        };
+        let prefix_end = prefix.as_bytes().split_last().map(|(last, rest)| [rest, &[last + 1]].concat());
+        let end = [end.clone(), prefix_end].into_iter().flatten().min();
+        let from = self.key.as_str().max(prefix);
+        let overlaps = end.as_ref().is_none_or(|end| from.as_bytes() < &end[..]);
+        overlaps.then(|| (from.to_owned(), ChangeKind::DeleteRange { end }))
+    }
+}
+
+/// The way in which a call wants its key to end.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Lifetime {
+    Lasting,
+    TtlMs(u64),
+    Lease(u64),
+}
+
+/// A moment of a run, by the writes that were committed until then.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MapMoment {
+    writes: usize,
+    time_ms: u64,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct MapHistory {
+    last_index: u64,
+    time_ms: u64,
+    recording: Revision,
+    writes: Vec<Committed>,
+    keys: BTreeMap<String, ModelKey>,
+    /// The puts that calls have begun, by their values; and those that were refused.
+    lifetimes: BTreeMap<String, Lifetime>,
+    refused: BTreeSet<String>,
+    /// The place of each committed put in `writes`, by its value.
+    puts: BTreeMap<String, usize>,
+    /// The leases that the map has, and those of which a key has expired.
+    leases: BTreeSet<u64>,
+    expired_leases: BTreeSet<u64>,
+    /// The highest token that has held each lock.
+    tokens: BTreeMap<String, u64>,
+}
+
+impl MapHistory {
+    pub(crate) fn now(&self) -> MapMoment {
+        MapMoment { writes: self.writes.len(), time_ms: self.time_ms }
+    }
+
+    /// Records that a call begins to put `value`.
+    pub(crate) fn announce(&mut self, value: &str, lifetime: Lifetime) {
+        self.lifetimes.insert(value.to_owned(), lifetime);
+    }
+
+    /// Adds an entry that a node has applied, unless another one has before.
+    pub(crate) fn apply(&mut self, entry: &Entry) -> Result<(), Finding> {
+        if entry.mark.index <= self.last_index {
+            return Ok(());
+        }
+        self.last_index = entry.mark.index;
+
+        let single = |write| match write {
+            Write::DeleteRange(key, Some(end)) if end.strip_suffix(&[0]) == Some(key) => Write::Delete(key),
+            write => write,
+        };
+        let all: Vec<Write<'_>> = writes(&entry.data).flatten().map(single).collect();
+        let before_ms = self.time_ms;
+        for write in &all {
+            if let Write::Put(TIME, value) = write {
+                let time_ms = split_number(value).expect("a time").0;
+                if time_ms < self.time_ms {
+                    return Err(("wrong-expiry", format!("the time goes back by {} ms", self.time_ms - time_ms)));
+                }
+                self.time_ms = time_ms;
+            }
+        }
+
+        for (at, write) in all.iter().enumerate() {
+            let revision = revision_at(entry.mark.index, at as u32 + 1);
+            let previous = at.checked_sub(1).map(|at| all[at]);
+            self.apply_write(*write, previous, revision, (before_ms, self.time_ms))?;
+        }
+        Ok(())
+    }
+
+    fn apply_write(
+        &mut self,
+        write: Write<'_>,
+        previous: Option<Write<'_>>,
+        revision: Revision,
+        time_ms: (u64, u64),
+    ) -> Result<(), Finding> {
+        let (Write::Put(stored, _) | Write::Delete(stored) | Write::DeleteRange(stored, _)) = write;
+        let Some(key) = stored.strip_prefix(USER_KEYS.0).map(text) else { return self.apply_record(write, time_ms) };
+
+        let mut value = None;
+        let kind = match write {
+            Write::Put(_, put) => {
+                self.apply_put(&key, value.insert(text(put)), revision)?;
+                ChangeKind::Put
+            }
+            Write::Delete(_) => {
+                let announces = |record: &[u8]| {
+                    attached(record) == Some(stored) || record.starts_with(SCHEDULE) && record[9..] == *key.as_bytes()
+                };
+                let removed = self.keys.remove(&key);
+                if matches!(previous, Some(Write::Delete(record)) if announces(record)) {
+                    self.judge_expiry(&key, removed, time_ms.1)?;
+                    ChangeKind::Expire
+                } else {
+                    ChangeKind::Delete
+                }
+            }
+            Write::DeleteRange(_, end) => {
+                let end = end.and_then(|end| end.strip_prefix(USER_KEYS.0)).map(<[u8]>::to_vec);
+                self.keys.retain(|of, _| *of < key || end.as_ref().is_some_and(|end| of.as_bytes() >= &end[..]));
+                ChangeKind::DeleteRange { end }
+            }
+        };
+        self.writes.push(Committed { revision, key, value, kind, time_ms, keys: self.keys.clone() });
+        Ok(())
+    }
+
+    fn apply_put(&mut self, key: &str, value: &str, revision: Revision) -> Result<(), Finding> {
+        if self.refused.contains(value) {
+            return Err(("wrong-outcome", format!("the put of {value} was refused, and has taken effect")));
+        }
+        if self.puts.insert(value.to_owned(), self.writes.len()).is_some() {
+            return Err(("wrong-outcome", format!("the put of {value} has taken effect twice")));
+        }
+        if let Some(Lifetime::Lease(lease)) = self.lifetimes.get(value)
+            && !self.leases.contains(lease)
+        {
+            return Err(("wrong-outcome", format!("the put of {value} has attached to a lease that has ended")));
+        }
+
+        let created = self.keys.get(key).map_or(revision, |former| former.created);
+        self.keys.insert(
+            key.to_owned(),
+            ModelKey { value: value.to_owned(), created, modified: revision, deadline_ms: None },
+        );
+        Ok(())
+    }
+
+    /// Follows the deadlines and the leases.
+    fn apply_record(&mut self, write: Write<'_>, (before_ms, after_ms): (u64, u64)) -> Result<(), Finding> {
+        let lease_of = |key: &[u8]| Some(u64::from_be_bytes(key.strip_prefix(LEASE)?.try_into().ok()?));
+        match write {
+            Write::Put(stored, record) if stored.starts_with(DEADLINE) => {
+                let key = text(&stored[1..]);
+                let deadline_ms = split_number(record).expect("a deadline").0;
+                let Some(model) = self.keys.get_mut(&key) else {
+                    return Err(("wrong-expiry", format!("{key} gets a deadline, and does not exist")));
+                };
+                // An outage, or a dispute of the clocks, may move a deadline later.
+                let is_right = match (self.lifetimes.get(&model.value), model.deadline_ms.replace(deadline_ms)) {
+                    (Some(Lifetime::TtlMs(_)), Some(former_ms)) => deadline_ms > former_ms,
+                    (Some(Lifetime::TtlMs(ttl_ms)), None) => {
+                        (before_ms + ttl_ms..=after_ms + ttl_ms).contains(&deadline_ms)
+                    }
+                    _ => false,
+                };
+                if !is_right {
+                    return Err(("wrong-expiry", format!("{key} gets a deadline that its put has not asked for")));
+                }
+                // The states since the put have the latest deadline.
+                for committed in &mut self.writes[self.puts[&model.value]..] {
+                    committed.keys.insert(key.clone(), model.clone());
+                }
+            }
+            Write::Put(RECORDING, record) => self.recording = revision_of(record).expect("a revision"),
+            Write::Put(stored, _) => self.leases.extend(lease_of(stored)),
+            Write::Delete(stored) => {
+                let Some(lease) = lease_of(stored) else { return Ok(()) };
+                self.leases.remove(&lease);
+                if let Some((key, _)) = self.keys.iter().find(|(_, model)| self.lease_of(model) == Some(lease)) {
+                    return Err(("wrong-expiry", format!("{key} outlasts its lease")));
+                }
+            }
+            Write::DeleteRange(..) => {}
+        }
+        Ok(())
+    }
+
+    fn lease_of(&self, key: &ModelKey) -> Option<u64> {
+        match self.lifetimes.get(&key.value) {
+            Some(Lifetime::Lease(lease)) => Some(*lease),
+            _ => None,
+        }
+    }
+
+    fn judge_expiry(&mut self, key: &str, removed: Option<ModelKey>, time_ms: u64) -> Result<(), Finding> {
+        let Some(removed) = removed else { return Err(("wrong-expiry", format!("{key} expires, and does not exist"))) };
+        match (self.lease_of(&removed), removed.deadline_ms) {
+            (Some(lease), _) => _ = self.expired_leases.insert(lease),
+            (None, Some(deadline_ms)) if deadline_ms <= time_ms => {}
+            (None, Some(_)) => return Err(("wrong-expiry", format!("{key} expires before its deadline"))),
+            (None, None) => return Err(("wrong-expiry", format!("{key} expires, and has no deadline and no lease"))),
+        }
+        Ok(())
+    }
+
+    /// Lists the states of a key that a caller may see after `writes` writes, at a time between two.
+    fn visible(&self, writes: usize, key: &str, (from_ms, to_ms): (u64, u64)) -> Vec<Option<&ModelKey>> {
+        let model = writes.checked_sub(1).and_then(|last| self.writes[last].keys.get(key));
+        match model.and_then(|model| model.deadline_ms) {
+            Some(deadline_ms) if deadline_ms <= from_ms => vec![None],
+            Some(deadline_ms) if deadline_ms <= to_ms => vec![model, None],
+            _ => vec![model],
+        }
+    }
+
+    /// Judges a read of `key` that began at `began`, and ends now. `shows` says whether its result is that of a state.
+    pub(crate) fn judge_read(&self, key: &str, began: MapMoment, shows: impl Fn(Option<&ModelKey>) -> bool) -> bool {
+        let times = (began.time_ms, self.time_ms);
+        (began.writes..=self.writes.len()).flat_map(|writes| self.visible(writes, key, times)).any(shows)
+    }
+
+    /// Returns whether a call shows the revision of a put as `shown`. Puts from before the records have the revision of their beginning.
+    pub(crate) fn shows(&self, put: Revision, shown: Revision) -> bool {
+        put.max(self.recording) == shown
+    }
+
+    /// Returns whether a key has this lease.
+    pub(crate) fn has_lease(&self, key: &ModelKey, lease: Option<u64>) -> bool {
+        self.lease_of(key) == lease
+    }
+
+    /// Judges the acknowledged put of `value`, whose call began at `began`. Returns its revision.
+    pub(crate) fn judge_put(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
+        match self.puts.get(value) {
+            Some(at) if *at >= began.writes => Ok(self.writes[*at].revision),
+            _ => Err(("wrong-outcome", format!("the put of {value} was acknowledged, and the log lacks it"))),
+        }
+    }
+
+    /// Judges a put that must never take effect.
+    pub(crate) fn judge_refusal(&mut self, value: &str) -> Result<(), Finding> {
+        self.refused.insert(value.to_owned());
+        if self.puts.contains_key(value) {
+            return Err(("wrong-outcome", format!("the put of {value} was refused, and has taken effect")));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the call that has put `value` may have seen a state of `key` for which `holds` is true.
+    pub(crate) fn may_have_seen(&self, value: &str, key: &str, holds: impl Fn(Option<&ModelKey>) -> bool) -> bool {
+        let at = self.puts[value];
+        self.visible(at, key, self.writes[at].time_ms).into_iter().any(holds)
+    }
+
+    /// Returns whether a key of a lease has expired.
+    pub(crate) fn has_expired(&self, lease: u64) -> bool {
+        self.expired_leases.contains(&lease)
+    }
+
+    /// Returns whether the map has a lease, or a key that is to expire.
+    pub(crate) fn has_transient_data(&self) -> bool {
+        !self.leases.is_empty() || self.keys.values().any(|key| key.deadline_ms.is_some())
+    }
+
+    pub(crate) fn has_leases(&self) -> bool {
+        !self.leases.is_empty()
+    }
+
+    /// Returns the highest token that has held a lock.
+    pub(crate) fn last_token(&self, lock: &str) -> u64 {
+        self.tokens.get(lock).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn note_holder(&mut self, lock: &str, token: u64) {
+        self.tokens.insert(lock.to_owned(), token.max(self.last_token(lock)));
+    }
+
+    /// Returns the next change for a watch of `prefix` after a revision.
+    fn next_change(&self, prefix: &str, after: Revision) -> Option<(&Committed, (String, ChangeKind))> {
+        let later = &self.writes[self.writes.partition_point(|write| write.revision <= after)..];
+        later.iter().find_map(|write| Some((write, write.seen_from(prefix)?)))
+    }
+
+    /// Returns the revision of that change.
+    pub(crate) fn next_revision(&self, prefix: &str, after: Revision) -> Option<Revision> {
+        self.next_change(prefix, after).map(|(write, _)| write.revision)
+    }
+
+    /// Judges the change that a watch of `prefix` yields after a revision.
+    pub(crate) fn judge_change(&self, prefix: &str, after: Revision, change: &Change) -> Result<(), Finding> {
+        let yielded = (change.revision, text(&change.key), change.kind.clone(), change.value.as_deref().map(text));
+        let wanted = self
+            .next_change(prefix, after)
+            .map(|(write, (key, kind))| (write.revision, key, kind, write.value.clone()));
+        if wanted.as_ref() != Some(&yielded) {
+            return Err(("wrong-change", format!("a watch of {prefix:?} yields {yielded:?}, and not {wanted:?}")));
+        }
+
+        let index = |revision: Revision| revision.to_string().split('.').next().map(str::to_owned);
+        let ends_entry =
+            self.next_revision(prefix, change.revision).is_none_or(|next| index(next) != index(change.revision));
+        if change.ends_batch != ends_entry {
+            return Err(("wrong-change", format!("a watch of {prefix:?} has the wrong end of a batch at {yielded:?}")));
+        }
+        Ok(())
+    }
+
+    /// Judges the keys of a cache of `prefix`. It may lack keys whose deadline has come.
+    pub(crate) fn judge_cache(&self, prefix: &str, cached: &Cached) -> Result<(), Finding> {
+        let writes = self.writes.partition_point(|write| write.revision <= cached.revision());
+        let model = writes.checked_sub(1).map(|last| self.writes[last].keys.clone()).unwrap_or_default();
+        let is_wanted = |key: &str, model: &ModelKey| {
+            let is_hidden = cached.get(key).is_none() && model.deadline_ms.is_some_and(|ms| ms <= self.time_ms);
+            key.starts_with(prefix) && !is_hidden
+        };
+
+        let wanted: Vec<_> = model
+            .into_iter()
+            .filter(|(key, model)| is_wanted(key, model))
+            .map(|(key, model)| (key, model.value))
+            .collect();
+        let found: Vec<_> = cached.iter().map(|(key, value)| (text(key), text(value))).collect();
+        if found != wanted {
+            return Err(("wrong-cache", format!("a cache of {prefix:?} has {found:?}, and not {wanted:?}")));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,458 @@
+//! [`MapClient`]: makes the calls of one step, and lets the model judge their outcomes.
+
+use super::Action;
+use super::drive::MapRun;
+use crate::check::replicated::{Finding, Lifetime, MapMoment, ModelKey};
+use crate::chooser::Salted;
+use crate::profile::steps::StepId;
+use crate::{SimEnv, SimNode, roll};
+use aidb::env::{Env, Mono};
+use aidb::replicated::{Cache, Condition, Data, Lease, Lock, Replicated, Revision, Txn, Versioned, Watch};
+use aidb::{Error, ErrorKind, Result, Value, WriteBatch};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The keys that calls compete for, and the prefixes that nodes watch.
+const KEYS: [&str; 5] = ["a/1", "a/2", "a/2/x", "b/1", "c"];
+pub(super) const PREFIXES: [&str; 4] = ["", "a/", "a/2", "b/"];
+/// The ranges that calls delete.
+const RANGES: [(&str, &str); 3] = [("a", "b"), ("a/2", "b/2"), ("a/1", "a/2/y")];
+/// The keys that show what a call has done. They lie outside those ranges.
+const THEN: &str = "then";
+const OTHERWISE: &str = "otherwise";
+const LOCK: &str = "lock";
+/// The pause between two looks of a holder at its lease.
+const HOLD_PAUSE: Duration = Duration::from_millis(40);
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// A command: its argument is a key and a value. It puts that value, and returns the one of the key.
+pub(super) fn copy_key(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8>> {
+    let argument = text(argument);
+    let (key, value) = argument.split_once(' ').expect("a key and a value");
+    let found = data.get(key)?;
+    let scanned = data.prefix(key).next().transpose()?.filter(|entry| entry.key == key.as_bytes());
+    assert_eq!(found, scanned.map(|entry| entry.value), "a command's get and scan differ");
+
+    data.put(THEN, value)?;
+    Ok(found.map(Vec::from).unwrap_or_default())
+}
+
+/// The handles that the clients of one process share.
+pub(super) struct NodeHandles {
+    number: u8,
+    /// The prefix of the node's watch and cache. A client takes each out while it uses that.
+    prefix: &'static str,
+    watch: RefCell<Option<Watch<SimEnv>>>,
+    is_watching: Cell<bool>,
+    cache: RefCell<Option<Rc<Cache<SimEnv>>>>,
+    /// The leases that the process leaves behind.
+    abandoned: RefCell<Vec<Lease<SimEnv>>>,
+    pub(super) db: Replicated<SimEnv>,
+}
+
+impl NodeHandles {
+    pub(super) fn new(db: Replicated<SimEnv>, number: u8, prefix: &'static str) -> NodeHandles {
+        NodeHandles {
+            number,
+            prefix,
+            watch: RefCell::default(),
+            is_watching: Cell::new(false),
+            cache: RefCell::default(),
+            abandoned: RefCell::default(),
+            db,
+        }
+    }
+
+    /// Fails if the node has ended for good.
+    pub(super) fn check_alive(&self) -> Result<()> {
+        match self.db.status() {
+            Err(error) if !error.is_retryable() => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// See the module.
+pub(super) struct MapClient {
+    pub(super) node: SimNode,
+    pub(super) run: Rc<MapRun>,
+    pub(super) handles: Rc<NodeHandles>,
+}
+
+/// The draws of one step.
+struct StepDraws {
+    id: StepId,
+    random: Salted,
+    values: u32,
+}
+
+impl StepDraws {
+    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.random.below(choices.len() as u64) as usize]
+    }
+
+    fn millis(&mut self, choices: &[u64]) -> Duration {
+        Duration::from_millis(self.one_of(choices))
+    }
+}
+
+impl MapClient {
+    /// Runs a step. An error asks the process to end.
+    pub(super) fn step(&self, id: StepId, action: Action) -> Result<()> {
+        let env = self.node.env();
+        env.tell(|| format!("step {id} begins: {action:?}"));
+        let draws = &mut StepDraws { id, random: Salted::new(roll(self.run.seed, "step", id.into())), values: 0 };
+
+        let outcome = match action {
+            Action::Put => self.put(draws),
+            Action::PutExpiring => self.put_expiring(draws),
+            Action::Delete => self.delete(draws),
+            Action::Read => self.read(draws),
+            Action::Transact => self.transact(draws),
+            Action::Command => self.command(draws),
+            Action::Register => self.register(draws),
+            Action::Lock => self.lock(draws),
+            Action::Watch => self.watch(draws.random.below(6), draws.one_of(&[false, false, true])),
+            Action::Cache => self.look_at_cache().map(drop),
+            Action::HandOver => self.db().hand_over(),
+            Action::Abandon => self.abandon(draws),
+        };
+        if let Err(error) = &outcome {
+            env.tell(|| format!("step {id} has failed: {error}"));
+        }
+
+        if !self.handles.abandoned.borrow().is_empty() {
+            return Err(Error::not_found("the node abandons its lease"));
+        }
+        self.handles.check_alive()
+    }
+
+    fn db(&self) -> &Replicated<SimEnv> {
+        &self.handles.db
+    }
+
+    fn now(&self) -> MapMoment {
+        self.run.history.borrow().now()
+    }
+
+    fn insist<T>(&self, verdict: std::result::Result<T, Finding>) -> T {
+        self.run.insist(&self.node.env(), verdict)
+    }
+
+    fn require(&self, holds: bool, kind: &'static str, message: impl FnOnce() -> String) {
+        self.insist(if holds { Ok(()) } else { Err((kind, message())) });
+    }
+
+    /// Returns a value that no other put has.
+    fn new_value(&self, draws: &mut StepDraws, lifetime: Lifetime) -> String {
+        draws.values += 1;
+        let value = format!("{}.{}", draws.id, draws.values);
+        self.run.history.borrow_mut().announce(&value, lifetime);
+        value
+    }
+
+    /// Judges the outcome of a call that began at `began`, and that puts `values` if it succeeds.
+    fn settle<T>(&self, values: &[String], began: MapMoment, outcome: Result<T>) -> Result<T> {
+        for value in values {
+            let verdict = match &outcome {
+                Ok(_) => self.run.history.borrow().judge_put(value, began).map(drop),
+                Err(error) if *error.kind() == ErrorKind::Unknown => Ok(()),
+                Err(_) => self.run.history.borrow_mut().judge_refusal(value),
+            };
+            self.insist(verdict);
+        }
+        outcome
+    }
+
+    /// Judges the revision that the put of `value` has returned.
+    fn require_revision(&self, value: &str, began: MapMoment, returned: Revision) {
+        let verdict = self.run.history.borrow().judge_put(value, began);
+        let revision = self.insist(verdict);
+        self.require(returned == revision, "wrong-revision", || format!("the put at {revision} returns {returned}"));
+    }
+
+    fn put(&self, draws: &mut StepDraws) -> Result<()> {
+        let key = draws.one_of(&KEYS);
+        let values = [self.new_value(draws, Lifetime::Lasting)];
+        let began = self.now();
+        if draws.one_of(&[false, true]) {
+            let revision = self.settle(&values, began, self.db().put_versioned(key, &values[0]))?;
+            self.require_revision(&values[0], began, revision);
+            return Ok(());
+        }
+
+        let mut batch = WriteBatch::new();
+        batch.put(key, &values[0]);
+        // The log grows by deletes of long keys, for which the model keeps no values.
+        for _ in 0..self.run.workload.ballast_bytes / 50_000 {
+            batch.delete([b'~'; 50_000]);
+        }
+        self.settle(&values, began, self.db().write(batch))
+    }
+
+    fn put_expiring(&self, draws: &mut StepDraws) -> Result<()> {
+        let ttl_ms = draws.one_of(&[0, 50, 300, 2000]);
+        let mut batch = WriteBatch::new();
+        let mut values = Vec::new();
+        for _ in 0..draws.one_of(&[1, 2, 6]) {
+            let value = self.new_value(draws, Lifetime::TtlMs(ttl_ms));
+            batch.put_with_ttl(draws.one_of(&KEYS), &value, Duration::from_millis(ttl_ms));
+            values.push(value);
+        }
+
+        let began = self.now();
+        self.settle(&values, began, self.db().write(batch))?;
+        if draws.one_of(&[false, true]) { self.command(draws) } else { self.read(draws) }
+    }
+
+    fn delete(&self, draws: &mut StepDraws) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        if draws.one_of(&[false, true]) {
+            let (from, to) = draws.one_of(&RANGES);
+            batch.delete_range(from..to);
+        } else {
+            batch.delete(draws.one_of(&KEYS));
+        }
+        let values = [self.new_value(draws, Lifetime::Lasting)];
+        batch.put(draws.one_of(&KEYS), &values[0]);
+
+        let began = self.now();
+        self.settle(&values, began, self.db().write(batch))
+    }
+
+    fn read(&self, draws: &mut StepDraws) -> Result<()> {
+        let key = draws.one_of(&KEYS);
+        let began = self.now();
+        let value = match draws.random.below(4) {
+            0 => self.db().get(key)?,
+            1 => self.db().snapshot()?.get(key)?,
+            _ => return self.read_versioned(key).map(drop),
+        };
+        self.require_value(key, began, value.as_ref());
+        Ok(())
+    }
+
+    fn require_value(&self, key: &str, began: MapMoment, value: Option<&Value>) {
+        let value = value.map(|value| text(value));
+        let is_right =
+            self.run.history.borrow().judge_read(key, began, |model| model.map(|model| &model.value) == value.as_ref());
+        self.require(is_right, "wrong-read", || format!("a read of {key} returns {value:?}"));
+    }
+
+    fn read_versioned(&self, key: &str) -> Result<Option<Versioned>> {
+        let began = self.now();
+        let found = self.db().get_versioned(key)?;
+        self.require_value(key, began, found.as_ref().map(|found| &found.value));
+        let Some(versioned) = &found else { return Ok(None) };
+
+        let history = self.run.history.borrow();
+        let shows = |model: &ModelKey| {
+            let lease = versioned.lease.map(|lease| lease.0);
+            let has_revisions =
+                history.shows(model.created, versioned.created) && history.shows(model.modified, versioned.modified);
+            model.value == text(&versioned.value) && has_revisions && history.has_lease(model, lease)
+        };
+        let is_right = history.judge_read(key, began, |model| model.is_some_and(shows));
+        drop(history);
+        self.require(is_right, "wrong-revision", || format!("a read of {key} returns {versioned:?}"));
+        Ok(found)
+    }
+
+    fn transact(&self, draws: &mut StepDraws) -> Result<()> {
+        let key = draws.one_of(&KEYS);
+        let seen = self.read_versioned(key)?;
+        self.node.env().sleep(draws.millis(&[0, 0, 200]));
+
+        // Values are unique, so the last put is the one that was seen exactly if the value is.
+        let kind = draws.random.below(5);
+        let condition = match (&seen, kind) {
+            (None, _) | (_, 0) => Condition::exists(key),
+            (Some(seen), 1) => Condition::value(key, &seen.value),
+            (Some(seen), 2) => Condition::modified(key, seen.modified),
+            (Some(seen), 3) => Condition::unchanged_since(key, seen.modified),
+            (Some(seen), _) => Condition::created(key, seen.created),
+        };
+        let is_negated = draws.one_of(&[false, true]);
+
+        let values = [(); 3].map(|()| self.new_value(draws, Lifetime::Lasting));
+        let mut otherwise = WriteBatch::new();
+        otherwise.put(OTHERWISE, &values[2]);
+        let txn = Txn::new().when(if is_negated { !condition } else { condition });
+        let txn = txn.put(THEN, &values[0]).put(key, &values[1]).otherwise(otherwise);
+
+        let began = self.now();
+        let outcome = match self.db().transact(txn) {
+            Ok(outcome) => outcome,
+            Err(error) => return self.settle(&values, began, Err(error)),
+        };
+        let (then, otherwise) = values.split_at(2);
+        let (written, unwritten) = if outcome.succeeded { (then, otherwise) } else { (otherwise, then) };
+        self.settle(written, began, Ok(()))?;
+        // Ignore the result: it is the error that is given.
+        let _ = self.settle::<()>(unwritten, began, Err(Error::conflict("the other batch was written")));
+        self.require_revision(&written[written.len() - 1], began, outcome.revision);
+
+        let history = self.run.history.borrow();
+        let holds = |model: Option<&ModelKey>| match (&seen, kind) {
+            (None, _) | (_, 0) => model.is_some(),
+            (Some(seen), 1..=3) => model.is_some_and(|model| model.value == text(&seen.value)),
+            (Some(seen), _) => model.is_some_and(|model| history.shows(model.created, seen.created)),
+        };
+        let is_right =
+            history.may_have_seen(&written[0], key, |model| (holds(model) != is_negated) == outcome.succeeded);
+        drop(history);
+        self.require(is_right, "wrong-outcome", || format!("a transaction on {key} has chosen the wrong batch"));
+        Ok(())
+    }
+
+    fn command(&self, draws: &mut StepDraws) -> Result<()> {
+        let key = draws.one_of(&KEYS);
+        let values = [self.new_value(draws, Lifetime::Lasting)];
+        let began = self.now();
+        let seen = text(&self.settle(&values, began, self.db().call("copy", format!("{key} {}", values[0])))?);
+
+        let shows = |model: Option<&ModelKey>| model.map_or("", |model| &model.value) == seen;
+        let is_right = self.run.history.borrow().may_have_seen(&values[0], key, shows);
+        self.require(is_right, "wrong-read", || format!("a command sees {seen:?} in {key}"));
+        Ok(())
+    }
+
+    /// Attaches one of the usual keys to a lease, and one that nobody else writes.
+    fn attach(&self, draws: &mut StepDraws, lease: &Lease<SimEnv>) -> Result<()> {
+        let values = [(); 2].map(|()| self.new_value(draws, Lifetime::Lease(lease.id().0)));
+        let txn = Txn::new().put(draws.one_of(&KEYS), &values[0]).put(format!("service/{}", draws.id), &values[1]);
+        let began = self.now();
+        self.settle(&values, began, self.db().transact(txn.with_lease(lease.id()))).map(drop)
+    }
+
+    fn register(&self, draws: &mut StepDraws) -> Result<()> {
+        let lease = self.db().grant(draws.millis(&[500, 1000, 2000]))?;
+        self.attach(draws, &lease)?;
+        self.hold(draws, &lease, "a key has expired", || self.run.history.borrow().has_expired(lease.id().0));
+        if draws.one_of(&[false, true]) { lease.close() } else { Ok(()) }
+    }
+
+    /// Keeps a lease for a drawn time. `is_lost` must not find `what` within a time that the lease has promised.
+    fn hold(&self, draws: &mut StepDraws, lease: &Lease<SimEnv>, what: &str, is_lost: impl Fn() -> bool) {
+        let env = self.node.env();
+        let mut promised = Mono(0);
+        for _ in 0..draws.one_of(&[2, 4, 10, 50]) {
+            // The evidence is read before the clock, since the process may be paused in between.
+            let was_lost = is_lost();
+            let now = env.now();
+            promised = promised.max(now.after(lease.remaining()));
+            self.require(!was_lost || promised <= now, "false-holder", || format!("{what}, and the lease was to last"));
+            env.sleep(HOLD_PAUSE);
+        }
+    }
+
+    fn abandon(&self, draws: &mut StepDraws) -> Result<()> {
+        let lease = self.db().grant(draws.millis(&[1000, 2000]))?;
+        self.attach(draws, &lease)?;
+        self.handles.abandoned.borrow_mut().push(lease);
+        Ok(())
+    }
+
+    fn lock(&self, draws: &mut StepDraws) -> Result<()> {
+        let ttl = draws.millis(&[500, 1000, 2000]);
+        let calls = self.db().to_async().with_timeout(draws.millis(&[100, 500, 4000]));
+        let lock = match draws.random.below(4) {
+            0 => calls.try_lock(LOCK, ttl).wait()?,
+            1 => Some(self.node.block_on(calls.election(LOCK).campaign("candidate", ttl))?),
+            _ => Some(calls.lock(LOCK, ttl).wait()?),
+        };
+        let Some(lock) = lock else { return Ok(()) };
+
+        self.run.history.borrow_mut().note_holder(LOCK, lock.token());
+        let has_successor = || self.run.history.borrow().last_token(LOCK) > lock.token();
+        self.hold(draws, lock.lease(), "a later token has the lock", has_successor);
+        self.write_fenced(draws, &lock)?;
+        if draws.one_of(&[false, true]) { lock.unlock() } else { Ok(()) }
+    }
+
+    /// Writes under the condition of a lock. That must fail once a later token has had the lock.
+    fn write_fenced(&self, draws: &mut StepDraws, lock: &Lock<SimEnv>) -> Result<()> {
+        let last_token = self.run.history.borrow().last_token(LOCK);
+        let value = self.new_value(draws, Lifetime::Lasting);
+        let succeeded = self.db().transact(Txn::new().when(lock.held()).put(THEN, value))?.succeeded;
+        let is_wrong = succeeded && last_token > lock.token();
+        self.require(!is_wrong, "false-holder", || "a former holder of a lock has passed its fence".to_owned());
+        Ok(())
+    }
+
+    /// Takes up to `count` changes from the node's watch, unless another client uses that. With `is_anew`, a new watch goes on from the
+    /// revision of the last one.
+    fn watch(&self, count: u64, is_anew: bool) -> Result<()> {
+        let handles = &self.handles;
+        if handles.is_watching.replace(true) {
+            return Ok(());
+        }
+        let former = handles.watch.take().filter(|_| !is_anew);
+        let mut watch = former.unwrap_or_else(|| self.db().watch(handles.prefix, self.watched()));
+
+        let mut outcome = self.take_changes(&mut watch, count);
+        match &outcome {
+            Ok(()) => drop(handles.watch.replace(Some(watch))),
+            Err(error) if *error.kind() == ErrorKind::NotFound => {
+                outcome = self.db().snapshot().map(|view| self.note_watched(view.revision()));
+            }
+            Err(_) => {}
+        }
+        handles.is_watching.set(false);
+        outcome
+    }
+
+    fn watched(&self) -> Revision {
+        self.run.watched.borrow().get(&self.handles.number).copied().unwrap_or_default()
+    }
+
+    fn note_watched(&self, revision: Revision) {
+        self.run.watched.borrow_mut().insert(self.handles.number, revision);
+    }
+
+    fn take_changes(&self, watch: &mut Watch<SimEnv>, count: u64) -> Result<()> {
+        let prefix = self.handles.prefix;
+        for _ in 0..count {
+            let Some(change) = watch.next_timeout(Duration::from_millis(100))? else { break };
+            let verdict = self.run.history.borrow().judge_change(prefix, self.watched(), &change);
+            self.insist(verdict);
+            self.note_watched(change.revision);
+        }
+
+        let passed = watch.revision();
+        let next = self.run.history.borrow().next_revision(prefix, self.watched());
+        let has_missed = next.is_some_and(|next| next <= passed);
+        self.require(!has_missed, "wrong-change", || {
+            format!("a watch of {prefix:?} has passed the change at {next:?}")
+        });
+        self.note_watched(passed.max(self.watched()));
+        Ok(())
+    }
+
+    /// Judges the node's cache. Returns whether that has all changes.
+    fn look_at_cache(&self) -> Result<bool> {
+        let prefix = self.handles.prefix;
+        let known = self.handles.cache.borrow().clone();
+        let cache = match known {
+            Some(cache) => cache,
+            None => Rc::new(self.db().cache(prefix)?),
+        };
+        drop(self.handles.cache.replace(Some(cache.clone())));
+
+        let cached = cache.current();
+        let verdict = self.run.history.borrow().judge_cache(prefix, &cached);
+        self.insist(verdict);
+        Ok(self.run.history.borrow().next_revision(prefix, cached.revision()).is_none())
+    }
+
+    /// Reads on in the node's watch, and looks at its cache. Returns whether both have all changes.
+    pub(super) fn has_caught_up(&self) -> bool {
+        let has_watched = self.watch(u64::MAX, false).is_ok()
+            && self.run.history.borrow().next_revision(self.handles.prefix, self.watched()).is_none();
+        has_watched && self.look_at_cache().unwrap_or(false)
+    }
+}

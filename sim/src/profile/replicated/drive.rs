@@ -1,0 +1,179 @@
+//! The course of a run of a replicated map: the process of a node, and the state that survives it.
+
+use super::Action;
+use super::client::{MapClient, NodeHandles, PREFIXES, copy_key};
+use crate::check::replicated::{Finding, MapHistory};
+use crate::host::world;
+use crate::profile::cluster::case::{Step, Workload};
+use crate::profile::steps::StepId;
+use crate::profile::{Counts, Run};
+use crate::test::run_until_done;
+use crate::{SimEnv, SimNode, WorldConfig, roll};
+use aidb::env::{Env, EnvJoin};
+use aidb::raft::Entry;
+use aidb::replicated::{Cluster, Replicated, Revision};
+use aidb::{Error, Options, Result};
+use std::any::Any;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The pause between two looks at the end of a run. A restless leader hands over after each.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// A step that a client has not begun: its number, its pause and its action.
+type OpenStep = (StepId, Duration, Action);
+
+/// The state of a run that survives its nodes. It is never borrowed across an operation of the environment.
+pub(super) struct MapRun {
+    pub(super) seed: u64,
+    pub(super) workload: Workload,
+    pub(super) history: RefCell<MapHistory>,
+    /// The first finding in an entry. The observer cannot end the run itself.
+    finding: RefCell<Option<Finding>>,
+    open_steps: RefCell<BTreeMap<u8, VecDeque<OpenStep>>>,
+    begun: Cell<u64>,
+    /// The revision up to which the watch of each node has yielded all changes.
+    pub(super) watched: RefCell<BTreeMap<u8, Revision>>,
+}
+
+impl MapRun {
+    fn new(seed: u64, workload: &Workload) -> MapRun {
+        let mut open_steps: BTreeMap<u8, VecDeque<OpenStep>> = BTreeMap::new();
+        for step in &workload.steps {
+            if let Step::Client { id, client, op } = step {
+                let pause = Duration::from_millis(op.pause_ms.into());
+                open_steps.entry(*client).or_default().push_back((*id, pause, Action::of(op)));
+            }
+        }
+        MapRun {
+            seed,
+            workload: workload.clone(),
+            history: RefCell::default(),
+            finding: RefCell::default(),
+            open_steps: RefCell::new(open_steps),
+            begun: Cell::new(0),
+            watched: RefCell::default(),
+        }
+    }
+
+    /// Ends the run if a rule is broken, by this verdict or by an earlier entry.
+    pub(super) fn insist<T>(&self, env: &SimEnv, verdict: std::result::Result<T, Finding>) -> T {
+        match self.finding.take().map_or(verdict, Err) {
+            Ok(value) => value,
+            Err((kind, message)) => env.violation(kind, message),
+        }
+    }
+
+    fn next_step(&self, client: u8) -> Option<OpenStep> {
+        let step = self.open_steps.borrow_mut().get_mut(&client)?.pop_front()?;
+        self.begun.set(self.begun.get() + 1);
+        Some(step)
+    }
+
+    fn has_open_steps(&self) -> bool {
+        self.open_steps.borrow().values().any(|steps| !steps.is_empty())
+    }
+}
+
+/// Runs `workload` in `config`.
+pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run {
+    let run = Rc::new(MapRun::new(config.seed, workload));
+    let observed = run.clone();
+    let observer = move |event: &dyn Any| {
+        if let Some(entry) = event.downcast_ref::<Entry>()
+            && let Err(finding) = observed.history.borrow_mut().apply(entry)
+        {
+            observed.finding.borrow_mut().get_or_insert(finding);
+        }
+    };
+
+    let own = run.clone();
+    let outside = move |env: SimEnv| {
+        assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
+        let of_nodes = own.clone();
+        let program = move |node: &SimNode| process(node, &of_nodes).map_err(|error| error.to_string());
+        run_until_done(&env, own.seed, own.workload.nodes, program);
+        own.insist(&env, Ok(()));
+    };
+    let outcome = crate::run(config, |harness| _ = harness.run_process(outside));
+    Run { outcome, counts: Counts { operations: run.begun.get(), ..Counts::default() }, unavailable: false }
+}
+
+/// Runs one process of a node. After an error the node starts again.
+fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
+    let env = node.env();
+    let workload = &run.workload;
+    let cluster = Cluster::over(node.net())
+        .command("copy", copy_key)
+        .timeout(Duration::from_millis(workload.patience_ms.into()))
+        .log_bytes(workload.log_bytes);
+    let options = Options { memtable_bytes: workload.memtable_bytes, ..Options::default() };
+    let db = Replicated::open_in(env.clone(), "/db", cluster, options)?;
+
+    let prefix = PREFIXES[roll(run.seed, "prefix", node.number().into()) as usize % PREFIXES.len()];
+    let handles = Rc::new(NodeHandles::new(db, node.number(), prefix));
+    if let Err(error) = run_clients(node, run, &handles).and_then(|()| finish(node, run, &handles)) {
+        // The process ends without closing its node, so that its leases are left behind.
+        env.spawn_local("holder", move || {
+            SimEnv::default().sleep(Duration::from_secs(3600));
+            drop(handles);
+        });
+        return Err(error);
+    }
+    node.done();
+    Ok(())
+}
+
+/// Runs the steps of the node's clients, until they are done or one of them wants the process to end.
+fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result<()> {
+    let ending: Rc<RefCell<Option<Error>>> = Rc::default();
+    let numbers: Vec<u8> = run.open_steps.borrow().keys().copied().collect();
+    let mut threads = Vec::new();
+
+    for number in numbers.into_iter().filter(|number| number % node.count() + 1 == node.number()) {
+        let client = MapClient { node: node.clone(), run: run.clone(), handles: handles.clone() };
+        let ending = ending.clone();
+        threads.push(node.env().spawn_local(format!("client {number}"), move || {
+            while ending.borrow().is_none()
+                && let Some((id, pause, action)) = client.run.next_step(number)
+            {
+                client.node.env().sleep(pause);
+                if let Err(error) = client.step(id, action) {
+                    ending.replace(Some(error));
+                }
+            }
+        }));
+    }
+
+    for thread in threads {
+        thread.join();
+    }
+    ending.take().map_or(Ok(()), Err)
+}
+
+/// Waits until all leases and times to live have run out, and until the node's watch and cache show that.
+fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result<()> {
+    let env = node.env();
+    let client = MapClient { node: node.clone(), run: run.clone(), handles: handles.clone() };
+    let is_restless = roll(run.seed, "restless", 0).is_multiple_of(4);
+
+    while run.has_open_steps() || run.history.borrow().has_transient_data() {
+        run.insist(&env, Ok(()));
+        handles.check_alive()?;
+        env.sleep(LOOK);
+        // No leader lasts as long as a lease then.
+        if is_restless && !run.has_open_steps() && run.history.borrow().has_leases() {
+            env.sleep(2 * LOOK);
+            // Ignore the result: the next look tries again.
+            let _ = handles.db.hand_over();
+        }
+    }
+
+    while !client.has_caught_up() {
+        handles.check_alive()?;
+        env.sleep(LOOK);
+    }
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! The profile of [`Replicated`](aidb::replicated): clients on three nodes make drawn calls, under the faults of a user's test.
+//!
+//! They write, read, compare, take leases and locks, and watch; the [model](crate::check::replicated) judges each outcome. Some hand the
+//! leadership on, and some end their node while it holds a lease. At the end every lease and every time to live must run out, in some runs
+//! while the leader keeps changing. Then each node's watch and cache must catch up.
+//!
+//! Programs match [`Profile`](super::Profile) and [`Workload`](super::Workload) exhaustively, so neither gets a further variant. These cases
+//! are those of profile [`cluster`](super::cluster) from [`FIRST_SEED`] on, and `sweep` calls them `replicated`. Their workload has no
+//! groups, and the key of a step is the number of its [`Action`].
+//!
+//! **Limits:** the members stay the same, and data at rest is never damaged. `sim/tests/it/replicated.rs` has workloads for both.
+
+#[cfg(target_os = "linux")]
+mod client;
+#[cfg(target_os = "linux")]
+mod drive;
+
+#[cfg(target_os = "linux")]
+pub(super) use drive::run;
+
+use super::cluster::case::{Op, Step, Workload};
+use super::steps::vary;
+use crate::case::Case;
+use crate::chooser::Salted;
+use crate::{FaultConfig, Rate, WorldConfig};
+use std::collections::BTreeSet;
+
+/// The first seed of profile `cluster` that runs a replicated map.
+pub const FIRST_SEED: u64 = 1_000_000_000_000_000;
+
+/// The planted bugs that it finds. With one of them, every seed of profile `cluster` runs a replicated map.
+pub const PLANTED: &[&str] = &[
+    "replicated_watch_repeats_entry",
+    "replicated_watch_skips_gap",
+    "replicated_dispatch_misses_range",
+    "replicated_cache_never_reloads",
+    "replicated_expiry_early",
+    "replicated_schedule_not_loaded",
+    "replicated_time_not_stored",
+    "replicated_overdue_key_seen",
+    "replicated_revision_kept",
+    "replicated_lease_not_restarted",
+    "replicated_silence_forgotten",
+    "replicated_holder_trusts_too_long",
+    "replicated_lock_jumps_queue",
+];
+
+const NODES: u8 = 3;
+/// A run with more steps counts as a livelock.
+const STEPS_MAX: u64 = 40_000_000;
+
+/// The kind of a step. Its number decides the keys and the times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Puts a key.
+    Put,
+    /// Puts several keys that expire together.
+    PutExpiring,
+    /// Deletes a key or a range, and puts another key.
+    Delete,
+    /// Reads a key in one of four ways.
+    Read,
+    /// Writes one of two keys, by a condition on a third.
+    Transact,
+    /// Runs a command that reads one key and writes another.
+    Command,
+    /// Takes a lease, attaches keys, and holds it for a while.
+    Register,
+    /// Waits for the lock, perhaps gives up, and holds it for a while.
+    Lock,
+    /// Goes on with the node's watch, or begins it anew.
+    Watch,
+    /// Looks at the node's cache.
+    Cache,
+    /// Lets another node lead.
+    HandOver,
+    /// Takes a lease, and ends the node without revoking it.
+    Abandon,
+}
+
+/// All actions by their numbers, each with its usual weight.
+const ACTIONS: [(Action, u64); 12] = [
+    (Action::Put, 4),
+    (Action::PutExpiring, 4),
+    (Action::Delete, 3),
+    (Action::Read, 6),
+    (Action::Transact, 5),
+    (Action::Command, 3),
+    (Action::Register, 3),
+    (Action::Lock, 5),
+    (Action::Watch, 6),
+    (Action::Cache, 2),
+    (Action::HandOver, 2),
+    (Action::Abandon, 1),
+];
+
+impl Action {
+    /// Returns the action of a step.
+    pub fn of(op: &Op) -> Action {
+        ACTIONS[usize::from(op.key) % ACTIONS.len()].0
+    }
+}
+
+/// Builds the case of `seed`, which may be any number.
+pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
+    let mut random = Salted::new(seed ^ 0x006d_6170);
+    let mut faults = FaultConfig::survivable_by_nodes(seed);
+    if random.below(4) == 0 {
+        faults.clock = Rate::one_in(1);
+        faults.wall_step_us_max = 20_000_000;
+    }
+    let world = WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() };
+    Case::new(world, workload(&mut random).into())
+}
+
+fn workload(random: &mut Salted) -> Workload {
+    let mut weights = ACTIONS.map(|(_, weight)| weight);
+    vary(random, &mut weights);
+    let clients = u64::from(NODES) * (1 + random.below(2));
+    let pause_ms_max = [10, 100, 500][random.below(3) as usize];
+
+    let mut steps = Vec::new();
+    for id in 0..30 + random.below(50) as u32 {
+        let client = random.below(clients) as u8;
+        let op =
+            Op { pause_ms: random.below(pause_ms_max) as u32, key: random.weighted(&weights) as u8, calls: Vec::new() };
+        steps.push(Step::Client { id, client, op });
+    }
+    Workload {
+        nodes: NODES,
+        groups: 0,
+        memtable_bytes: [16 << 10, 1 << 20][random.below(2) as usize],
+        ballast_bytes: [0, 0, 0, 100_000][random.below(4) as usize],
+        log_bytes: 1 << 20,
+        new_disk_percent: 0,
+        patience_ms: [1500, 10_000][random.below(2) as usize],
+        away_ms_max: 0,
+        steps,
+        changes: Vec::new(),
+        saves: Vec::new(),
+    }
+}

@@ -1,0 +1,200 @@
+//! [`LeaderTime`]: the time of the cluster under one leadership, by which keys with a time to live expire.
+//!
+//! The time follows the median of the nodes' clocks, and is stored with each write. When the median falls behind, the time goes on by the
+//! leader's monotonic clock, a sixteenth slower, until the two meet. So keys still expire after clocks were set back.
+//!
+//! **Dispute.** Two nodes that start with different clocks follow the earlier one, and the time may jump when the third arrives. So the
+//! deadlines that they set are *provisional*. The leader holds the jump back until it has moved those deadlines by as much.
+//!
+//! **Grace.** Renewals of keys pile up while no node leads. So a new leader lets no key expire for a moment, and takes those puts first.
+//!
+//! **Invariant:** no write has an earlier time than the one before it. **Tripped by** `replicated_time_not_stored`.
+
+use std::time::Duration;
+
+use crate::env::Mono;
+
+/// A time that is ahead of the clocks loses one part in so many.
+const SLEW: u32 = 16;
+/// The grace is this part of the time since the last write, up to a limit. So it is short after a planned hand-over.
+const GRACE_PART: u32 = 4;
+const GRACE_MAX: Duration = Duration::from_secs(1);
+/// A clock that is further behind the stored time is wrong.
+const BEHIND_MS_MAX: u64 = 1000;
+
+/// The clocks of the nodes at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct ClockReading {
+    /// Their median; the earlier one of two that differ.
+    pub(super) median_ms: u64,
+    /// The lead of the later one, until the nodes agree.
+    pub(super) dispute_ms: Option<u64>,
+    pub(super) at: Mono,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct LeaderTime {
+    /// The last time that came from the store or from the nodes' clocks, and its moment.
+    base: (u64, Mono),
+    /// The time of the last call or expiry, and the time in the store.
+    now_ms: u64,
+    stored_ms: u64,
+    /// Keys that expire until this time are gone for all callers, even if the store still has them.
+    expired_ms: u64,
+    grace_until: Mono,
+    is_in_grace: bool,
+    is_disputed: bool,
+    /// The store may have provisional deadlines.
+    pub(super) has_provisional: bool,
+    /// The jump that waits for them.
+    held_jump_ms: Option<u64>,
+}
+
+impl LeaderTime {
+    /// Begins a leadership with the time of the last write.
+    pub(super) fn after(stored_ms: u64, has_provisional: bool, now: Mono) -> LeaderTime {
+        LeaderTime {
+            base: (stored_ms, now),
+            now_ms: stored_ms,
+            stored_ms,
+            expired_ms: stored_ms,
+            has_provisional,
+            ..LeaderTime::default()
+        }
+    }
+
+    /// Begins the grace.
+    pub(super) fn grant_grace(&mut self, clocks: ClockReading) {
+        let idle = Duration::from_millis(self.best_of(clocks).saturating_sub(self.stored_ms));
+        self.grace_until = clocks.at.after((idle / GRACE_PART).min(GRACE_MAX));
+    }
+
+    fn best_of(&self, clocks: ClockReading) -> u64 {
+        match clocks.dispute_ms {
+            Some(lead_ms) if clocks.median_ms + BEHIND_MS_MAX < self.stored_ms => clocks.median_ms + lead_ms,
+            _ => clocks.median_ms,
+        }
+    }
+
+    pub(super) fn advance(&mut self, clocks: ClockReading) {
+        self.is_in_grace = clocks.at < self.grace_until;
+        self.is_disputed = clocks.dispute_ms.is_some();
+        if !self.is_in_grace {
+            self.expired_ms = self.stored_ms;
+        }
+
+        let passed = clocks.at.since(self.base.1);
+        let slewed_ms = self.base.0.saturating_add((passed - passed / SLEW).as_millis() as u64);
+        let best_ms = self.best_of(clocks);
+        self.now_ms = slewed_ms;
+        self.held_jump_ms = None;
+
+        if self.has_provisional && !self.is_disputed {
+            self.held_jump_ms = Some(best_ms.saturating_sub(slewed_ms));
+        } else if best_ms > slewed_ms {
+            self.base = (best_ms, clocks.at);
+            self.now_ms = best_ms;
+        }
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Returns the time up to which keys are gone for a read.
+    pub(super) fn expired_ms(&self) -> u64 {
+        self.expired_ms
+    }
+
+    /// Returns the time up to which keys are gone for the next write.
+    pub(super) fn expiring_ms(&self) -> u64 {
+        if self.is_in_grace { self.expired_ms } else { self.now_ms }
+    }
+
+    pub(super) fn is_in_grace(&self) -> bool {
+        self.is_in_grace
+    }
+
+    /// Returns whether the time may still jump, so that a new deadline is provisional.
+    pub(super) fn is_provisional(&self) -> bool {
+        self.is_disputed || self.held_jump_ms.is_some()
+    }
+
+    /// Returns the time by which the provisional deadlines have to move, once the nodes agree.
+    pub(super) fn held_jump_ms(&self) -> Option<u64> {
+        self.held_jump_ms
+    }
+
+    /// Returns whether the store has an earlier time.
+    pub(super) fn is_unstored(&self) -> bool {
+        self.now_ms > self.stored_ms
+    }
+
+    /// Returns whether the store has a time from the grace.
+    pub(super) fn has_stored_in_grace(&self) -> bool {
+        self.stored_ms > self.expired_ms
+    }
+
+    /// Records that a write has stored the time.
+    pub(super) fn note_stored(&mut self) {
+        assert!(self.now_ms >= self.stored_ms, "the time never goes back");
+        self.stored_ms = self.now_ms;
+        self.expired_ms = self.expiring_ms();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn clocks(median_ms: u64, dispute_ms: Option<u64>, at_ms: u64) -> ClockReading {
+        ClockReading { median_ms, dispute_ms, at: Mono(at_ms * 1_000_000) }
+    }
+
+    fn read(time: &mut LeaderTime, clocks: ClockReading) -> u64 {
+        time.advance(clocks);
+        time.now_ms()
+    }
+
+    #[test]
+    fn the_time_goes_on_slowly_until_the_clocks_have_caught_up() {
+        let mut time = LeaderTime::after(10_000, false, Mono(0));
+        let times = [0, 1600, 16_000, 32_000].map(|ms| read(&mut time, clocks(9000 + ms, None, ms)));
+        assert_eq!(times, [10_000, 11_500, 25_000, 41_000]);
+    }
+
+    #[test]
+    fn a_clock_behind_the_last_write_loses_a_dispute() {
+        let mut time = LeaderTime::after(2 * HOUR_MS, false, Mono(0));
+        assert_eq!(read(&mut time, clocks(HOUR_MS + 20_000, Some(HOUR_MS), 0)), 2 * HOUR_MS + 20_000);
+    }
+
+    #[test]
+    fn a_jump_waits_for_the_provisional_deadlines() {
+        let mut time = LeaderTime::after(0, false, Mono(0));
+        assert_eq!(read(&mut time, clocks(5000, Some(10_000), 0)), 5000);
+        assert!(time.is_provisional());
+        time.has_provisional = true;
+
+        assert_eq!(read(&mut time, clocks(15_000, None, 0)), 5000);
+        assert_eq!(time.held_jump_ms(), Some(10_000));
+        time.has_provisional = false;
+        assert_eq!(read(&mut time, clocks(15_000, None, 0)), 15_000);
+        assert!(!time.is_provisional());
+    }
+
+    #[test]
+    fn no_key_expires_in_the_grace() {
+        let mut time = LeaderTime::after(1000, false, Mono(0));
+        time.grant_grace(clocks(7000, None, 0));
+        let expired = [0, 999, 1000].map(|ms| {
+            time.advance(clocks(7000 + ms, None, ms));
+            time.note_stored();
+            time.expired_ms()
+        });
+        assert_eq!(expired, [1000, 1000, 8000]);
+    }
+}

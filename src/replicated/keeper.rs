@@ -1,0 +1,297 @@
+//! [`LeaseKeeper`]: renews the leases of a handle, many in one message. It outlives the openings of a node.
+//!
+//! A lease is renewed after a third of its time, and at once when the leader changes. No renewal waits for the answer to an earlier one.
+//!
+//! **Invariant:** a lease counts as valid for nine tenths of its time, from the moment at which an acknowledged renewal was *sent*. The
+//! leader counts from its arrival. So the holder doubts a lease before the leader ends it, unless their clocks' rates differ by a tenth.
+//! **Tripped by** `replicated_holder_trusts_too_long`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::format::{Answer, Attempt, Lookup, Verdict, decode_leases, decode_reply};
+use super::node::{GROUP, MapNode};
+use super::supervisor::Shared;
+use super::wakeup::Wakeup;
+use crate::env::{Mono, Mutex, NodeId};
+use crate::planted;
+use crate::runtime::Platform;
+use crate::runtime::tasks::{Changes, sleep};
+
+/// The holder leaves this part of the time to live for clocks that differ, and for stopping its work.
+const MARGIN_PART: u32 = 10;
+/// A renewal is due after this part of the time to live. It is sent earlier by up to the second part, so that leases share messages.
+const PERIOD_PART: u32 = 3;
+const GRID_PART: u32 = 12;
+/// The pause before a refused renewal is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(30);
+/// The most leases of one message, and the most messages whose answers are awaited.
+const MESSAGE_LEASES_MAX: usize = 4096;
+const MESSAGES_MAX: usize = 1024;
+
+/// A lease as its holder knows it.
+pub(super) struct Tenure<P: Platform> {
+    pub(super) lease: u64,
+    pub(super) ttl: Duration,
+    /// A reading of [`Env::uptime`](crate::env::Env::uptime), which goes on while the machine is suspended.
+    valid_until: AtomicU64,
+    has_ended: AtomicBool,
+    /// Announces renewals and the end.
+    pub(super) changed: Wakeup<P>,
+}
+
+impl<P: Platform> Tenure<P> {
+    /// Returns the time for which the lease is sure to last.
+    pub(super) fn remaining(&self) -> Duration {
+        if self.has_ended() {
+            return Duration::ZERO;
+        }
+        Mono(self.valid_until.load(Ordering::SeqCst)).since(P::current().uptime())
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::SeqCst)
+    }
+
+    /// Records that the leader has acknowledged a grant or a renewal that was sent at the uptime `sent_at`.
+    fn extend(&self, sent_at: Mono) {
+        let time = self.ttl - self.ttl / MARGIN_PART;
+        planted!(P::current(), "replicated_holder_trusts_too_long" => let time = 4 * self.ttl);
+        self.valid_until.fetch_max(sent_at.after(time).0, Ordering::SeqCst);
+        self.changed.notify();
+    }
+
+    fn end(&self) {
+        self.has_ended.store(true, Ordering::SeqCst);
+        self.changed.notify();
+    }
+}
+
+/// A message that has no answer yet.
+struct SentRenewal {
+    attempt: u64,
+    /// The uptime before it was sent.
+    sent_at: Mono,
+    leases: Vec<u64>,
+}
+
+#[derive(Default)]
+struct KeptLeases<P: Platform> {
+    /// The leases, each with the moment of its next renewal; and the same by those moments.
+    tenures: BTreeMap<u64, (Arc<Tenure<P>>, Mono)>,
+    agenda: BTreeSet<(Mono, u64)>,
+    sent: VecDeque<SentRenewal>,
+    is_closed: bool,
+}
+
+impl<P: Platform> KeptLeases<P> {
+    fn schedule(&mut self, lease: u64, at: Mono) {
+        if let Some((_, due)) = self.tenures.get_mut(&lease) {
+            self.agenda.remove(&(*due, lease));
+            self.agenda.insert((at, lease));
+            *due = at;
+        }
+    }
+
+    fn remove(&mut self, lease: u64) -> Option<Arc<Tenure<P>>> {
+        let (tenure, due) = self.tenures.remove(&lease)?;
+        self.agenda.remove(&(due, lease));
+        Some(tenure)
+    }
+
+    fn next_due(&self) -> Option<Mono> {
+        self.agenda.first().map(|(due, _)| *due)
+    }
+}
+
+/// Returns the moment of the next renewal, for a lease that is renewed at `now`.
+fn renewal_after(now: Mono, ttl: Duration) -> Mono {
+    let due = now.after(ttl / PERIOD_PART);
+    Mono(due.0 - due.0 % (ttl / GRID_PART).as_nanos() as u64)
+}
+
+/// The way to the leader. When it changes, renewals under way may be lost.
+#[derive(Clone, Copy, PartialEq)]
+struct LeaderRoute {
+    leader: NodeId,
+    term: u64,
+    connection: Option<u64>,
+}
+
+fn route_of<P: Platform>(shared: &Shared<P>) -> Option<LeaderRoute> {
+    let (node, leader) = shared.leader()?;
+    Some(LeaderRoute { leader, term: node.membership.node.term(GROUP), connection: node.connection(leader) })
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct LeaseKeeper<P: Platform> {
+    kept: Mutex<P, KeptLeases<P>>,
+    /// Announces an earlier renewal.
+    rescheduled: Changes,
+}
+
+impl<P: Platform> LeaseKeeper<P> {
+    /// Begins to renew a lease that was asked for at the uptime `asked_at`.
+    pub(super) fn keep(&self, lease: u64, ttl: Duration, asked_at: Mono) -> Arc<Tenure<P>> {
+        let tenure = Arc::new(Tenure {
+            lease,
+            ttl,
+            valid_until: AtomicU64::new(0),
+            has_ended: AtomicBool::new(false),
+            changed: Wakeup::default(),
+        });
+        tenure.extend(asked_at);
+
+        let env = P::current();
+        let now = env.now();
+        let waited = env.uptime().since(asked_at);
+        let due = if waited < ttl / GRID_PART { renewal_after(now, ttl) } else { now };
+
+        let mut kept = self.kept.lock();
+        if kept.is_closed {
+            tenure.has_ended.store(true, Ordering::SeqCst);
+            return tenure;
+        }
+        let is_first = kept.next_due().is_none_or(|next| due < next);
+        kept.tenures.insert(lease, (tenure.clone(), due));
+        kept.agenda.insert((due, lease));
+        drop(kept);
+
+        if is_first {
+            self.rescheduled.notify();
+        }
+        tenure
+    }
+
+    /// Renews a lease no more. Returns false if it had ended.
+    pub(super) fn release(&self, lease: u64) -> bool {
+        let tenure = self.kept.lock().remove(lease);
+        tenure.inspect(|tenure| tenure.end()).is_some()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.kept.lock().tenures.len()
+    }
+
+    /// Ends all leases for their holders. The leader lets them expire.
+    pub(super) fn close(&self) {
+        let kept = std::mem::replace(&mut *self.kept.lock(), KeptLeases { is_closed: true, ..KeptLeases::default() });
+        for (tenure, _) in kept.tenures.values() {
+            tenure.end();
+        }
+    }
+
+    /// Sends the renewals. Never completes.
+    pub(super) async fn run(&self, shared: &Shared<P>) {
+        // An answer to an earlier process may still arrive.
+        let mut attempt = P::current().rand_u64();
+        let mut route = None;
+
+        loop {
+            self.rescheduled.until(|| self.kept.lock().next_due().is_some()).await;
+
+            let former_route = std::mem::replace(&mut route, route_of(shared));
+            if route != former_route {
+                self.make_all_due();
+            }
+            let rerouted = shared.changes.until(|| route_of(shared) != route);
+            let (Some(route), Ok(node)) = (route, shared.node()) else {
+                rerouted.await;
+                continue;
+            };
+
+            while self.send_due(&node, route.leader, attempt) {
+                attempt = attempt.wrapping_add(1);
+            }
+            drop(node);
+
+            let Some(due) = self.kept.lock().next_due() else { continue };
+            tokio::select! {
+                biased;
+                () = rerouted => {}
+                () = self.rescheduled.until(|| self.kept.lock().next_due().is_some_and(|next| next < due)) => {}
+                () = sleep::<P>(due.since(P::current().now())) => {}
+            }
+        }
+    }
+
+    fn make_all_due(&self) {
+        let kept = &mut *self.kept.lock();
+        kept.agenda.clear();
+        for (lease, (_, due)) in &mut kept.tenures {
+            *due = Mono(0);
+            kept.agenda.insert((*due, *lease));
+        }
+    }
+
+    /// Sends one message with leases that are due. Returns false if there are none.
+    fn send_due(&self, node: &MapNode<P>, leader: NodeId, attempt: u64) -> bool {
+        let env = P::current();
+        let now = env.now();
+        let sent_at = env.uptime();
+
+        let mut kept = self.kept.lock();
+        let due = kept.agenda.range(..=(now, u64::MAX)).take(MESSAGE_LEASES_MAX);
+        let leases: Vec<u64> = due.map(|(_, lease)| *lease).collect();
+        if leases.is_empty() {
+            return false;
+        }
+        for lease in &leases {
+            let next = renewal_after(now, kept.tenures[lease].0.ttl);
+            kept.schedule(*lease, next);
+        }
+
+        let mut body = Attempt::head(attempt, 0, 0);
+        body.extend(Lookup::Renewal(leases.clone()).request());
+        if kept.sent.len() == MESSAGES_MAX {
+            kept.sent.pop_front();
+        }
+        kept.sent.push_back(SentRenewal { attempt, sent_at, leases });
+        drop(kept);
+
+        node.send_renewal(leader, body);
+        true
+    }
+
+    /// Acts on an answer, if it is that to a renewal.
+    pub(super) fn receive(&self, answer: &Answer) {
+        let mut kept = self.kept.lock();
+        let Some(at) = kept.sent.iter().rposition(|sent| sent.attempt == answer.attempt) else { return };
+        let sent = kept.sent.remove(at).expect("it was found");
+
+        let Some(ended) = ended_leases(answer) else {
+            let retry_at = P::current().now().after(RETRY_PAUSE);
+            for lease in sent.leases {
+                kept.schedule(lease, retry_at);
+            }
+            drop(kept);
+            return self.rescheduled.notify();
+        };
+
+        let ended: Vec<_> = ended.into_iter().filter_map(|lease| kept.remove(lease)).collect();
+        let renewed: Vec<_> = sent.leases.iter().filter_map(|lease| Some(kept.tenures.get(lease)?.0.clone())).collect();
+        drop(kept);
+
+        for tenure in ended {
+            tenure.end();
+        }
+        for tenure in renewed {
+            tenure.extend(sent.sent_at);
+        }
+    }
+}
+
+/// Returns the leases that have ended by an answer; none if it has renewed no lease.
+fn ended_leases(answer: &Answer) -> Option<Vec<u64>> {
+    match (answer.verdict, &answer.replies[..]) {
+        (Verdict::Done, [reply]) => decode_leases(&decode_reply(reply)?.ok()??),
+        _ => None,
+    }
+}

@@ -1,0 +1,204 @@
+//! [`Lease`]: the handle of a lease, and the call that grants one.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::data::checked;
+use super::expiry::millis;
+use super::format::{Granted, LeaseOrder, Operation, malformed};
+use super::keeper::Tenure;
+use super::{AsyncReplicated, Call, Revision, Wait};
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::StdEnv;
+use crate::runtime::Platform;
+
+/// The shortest and the longest time to live of a lease.
+const TTL_MIN: Duration = Duration::from_millis(100);
+const TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The number of a lease. It means the same at every node, and later leases have higher ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LeaseId(pub u64);
+
+impl LeaseId {
+    /// Returns the number. No lease has 0, which stands for none in a request.
+    pub(super) fn checked(self) -> Result<u64> {
+        if self.0 == 0 { Err(Error::not_found("no lease has the number 0")) } else { Ok(self.0) }
+    }
+}
+
+impl fmt::Display for LeaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A lease that this node renews as long as the handle lives; see [`Replicated::grant`](super::Replicated::grant).
+///
+/// When the lease ends, the leader deletes its keys. Dropping the handle revokes it, without waiting.
+///
+/// | the lease | means |
+/// |---|---|
+/// | [is valid](Self::is_valid) | its keys are sure to exist |
+/// | is neither | no renewal was acknowledged in time. The node keeps trying, and the lease may become valid again |
+/// | [has ended](Self::has_ended) | it is never valid again. Grant a new one |
+#[must_use = "dropping a lease revokes it"]
+pub struct Lease<P: Platform = StdEnv> {
+    /// Calls without a deadline and a limit, so that no revoke is refused.
+    calls: AsyncReplicated<P>,
+    pub(super) tenure: Arc<Tenure<P>>,
+}
+
+impl<P: Platform> Lease<P> {
+    /// Returns its number, by which keys attach to it.
+    pub fn id(&self) -> LeaseId {
+        LeaseId(self.tenure.lease)
+    }
+
+    /// Returns whether the lease is sure to last at this moment. It reads only the clock, so it is right after a pause of the process too.
+    pub fn is_valid(&self) -> bool {
+        self.tenure.is_valid()
+    }
+
+    /// Returns the time for which the lease is sure to last without a further renewal.
+    pub fn remaining(&self) -> Duration {
+        self.tenure.remaining()
+    }
+
+    /// Returns whether the leader has ended the lease, or this node is closed.
+    pub fn has_ended(&self) -> bool {
+        self.tenure.has_ended()
+    }
+
+    /// Waits until the lease is not [valid](Self::is_valid). That is a tenth of its time before any leader can end it.
+    pub fn lost(&self) -> Wait<'static, (), P> {
+        let shared = self.calls.shared.clone();
+        let tenure = self.tenure.clone();
+        Wait::new(async move {
+            while tenure.is_valid() {
+                tokio::select! {
+                    biased;
+                    () = tenure.changed.until(|| tenure.has_ended()) => {}
+                    () = shared.alarms.sleep(tenure.remaining()) => {}
+                }
+            }
+        })
+    }
+
+    /// Waits until the lease [has ended](Self::has_ended).
+    pub fn ended(&self) -> Wait<'static, (), P> {
+        let tenure = self.tenure.clone();
+        Wait::new(async move { tenure.changed.until(|| tenure.has_ended()).await })
+    }
+
+    /// Revokes the lease, and blocks until its keys are deleted.
+    ///
+    /// # Errors
+    /// Those [of all calls](super::Replicated#errors-of-all-calls). The lease then expires by itself.
+    pub fn close(self) -> Result<()> {
+        self.close_async().wait()
+    }
+
+    /// Begins a [`close`](Self::close).
+    pub fn close_async(self) -> Call<(), P> {
+        self.calls.shared.keeper.release(self.tenure.lease);
+        self.revoke()
+    }
+
+    fn revoke(&self) -> Call<(), P> {
+        self.calls.begin(true, Ok(Operation::<&[u8]>::Revoke(self.tenure.lease).request()), |_| Ok(()))
+    }
+
+    /// Completes when the lease is valid or has ended. Returns whether it is valid.
+    pub(super) async fn settled(&self) -> bool {
+        self.tenure.changed.until(|| self.is_valid() || self.has_ended()).await;
+        !self.has_ended()
+    }
+
+    /// Returns the lease once it is valid. It is not at first if its grant has waited long, such as for an election.
+    pub(super) async fn when_valid(self) -> Result<Lease<P>> {
+        let shared = &self.calls.shared;
+        let time = shared.cluster.timeout;
+        let is_valid = tokio::select! {
+            biased;
+            is_valid = self.settled() => is_valid,
+            () = shared.alarms.sleep(time) => return Err(shared.timed_out(time)),
+        };
+        if !is_valid {
+            let expired = || Error::timed_out("the lease has expired before its first renewal: give it more time");
+            return Err(shared.failure().unwrap_or_else(expired));
+        }
+        Ok(self)
+    }
+}
+
+impl<P: Platform> Drop for Lease<P> {
+    fn drop(&mut self) {
+        if self.calls.shared.keeper.release(self.tenure.lease) {
+            drop(self.revoke());
+        }
+    }
+}
+
+impl<P: Platform> fmt::Debug for Lease<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lease").field("id", &self.id()).field("ttl", &self.tenure.ttl).finish_non_exhaustive()
+    }
+}
+
+/// A new lease, with its place in the queue of a lock if it has one.
+pub(super) struct NewLease<P: Platform> {
+    pub(super) lease: Lease<P>,
+    pub(super) granted: Granted,
+    pub(super) revision: Revision,
+}
+
+/// The lock for which a lease is wanted.
+#[derive(Clone)]
+pub(super) struct LockOrder {
+    pub(super) name: Vec<u8>,
+    pub(super) value: Vec<u8>,
+    pub(super) only_if_free: bool,
+}
+
+fn grant_request(ttl: Duration, lock: Option<&LockOrder>) -> Result<Vec<u8>> {
+    if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
+        return Err(Error::invalid_argument(format_args!("a lease of {ttl:?}; it lasts from {TTL_MIN:?} to a year")));
+    }
+    let mut order = LeaseOrder { ttl_ms: millis(ttl), lock: None, value: &[][..], only_if_free: false };
+    if let Some(lock) = lock {
+        order.lock = Some(checked(&lock.name)?);
+        order.value = &lock.value;
+        order.only_if_free = lock.only_if_free;
+    }
+    Ok(Operation::Grant(order).request())
+}
+
+/// Begins the grant of a lease. The outcome is none if the lock is not free. The lease is renewed from the reply on, and revoked if nobody
+/// takes the outcome.
+pub(super) fn begin_grant<P: Platform>(
+    calls: &AsyncReplicated<P>,
+    ttl: Duration,
+    lock: Option<&LockOrder>,
+) -> impl Future<Output = Result<Option<NewLease<P>>>> + Send + use<P> {
+    let patient = calls.without_limits();
+    let asked_at = P::current().uptime();
+    let keep = move |reply: Option<Vec<u8>>| {
+        let Some(reply) = reply else { return Ok(None) };
+        let (granted, revision) = Granted::decode(&reply).ok_or_else(|| malformed("the reply to a grant"))?;
+        let tenure = patient.shared.keeper.keep(granted.lease, ttl, asked_at);
+        Ok(Some(NewLease { lease: Lease { calls: patient, tenure }, granted, revision }))
+    };
+
+    let call = calls.begin(true, grant_request(ttl, lock), keep);
+    async move {
+        match call.await {
+            // If there is a lease, it has no keys and expires by itself. So the caller may simply try again.
+            Err(error) if *error.kind() == ErrorKind::Unknown => {
+                Err(Error::timed_out(format_args!("no lease was granted in time ({error})")))
+            }
+            outcome => outcome,
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Leases and the queues of locks in the leader's store: their grants, their removal in portions, and their load by a new leader.
+//!
+//! The number of a lease is higher than all earlier ones, and not below the time in microseconds. So numbers also grow after a backup was
+//! restored. A lock is a queue of leases in the order of their numbers, and the first one holds it. Its number is the fencing token.
+//!
+//! **Invariant:** the place of a lease in a queue is removed last, in one batch with the lease. So the next holder sees none of its keys.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::expiry::{leading_number, stored_number};
+use super::format::{self, Granted, KeyVersion, LAST_LEASE, LEASE_KEYS, LeaseOrder, SILENCE_KEYS, USER_KEYS};
+use super::format::{attachment_key, lease_key, malformed, numbered, queue_key, silence_key, version_key};
+use super::lease_table::{EndedLease, LeaseTable};
+use crate::base::Result;
+use crate::command::store::Store;
+use crate::env::Env;
+use crate::lsm::WriteBatch;
+use crate::planted;
+
+/// The most locks whose holders a leader remembers.
+const HOLDERS_MAX: usize = 4096;
+
+/// Reads the numbers that a range of keys has for its leases.
+fn numbers_by_lease(store: &dyn Store, (from, to): (&[u8], &[u8])) -> Result<BTreeMap<u64, u64>> {
+    let mut numbers = BTreeMap::new();
+    let mut walk = store.walk(from, to, false)?;
+    while let Some(key) = walk.key() {
+        let lease = format::lease_of(key).ok_or_else(|| malformed("a lease"))?;
+        numbers.insert(lease, leading_number(walk.value()?)?);
+        walk.next()?;
+    }
+    Ok(numbers)
+}
+
+/// Reads the leases for a new leader.
+pub(super) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTable> {
+    let ttls = numbers_by_lease(store, LEASE_KEYS)?;
+    let silences = numbers_by_lease(store, SILENCE_KEYS)?;
+    planted!(env, "replicated_silence_forgotten" => let silences = BTreeMap::new());
+
+    let now = env.now();
+    let mut table = LeaseTable::default();
+    for (lease, ttl_ms) in ttls {
+        if ttl_ms == 0 {
+            table.ended.push_back(EndedLease { lease, has_expired: true, resume_at: None });
+            continue;
+        }
+        let ttl = Duration::from_millis(ttl_ms);
+        let silence = silences.get(&lease).copied().map(Duration::from_millis);
+        planted!(env, "replicated_lease_not_restarted" => let silence = Some(2 * ttl));
+        table.inherit(lease, ttl, silence, now);
+    }
+    Ok(table)
+}
+
+/// Returns the first or the last lease in the queue of a lock, among those from `from` to below `to`.
+pub(super) fn queued(store: &dyn Store, name: &[u8], (from, to): (u64, u64), is_last: bool) -> Result<Option<u64>> {
+    let walk = store.walk(&queue_key(name, from), &queue_key(name, to), is_last)?;
+    Ok(walk.key().and_then(format::lease_of))
+}
+
+/// The holders of locks when they were last asked for. A search begins there, and so passes the tombstone of each holder once.
+#[derive(Default)]
+pub(super) struct LastHolders(BTreeMap<Vec<u8>, u64>);
+
+impl LastHolders {
+    /// Adds a new lease to `batch`, unless it is only for a lock that is not free.
+    pub(super) fn grant(
+        &mut self,
+        store: &dyn Store,
+        order: &LeaseOrder<&[u8]>,
+        now_ms: u64,
+        batch: &mut WriteBatch,
+    ) -> Result<Option<Granted>> {
+        let last = stored_number(store, LAST_LEASE)?.unwrap_or(0);
+        let lease = (last + 1).max(now_ms.saturating_mul(1000));
+        let mut granted = Granted { lease, first: lease, previous: 0 };
+
+        if let Some(name) = order.lock {
+            let known = self.0.get(name).copied().unwrap_or(0);
+            if let Some(holder) = queued(store, name, (known, lease), false)? {
+                granted.first = holder;
+                granted.previous = queued(store, name, (holder, lease), true)?.unwrap_or(holder);
+            }
+            if self.0.len() >= HOLDERS_MAX {
+                self.0.clear();
+            }
+            self.0.insert(name.to_vec(), granted.first);
+            if order.only_if_free && granted.previous != 0 {
+                return Ok(None);
+            }
+
+            let place = queue_key(name, lease);
+            batch.put(attachment_key(lease, &place), []);
+            batch.put(place, order.value);
+        }
+
+        batch.put(LAST_LEASE, numbered(lease, &[]));
+        batch.put(lease_key(lease), numbered(order.ttl_ms, &[]));
+        Ok(Some(granted))
+    }
+}
+
+/// Adds the removal of an ended lease to `batch`, until that has `bytes_max`. Returns the attachment at which the next portion goes on.
+pub(super) fn remove_lease(
+    store: &dyn Store,
+    ended: &EndedLease,
+    batch: &mut WriteBatch,
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>> {
+    let lease = ended.lease;
+    let first = ended.resume_at.clone().unwrap_or_else(|| attachment_key(lease, &[]));
+    let mut walk = store.walk(&first, &attachment_key(lease + 1, &[]), false)?;
+
+    while let Some(attachment) = walk.key() {
+        if batch.bytes() >= bytes_max {
+            // No further key attaches to it, and the next leader goes on.
+            batch.put(lease_key(lease), numbered(0, &[]));
+            return Ok(Some(attachment.to_vec()));
+        }
+
+        let key = format::attached(attachment).ok_or_else(|| malformed("an attachment"))?;
+        let is_of_user = key.starts_with(USER_KEYS.0);
+        if is_of_user && attached_lease(store, key)? != lease {
+            batch.delete(attachment);
+        } else {
+            // A watch knows an expiry by the order of these two deletes.
+            let order = if ended.has_expired { [attachment, key] } else { [key, attachment] };
+            batch.delete(order[0]);
+            batch.delete(order[1]);
+            if is_of_user {
+                batch.delete(version_key(key));
+            }
+        }
+        walk.next()?;
+    }
+
+    batch.delete(lease_key(lease));
+    batch.delete(silence_key(lease));
+    Ok(None)
+}
+
+/// Returns the lease of a key of the user, 0 for none.
+pub(super) fn attached_lease(store: &dyn Store, key: &[u8]) -> Result<u64> {
+    let Some(record) = store.get(&version_key(key))? else { return Ok(0) };
+    Ok(KeyVersion::decode(&record).ok_or_else(|| malformed("the version of a key"))?.lease)
+}

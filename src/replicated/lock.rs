@@ -1,0 +1,274 @@
+//! [`Lock`] and [`Election`]: a queue of leases, whose first one holds the lock or leads.
+//!
+//! The queue lies outside the keys of the user, so no delete takes a lock from its holder. A waiter watches only the place before its own.
+//! When that is gone, it looks for an earlier one in this node's data. No place ever appears before an existing one, so that read needs no
+//! other node.
+//!
+//! **Invariant:** at most one handle of a lock counts as held, and tokens grow from holder to holder. **Tripped by**
+//! `replicated_lock_jumps_queue`.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::data::checked;
+use super::format::{self, queue_key, queue_prefix};
+use super::lease::{LockOrder, NewLease, begin_grant};
+use super::lease_store::queued;
+use super::{AsyncReplicated, Call, Condition, Lease, Revision, View, Wait, Watch};
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::StdEnv;
+use crate::lsm::Value;
+use crate::planted;
+use crate::runtime::Platform;
+
+/// The pause before a waiter repeats a call that has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A lock that this node holds, or the leadership of an [`Election`]; see [`Replicated::lock`](super::Replicated::lock).
+///
+/// It has a [`Lease`] of its own. Dropping the handle releases the lock, without waiting.
+///
+/// A process may be paused right after it has checked [`is_held`](Self::is_held). So guard writes to the map by [`held`](Self::held),
+/// and let other stores check the [`token`](Self::token).
+#[must_use = "dropping a lock releases it"]
+pub struct Lock<P: Platform = StdEnv> {
+    lease: Lease<P>,
+}
+
+impl<P: Platform> Lock<P> {
+    /// Returns the fencing token. Each later holder has a higher one, so a store can refuse a token below the highest that it has seen.
+    pub fn token(&self) -> u64 {
+        self.lease.id().0
+    }
+
+    /// Returns whether no other handle can hold the lock at this moment; see [`Lease::is_valid`].
+    ///
+    /// It may become true again after an outage. Then nobody else has had the lock meanwhile.
+    pub fn is_held(&self) -> bool {
+        self.lease.is_valid()
+    }
+
+    /// Waits until the lock may be lost. That is before another handle can get it.
+    pub fn lost(&self) -> Wait<'static, (), P> {
+        self.lease.lost()
+    }
+
+    /// Returns the condition that this handle still holds the lock, for a [`Txn`](super::Txn). It rests on no clock.
+    pub fn held(&self) -> Condition {
+        Condition::lease(self.lease.id())
+    }
+
+    /// Returns its lease. Keys that attach to it are gone before the next holder gets the lock.
+    pub fn lease(&self) -> &Lease<P> {
+        &self.lease
+    }
+
+    /// Releases the lock, and blocks until that has committed.
+    ///
+    /// # Errors
+    /// As [`Lease::close`].
+    pub fn unlock(self) -> Result<()> {
+        self.lease.close()
+    }
+
+    /// Begins an [`unlock`](Self::unlock).
+    pub fn unlock_async(self) -> Call<(), P> {
+        self.lease.close_async()
+    }
+}
+
+impl<P: Platform> fmt::Debug for Lock<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lock").field("token", &self.token()).finish_non_exhaustive()
+    }
+}
+
+/// Takes a lock if its queue is empty.
+pub(super) fn try_acquire<P: Platform>(
+    calls: &AsyncReplicated<P>,
+    name: &[u8],
+    ttl: Duration,
+) -> Wait<'static, Result<Option<Lock<P>>>, P> {
+    let order = LockOrder { name: name.to_vec(), value: Vec::new(), only_if_free: true };
+    let granting = begin_grant(calls, ttl, Some(&order));
+    calls.within_deadline(async move {
+        let Some(NewLease { lease, .. }) = granting.await? else { return Ok(None) };
+        Ok(Some(Lock { lease: lease.when_valid().await? }))
+    })
+}
+
+/// Enters the queue of a lock, and waits for the turn.
+pub(super) fn acquire<P: Platform>(
+    calls: &AsyncReplicated<P>,
+    name: &[u8],
+    value: &[u8],
+    ttl: Duration,
+) -> Wait<'static, Result<Lock<P>>, P> {
+    let order = LockOrder { name: name.to_vec(), value: value.to_vec(), only_if_free: false };
+    let entering = begin_grant(calls, ttl, Some(&order));
+    let patient = calls.without_limits();
+
+    calls.within_deadline(async move {
+        let mut waiter = entering.await?;
+        loop {
+            if let Some(waiter) = waiter
+                && await_turn(&patient, &order.name, &waiter).await?
+            {
+                return Ok(Lock { lease: waiter.lease });
+            }
+
+            // The place has expired, as during a partition. The waiter takes the last one again.
+            waiter = match begin_grant(&patient, ttl, Some(&order)).await {
+                Ok(waiter) => waiter,
+                Err(error) => pause_after(&patient, error).await.map(|()| None)?,
+            };
+        }
+    })
+}
+
+/// Pauses after an error that may pass, and returns any other.
+async fn pause_after<P: Platform>(calls: &AsyncReplicated<P>, error: Error) -> Result<()> {
+    if let Some(failure) = calls.shared.failure() {
+        return Err(failure);
+    }
+    if !error.is_retryable() {
+        return Err(error);
+    }
+    calls.shared.alarms.sleep(RETRY_PAUSE).await;
+    Ok(())
+}
+
+/// Completes when a waiter holds its lock. Returns false if its lease has ended before.
+async fn await_turn<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<bool> {
+    tokio::select! {
+        biased;
+        () = waiter.lease.ended() => return Ok(false),
+        first = await_first_place(calls, name, waiter) => first?,
+    }
+    Ok(waiter.lease.settled().await)
+}
+
+/// Completes when no place before that of the waiter is left.
+async fn await_first_place<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<()> {
+    let earlier = (waiter.granted.first, waiter.granted.lease);
+    let mut previous = Some(waiter.granted.previous).filter(|lease| *lease != 0);
+    let mut revision = waiter.revision;
+
+    while let Some(lease) = previous {
+        await_change(calls, queue_key(name, lease), revision).await?;
+        planted!(P::current(), "replicated_lock_jumps_queue" => break);
+
+        let look = |view: View| Ok((queued(&*view.store?, name, earlier, true)?, view.revision));
+        // Data from before the grant might lack earlier places.
+        let local = calls.shared.node().and_then(|node| node.view()).and_then(look);
+        let found = match local {
+            Ok((previous, local_revision)) if local_revision > revision => Ok((previous, local_revision)),
+            _ => calls.snapshot().await.and_then(look),
+        };
+        match found {
+            Ok(found) => (previous, revision) = found,
+            Err(error) => pause_after(calls, error).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Completes when a key of the group with `prefix` may have changed after a revision.
+async fn await_change<P: Platform>(calls: &AsyncReplicated<P>, prefix: Vec<u8>, after: Revision) -> Result<()> {
+    match Watch::of_group_prefix(calls.shared.clone(), prefix, after).recv().await {
+        Ok(_) => Ok(()),
+        Err(error) if *error.kind() == ErrorKind::NotFound => Ok(()),
+        // The log could not be read, and the data tells the same.
+        Err(error) => pause_after(calls, Error::timed_out(error)).await,
+    }
+}
+
+/// The leader of an [`Election`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Elected {
+    /// The value of its campaign, such as its address.
+    pub value: Value,
+    /// Its [token](Lock::token).
+    pub token: u64,
+}
+
+/// The choice of one leader among the nodes that campaign; see [`Replicated::election`](super::Replicated::election). Cheap to clone.
+///
+/// It is a [`Lock`] of the same name, whose holder shows a value to all nodes. It has nothing to do with the node that leads the map.
+///
+/// ```no_run
+/// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
+/// let leadership = db.election("scheduler").campaign("10.0.0.1:80", std::time::Duration::from_secs(5)).wait()?;
+/// while leadership.is_held() {
+///     // one step of the leader's work
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Election<P: Platform = StdEnv> {
+    calls: AsyncReplicated<P>,
+    name: Vec<u8>,
+}
+
+impl<P: Platform> Election<P> {
+    pub(super) fn new(calls: AsyncReplicated<P>, name: &[u8]) -> Election<P> {
+        Election { calls, name: name.to_vec() }
+    }
+
+    /// Waits until this node leads, after all that have campaigned earlier. Drop or [unlock](Lock::unlock) the result to resign.
+    ///
+    /// # Errors
+    /// As [`Replicated::lock`](super::Replicated::lock).
+    pub fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock<P>>, P> {
+        acquire(&self.calls, &self.name, value.as_ref(), ttl)
+    }
+
+    /// Reads the present leader. It may not have learned of its turn yet, or may have died within its time to live.
+    ///
+    /// # Errors
+    /// As [`Replicated::snapshot`](super::Replicated::snapshot).
+    pub fn leader(&self) -> Wait<'static, Result<Option<Elected>>, P> {
+        let viewing = self.calls.snapshot();
+        let name = self.name.clone();
+        Wait::new(async move { leader_in(&viewing.await?, &name) })
+    }
+
+    /// Waits until the leader is another one than `known`, and returns it. `None` stands for no leader.
+    ///
+    /// # Errors
+    /// The node has ended, or the [deadline](AsyncReplicated::with_timeout) has passed. It waits through outages.
+    pub fn next_leader(&self, known: Option<&Elected>) -> Wait<'static, Result<Option<Elected>>, P> {
+        let calls = self.calls.without_limits();
+        let name = self.name.clone();
+        let known = known.map(|leader| leader.token);
+
+        self.calls.within_deadline(async move {
+            loop {
+                let read = calls.snapshot().await.and_then(|view| Ok((leader_in(&view, &name)?, view.revision())));
+                match read {
+                    Ok((leader, _)) if leader.as_ref().map(|leader| leader.token) != known => return Ok(leader),
+                    Ok((_, revision)) => {
+                        let watched = known.map_or_else(|| queue_prefix(&name), |token| queue_key(&name, token));
+                        await_change(&calls, watched, revision).await?;
+                    }
+                    Err(error) => pause_after(&calls, error).await?,
+                }
+            }
+        })
+    }
+}
+
+fn leader_in(view: &View, name: &[u8]) -> Result<Option<Elected>> {
+    let store = view.store.clone()?;
+    let walk = store.walk(&queue_key(checked(name)?, 0), &queue_key(name, u64::MAX), false)?;
+    let Some(token) = walk.key().and_then(format::lease_of) else { return Ok(None) };
+    Ok(Some(Elected { value: walk.value()?.into(), token }))
+}
+
+impl<P: Platform> fmt::Debug for Election<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Election").field("name", &self.name.escape_ascii().to_string()).finish_non_exhaustive()
+    }
+}

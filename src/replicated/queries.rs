@@ -1,0 +1,84 @@
+//! [`QueryPermits`]: bounds the threads that run the queries of a handle.
+//!
+//! No thread can be ended from outside, so a query keeps its permit until it returns, also after its call has timed out. The permits
+//! outlive the openings of a node.
+//!
+//! **Invariant:** queries have at most [`QUERIES_MAX`] threads of the runtime. The node and its closing get the others.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::runner::guarded;
+use super::supervisor::Shared;
+use crate::base::{Error, Result};
+use crate::env::Mono;
+use crate::runtime::Platform;
+use crate::runtime::tasks::{timeout, unblock};
+
+/// The most queries that run at once.
+const QUERIES_MAX: usize = 16;
+
+/// See the module.
+pub(super) struct QueryPermits {
+    permits: Arc<Semaphore>,
+    /// The last moment at which a query has taken or returned a permit.
+    last_used: Arc<AtomicU64>,
+}
+
+impl Default for QueryPermits {
+    fn default() -> QueryPermits {
+        QueryPermits { permits: Arc::new(Semaphore::new(QUERIES_MAX)), last_used: Arc::default() }
+    }
+}
+
+impl QueryPermits {
+    /// Waits for a permit. Returns none once all have been taken for longer than the `time` of a query.
+    async fn acquire<P: Platform>(&self, time: Duration) -> Option<OwnedSemaphorePermit> {
+        let mut acquiring = pin!(self.permits.clone().acquire_owned());
+        loop {
+            let last_used = self.last_used.load(Ordering::SeqCst);
+            let left = Mono(last_used).after(time).since(P::current().now());
+            if let Ok(permit) = timeout::<P, _>(left, &mut acquiring).await {
+                self.last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
+                return permit.ok();
+            }
+            if self.last_used.load(Ordering::SeqCst) == last_used {
+                return None;
+            }
+        }
+    }
+}
+
+/// Runs the query `name` on a thread of its own, and waits for it as long as a command may run.
+pub(super) async fn run_query<P: Platform>(
+    shared: &Shared<P>,
+    name: String,
+    query: impl FnOnce() -> Result<Vec<u8>> + Send + 'static,
+) -> Result<Vec<u8>> {
+    let time = shared.cluster.command_time();
+    let Some(permit) = shared.queries.acquire::<P>(time).await else {
+        return Err(Error::timed_out(format_args!(
+            "{QUERIES_MAX} earlier queries have not returned in {time:?}, and keep their threads: restart this process if they never do"
+        )));
+    };
+
+    let own_name = name.clone();
+    let last_used = shared.queries.last_used.clone();
+    let running = unblock::<P, _, _>("query", move || {
+        let reply = guarded::<P, _>("query", &own_name, query);
+        last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
+        drop(permit);
+        reply
+    });
+
+    match timeout::<P, _>(time, running).await {
+        Ok(ended) => ended.unwrap_or_else(|_| Err(Error::closed())),
+        Err(_) => Err(Error::timed_out(format!(
+            "the query {name:?} has not returned in {time:?}; see Cluster::command_timeout"
+        ))),
+    }
+}
