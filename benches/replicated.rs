@@ -1,8 +1,9 @@
-//! Three nodes of `Replicated` beside three of etcd, on this machine: calls a second, processor time for a call, and the
-//! time from a put to its watcher at another node.
+//! Three nodes of `Replicated` beside three of etcd, on this machine: calls a second, processor time for a call, the time from a put to
+//! its watcher at another node, and the costs of leases, idle watches and locks.
 //!
 //! ```sh
 //! ETCD=/path/to/etcd cargo bench --bench replicated
+//! ETCD=/path/to/etcd ONLY=leases PORT=5300 cargo bench --bench replicated    # the last table, on 23 ports from 5300 on
 //! ```
 //!
 //! Both sync each write on a majority, and confirm each read by one. Callers are spread over the three nodes, and each waits for its call.
@@ -13,6 +14,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use aidb::Options;
@@ -26,7 +28,20 @@ const CALLERS: [usize; 2] = [1, 32];
 /// The puts for each pair of a writing and a watching node, and the pause before each.
 const WATCHED_PUTS: usize = 200;
 const WATCH_PAUSE: Duration = Duration::from_millis(10);
+/// The leases, the idle watches and the callers of one lock at each node.
+const LEASES: u64 = 3334;
+const IDLE_WATCHES: u64 = 3334;
+const WAITERS: usize = 17;
+/// A lease of `Replicated` with this time is renewed once a second.
+const TTL: Duration = Duration::from_secs(3);
+/// The requests that are sent to a stream of etcd at once.
+const BURST: usize = 100;
 const HOST: &str = "127.0.0.1";
+
+/// Returns a port: 0 to 2 are those of `Replicated`, 10 to 12 those for etcd's clients, and 20 to 22 those of its peers.
+fn port(number: usize) -> u16 {
+    std::env::var("PORT").map_or(23_790, |first| first.parse().unwrap()) + number as u16
+}
 
 /// Lets `callers` threads call for [`TIME`], each with the function that `connect` returns. Returns the number of calls.
 fn load<F: FnMut(&[u8])>(callers: usize, connect: impl Fn() -> F + Sync) -> u64 {
@@ -60,7 +75,7 @@ fn times(next: impl FnMut() -> u64) -> String {
 }
 
 fn address(node: usize) -> String {
-    format!("{HOST}:{}", 23_790 + node)
+    format!("{HOST}:{}", port(node))
 }
 
 /// Runs one node. Each line of its input starts a load, and each line of its output has the number of calls, or their times.
@@ -68,8 +83,26 @@ fn node(dir: &str, number: usize) {
     let db = Replicated::open(dir, Cluster::new(address(number), (0..3).map(address)), Options::default()).unwrap();
     db.put("ready", "").unwrap();
     println!("0");
+    let mut leases = Vec::new();
+    let mut watches = Vec::new();
     for line in std::io::stdin().lines().map(Result::unwrap) {
-        if line == "watch" {
+        if line == "grant" {
+            let granting: Vec<_> = (0..LEASES).map(|_| db.to_async().grant(TTL)).collect();
+            leases.extend(granting.into_iter().map(|lease| lease.wait().unwrap()));
+            println!("0");
+            continue;
+        } else if line == "revoke" {
+            assert!(leases.iter().all(|lease| !lease.has_ended()), "a lease has expired");
+            let closing: Vec<_> = leases.drain(..).map(|lease| lease.close_async()).collect();
+            println!("{}", closing.into_iter().map(|closed| closed.wait().unwrap()).count());
+            continue;
+        } else if line == "idle" {
+            let revision = db.snapshot().unwrap().revision();
+            watches.extend((0..IDLE_WATCHES).map(|tenant| db.watch(format!("tenant/{tenant}/"), revision)));
+            assert!(watches.iter_mut().all(|watch| watch.next_timeout(Duration::ZERO).unwrap().is_none()));
+            println!("0");
+            continue;
+        } else if line == "watch" {
             let mut watch = db.watch("watched", db.snapshot().unwrap().revision());
             println!("0");
             println!("{}", times(|| watch.next().unwrap().map(|_| now_us()).unwrap()));
@@ -79,7 +112,11 @@ fn node(dir: &str, number: usize) {
             continue;
         }
         let (what, callers) = line.split_once(' ').unwrap();
-        let call = |key: &[u8]| if what == "put" { db.put(key, VALUE) } else { db.get(key).map(drop) }.unwrap();
+        let call = |key: &[u8]| match what {
+            "put" => db.put(key, VALUE).unwrap(),
+            "get" => drop(db.get(key).unwrap()),
+            _ => db.lock("lock", 20 * TTL).unwrap().unlock().unwrap(),
+        };
         println!("{}", load(callers.parse().unwrap(), || call));
     }
 }
@@ -88,6 +125,28 @@ fn node(dir: &str, number: usize) {
 struct Etcd {
     socket: BufReader<TcpStream>,
     stream: u32,
+    /// The bytes of messages that have arrived, and were not taken.
+    unread: Vec<u8>,
+}
+
+/// Returns a numeric field of a message.
+fn number_field(field: u8, mut number: u64) -> Vec<u8> {
+    let mut bytes = vec![field << 3];
+    while number >= 0x80 {
+        bytes.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    bytes.push(number as u8);
+    bytes
+}
+
+/// Returns a field with fewer than 128 bytes.
+fn bytes_field(field: u8, bytes: &[u8]) -> Vec<u8> {
+    [&[field << 3 | 2, bytes.len() as u8], bytes].concat()
+}
+
+fn with_length(message: &[u8]) -> Vec<u8> {
+    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
@@ -96,11 +155,62 @@ fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
 
 impl Etcd {
     fn connect(node: usize) -> std::io::Result<Etcd> {
-        let mut socket = TcpStream::connect((HOST, 23_800 + node as u16))?;
+        let mut socket = TcpStream::connect((HOST, port(10 + node)))?;
         socket.set_nodelay(true)?;
         let window = frame(8, 0, 0, &(1u32 << 30).to_be_bytes());
-        socket.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, &[]), &window].concat())?;
-        Ok(Etcd { socket: BufReader::new(socket), stream: 1 })
+        let settings = frame(4, 0, 0, &[0, 4, 0x40, 0, 0, 0]);
+        socket.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &window].concat())?;
+        Ok(Etcd { socket: BufReader::new(socket), stream: 1, unread: Vec::new() })
+    }
+
+    /// Makes a call that must succeed. Returns its reply.
+    fn ask(&mut self, path: &str, message: &[u8]) -> Vec<u8> {
+        self.send(path, message, true).unwrap();
+        let reply = self.message();
+        assert!(self.receive().unwrap().is_none());
+        reply
+    }
+
+    /// Returns the next message of the stream.
+    fn message(&mut self) -> Vec<u8> {
+        loop {
+            if let Some([_, length @ ..]) = self.unread.first_chunk::<5>() {
+                let end = 5 + u32::from_be_bytes(*length) as usize;
+                if self.unread.len() >= end {
+                    return self.unread.drain(..end).skip(5).collect();
+                }
+            }
+            let data = self.receive().unwrap().expect("etcd has refused a call");
+            self.unread.extend(data);
+        }
+    }
+
+    /// Sends further messages to the last stream, and waits for a reply to each.
+    fn exchange(&mut self, messages: &[Vec<u8>]) {
+        for burst in messages.chunks(BURST) {
+            let data: Vec<u8> = burst.iter().flat_map(|message| with_length(message)).collect();
+            self.socket.get_mut().write_all(&frame(0, 0, self.stream - 2, &data)).unwrap();
+            for _ in burst {
+                self.message();
+            }
+        }
+    }
+
+    /// Begins a stream with `messages`, and waits for a reply to each.
+    fn open_stream(node: usize, path: &str, messages: &[Vec<u8>]) -> Etcd {
+        let mut etcd = Etcd::connect(node).unwrap();
+        etcd.send(path, &messages[0], false).unwrap();
+        etcd.message();
+        etcd.exchange(&messages[1..]);
+        etcd
+    }
+
+    /// Grants a lease that outlasts the run. Returns its number.
+    fn grant(&mut self) -> u64 {
+        static LAST: AtomicU64 = AtomicU64::new(0);
+        let lease = LAST.fetch_add(1, Ordering::Relaxed) + 1;
+        self.ask("/etcdserverpb.Lease/LeaseGrant", &[number_field(1, 3600), number_field(2, lease)].concat());
+        lease
     }
 
     /// Puts or gets a key. Returns whether etcd has answered with a message, which it does after a success.
@@ -140,7 +250,7 @@ impl Etcd {
         let literal = |(name, value): (&str, &str)| {
             [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
         };
-        let data = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+        let data = with_length(message);
         let request =
             [frame(1, 4, self.stream, &fields.map(literal).concat()), frame(0, is_last.into(), self.stream, &data)];
         self.socket.get_mut().write_all(&request.concat())?;
@@ -180,6 +290,14 @@ impl Nodes {
         (0..3).map(|node| self.line(node).parse::<u64>().unwrap()).sum()
     }
 
+    /// Sends a request to all nodes. Returns the sum of their replies.
+    fn ask_all(&mut self, request: &str) -> u64 {
+        for child in &self.0 {
+            writeln!(child.stdin.as_ref().unwrap(), "{request}").unwrap();
+        }
+        self.replies()
+    }
+
     fn line(&mut self, node: usize) -> String {
         BufReader::new(self.0[node].stdout.as_mut().unwrap()).lines().next().unwrap().unwrap()
     }
@@ -208,14 +326,14 @@ impl Drop for Nodes {
 }
 
 fn start_etcd(program: &str, dir: &Path) -> Nodes {
-    let url = |port: usize| format!("http://{HOST}:{port}");
-    let list: Vec<String> = (0..3).map(|node| format!("{node}={}", url(23_810 + node))).collect();
+    let url = |number: usize| format!("http://{HOST}:{}", port(number));
+    let list: Vec<String> = (0..3).map(|node| format!("{node}={}", url(20 + node))).collect();
     let nodes = Nodes::start(|node| {
         let mut command = Command::new(program);
         command.args(["--logger", "zap", "--log-level", "fatal"]);
         command.args(["--name", &node.to_string(), "--initial-cluster", &list.join(",")]);
-        command.args(["--listen-client-urls", &url(23_800 + node), "--advertise-client-urls", &url(23_800 + node)]);
-        command.args(["--listen-peer-urls", &url(23_810 + node), "--initial-advertise-peer-urls", &url(23_810 + node)]);
+        command.args(["--listen-client-urls", &url(10 + node), "--advertise-client-urls", &url(10 + node)]);
+        command.args(["--listen-peer-urls", &url(20 + node), "--initial-advertise-peer-urls", &url(20 + node)]);
         command.arg("--data-dir").arg(dir.join(format!("etcd{node}")));
         command
     });
@@ -258,6 +376,112 @@ fn compare_watches(own: &mut Nodes) {
     }
 }
 
+/// Runs `work` for each node at once. Returns the results.
+fn at_each_node<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 3] {
+    let work = &work;
+    std::thread::scope(|scope| {
+        [0, 1, 2].map(|node| scope.spawn(move || work(node))).map(|thread| thread.join().unwrap())
+    })
+}
+
+/// Lets `callers` threads at each node of etcd put or get. Returns the number of calls.
+fn load_etcd(is_put: bool, callers: usize) -> u64 {
+    let connect = |node| {
+        let mut etcd = Etcd::connect(node).unwrap();
+        move |key: &[u8]| assert!(etcd.call(is_put, key).unwrap(), "etcd has refused a call")
+    };
+    at_each_node(|node| load(callers, || connect(node))).iter().sum()
+}
+
+/// Prints the rates and the processor times of puts and gets.
+fn compare_calls(own: &mut Nodes, etcd: &mut Nodes) {
+    println!(
+        "| call | callers | calls/s | etcd | ratio | µs of processor | etcd | ratio |\n|---|--:|--:|--:|--:|--:|--:|--:|"
+    );
+    for (what, callers) in ["put", "get"].into_iter().flat_map(|what| CALLERS.map(|callers| (what, callers))) {
+        let (rate, time) = own.measure(|nodes| nodes.ask_all(&format!("{what} {callers}")));
+        let (peer_rate, peer_time) = etcd.measure(|_| load_etcd(what == "put", callers));
+        let (callers, rates, times) = (3 * callers, rate / peer_rate, time / peer_time);
+        println!(
+            "| {what} | {callers} | {rate:.0} | {peer_rate:.0} | {rates:.2} | {time:.0} | {peer_time:.0} | {times:.2} |"
+        );
+    }
+}
+
+fn print_row(what: &str, own: f64, peer: f64) {
+    println!("| {what} | {own:.2} | {peer:.2} | {:.2} |", own / peer);
+}
+
+/// Prints the time from one holder of a lock to the next, while all others wait.
+fn compare_locks(own: &mut Nodes, etcd: &mut Nodes) {
+    let (rate, time) = own.measure(|nodes| nodes.ask_all(&format!("lock {WAITERS}")));
+
+    let connect = |node| {
+        let mut etcd = Etcd::connect(node).unwrap();
+        let lease = etcd.grant();
+        move |_: &[u8]| {
+            etcd.ask("/v3lockpb.Lock/Lock", &[bytes_field(1, b"lock"), number_field(2, lease)].concat());
+            etcd.ask("/v3lockpb.Lock/Unlock", &bytes_field(1, format!("lock/{lease:x}").as_bytes()));
+        }
+    };
+    let (peer_rate, peer_time) = etcd.measure(|_| at_each_node(|node| load(WAITERS, || connect(node))).iter().sum());
+
+    print_row("hand-over of a lock with 50 waiters, ms", 1000.0 / rate, 1000.0 / peer_rate);
+    print_row("the same, µs of processor", time, peer_time);
+}
+
+/// Prints the processor time of a renewal, while each lease is renewed once a second.
+fn compare_renewals(own: &mut Nodes, etcd: &mut Nodes) {
+    own.ask_all("grant");
+    std::thread::sleep(TTL);
+    let (_, time) = own.measure(|_| {
+        std::thread::sleep(TIME);
+        3 * LEASES * TIME.as_secs()
+    });
+    own.ask_all("revoke");
+
+    let renewals = at_each_node(|node| {
+        let mut etcd = Etcd::connect(node).unwrap();
+        (0..LEASES).map(|_| number_field(1, etcd.grant())).collect::<Vec<_>>()
+    });
+    let renew = |node: usize| {
+        let mut stream = Etcd::open_stream(node, "/etcdserverpb.Lease/LeaseKeepAlive", &renewals[node][..1]);
+        let began = Instant::now();
+        for second in 1..=TIME.as_secs() {
+            stream.exchange(&renewals[node]);
+            std::thread::sleep(Duration::from_secs(second).saturating_sub(began.elapsed()));
+        }
+        LEASES * TIME.as_secs()
+    };
+    let (_, peer_time) = etcd.measure(|_| at_each_node(renew).iter().sum());
+
+    print_row("a renewal among 10,000 leases, µs of processor", time, peer_time);
+}
+
+/// Prints the processor time of a put beside watches of other keys, in parts of that without them.
+fn compare_idle_watches(own: &mut Nodes, etcd: &mut Nodes) {
+    let mut put = |own: &mut Nodes| {
+        let (_, time) = own.measure(|nodes| nodes.ask_all("put 1"));
+        (time, etcd.measure(|_| load_etcd(true, 1)).1)
+    };
+    let (alone, peer_alone) = put(own);
+
+    own.ask_all("idle");
+    let create = |tenant| {
+        let range = [
+            bytes_field(1, format!("tenant/{tenant}/").as_bytes()),
+            bytes_field(2, format!("tenant/{tenant}0").as_bytes()),
+        ];
+        bytes_field(1, &range.concat())
+    };
+    let requests: Vec<_> = (0..IDLE_WATCHES).map(create).collect();
+    let _watches = at_each_node(|node| Etcd::open_stream(node, "/etcdserverpb.Watch/Watch", &requests));
+    let (watched, peer_watched) = put(own);
+
+    print_row("a put, µs of processor", alone, peer_alone);
+    print_row("a put beside 10,000 watches of other keys, times that", watched / alone, peer_watched / peer_alone);
+}
+
 fn main() {
     if let [_, dir, number] = &std::env::args().collect::<Vec<_>>()[..]
         && let Ok(number) = number.parse()
@@ -273,28 +497,13 @@ fn main() {
         command
     });
     own.replies();
-    println!(
-        "| call | callers | calls/s | etcd | ratio | µs of processor | etcd | ratio |\n|---|--:|--:|--:|--:|--:|--:|--:|"
-    );
-    for (what, callers) in ["put", "get"].into_iter().flat_map(|what| CALLERS.map(|callers| (what, callers))) {
-        let (rate, time) = own.measure(|nodes| {
-            nodes.0.iter().for_each(|child| writeln!(child.stdin.as_ref().unwrap(), "{what} {callers}").unwrap());
-            nodes.replies()
-        });
-        let connect = |node| {
-            let mut etcd = Etcd::connect(node).unwrap();
-            move |key: &[u8]| assert!(etcd.call(what == "put", key).unwrap(), "etcd has refused a call")
-        };
-        let (peer_rate, peer_time) = etcd.measure(|_| {
-            std::thread::scope(|scope| {
-                let loads = [0, 1, 2].map(|node| scope.spawn(move || load(callers, || connect(node))));
-                loads.into_iter().map(|load| load.join().unwrap()).sum()
-            })
-        });
-        let (callers, rates, times) = (3 * callers, rate / peer_rate, time / peer_time);
-        println!(
-            "| {what} | {callers} | {rate:.0} | {peer_rate:.0} | {rates:.2} | {time:.0} | {peer_time:.0} | {times:.2} |"
-        );
+
+    if !std::env::var("ONLY").is_ok_and(|only| only == "leases") {
+        compare_calls(&mut own, &mut etcd);
+        compare_watches(&mut own);
     }
-    compare_watches(&mut own);
+    println!("\n| | `Replicated` | etcd | ratio |\n|---|--:|--:|--:|");
+    compare_locks(&mut own, &mut etcd);
+    compare_renewals(&mut own, &mut etcd);
+    compare_idle_watches(&mut own, &mut etcd);
 }
