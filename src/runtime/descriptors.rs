@@ -4,6 +4,8 @@
 const FILES_RESERVED: u64 = 512;
 /// Otherwise, this fraction of all descriptors is reserved.
 const FILES_RESERVED_PART: u64 = 4;
+/// Each table keeps its file open, and much data under a small budget has many tables.
+const TABLES_MAX: u64 = 1 << 18;
 
 /// Returns true if a new connection uses one of the last file descriptors, which are reserved for the storage. The system assigns the
 /// lowest free descriptor, so all lower ones are in use.
@@ -17,16 +19,16 @@ fn is_reserved(number: u64, limit: u64) -> bool {
     number >= limit - FILES_RESERVED.min(limit / FILES_RESERVED_PART)
 }
 
-/// Raises the limit for open files to the number that the clients need, as far as the system permits.
+/// Raises the limit for open files to the number that clients and tables need, as far as the system permits.
 pub(super) fn raise_file_limit(clients_max: usize) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let wanted = clients_max as u64 + FILES_RESERVED;
     let limit = getrlimit(Resource::Nofile);
-    if limit.current.is_none_or(|current| current >= wanted + FILES_RESERVED) {
+    let roomy = wanted + TABLES_MAX;
+    if limit.current.is_none_or(|current| current >= roomy) {
         return;
     }
-    // Leave room for all clients, the open files, and the descriptors reserved for the storage.
-    let roomy = wanted + FILES_RESERVED;
+
     let granted = limit.maximum.map_or(roomy, |maximum| maximum.min(roomy));
     if setrlimit(Resource::Nofile, Rlimit { current: Some(granted), maximum: limit.maximum }).is_err()
         || granted < wanted

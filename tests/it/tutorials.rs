@@ -183,6 +183,7 @@ pages! {
     migrating_from_redis: "server/migrating-from-redis.md",
     persistence: "server/persistence.md",
     replication: "server/replication.md",
+    sizing: "server/sizing.md",
     tls: "server/tls.md",
     #[cfg(target_os = "linux")] backups: "server/backups.md",
     #[cfg(target_os = "linux")]

@@ -219,6 +219,31 @@ fn deletes_free_a_disk_that_has_no_room_for_their_whole_compaction() {
 }
 
 #[test]
+fn a_disk_that_is_smaller_than_a_table_is_filled_and_freed_again_and_again() {
+    let background_errors = figure(None, Some(24 << 20), |env| {
+        let db = Engine::open_in(env.clone(), DIR, options())?;
+        let is_nearly_full = db.nearly_full_flag();
+        let mut numbers = scattered(10_000);
+        let mut keys = Vec::new();
+        for _ in 0..3 {
+            while !is_nearly_full.load(Ordering::Relaxed) {
+                let number = numbers.next().expect("the disk fills");
+                put(&db, number)?;
+                keys.push(number);
+                env.sleep(PAUSE / 20);
+            }
+            for number in keys.drain(..keys.len() / 3) {
+                db.delete(format!("{number:06}"))?;
+            }
+            beat(env, &db, 5)?;
+            assert!(!is_nearly_full.load(Ordering::Relaxed), "{}", db.statistics());
+        }
+        Ok(db.statistics().background_errors)
+    });
+    assert_eq!(background_errors, 0);
+}
+
+#[test]
 fn large_values_that_become_small_give_their_space_back_beside_a_writer() {
     for separated_value_bytes_min in [None, Some(1000)] {
         let left_bytes = figure(None, None, move |env| {

@@ -8,6 +8,8 @@
 //! 2. The disk is *tight*: memtables are flushed early, and the log keeps no spare segments.
 //! 3. It is *nearly full*: the engine raises a flag. It still takes every write, and its owner refuses those that add data.
 //!
+//! On a small disk, compactions write smaller files, which keeps the reserve small.
+//!
 //! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle second.
 //!
 //! **Limit:** the reserve is no file. If another program takes the space, only the [small reserve](super::disk_full) is left.
@@ -24,6 +26,9 @@ const DATA_BYTES_MIN: u64 = 1 << 20;
 const SLACK_PART: u64 = 64;
 const SLACK_BYTES_MIN: u64 = 16 << 20;
 const SLACK_BYTES_MAX: u64 = 1 << 30;
+/// A file takes at most this part of the space. Half of the least limit is not yet a small table, which would be merged.
+const FILE_PART: u64 = 16;
+const FILE_BYTES_MIN: u64 = 2 << 20;
 /// No compaction writes more.
 const COMPACTION_BYTES_MAX: u64 = 1 << 44;
 
@@ -38,6 +43,8 @@ pub(in crate::lsm) struct Room {
     stored_bytes: u64,
     /// The bytes that running compactions may write together.
     pub(in crate::lsm) compaction_bytes: u64,
+    /// The length at which a compaction ends a file.
+    pub(in crate::lsm) file_bytes_max: u64,
     pub(in crate::lsm) is_tight: bool,
 }
 
@@ -48,6 +55,7 @@ impl Room {
         slack_bytes: 0,
         stored_bytes: 0,
         compaction_bytes: u64::MAX,
+        file_bytes_max: u64::MAX,
         is_tight: false,
     };
 
@@ -64,6 +72,7 @@ impl Room {
             stored_bytes,
             // Compactions leave half of the spare space to the writers.
             compaction_bytes: step_bytes + spare_bytes / 2,
+            file_bytes_max: (capacity / FILE_PART).max(FILE_BYTES_MIN),
             // The table of a flush takes its space before the log gives any back.
             is_tight: spare_bytes < 2 * (unflushed_bytes + slack_bytes),
         }

@@ -30,6 +30,7 @@ pub(in crate::lsm) struct Separator<'a, E: Env> {
     sources: Arc<ValueFiles<E>>,
     /// Files whose values must be moved.
     collected: BTreeSet<u64>,
+    file_bytes_max: u64,
     writer: Option<ValueFileWriter<E>>,
     done: Vec<Arc<ValueFile<E>>>,
     done_bytes: u64,
@@ -48,7 +49,20 @@ impl<'a, E: Env> Separator<'a, E> {
         collected: BTreeSet<u64>,
     ) -> Separator<'a, E> {
         let (writer, done, numbers, stored, last) = (None, Vec::new(), Vec::new(), Vec::new(), None);
-        Separator { core, options, sources, collected, writer, done, done_bytes: 0, numbers, stored, last }
+        let file_bytes_max = options.table_bytes.saturating_mul(FILE_TABLES).min(core.room().file_bytes_max);
+        Separator {
+            core,
+            options,
+            sources,
+            collected,
+            file_bytes_max,
+            writer,
+            done,
+            done_bytes: 0,
+            numbers,
+            stored,
+            last,
+        }
     }
 
     /// Returns the entry in the form that the table stores.
@@ -92,8 +106,7 @@ impl<'a, E: Env> Separator<'a, E> {
 
     #[cold]
     fn separate<'b>(&'b mut self, key: &'b [u8], tag: Tag, expiry: &[u8], value: &[u8]) -> Result<Read<'b>> {
-        let file_bytes_max = self.options.table_bytes.saturating_mul(FILE_TABLES);
-        if self.writer.as_ref().is_some_and(|writer| writer.bytes() >= file_bytes_max) {
+        if self.writer.as_ref().is_some_and(|writer| writer.bytes() >= self.file_bytes_max) {
             self.finish()?;
         }
         let reference = self.writer()?.add(key, value)?;

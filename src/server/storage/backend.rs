@@ -317,11 +317,22 @@ pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, 
     })
 }
 
+/// Returns the longest segment of the log for a disk with `free_bytes`. A segment takes its space at once and keeps it until its end, so
+/// it must fit into the slack of the engine's reserve.
+fn segment_bytes_max(free_bytes: u64) -> u64 {
+    const MIB: u64 = 1 << 20;
+    (free_bytes / 16 / MIB).max(1) * MIB
+}
+
 fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, ServerError> {
     let dir = &config.data_dir;
-    let options = engine_options(&env, config)?;
+    let mut options = engine_options(&env, config)?;
     let created = env.disk().create_dir_all(dir);
     created.map_err(|error| failure!("cannot create the directory {}: {error}", dir.display()))?;
+    if let Ok(free_bytes) = env.disk().free_space(dir) {
+        options.wal_segment_bytes = options.wal_segment_bytes.min(segment_bytes_max(free_bytes));
+    }
+
     let aside = SetAside::of(HostEnv, dir, &options);
     let open = || Engine::open_in(HostEnv, dir, options.clone());
     let opened = aside.finish_return().and_then(|()| match config.value(setting::REPLICAOF) {

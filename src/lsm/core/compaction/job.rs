@@ -184,6 +184,8 @@ struct Outputs<'a, E: Env> {
     behind: usize,
     /// Bytes in older tables that the current table hides.
     hidden: Hidden<'a, E>,
+    /// The length at which the current table ends.
+    table_bytes: u64,
     /// The memory at which the current table ends.
     builder_bytes_max: u64,
     /// In a compaction that splits: the tables below, before each of which an output has yet to end.
@@ -221,6 +223,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         let is_cold = options.is_cold(compaction.output_level, compaction.version.levels().len());
         let collected = files_to_collect(core, compaction, &options);
         let values = Separator::new(core, Arc::clone(&options), Arc::clone(compaction.version.values()), collected);
+        let table_bytes = options.table_bytes.min(core.room().file_bytes_max);
         Outputs {
             core,
             compaction,
@@ -236,6 +239,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             pace: LimitedWrites::new(Writer::Compaction),
             behind: 0,
             hidden: Hidden::under(&compaction.version, compaction.output_level + 1),
+            table_bytes,
             builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
             splitting_at: if compaction.splits { compaction.tables_below() } else { &[] },
         }
@@ -388,7 +392,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         self.split_up_to(Some(key))?;
         let passes_end = self.passes_end(key);
         let Some(builder) = &self.builder else { return Ok(()) };
-        let bytes_max = if passes_end { self.options.table_bytes / 2 } else { self.options.table_bytes };
+        let bytes_max = if passes_end { self.table_bytes / 2 } else { self.table_bytes };
         let is_large = builder.estimated_bytes() >= bytes_max || builder.memory_bytes() >= self.builder_bytes_max;
         if is_large || self.overlaps_too_much(builder, key) {
             self.finish_table(Some(key))?;

@@ -32,7 +32,7 @@ pub(in crate::lsm) struct LookupKey<'k> {
 /// A key together with its block.
 struct InBlock<'k> {
     place: EntryPlace,
-    sought: LookupKey<'k>,
+    sought: &'k LookupKey<'k>,
 }
 
 impl<E: Env> Table<E> {
@@ -47,7 +47,7 @@ impl<E: Env> Table<E> {
         let mut wanted = Vec::new();
         for sought in keys {
             if let Some(place) = self.find(sought.key, sought.hash, seq)? {
-                wanted.push(InBlock { place, sought: *sought });
+                wanted.push(InBlock { place, sought });
             }
         }
 
