@@ -17,6 +17,7 @@
 //! | `generations` | copies of the data: the current one, and those sent to or received from other nodes |
 //! | `repair` | finds the groups in damaged tables, and drops those once all are replaced |
 //! | `take_back` | brings back an engine that was set aside, and opens after all |
+//! | `lossy` | marks tables from which a repair by hand has dropped entries |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
 //! | [`metadata`] | the nodes of the cluster, and the replicas that each group should have |
 //!
@@ -36,6 +37,7 @@ pub mod format;
 mod former_names;
 mod frozen;
 mod generations;
+pub(crate) mod lossy;
 pub mod metadata;
 pub mod node;
 #[cfg(feature = "replicated")]
@@ -54,6 +56,7 @@ pub use bootstrap::Bootstrap;
 pub(crate) use features::FeatureKeys;
 #[doc(hidden)]
 pub use former_names::{Founding, moment, roster};
+pub use lossy::{has_tables_of_node, repair_tables_of_node};
 pub use node::Node;
 #[cfg(feature = "replicated")]
 pub(crate) use replica::PlacedWrites;

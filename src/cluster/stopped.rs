@@ -8,6 +8,7 @@
 //! committed entry that any of them has. The other copies are brought to the same entry, and stand in where that one is damaged.
 
 use super::frozen::Frozen;
+use super::lossy::is_lossy;
 use super::metadata::stored;
 use super::node::LOG_DIR;
 use super::replica::{Pending, ReplicaStore};
@@ -35,6 +36,8 @@ pub struct Stopped<E: Env> {
     /// The number of the cluster, if it has metadata.
     cluster: Option<u64>,
     lacks_past: bool,
+    /// A repair has dropped entries of its tables.
+    is_lossy: bool,
 }
 
 /// The copy of one group.
@@ -94,7 +97,7 @@ impl<E: Env> Stopped<E> {
             lacks_past |= index < with_slots && group.is_new();
             groups.push(Some(GroupCopy { store, applied, last: group.last() }));
         }
-        Ok(Stopped { engine, log, groups, with_slots, cluster, lacks_past })
+        Ok(Stopped { engine, log, groups, with_slots, cluster, lacks_past, is_lossy: is_lossy(env, dir) })
     }
 
     /// Takes a snapshot of the latest copy of each group that one of `nodes` has.
@@ -137,8 +140,12 @@ impl<E: Env> Stopped<E> {
         }
 
         let log = &node.log.groups()[group];
-        let mut stores: Vec<Arc<dyn Store>> = vec![latest.store.clone()];
-        stores.extend(copies.iter().filter_map(|(other, _)| other.brought_to_end_of(log, group)));
+        // A lossy copy would answer that a key does not exist, so it counts only without any other.
+        let whole = copies.iter().filter(|(other, _)| !other.is_lossy);
+        let mut stores: Vec<_> = whole.filter_map(|(other, _)| other.brought_to_end_of(log, group)).collect();
+        if !node.is_lossy || stores.is_empty() {
+            stores.insert(0, latest.store.clone());
+        }
         Some((Arc::new(SplicedStore(stores)), latest.last))
     }
 

@@ -8,6 +8,7 @@
 
 use super::format::{self, Applied};
 use super::generations::buffered;
+use super::lossy::is_lossy;
 use super::node::{LOG_DIR, Node};
 use crate::base::{Error, Result};
 use crate::env::Env;
@@ -19,6 +20,13 @@ use std::path::Path;
 
 /// The bytes of one write while a group moves.
 const BATCH_BYTES: usize = 1 << 20;
+
+/// Whether tables come back that are [lossy](super::lossy).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Losses {
+    Refused,
+    Accepted,
+}
 
 /// A group needs the data of `generation` up to the entry at `index` at least, since its log begins there.
 #[derive(Clone, Copy)]
@@ -42,10 +50,20 @@ fn without_log(options: &Options) -> Options {
 ///
 /// # Errors
 /// A newer one cannot be read. An older one may then have the remains of a snapshot under the same generation.
-fn find<E: Env>(env: &E, aside: &SetAside<E>, options: &Options, needs: &[Need]) -> Result<Option<u64>> {
+fn find<E: Env>(
+    env: &E,
+    aside: &SetAside<E>,
+    options: &Options,
+    needs: &[Need],
+    losses: Losses,
+) -> Result<Option<u64>> {
     for number in aside.engines()? {
         let (dir, options) = aside.locate(number, options);
         let engine = Engine::open_read_only_in(env.clone(), &dir, without_log(&options))?;
+        // The mark is older than an engine that opens.
+        if losses == Losses::Refused && is_lossy(env, &dir) {
+            return Ok(None);
+        }
         for need in needs {
             if need.is_met_by(engine.get(format::applied_key(need.generation))?.as_deref()) {
                 return Ok(Some(number));
@@ -56,7 +74,13 @@ fn find<E: Env>(env: &E, aside: &SetAside<E>, options: &Options, needs: &[Need])
 }
 
 /// Takes an engine back into `dir`, if it has a group that the present one lacks. Returns whether it has. The node must be stopped.
-pub(crate) fn take_back<E: Env>(env: &E, dir: &Path, aside: &SetAside<E>, options: &Options) -> Result<bool> {
+pub(crate) fn take_back<E: Env>(
+    env: &E,
+    dir: &Path,
+    aside: &SetAside<E>,
+    options: &Options,
+    losses: Losses,
+) -> Result<bool> {
     planted!(env, "repair_forgets_set_aside" => return Ok(false));
     if aside.engines()?.is_empty() {
         return Ok(false);
@@ -75,7 +99,7 @@ pub(crate) fn take_back<E: Env>(env: &E, dir: &Path, aside: &SetAside<E>, option
     if lacking.is_empty() {
         return Ok(false);
     }
-    let Some(number) = find(env, aside, options, &lacking)? else { return Ok(false) };
+    let Some(number) = find(env, aside, options, &lacking, losses)? else { return Ok(false) };
 
     if !held.is_empty() {
         let (former_dir, options) = aside.locate(number, options);
@@ -123,6 +147,7 @@ impl<E: Env> Node<E> {
         let lacking = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));
         let need = |group| Need { generation: self.store(group).generation(), index: self.progress(group).0 };
         let needs: Vec<Need> = lacking.map(need).collect();
-        !needs.is_empty() && find(self.engine().env(), aside, options, &needs).is_ok_and(|found| found.is_some())
+        !needs.is_empty()
+            && find(self.engine().env(), aside, options, &needs, Losses::Refused).is_ok_and(|found| found.is_some())
     }
 }

@@ -23,6 +23,7 @@ use super::recovery;
 use super::repair::Repairs;
 use super::rivals::{self, Rival, Rivals};
 use super::{Failure, NodeSettings, Service, join, lost_dir};
+use crate::base::ErrorKind;
 use crate::cluster::Node;
 use crate::cluster::bus::format::{FrameKind, Hello, PassedClient, Status};
 use crate::cluster::bus::gossip::format::{Gossip, GroupView};
@@ -432,7 +433,13 @@ impl<P: Platform> Membership<P> {
         if let Some(dismissal) = self.links.dismissal() {
             return (!dismissal.is_orderly).then(|| dismissal.why.as_str().into());
         }
-        self.node.failure().map(|error| failure!("this node ends, the others go on without it: {error}"))
+        let error = self.node.failure()?;
+        // Before its first metadata, a node refuses only peers that begin with data too.
+        if *error.kind() == ErrorKind::InvalidArgument && self.links.cluster() == 0 && !self.former_clusters.is_empty()
+        {
+            return Some(recovery::several_have_recovered(&self.dir, &self.links.members().program.names()));
+        }
+        Some(failure!("this node ends, the others go on without it: {error}"))
     }
 
     /// Stops the node and closes its data.

@@ -21,10 +21,12 @@ use super::join::{Applicant, unless_stopped};
 use super::node_dir::{NodeDir, NodeFile};
 use super::node_list::NodeList;
 use super::repair::bring_back;
+use super::settings::SettingNames;
 use super::{Failure, Program};
 use crate::cluster::format::{APPLIED, Applied, CUT};
 use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
+use crate::cluster::take_back::Losses;
 use crate::cluster::{Bootstrap, Stopped, find_node};
 use crate::command::db::recount_copy;
 use crate::command::slot::slots_of;
@@ -99,6 +101,17 @@ pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_ordered: bool) -> Result<(), Fa
     Ok(())
 }
 
+/// Explains how to undo the recoveries of several nodes, each of which has made a cluster of its own.
+pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &SettingNames) -> Failure {
+    failure!(
+        "several nodes have recovered, and their data may differ. Stop all nodes. At each of those, replace {dir} by the newest {}, which \
+         has its former data. Then start them without {}. If they are no majority, recover at one, with {} for the others",
+        beside(dir, ".former"),
+        names.recover,
+        names.recover_with
+    )
+}
+
 /// Lists the clusters before a recovery in `dir`.
 pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> Vec<u64> {
     let bytes = read_file(P::current().disk(), &dir.0.join(RECOVERED)).unwrap_or_default();
@@ -168,7 +181,7 @@ impl<P: Platform> Recovery<'_, P> {
             );
         }
 
-        bring_back(dir, &SetAside::of(env.clone(), &dir.0, &self.options), &self.options)?;
+        bring_back(dir, &SetAside::of(env.clone(), &dir.0, &self.options), &self.options, Losses::Accepted)?;
         let mut nodes = vec![Stopped::open(&env, &dir.0, self.options.clone())?];
         for other in &self.others {
             let found = find_node(&env, other).ok_or_else(|| failure!("{} has no data of a node", other.display()))?;

@@ -5,6 +5,7 @@
 //! | a table or value file of an open engine | the groups in it get new generations, see `cluster::repair` |
 //! | an engine that does not open | its files go [aside](SetAside). A new engine gets all groups, from the log or by snapshots |
 //! | the same, and the files open after all | they come back, see `cluster::take_back` |
+//! | an engine from which `aidb repair` has dropped entries | its files go aside too, and only a recovery takes them back |
 //! | the log or a small file | see `lost_dir` |
 //!
 //! **Invariant:** a node gives up data only after it has read the damage twice, with a pause, and a peer has confirmed that it holds better
@@ -22,9 +23,9 @@ use super::node_dir::{NodeDir, NodeFile};
 use super::{Membership, lost_dir};
 use crate::base::health::{HealthState, RepairHistory, RepairStatus};
 use crate::base::{Error, ErrorKind, Result};
-use crate::cluster::Node;
 use crate::cluster::repair::DamageSurvey;
-use crate::cluster::take_back::take_back;
+use crate::cluster::take_back::{Losses, take_back};
+use crate::cluster::{Node, lossy};
 use crate::env::{Disk, Mono, Mutex, NodeId};
 use crate::lsm::Options;
 use crate::lsm::second_look::open_patiently;
@@ -106,7 +107,19 @@ impl<P: Platform> Repairs<P> {
     ) -> Result<(Node<P>, Repairs<P>)> {
         let env = P::current();
         let aside = SetAside::of(env.clone(), &dir.0, options);
-        let may_come_back = bring_back(dir, &aside, options)?;
+        let may_come_back = bring_back(dir, &aside, options, Losses::Refused)?;
+        if lossy::is_lossy(&env, &dir.0) {
+            if has_copies {
+                let place = aside.path();
+                tracing::error!(
+                    "`aidb repair` has dropped entries: this node moves its tables to {} and gets the data anew",
+                    place.display()
+                );
+                aside.move_engine()?;
+            } else {
+                lossy::unmark(&env, &dir.0)?;
+            }
+        }
 
         let open = || open_patiently(&env, || stopping.is_set(), &open);
         let mut opened = open();
@@ -146,10 +159,15 @@ impl<P: Platform> Repairs<P> {
 }
 
 /// Takes back the files that are set aside, if they open and have data that the node lacks. Returns false if a later attempt has no use.
-pub(super) fn bring_back<P: Platform>(dir: &NodeDir<P>, aside: &SetAside<P>, options: &Options) -> Result<bool> {
+pub(super) fn bring_back<P: Platform>(
+    dir: &NodeDir<P>,
+    aside: &SetAside<P>,
+    options: &Options,
+    losses: Losses,
+) -> Result<bool> {
     aside.finish_return()?;
     let place = aside.path();
-    match take_back(&P::current(), &dir.0, aside, options) {
+    match take_back(&P::current(), &dir.0, aside, options, losses) {
         Ok(true) => tracing::warn!("the tables in {} can be read: this node has taken them back", place.display()),
         Ok(false) => {}
         Err(error) => {
@@ -228,7 +246,7 @@ impl<P: Platform> Membership<P> {
             && self.repairs.has_engine_aside
         {
             "no healthy node with current data is connected for a repair: start one. If none is left, restore a backup, or run \
-             `aidb repair` on the newest directory in damaged/ of one node"
+             `aidb repair` on the newest directory in damaged/ of each node. If that loses entries, recover the cluster"
         } else if !is_receiving && !self.has_healthy_peer() {
             "no healthy node with current data is connected for a repair: start one, upgrade all nodes, or restore a backup"
         } else if state.lacks_space {

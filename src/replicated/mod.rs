@@ -121,6 +121,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_time_not_stored", "the time of a new leader may lie before that of the last write"),
     ("repair_counts_empty_peer", "a damaged node sends its clients to one that has no data"),
     ("repair_discards_last_copy", "damaged data is deleted although no healthy majority has it"),
+    ("repair_trusts_lossy_tables", "a node serves tables from which a repair by hand has dropped entries"),
     ("repair_copies_at_once", "a node replaces data whose damage it has not read again after a pause"),
     ("recovery_spares_former_nodes", "the nodes from before a recovery go on beside the new cluster"),
     ("repair_forgets_set_aside", "a node never looks again at the tables that it has set aside"),

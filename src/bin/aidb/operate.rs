@@ -150,18 +150,34 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     let dir = node.as_deref().unwrap_or(dir);
     rights::restrict_for(dir, keys);
     let options = RepairOptions { dry_run, options: keys.options()? };
+    #[cfg(target_os = "linux")]
+    if aidb::cluster::has_tables_of_node(&aidb::env::StdEnv, dir) {
+        return repair_node(dir, options);
+    }
+
     let report = aidb::repair(dir, options).map_err(|error| error.to_string())?;
     say(&report.to_string())?;
     if !dry_run {
         crate::rdb::recount(dir, keys, report.loses_entries())?;
     }
-    if node.is_some() && report.loses_entries() {
-        say("this node would differ from the others: give it an empty directory, or recover the cluster from it")?;
-    }
     match report.loses_entries() {
         true => Err(format!("entries of {} are lost", dir.display())),
         false => Ok(()),
     }
+}
+
+#[cfg(target_os = "linux")]
+fn repair_node(dir: &Path, options: RepairOptions) -> Result<(), String> {
+    let report = aidb::cluster::repair_tables_of_node(&aidb::env::StdEnv, dir, options);
+    let report = report.map_err(|error| error.to_string())?;
+    say(&report.to_string())?;
+    if !report.loses_entries() {
+        return Ok(());
+    }
+    Err(format!(
+        "entries of {} are lost, so this node takes a copy from the others. If none has one, recover the cluster at this node",
+        dir.display()
+    ))
 }
 
 /// Runs one command on a backup directory.

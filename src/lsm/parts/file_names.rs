@@ -22,6 +22,8 @@ pub(crate) const INCOMPLETE: &str = "INCOMPLETE";
 pub(in crate::lsm) const REPAIRING: &str = "REPAIRING";
 /// The directory for files that repairs set aside.
 pub(in crate::lsm) const LOST_DIR: &str = "lost";
+/// The mark of a node's tables that have lost entries in a repair. It moves with them.
+pub const LOSSY: &str = "LOSSY";
 
 /// Space for recovering from a full device, see `reserve`.
 pub(in crate::lsm) const RESERVE: &str = "RESERVE";
@@ -51,7 +53,7 @@ pub(in crate::lsm) enum FileType {
 
 /// Returns whether an engine has a file or directory of this name.
 pub(crate) fn is_of_engine(name: &OsStr) -> bool {
-    !matches!(FileType::parse(name), FileType::Other) || [WAL_DIR, RESERVE, SCRUB].iter().any(|own| name == *own)
+    !matches!(FileType::parse(name), FileType::Other) || [WAL_DIR, RESERVE, SCRUB, LOSSY].iter().any(|own| name == *own)
 }
 
 impl FileType {

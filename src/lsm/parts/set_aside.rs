@@ -13,6 +13,8 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use super::file_names::LOSSY;
+
 /// The name of the directory.
 pub const DAMAGED_DIR: &str = "damaged";
 const CHOSEN: &str = "CHOSEN";

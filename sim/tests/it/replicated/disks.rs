@@ -1,8 +1,8 @@
 //! Damaged, slow and hanging disks: one story for each rule of the repair, and seeds with all other faults beside them.
 
 use super::{Map, current_view, said, seeds};
+use aidb::cluster::repair_tables_of_node;
 use aidb::env::{Disk, DiskFile, Env, Mutex, OpenMode, read_file, write_file_atomic};
-use aidb::lsm::ops::repair::repair_in;
 use aidb::replicated::{Cluster, HealthState, NodeHealth, Replicated};
 use aidb::{Error, Options, RepairOptions, Result};
 use aidb_sim::test_scale::scaled;
@@ -261,22 +261,63 @@ fn tables_that_were_set_aside_return() {
     play(tables_return);
 }
 
+/// Returns whether the repair has lost entries.
+fn repair_by_hand(stage: &Stage, node: u8, dir: &str) -> Result<bool> {
+    let report = repair_tables_of_node(&stage.places[&node].0, dir.as_ref(), RepairOptions::default())?;
+    Ok(report.loses_entries())
+}
+
+/// No engine opens, and the first one that the operator repairs has a damaged table too.
+fn all_are_repaired_by_hand(stage: &mut Stage, nodes @ [lossy, whole, _]: [u8; 3]) -> Result<()> {
+    stage.nodes.clear();
+    stage.harm(lossy, TABLE, Harm::Flip);
+    for node in nodes {
+        stage.harm(node, "MANIFEST", Harm::Flip);
+        stage.open(node)?;
+    }
+    stage.until("all say what to do", || {
+        stage.nodes.values().all(|db| health(db).is_some_and(|health| health.cause.contains("aidb repair")))
+    });
+
+    assert!(repair_by_hand(stage, lossy, "/db/node/damaged/1")?);
+    stage.env.sleep(20 * SECOND);
+    assert!(stage.nodes[&whole].put("key", "value").is_err(), "tables that lack keys serve");
+
+    assert!(!repair_by_hand(stage, whole, "/db/node/damaged/1")?);
+    stage.until("a write succeeds", || stage.nodes[&whole].put("key", "value").is_ok());
+    stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+}
+
 #[test]
-fn tables_that_a_repair_by_hand_opens_return() {
+fn tables_that_a_repair_by_hand_opens_return_unless_they_lack_entries() {
+    play(all_are_repaired_by_hand);
+}
+
+#[test]
+fn a_node_whose_repair_by_hand_loses_entries_takes_a_copy() {
+    play(|stage, [leader, ..]| {
+        stage.nodes.clear();
+        stage.harm(leader, TABLE, Harm::Flip);
+        assert!(repair_by_hand(stage, leader, "/db/node")?);
+        (1..=3).try_for_each(|node| stage.open(node))?;
+        stage.until("it has a copy", || stage.is(leader, HealthState::Healthy));
+        stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+    });
+}
+
+#[test]
+fn recoveries_at_several_nodes_say_how_to_undo_them() {
     play(|stage, nodes| {
         stage.nodes.clear();
         for node in nodes {
-            stage.harm(node, "MANIFEST", Harm::Flip);
-            stage.open(node)?;
+            stage.recover(node, &[])?;
         }
-        stage.until("all say what to do", || {
-            stage.nodes.values().all(|db| health(db).is_some_and(|health| health.cause.contains("aidb repair")))
-        });
+        stage.env.sleep(5 * SECOND);
 
-        let env = stage.places[&1].0.clone();
-        repair_in(&env, "/db/node/damaged/1", RepairOptions::default())?;
-        stage.until("a write succeeds", || stage.nodes[&2].put("key", "value").is_ok());
-        stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+        let errors: Vec<String> =
+            stage.nodes.values().map(|db| db.put("key", "value").unwrap_err().to_string()).collect();
+        assert!(errors.iter().any(|error| error.contains("node.former")), "{errors:?}");
+        Ok(())
     });
 }
 
@@ -392,12 +433,16 @@ fn copy_dir(from: &SimEnv, from_dir: &Path, to: &SimEnv, to_dir: &Path) {
 
 #[test]
 fn a_further_directory_fills_the_damage_of_the_survivor() {
-    play(|stage, [survivor, first, second]| {
+    play_with(aidb_sim::test(0..scaled(3, 10)), options(), |stage, [survivor, first, second]| {
         stage.nodes.clear();
         stage.harm(survivor, TABLE, Harm::Flip);
         let refusal = stage.recover(survivor, &[]).unwrap_err().to_string();
         assert!(refusal.contains(TABLE) && refusal.contains("Cluster::recover_with"), "{refusal}");
 
+        // The further directory counts also where the survivor's tables no longer show their gaps.
+        if stage.env.below(2) == 0 {
+            assert!(repair_by_hand(stage, survivor, "/db/node")?);
+        }
         copy_dir(&stage.places[&first].0, "/db".as_ref(), &stage.places[&survivor].0, "/other".as_ref());
         stage.recover(survivor, &["/other"])?;
         for node in [first, second] {
@@ -540,6 +585,7 @@ fn the_stories_find_each_planted_bug() {
         ("repair_stops_logging", two_damaged, "a majority logs"),
         ("repair_keeps_last_entries", healthy_node_lags, "all are healed"),
         ("repair_forgets_set_aside", tables_return, "all are healed"),
+        ("repair_trusts_lossy_tables", all_are_repaired_by_hand, "tables that lack keys serve"),
         ("repair_copies_at_once", read_errors_of_a_moment, "sound tables are replaced"),
         ("recovery_spares_former_nodes", former_majority_returns, "the former cluster acknowledges"),
         ("repair_counts_empty_peer", only_peer_is_behind, "all are healed"),

@@ -1,0 +1,62 @@
+//! The file `LOSSY` marks the tables of a node from which a repair by hand has dropped entries.
+//!
+//! Such tables pass all checks, and claim entries of the log whose keys they lack. So only the mark keeps them from other nodes.
+//!
+//! **Invariant:** marked tables serve only if the node has no peers, or after an operator has ordered a recovery. **Tripped by**
+//! `repair_trusts_lossy_tables`.
+
+use super::stopped::find_node;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Disk, Env, OpenMode, write_file_atomic};
+use crate::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
+use crate::lsm::set_aside::{DAMAGED_DIR, LOSSY};
+use crate::planted;
+use std::path::Path;
+
+/// Returns whether the tables in `dir` have the mark.
+pub(crate) fn is_lossy<E: Env>(env: &E, dir: &Path) -> bool {
+    planted!(env, "repair_trusts_lossy_tables" => return false);
+    env.disk().open(&dir.join(LOSSY), OpenMode::Read).is_ok()
+}
+
+pub(crate) fn unmark<E: Env>(env: &E, dir: &Path) -> Result<()> {
+    let path = dir.join(LOSSY);
+    let removed = env.disk().remove(&path).and_then(|()| env.disk().sync_dir(dir));
+    removed.map_err(|error| Error::io("remove", &path, error))
+}
+
+/// Returns whether `dir` has the tables of a node, in use or set aside.
+pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
+    let absolute = env.disk().absolute(dir);
+    let above_aside = absolute.parent().filter(|parent| parent.ends_with(DAMAGED_DIR)).and_then(Path::parent);
+    let node = above_aside.unwrap_or(&absolute);
+    find_node(env, node).is_some_and(|found| found == node)
+}
+
+/// Repairs the [tables of a node](has_tables_of_node), and marks them if that loses entries.
+///
+/// # Errors
+/// As [`repair`](crate::repair).
+pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions) -> Result<RepairReport> {
+    if options.dry_run || is_lossy(env, dir) {
+        return repair_in(env, dir, options);
+    }
+
+    // A running node takes tables back as soon as they open, so the mark comes first. It stays if the repair is interrupted.
+    let path = dir.join(LOSSY);
+    // The lock refuses the directory of a node that runs.
+    let lock = env.disk().lock_dir(dir).map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
+        _ => Error::io("lock", dir, error),
+    })?;
+    write_file_atomic(env.disk(), &path, b"").map_err(|error| Error::io("write", &path, error))?;
+    drop(lock);
+
+    let repaired = repair_in(env, dir, options);
+    let has_changed_nothing =
+        |error: &Error| matches!(error.kind(), ErrorKind::Key | ErrorKind::Locked | ErrorKind::InvalidArgument);
+    if repaired.as_ref().map_or_else(has_changed_nothing, |report| !report.loses_entries()) {
+        unmark(env, dir)?;
+    }
+    repaired
+}
