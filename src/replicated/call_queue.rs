@@ -25,6 +25,9 @@ use crate::runtime::tasks::{Changes, timeout};
 /// The memory of a call beside its request.
 const CALL_BYTES: u64 = 400;
 
+/// The time of a call that waits through outages. Once its queue is closed, it has the patience of any other.
+pub(super) const THROUGH_OUTAGES: Duration = Duration::from_secs(366 * 24 * 3600);
+
 /// Gets the outcome of a call.
 pub(super) type Finish = Box<dyn FnOnce(Reply) + Send>;
 
@@ -173,7 +176,22 @@ impl<P: Platform> CallQueue<P> {
 
     /// Refuses further calls. The earlier ones go on.
     pub(super) fn close(&self, error: Error) {
-        self.calls.lock().closed.get_or_insert(error);
+        let mut guard = self.calls.lock();
+        let calls = &mut *guard;
+        calls.closed.get_or_insert(error);
+
+        for (ticket, call) in &mut calls.waiting {
+            if call.time == Some(THROUGH_OUTAGES)
+                && calls.deadlines.remove(&(call.since.after(THROUGH_OUTAGES), *ticket))
+            {
+                call.time = None;
+                calls.patient.insert(*ticket);
+                calls.alarm = None;
+            }
+        }
+        drop(guard);
+
+        self.rearmed.notify();
         self.filled.notify();
         self.thinned.notify();
     }

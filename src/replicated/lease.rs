@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::call_queue::THROUGH_OUTAGES;
 use super::data::checked;
 use super::expiry::millis;
 use super::format::{Granted, LeaseOrder, Operation, malformed};
@@ -103,11 +104,11 @@ impl<P: Platform> Lease<P> {
     /// Begins a [`close`](Self::close).
     pub fn close_async(self) -> Call<(), P> {
         self.calls.shared.keeper.release(self.tenure.lease);
-        self.revoke()
+        self.revoke(&self.calls)
     }
 
-    fn revoke(&self) -> Call<(), P> {
-        self.calls.begin(true, Ok(Operation::<&[u8]>::Revoke(self.tenure.lease).request()), |_| Ok(()))
+    fn revoke(&self, calls: &AsyncReplicated<P>) -> Call<(), P> {
+        calls.begin(true, Ok(Operation::<&[u8]>::Revoke(self.tenure.lease).request()), |_| Ok(()))
     }
 
     /// Completes when the lease is valid or has ended. Returns whether it is valid.
@@ -136,7 +137,8 @@ impl<P: Platform> Lease<P> {
 impl<P: Platform> Drop for Lease<P> {
     fn drop(&mut self) {
         if self.calls.shared.keeper.release(self.tenure.lease) {
-            drop(self.revoke());
+            // Nobody could repeat this call, and a new leader would give the lease its full time.
+            drop(self.revoke(&self.calls.with_timeout(THROUGH_OUTAGES)));
         }
     }
 }
@@ -191,14 +193,42 @@ pub(super) fn begin_grant<P: Platform>(
         Ok(Some(NewLease { lease: Lease { calls: patient, tenure }, granted, revision }))
     };
 
-    let call = calls.begin(true, grant_request(ttl, lock), keep);
+    // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock until it expires.
+    let mut call = CancelOnDrop(calls.with_timeout(THROUGH_OUTAGES).begin(true, grant_request(ttl, lock), keep));
+    let shared = calls.shared.clone();
+    let has_deadline = calls.time.is_some();
+
     async move {
-        match call.await {
-            // If there is a lease, it has no keys and expires by itself. So the caller may simply try again.
+        let patience = shared.cluster.timeout;
+        let outcome = loop {
+            tokio::select! {
+                biased;
+                outcome = &mut call.0 => break outcome,
+                () = shared.alarms.sleep(patience) => {}
+            }
+            if let Some(failure) = shared.failure() {
+                return Err(failure);
+            }
+            if !has_deadline && shared.writes.stalled_for() >= patience {
+                return Err(shared.timed_out(patience));
+            }
+        };
+
+        match outcome {
+            // The node has ended. If there is a lease, it has no keys and expires by itself.
             Err(error) if *error.kind() == ErrorKind::Unknown => {
                 Err(Error::timed_out(format_args!("no lease was granted in time ({error})")))
             }
             outcome => outcome,
         }
+    }
+}
+
+/// Withdraws a call that has not left this node when its caller gives up.
+struct CancelOnDrop<T, P: Platform>(Call<T, P>);
+
+impl<T, P: Platform> Drop for CancelOnDrop<T, P> {
+    fn drop(&mut self) {
+        self.0.cancel();
     }
 }

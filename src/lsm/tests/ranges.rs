@@ -122,7 +122,8 @@ fn operations_of_a_batch_apply_in_order_in_each_keyspace() {
 #[test]
 fn a_range_tombstone_alone_is_flushed() {
     let dir = TempDir::new().unwrap();
-    let db = open(&dir);
+    // The second table must start no compaction.
+    let db = DB::open(dir.path(), Options { l0_compaction_files: 3, ..tiny() }).unwrap();
     fill(&db, 0..20);
     db.flush().unwrap();
     db.delete_range(key(5)..).unwrap();

@@ -132,6 +132,45 @@ fn a_renewal_waits_behind_no_command_and_writes_nothing() {
 }
 
 #[test]
+fn a_waiter_that_gives_up_before_its_grant_leaves_no_holder() {
+    play(|places| {
+        let nodes = places.three();
+        for db in &nodes {
+            let pause = nodes[0].to_async().call("pause", "");
+            places.env.sleep(SECOND / 10);
+            assert_eq!(kind(db.to_async().with_timeout(SECOND).lock("lock", 600 * SECOND).wait()), ErrorKind::TimedOut);
+            pause.wait()?;
+
+            nodes[0].to_async().with_timeout(2 * SECOND).lock("lock", SECOND).wait()?.unlock()?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lock_that_is_dropped_in_a_long_outage_is_free_afterwards() {
+    play(|places| {
+        let [db, second, third] = places.three();
+        let lock = db.lock("lock", 600 * SECOND)?;
+        drop((second, third));
+        drop(lock);
+        assert_eq!(kind(db.grant(SECOND)), ErrorKind::TimedOut);
+        places.env.sleep(5 * SECOND);
+
+        let others = [1, 2].map(|node| places.open(node));
+        let lock = db.to_async().with_timeout(10 * SECOND).lock("lock", 600 * SECOND).wait()?;
+
+        // Such a revoke holds up no close.
+        drop(others);
+        drop(lock);
+        let began = places.env.now();
+        drop(db.close());
+        assert!(places.env.now().since(began) < 30 * SECOND);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_lease_that_nobody_renews_ends_under_repeated_elections() {
     play(|places| {
         let [first, second, holder] = places.three();
