@@ -590,7 +590,8 @@ fn the_stories_find_each_planted_bug() {
         ("recovery_spares_former_nodes", former_majority_returns, "the former cluster acknowledges"),
         ("repair_counts_empty_peer", only_peer_is_behind, "all are healed"),
     ] {
-        let said = said(|| play_with(aidb_sim::test(0..1).plant(bug), options(), story));
+        // In some seeds the scrub clears a mark before a copy has ended.
+        let said = said(|| play_with(aidb_sim::test(0..8).plant(bug), options(), story));
         assert!(said.contains(finding), "{bug}: {said}");
     }
 }
