@@ -165,7 +165,7 @@ pub(super) fn silence_key(lease: u64) -> Vec<u8> {
     [SILENCE_KEYS.0, &lease.to_be_bytes()].concat()
 }
 
-/// Reads the lease from a [`lease_key`], a [`silence_key`] or a [`queue_key`].
+/// Reads the lease from a `lease_key`, a `silence_key` or a `queue_key`.
 pub fn lease_of(key: &[u8]) -> Option<u64> {
     key.last_chunk().copied().map(u64::from_be_bytes)
 }
@@ -175,7 +175,7 @@ pub(super) fn attachment_key(lease: u64, key: &[u8]) -> Vec<u8> {
     [ATTACHMENT, &lease.to_be_bytes(), key].concat()
 }
 
-/// Reads the key of the group from an [`attachment_key`].
+/// Reads the key of the group from an `attachment_key`.
 pub fn attached(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(ATTACHMENT)?.get(size_of::<u64>()..)
 }

@@ -1,7 +1,7 @@
 //! Format of small collections in their records: a sequence of items, each with its length (varint) and bytes.
 //!
-//! All types use it for collections of up to [`ITEMS_MAX`] items and [`BYTES_MAX`] bytes. Hashes, sets and sorted sets stay packed beyond
-//! that while Redis would keep them small ([`fits`]). Larger ones are split into elements of the store. The type determines the items and
+//! All types use it for collections of up to `ITEMS_MAX` items and `BYTES_MAX` bytes. Hashes, sets and sorted sets stay packed beyond
+//! that while Redis would keep them small (`fits`). Larger ones are split into elements of the store. The type determines the items and
 //! their order. Every release reads packed collections of any size.
 //!
 //! | file | content |
