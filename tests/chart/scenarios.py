@@ -153,7 +153,7 @@ def life_of_a_cluster(cluster, groups):
     passed("lose a volume")
 
     # The recovery below has to prefer its survivor to this older backup.
-    until("a backup is made", lambda: at_node(cluster.pods[0], "BACKUP").strip() == "OK")
+    until("a backup is made", lambda: Client(cluster).ask("BACKUP") == "+OK")
     assert "sound" in run(*cluster.pods[1].inside("aidb", "backup", "verify", "/backups/cluster"))
     upgrade(3, **changed)
     passed("shrink again")
