@@ -1,6 +1,6 @@
 //! The profile of [`Replicated`](aidb::replicated): clients on three nodes make drawn calls, under the faults of a user's test.
 //!
-//! They write, read, compare, take leases and locks, and watch; the [model](crate::check::replicated) judges each outcome. Some hand the
+//! They write, read, compare, take leases and locks, and watch; the model in `check::replicated` judges each outcome. Some hand the
 //! leadership on, and some end their node while it holds a lease. At the end every lease and every time to live must run out, in some runs
 //! while the leader keeps changing. Then each node's watch and cache must catch up.
 //!
