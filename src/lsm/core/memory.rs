@@ -208,7 +208,7 @@ impl<E: Env> Core<E> {
         // The flush that frees a full disk must not need a new MANIFEST.
         let may_mark = !self.memory.has_older_peers.load(Ordering::Relaxed) && !self.space.is_full();
         let is_allowed = is_compatible && (may_mark || self.gate.has_mark_of(PARTITIONS.release));
-        self.budget().filter(|_| is_allowed)
+        if is_allowed { self.budget() } else { None }
     }
 
     /// Sets the size at which a new table of level 0 gets partitions.

@@ -98,7 +98,9 @@ pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
     }
     let mut out = Vec::with_capacity(1 + cell.value.len() + if long.is_empty() { 0 } else { 10 + long.len() });
     out.push(if cell.expiry.is_some() { EXPIRY } else { 0 });
-    cell.expiry.iter().for_each(|&expiry| put_u64(&mut out, expiry));
+    if let Some(expiry) = cell.expiry {
+        put_u64(&mut out, expiry);
+    }
     if !long.is_empty() {
         put_slice(&mut out, long);
     }
