@@ -137,13 +137,17 @@ fn appends(criterion: &mut Criterion) {
         let named = |name: &str| BenchmarkId::new(name, format!("{frames} a write"));
         group.bench_function(named("by_hand"), |bencher| {
             bencher.iter(|| {
-                (0..frames).for_each(|_| by_hand.append(black_box(PAYLOAD)));
+                for _ in 0..frames {
+                    by_hand.append(black_box(PAYLOAD));
+                }
                 by_hand.write_out();
             });
         });
         group.bench_function(named("generic"), |bencher| {
             bencher.iter(|| {
-                (0..frames).for_each(|_| generic.append(black_box(PAYLOAD)));
+                for _ in 0..frames {
+                    generic.append(black_box(PAYLOAD));
+                }
                 generic.write_out();
             });
         });

@@ -53,7 +53,10 @@ fn sync(dir: &Path) {
         let raw = File::create(dir.join("raw")).unwrap();
         raw.write_all_at(&vec![0; 32 << 20], 0).unwrap();
         raw.sync_all().unwrap();
-        let (mut ours, mut theirs, mut ratios, mut at) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
+        let mut ratios = Vec::new();
+        let mut at = 0;
         for turn in 0..TURNS + 1 {
             let mut times = [Vec::new(), Vec::new()];
             for _ in 0..SYNCS_A_TURN {
@@ -73,7 +76,9 @@ fn sync(dir: &Path) {
                 ratios.push(log / raw);
             }
         }
-        let (ours, theirs, ratio) = (median(&mut ours), median(&mut theirs), median(&mut ratios));
+        let ours = median(&mut ours);
+        let theirs = median(&mut theirs);
+        let ratio = median(&mut ratios);
         println!("sync {bytes} B: p50 {ours:.1} us, bare {theirs:.1} us, ratio {ratio:.2} (goal 1.30)");
         log.close().unwrap();
     }
@@ -85,7 +90,8 @@ fn groups(dir: &Path) {
         let mut shares = Vec::new();
         let mut rates = Vec::new();
         for turn in 0..6 {
-            let (before, begun) = (log.stats(), Instant::now());
+            let before = log.stats();
+            let begun = Instant::now();
             std::thread::scope(|scope| {
                 for _ in 0..threads {
                     scope.spawn(|| {
@@ -102,7 +108,8 @@ fn groups(dir: &Path) {
                 rates.push(records / begun.elapsed().as_secs_f64());
             }
         }
-        let (share, rate) = (median(&mut shares), median(&mut rates));
+        let share = median(&mut shares);
+        let rate = median(&mut rates);
         println!("groups of {threads}: {share:.2} of the threads share a sync (goal 0.90), {rate:.0} records/s");
         log.close().unwrap();
     }

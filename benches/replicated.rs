@@ -321,7 +321,9 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        self.0.iter_mut().for_each(|child| drop((child.kill(), child.wait())));
+        for child in &mut self.0 {
+            drop((child.kill(), child.wait()));
+        }
     }
 }
 
@@ -368,7 +370,9 @@ fn compare_watches(own: &mut Nodes) {
         let mut etcd = Etcd::connect(writer).unwrap();
         note(1, times(|| timed_put(|| assert!(etcd.call(true, b"watched").unwrap()))), arrivals.join().unwrap());
     }
-    delays.iter_mut().for_each(|delays| delays.sort_unstable());
+    for delays in &mut delays {
+        delays.sort_unstable();
+    }
     println!("\n| from a put to its watcher | ms | etcd | ratio |\n|---|--:|--:|--:|");
     for percentile in [50, 99] {
         let [time, peer] = [0, 1].map(|system| delays[system][delays[system].len() * percentile / 100] as f64 / 1000.0);
@@ -401,7 +405,9 @@ fn compare_calls(own: &mut Nodes, etcd: &mut Nodes) {
     for (what, callers) in ["put", "get"].into_iter().flat_map(|what| CALLERS.map(|callers| (what, callers))) {
         let (rate, time) = own.measure(|nodes| nodes.ask_all(&format!("{what} {callers}")));
         let (peer_rate, peer_time) = etcd.measure(|_| load_etcd(what == "put", callers));
-        let (callers, rates, times) = (3 * callers, rate / peer_rate, time / peer_time);
+        let callers = 3 * callers;
+        let rates = rate / peer_rate;
+        let times = time / peer_time;
         println!(
             "| {what} | {callers} | {rate:.0} | {peer_rate:.0} | {rates:.2} | {time:.0} | {peer_time:.0} | {times:.2} |"
         );

@@ -84,7 +84,8 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
             table.insert(&scattered(number), tag(number), &VALUE);
         })
     });
-    let (ascending, mut last) = (M::default(), 0);
+    let ascending = M::default();
+    let mut last = 0;
     group.bench_function("insert ascending", |b| {
         b.iter(|| {
             last += 1;
@@ -98,7 +99,8 @@ fn memtables(c: &mut Criterion) {
     memtable::<WideTable>(c, "wide");
     memtable::<SkipList>(c, "skiplist");
     let mut group = c.benchmark_group("BTreeMap");
-    let (mut map, mut number) = (BTreeMap::new(), 0);
+    let mut map = BTreeMap::new();
+    let mut number = 0;
     while number < 1_000_000 {
         number += 1;
         map.insert(scattered(number), VALUE);
@@ -158,7 +160,9 @@ fn index_and_filter(c: &mut Criterion) {
     });
 
     let mut filter = FilterBuilder::default();
-    (0..600_000).for_each(|number| filter.add(hash64(&key(number), 0)));
+    for number in 0..600_000 {
+        filter.add(hash64(&key(number), 0));
+    }
     let mut bytes = Vec::new();
     filter.finish(15, &mut bytes);
     let filter = Filter::decode(bytes.into()).unwrap();
@@ -178,14 +182,18 @@ fn table(c: &mut Criterion) {
         let path = dir.path().join(format!("{compression:?}.sst"));
         let options = TableOptions { compression, ..TableOptions::default() };
         let mut builder = TableBuilder::create(&StdEnv, &path, 1, options).unwrap();
-        (0..ENTRIES).for_each(|number| builder.add(&key(number * 7), tag(1), &VALUE).unwrap());
+        for number in 0..ENTRIES {
+            builder.add(&key(number * 7), tag(1), &VALUE).unwrap();
+        }
         builder.finish().unwrap();
         let mut group = c.benchmark_group(format!("table {compression:?}"));
         let mut draw = Draw(1);
         let open = |cache_bytes| Arc::new(Table::open(&StdEnv, &path, 1, None, BlockCache::new(cache_bytes)).unwrap());
         for (name, cache_bytes) in [("get cached", 256 << 20), ("get from the page cache", 0)] {
             let table = open(cache_bytes);
-            (0..ENTRIES).step_by(10).for_each(|number| drop(table.get(&key(number * 7), SeqNum::MAX).unwrap()));
+            for number in (0..ENTRIES).step_by(10) {
+                table.get(&key(number * 7), SeqNum::MAX).unwrap();
+            }
             group.bench_function(name, |b| {
                 b.iter(|| table.get(&key(draw.below(ENTRIES) * 7), SeqNum::MAX).unwrap().unwrap().1.len())
             });

@@ -71,10 +71,12 @@ fn main() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-backup-with-log");
     // Left over from an earlier run of this example.
     let _ = fs::remove_dir_all(&dir);
-    let (shop, has_backup) = (Shop::open(&dir.join("shop"))?, AtomicBool::new(false));
+    let shop = Shop::open(&dir.join("shop"))?;
+    let has_backup = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let sellers = ["apple", "pear", "plum"].map(|item| {
-            let (shop, has_backup) = (&shop, &has_backup);
+            let shop = &shop;
+            let has_backup = &has_backup;
             scope.spawn(move || {
                 while !has_backup.load(Ordering::Relaxed) {
                     shop.sell(item)?;
@@ -87,7 +89,9 @@ fn main() -> aidb::Result<()> {
         }
         let done = shop.backup(&dir.join("backup"));
         has_backup.store(true, Ordering::Relaxed);
-        sellers.into_iter().try_for_each(|seller| seller.join().expect("no seller panics"))?;
+        for seller in sellers {
+            seller.join().expect("no seller panics")?;
+        }
         done
     })?;
 

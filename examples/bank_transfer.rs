@@ -16,7 +16,8 @@ fn balance(value: Option<aidb::Value>) -> i64 {
 /// Moves `amount`; returns false if the balance is too low.
 fn transfer(transaction: &mut Transaction, from: &str, to: &str, amount: i64) -> aidb::Result<bool> {
     // A pessimistic transaction locks both accounts; an optimistic one validates their values when it commits.
-    let (left, more) = (balance(transaction.get_for_update(from)?), balance(transaction.get_for_update(to)?));
+    let left = balance(transaction.get_for_update(from)?);
+    let more = balance(transaction.get_for_update(to)?);
     if left < amount {
         return Ok(false);
     }

@@ -42,7 +42,8 @@ impl Shop {
 
     fn sell(&self, item: &str) -> aidb::Result<()> {
         self.db.transact(TransactionOptions::default(), |transaction| {
-            let (sold, key) = (number(transaction.get("changes")?.as_deref()) + 1, format!("sold/{item}"));
+            let sold = number(transaction.get("changes")?.as_deref()) + 1;
+            let key = format!("sold/{item}");
             let of_item = number(transaction.get(&key)?.as_deref()) + 1;
             transaction.put(&key, of_item.to_be_bytes())?;
             transaction.put("changes", sold.to_be_bytes())?;
@@ -67,7 +68,9 @@ impl Shop {
             return Ok(());
         }
         let mut sent = WriteBatch::new();
-        messages.iter().for_each(|message| sent.delete_in(&self.outbox, &message.key));
+        for message in &messages {
+            sent.delete_in(&self.outbox, &message.key);
+        }
         self.db.write(sent).map(|_| ())
     }
 }

@@ -30,7 +30,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = tempfile::tempdir()?;
     let addresses = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"];
     let open = |own| Replicated::open(dir.path().join(own), Cluster::new(own, addresses), Options::default());
-    let (first, second, third) = (open(addresses[0])?, open(addresses[1])?, open(addresses[2])?);
+    let first = open(addresses[0])?;
+    let second = open(addresses[1])?;
+    let third = open(addresses[2])?;
 
     let lock = first.lock("document", LEASE)?;
     first.close()?;

@@ -33,7 +33,9 @@ fn node(dir: &str, own: &str, nodes: &[String]) -> Result<(), Box<dyn Error>> {
         match request?.as_str() {
             "fill" => {
                 let mut batch = WriteBatch::new();
-                SEATS.iter().for_each(|seat| batch.put(format!("free/{seat}"), seat));
+                for seat in &SEATS {
+                    batch.put(format!("free/{seat}"), seat);
+                }
                 db.write(batch)?;
                 println!("{} seats are free", SEATS.len());
             }
@@ -66,7 +68,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let free_ports = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
     let addresses = free_ports.into_iter().map(|port| Ok(port?.local_addr()?.to_string()));
-    let (addresses, dir) = (addresses.collect::<std::io::Result<Vec<_>>>()?, tempfile::tempdir()?);
+    let addresses = addresses.collect::<std::io::Result<Vec<_>>>()?;
+    let dir = tempfile::tempdir()?;
     let mut nodes = Vec::new();
     for (number, address) in addresses.iter().enumerate() {
         let mut command = Command::new(std::env::current_exe()?);

@@ -96,7 +96,8 @@ pub(crate) fn work<P: Platform>(db: &Replicated<P>, count: usize, run: impl Fn(&
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (dir, addresses) = (tempfile::tempdir()?, ["127.0.0.1:7111", "127.0.0.1:7112", "127.0.0.1:7113"]);
+    let dir = tempfile::tempdir()?;
+    let addresses = ["127.0.0.1:7111", "127.0.0.1:7112", "127.0.0.1:7113"];
     let open =
         |own| Replicated::open(dir.path().join(own), with_commands(Cluster::new(own, addresses)), Options::default());
     let nodes = addresses.into_iter().map(open).collect::<Result<Vec<_>>>()?;

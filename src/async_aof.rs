@@ -296,7 +296,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = AofConfig { flush_strategy: FlushStrategy::Batched(1000), ..AofConfig::default() };
         let aof = open(dir.path(), config.clone()).await.unwrap();
-        let (first, second) = (aof.append(b"first").unwrap(), aof.append(b"").unwrap());
+        let first = aof.append(b"first").unwrap();
+        let second = aof.append(b"").unwrap();
         assert_eq!((first, second, aof.read(first).unwrap()), (1, 2, None), "not durable yet");
         aof.flush().await.unwrap();
         assert_eq!(aof.read(first).unwrap().unwrap(), b"first");

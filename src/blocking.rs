@@ -50,7 +50,9 @@ impl WriteQueue {
         let _running = self.running.lock();
         let writes = std::mem::take(&mut self.waiting.lock().0);
         let applied: Vec<_> = writes.into_iter().map(|write| write()).collect();
-        applied.into_iter().for_each(|finish| finish());
+        for finish in applied {
+            finish();
+        }
     }
 }
 
@@ -85,7 +87,9 @@ impl<T: Clone + Send + 'static> Offloaded<T> {
         let turn = permit(&opening(StdEnv.disk().absolute(path))).await;
         // If this future is dropped, the pair is dropped in order: the directory is closed before the next open has its turn.
         let (target, _turn) = blocking(move || Ok((open()?, turn))).await?;
-        let (threads, abandoned, abandoned_done) = (Arc::new(Semaphore::new(THREADS_MAX)), 0.into(), 0.into());
+        let threads = Arc::new(Semaphore::new(THREADS_MAX));
+        let abandoned = 0.into();
+        let abandoned_done = 0.into();
         Ok(Offloaded { target, writes: Arc::default(), threads, abandoned, abandoned_done })
     }
 
@@ -109,7 +113,8 @@ impl<T: Clone + Send + 'static> Offloaded<T> {
         &self,
         call: impl FnOnce(&T) -> Result<R> + Send + 'static,
     ) -> Result<R> {
-        let (thread, target) = (permit(&self.threads).await, self.target.clone());
+        let thread = permit(&self.threads).await;
+        let target = self.target.clone();
         blocking(move || call(&target).inspect(|_| drop(thread))).await
     }
 
@@ -124,7 +129,8 @@ impl<T: Clone + Send + 'static> Offloaded<T> {
         apply: impl FnOnce(&T) -> Result<A> + Send + 'static,
         finish: impl FnOnce(&T, A) -> Result<()> + Send + 'static,
     ) -> Result<()> {
-        let (target, (reply, replied)) = (self.target.clone(), oneshot::channel());
+        let target = self.target.clone();
+        let (reply, replied) = oneshot::channel();
         self.enqueue(Box::new(move || {
             let applied = catch_unwind(AssertUnwindSafe(|| apply(&target)));
             Box::new(move || {
@@ -221,7 +227,9 @@ pub(crate) mod tests {
     async fn waiting_writes_are_applied_in_order_and_finished_together() {
         let steps = open("order").await;
         let running = steps.writes.running.lock();
-        (1..=3).for_each(|number| abandon(write(&steps, number)));
+        for number in 1..=3 {
+            abandon(write(&steps, number));
+        }
         drop(running);
         assert_eq!(*steps.target().lock(), [1, 2, 3, -1, -2, -3]);
     }
@@ -244,7 +252,9 @@ pub(crate) mod tests {
             steps.lock().push(0);
             Ok(())
         };
-        (0..10 * THREADS_MAX).for_each(|_| abandon(tokio::task::unconstrained(steps.call(call))));
+        for _ in 0..10 * THREADS_MAX {
+            abandon(tokio::task::unconstrained(steps.call(call)));
+        }
         drop(held);
         drop(steps.threads.acquire_many(THREADS_MAX as u32).await);
         assert_eq!(target.lock().len(), THREADS_MAX);

@@ -105,7 +105,8 @@ impl LSMStorageEngine {
     /// # Durability
     /// Determined by [`Options::durability`]; by default the write is on disk once the future is ready.
     pub async fn put(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Result<()> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.write(move |batch| batch.put(key, value)).await
     }
 

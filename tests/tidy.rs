@@ -168,7 +168,8 @@ fn checkers_use_profiles(source: &Source) -> Vec<String> {
 
 /// Finds uses of the own row of `rows`, or of a later one, within the module `top`. `home` names the module of an item at its root.
 fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -> &'static str) -> Vec<String> {
-    let (path, root) = (&source.path[format!("src/{top}/").len()..], format!("crate::{top}::"));
+    let path = &source.path[format!("src/{top}/").len()..];
+    let root = format!("crate::{top}::");
     let row_of = |module: &str| rows.iter().position(|row| row.contains(&module));
     let module = path.split(['/', '.']).next().unwrap_or_default();
     let Some(own) = row_of(module) else { return vec![format!("src/{top}: {module} has no layer")] };
@@ -298,7 +299,8 @@ fn leftovers(source: &Source) -> Vec<String> {
 /// Returns the comments of `text` as paragraphs, each with the number of its first line. Tables and code are left out.
 fn paragraphs(text: &str) -> Vec<(usize, String)> {
     let mut found: Vec<(usize, String)> = Vec::new();
-    let (mut open, mut code) = (false, false);
+    let mut open = false;
+    let mut code = false;
     for (number, line) in text.lines().enumerate() {
         let comment = line.trim_start().strip_prefix("//").map(|rest| rest.trim_start_matches(['/', '!']).trim());
         code ^= comment.is_some_and(|words| words.starts_with("```"));
@@ -348,7 +350,9 @@ fn visible_types(source: &Source) -> Vec<&str> {
 fn namesakes(sources: &[Source]) -> Vec<String> {
     let mut files: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for source in sources {
-        visible_types(source).into_iter().for_each(|name| files.entry(name).or_default().push(&source.path));
+        for name in visible_types(source) {
+            files.entry(name).or_default().push(&source.path);
+        }
     }
     let too_many = files.into_iter().filter(|(_, files)| files.len() > NAMESAKES_MAX);
     too_many.map(|(name, files)| format!("{} types are named {name}: {}", files.len(), files.join(", "))).collect()
@@ -551,7 +555,8 @@ fn features(line: &str) -> Option<(&str, &str)> {
 #[test]
 fn the_suite_under_madsim_has_the_features_of_the_library() {
     let manifest = |path: &str| fs::read_to_string(root().join(path)).unwrap();
-    let (own, there) = (manifest("Cargo.toml"), manifest("tests/front/madsim/Cargo.toml"));
+    let own = manifest("Cargo.toml");
+    let there = manifest("tests/front/madsim/Cargo.toml");
     let differs =
         |(name, list): &(&str, &str)| own.lines().filter_map(features).any(|own| own.0 == *name && own.1 != *list);
     let offences: Vec<String> = there

@@ -16,7 +16,8 @@ pub(crate) fn run() -> aidb::Result<()> {
     let _ = std::fs::remove_dir_all(&dir);
 
     // Keys are 32 random bytes with a number, from your secret store. These two are not random.
-    let (old, new) = ((1, [1; 32]), (2, [2; 32]));
+    let old = (1, [1; 32]);
+    let new = (2, [2; 32]);
     let config = |keys: KeyRing| -> aidb::Result<AofConfig> {
         let storage = FilesystemArchiveStorage::new(StdEnv, dir.join("archive"))?;
         // Archived segments are compressed first, then encrypted, in blocks that can be read separately.

@@ -36,7 +36,9 @@ pub(crate) fn run() -> aidb::Result<()> {
     let mut cursor = aof.cursor(CursorStart::First)?;
     while let Some(record) = cursor.next_ref() {
         let record = record?;
-        let (id, tag, text) = (record.id, record.tag, String::from_utf8_lossy(record.bytes).into_owned());
+        let id = record.id;
+        let tag = record.tag;
+        let text = String::from_utf8_lossy(record.bytes).into_owned();
         println!("{id}: {text}, tag {tag}");
         if id == 2 {
             cursor.seek(CursorStart::Id(9));

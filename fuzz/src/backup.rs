@@ -15,7 +15,8 @@ pub fn manifest(input: &[u8]) {
         let Ok(manifest) = Manifest::decode(bytes, 4) else { continue };
         assert_eq!(Manifest::decode(&manifest.encode(4, None), 4), Ok(manifest.clone()));
         assert!(Manifest::decode(bytes, 5).is_err(), "the bytes of another backup");
-        let (env, dir) = (TestEnv::in_memory(), Path::new("/backups"));
+        let env = TestEnv::in_memory();
+        let dir = Path::new("/backups");
         env.disk().create_dir_all(dir).expect("in memory");
         env.put(&dir.join("BACKUP-000004"), bytes.to_vec());
         assert_eq!(list_in(&env, dir).expect("in memory").backups.len(), 1);

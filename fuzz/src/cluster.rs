@@ -40,7 +40,9 @@ pub fn entry(input: &[u8]) {
         && !input.is_empty()
     {
         let mut again = begin_entry();
-        writes.into_iter().for_each(|write| put_write(&mut again, write));
+        for write in writes {
+            put_write(&mut again, write);
+        }
         assert_eq!(again, input);
     }
     if let Some(applied) = Applied::decode(input) {
@@ -59,7 +61,9 @@ pub fn entry(input: &[u8]) {
 pub fn message(input: &[u8]) {
     if let Some(messages) = decode_messages(input) {
         let mut again = Vec::new();
-        messages.iter().for_each(|(group, message)| put_message(&mut again, *group, message));
+        for (group, message) in messages.iter() {
+            put_message(&mut again, *group, message);
+        }
         assert!(again.len() <= input.len(), "zeros may be left out");
         assert_eq!(decode_messages(&again), Some(messages));
     }
@@ -104,7 +108,8 @@ pub fn request(input: &[u8]) {
         assert_eq!(decode_published(&encode_published(channel, message)), Some((channel, message)));
     }
     let _ = (Greeting::decode(input), Credentials::decode(input), decode_together(input));
-    let (keys, sealed) = (aidb::KeyRing::new(1, [(1, [7; 32])]).ok(), [b"AIDBSEAL", input].concat());
+    let keys = aidb::KeyRing::new(1, [(1, [7; 32])]).ok();
+    let sealed = [b"AIDBSEAL", input].concat();
     assert!(unseal(keys.as_ref(), "USERS".as_ref(), &sealed).is_err(), "no input has the key");
     if let Some(users) = decode_users(input) {
         assert_eq!(encode_users(&users), input);

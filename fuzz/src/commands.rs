@@ -10,12 +10,14 @@ const LINE_BYTES_MAX: usize = 1024;
 
 /// Reads `input` as a log, and as a manifest.
 pub fn log(input: &[u8]) {
-    let (mut rest, mut args) = (input, Vec::new());
+    let mut rest = input;
+    let mut args = Vec::new();
     while !rest.is_empty() {
         match parse(rest, &mut args) {
             Ok(Found::Command(bytes)) => {
                 let words: Vec<&[u8]> = args.iter().map(|arg| &rest[arg.clone()]).collect();
-                let (mut written, mut again) = (Vec::new(), Vec::new());
+                let mut written = Vec::new();
+                let mut again = Vec::new();
                 put_command(&mut written, &words);
                 assert_eq!(parse(&written, &mut again), Ok(Found::Command(written.len())));
                 assert!(words.iter().copied().eq(again.into_iter().map(|arg| &written[arg])));

@@ -45,7 +45,8 @@ fn is_huge(args: &[&[u8]]) -> bool {
 /// Executes one request at `now_ms`, if it names a data command. Returns whether its reply is no error.
 fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) -> bool {
     let Some((run, spec)) = find_command(args).filter(|_| !is_huge(args)) else { return false };
-    let (mut plan, mut out) = (Plan::new(), Encoder::new(Protocol::Resp3));
+    let mut plan = Plan::new();
+    let mut out = Encoder::new(Protocol::Resp3);
     plan.add(spec, args);
     loop {
         let mut batch = databases.begin(&mut plan, Context { now_ms, seed: now_ms });
@@ -178,7 +179,8 @@ pub fn master(input: &[u8]) {
     if SIZED.iter().any(|name| lower.windows(name.len()).any(|word| word == name.as_bytes())) {
         return;
     }
-    let (databases, id) = (open(), ReplicationId([1; 20]));
+    let databases = open();
+    let id = ReplicationId([1; 20]);
     databases.lead(id).expect("memory takes all");
     let term = databases.follow(Some(("master".to_owned(), 1)), id).expect("memory takes all");
     let targets = [Target { group: 0, databases: &databases, term }];

@@ -107,7 +107,9 @@ pub fn operations_with(input: &[u8], bug: Option<&str>) {
                 harness.set_crashes(false);
                 harness.set_faults(false);
             }
-            let (mine, program, options) = (Rc::clone(&model), Rc::clone(&program), options.clone());
+            let mine = Rc::clone(&model);
+            let program = Rc::clone(&program);
+            let options = options.clone();
             let exit = harness.run_process(move |env| {
                 let calm = starts > STARTS_MAX;
                 if let Err(message) = (Client { env: env.clone(), model: mine, program, calm }).live(options) {
@@ -258,7 +260,8 @@ impl Client {
         let mut batch = WriteBatch::new();
         let mut next = self.model.borrow().newest().clone();
         for _ in 0..count {
-            let (key, kind) = (self.key(), self.byte());
+            let key = self.key();
+            let kind = self.byte();
             if kind % 4 == 0 {
                 batch.delete(&key);
                 next.remove(&key);
@@ -293,12 +296,13 @@ impl Client {
         let mut entries = db.scan(&low, &high);
         let expected: Vec<_> =
             self.model.borrow().newest().range(low..high).map(|(k, v)| (k.clone(), v.clone())).collect();
-        let (mut front, mut back) = (0, expected.len());
+        let mut front = 0;
+        let mut back = expected.len();
         let mut turns = self.byte();
         while front <= back {
             turns = turns.rotate_left(1);
-            let (from_front, entry) =
-                (turns & 1 == 0, if turns & 1 == 0 { entries.next() } else { entries.next_back() });
+            let from_front = turns & 1 == 0;
+            let entry = if turns & 1 == 0 { entries.next() } else { entries.next_back() };
             let Some(entry) = self.answer(entry.transpose())? else { return Ok(None) };
             let wanted = match (front < back, from_front) {
                 (false, _) => None,
@@ -320,7 +324,8 @@ impl Client {
 
     /// Takes a snapshot, writes, and then reads the snapshot.
     fn snapshot(&self, db: &Engine<SimEnv>) -> Result<Option<()>, String> {
-        let (snapshot, expected) = (db.snapshot(), self.model.borrow().newest().clone());
+        let snapshot = db.snapshot();
+        let expected = self.model.borrow().newest().clone();
         let Some(()) = self.write(db, 3, Durability::Os)? else { return Ok(None) };
         if self.byte().is_multiple_of(2) {
             let Some(()) = self.answer(db.force_compaction())? else { return Ok(None) };

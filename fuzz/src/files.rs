@@ -42,7 +42,8 @@ fn value(key: u8) -> Vec<u8> {
 /// bits with, and whether the file is cut there or removed.
 pub fn damaged(input: &[u8]) {
     let Some((flags, changes)) = input.split_first() else { return };
-    let (env, dir) = (TestEnv::in_memory(), Path::new("/db"));
+    let env = TestEnv::in_memory();
+    let dir = Path::new("/db");
     let encryption = (flags & 1 == 1).then(super::object::ring);
     let options =
         Options { encryption, separated_value_bytes_min: Some(128), durability: Durability::Os, ..Options::default() };
@@ -61,15 +62,19 @@ pub fn damaged(input: &[u8]) {
         }
     }
     db.close().expect("memory takes all");
-    changes.as_chunks().0.iter().take(8).for_each(|change| damage(&env, dir, *change));
+    for change in changes.as_chunks().0.iter().take(8) {
+        damage(&env, dir, *change);
+    }
     if let Ok(view) = Engine::open_read_only_in(env.clone(), dir, options.clone()) {
-        view.iter().map_while(Result::ok).for_each(|entry| assert_eq!(entry.value, value(entry.key[0])));
+        for entry in view.iter().map_while(Result::ok) {
+            assert_eq!(entry.value, value(entry.key[0]));
+        }
     }
     if repair_in(&env, dir, RepairOptions { dry_run: false, options: options.clone() }).is_ok() {
         let db = Engine::open_in(env, dir, options).expect("a repaired engine opens");
-        db.iter()
-            .map(|entry| entry.expect("a repaired engine is readable"))
-            .for_each(|entry| assert_eq!(entry.value, value(entry.key[0])));
+        for entry in db.iter().map(|entry| entry.expect("a repaired engine is readable")) {
+            assert_eq!(entry.value, value(entry.key[0]));
+        }
     }
 }
 
@@ -86,7 +91,11 @@ fn damage(env: &TestEnv, dir: &Path, [file, high, low, bits, how]: [u8; 5]) {
     match how {
         0xff => return env.disk().remove(path).expect("it was listed"),
         0xf0.. => bytes.truncate(at),
-        _ => bytes.iter_mut().skip(at).take(1 + usize::from(how)).for_each(|byte| *byte ^= bits),
+        _ => {
+            for byte in bytes.iter_mut().skip(at).take(1 + usize::from(how)) {
+                *byte ^= bits;
+            }
+        }
     }
     env.put(path, bytes);
 }

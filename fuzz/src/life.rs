@@ -23,7 +23,8 @@ pub fn manifest(input: &[u8]) {
             }
         }
     }
-    let (env, store) = (TestEnv::in_memory(), Path::new("/log"));
+    let env = TestEnv::in_memory();
+    let store = Path::new("/log");
     let dir = &store.join("manifest");
     let mut rest = input;
     let mut kind = FrameKind::Rewrite;
@@ -36,7 +37,8 @@ pub fn manifest(input: &[u8]) {
             let append = Append { kind, count: 1, first_id: Some(0), tag: 0, parts: &[payload] };
             log.append(&append).expect("a disk without faults");
         }
-        (kind, rest) = (FrameKind::Meta, after);
+        kind = FrameKind::Meta;
+        rest = after;
     }
     log.close().expect("a disk without faults");
     drop(log);

@@ -108,7 +108,10 @@ type Kept = (Lsn, Lsn, FrameKind, u16, u64, u32, Vec<u8>);
 fn open(env: &TestEnv, dir: &Path, options: &LogOptions) -> aidb::Result<(Log<TestEnv>, Vec<Kept>)> {
     let mut frames: Vec<Kept> = Vec::new();
     let (log, report) = Log::open(env.clone(), dir, options.clone(), &mut |frame| {
-        let (lsn, end, kind, payload) = (frame.lsn, frame.end, frame.kind, frame.payload.to_vec());
+        let lsn = frame.lsn;
+        let end = frame.end;
+        let kind = frame.kind;
+        let payload = frame.payload.to_vec();
         frames.push((lsn, end, kind, frame.count, frame.first_id, frame.tag, payload));
         Ok(())
     })?;

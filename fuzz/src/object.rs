@@ -80,7 +80,8 @@ pub fn object(input: &[u8]) {
 
 /// Writes the object of `image`.
 pub fn written(image: &[u8], compression_level: Option<i32>, keys: Option<&KeyRing>) -> Vec<u8> {
-    let (env, path) = (TestEnv::in_memory(), Path::new("/1.upload"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/1.upload");
     let image_bytes = image.len() as u64;
     let spec = ObjectSpec { log_id: [7; 16], segment_no: 1, epoch: 1, image_bytes, compression_level, keys };
     let mut writer = ObjectWriter::create(&env, path, &spec).expect("a disk without faults");

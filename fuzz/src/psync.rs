@@ -8,7 +8,9 @@ const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 fn shake(answers: &[u8], known: bool, part: usize) -> (usize, Option<Result<Outcome, String>>, Vec<u8>) {
     let known = known.then(|| (ID.to_owned(), 91));
     let mut handshake = Handshake::new(Greeting { password: "secret".to_owned(), known, ..Greeting::default() });
-    let (mut start, mut end, mut sent) = (0, 0, handshake.take_output());
+    let mut start = 0;
+    let mut end = 0;
+    let mut sent = handshake.take_output();
     while end < answers.len() {
         end = (end + part).min(answers.len());
         match handshake.receive(&answers[start..end]) {
@@ -29,8 +31,10 @@ fn shake(answers: &[u8], known: bool, part: usize) -> (usize, Option<Result<Outc
 /// Checks one input. Its first byte chooses whether the replica knows a part of the stream.
 pub fn handshake(input: &[u8]) {
     let Some((choice, answers)) = input.split_first() else { return };
-    let (known, part) = (choice & 1 == 1, usize::from(choice >> 1) + 1);
-    let (whole, divided) = (shake(answers, known, answers.len().max(1)), shake(answers, known, part));
+    let known = choice & 1 == 1;
+    let part = usize::from(choice >> 1) + 1;
+    let whole = shake(answers, known, answers.len().max(1));
+    let divided = shake(answers, known, part);
     assert_eq!(whole.1.as_ref().map(Result::is_ok), divided.1.as_ref().map(Result::is_ok));
     if let (Some(Ok(outcome)), Some(Ok(other))) = (&whole.1, &divided.1) {
         assert_eq!((outcome, whole.0, whole.2), (other, divided.0, divided.2));

@@ -37,7 +37,8 @@ fn open_store(env: &TestEnv) -> cluster::Node<TestEnv> {
 
 /// Takes the slices of `input` as the parts of a snapshot. The store switches to a snapshot whose parts it has all taken.
 pub fn snapshot_part(input: &[u8]) {
-    let (node, mut decoder) = (open_store(&TestEnv::in_memory()), Decoder::new(input));
+    let node = open_store(&TestEnv::in_memory());
+    let mut decoder = Decoder::new(input);
     let store: &dyn StateMachine = &**node.store(0);
     let generation = store.new_life();
     let mut parts = std::iter::from_fn(|| decoder.slice()).chain([&[1][..]]);
@@ -56,7 +57,8 @@ pub fn snapshot_part(input: &[u8]) {
 fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
     let [kind, from, refuses, numbers @ ..]: [u8; 10] = decoder.take(10)?.try_into().ok()?;
     let [term, index, log_term, commit, commit_term, refusal_hint, snapshot_min] = numbers.map(u64::from);
-    let (context, data) = (Bytes::copy_from_slice(decoder.slice()?), Bytes::copy_from_slice(decoder.slice()?));
+    let context = Bytes::copy_from_slice(decoder.slice()?);
+    let data = Bytes::copy_from_slice(decoder.slice()?);
     let entries = (1..=u64::from(decoder.u8()?)).map(|number| {
         let mark = EntryId { index: index + number, term: decoder.u8()?.into() };
         Some(Entry { mark, data: Bytes::copy_from_slice(decoder.slice()?) })
@@ -81,7 +83,9 @@ fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
 
 /// Passes the messages of `input` to node 1 of a new cluster of three, one in each tick.
 pub fn node(input: &[u8]) {
-    let (env, dir, sent) = (TestEnv::in_memory(), Path::new("/raft"), Arc::new(Sent::default()));
+    let env = TestEnv::in_memory();
+    let dir = Path::new("/raft");
+    let sent = Arc::new(Sent::default());
     let owner = open_store(&env);
     let node = Node::open(env.clone(), dir, CONFIG, sent.clone(), vec![owner.store(0).clone()]).expect("a new node");
     let deliver = |message: &Message| {

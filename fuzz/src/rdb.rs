@@ -52,8 +52,11 @@ fn sections(input: &[u8]) {
 
 /// Returns the pieces of a payload as text, and writes them to a new payload. `None` if it is malformed.
 fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
-    let (mut len, mut first_expiry, mut told) = (0, None, Vec::new());
-    let (mut has_nameless, mut has_it_twice) = (false, false);
+    let mut len = 0;
+    let mut first_expiry = None;
+    let mut told = Vec::new();
+    let mut has_nameless = false;
+    let mut has_it_twice = false;
     read_payload(payload, &mut |piece| {
         match piece {
             Piece::Group { .. } => has_nameless = false,

@@ -14,7 +14,9 @@ pub fn call(input: &[u8]) {
         assert_eq!(Attempt::decode(&body), Some(attempt));
     }
     if let Some(answer) = Answer::decode(input) {
-        answer.replies.iter().for_each(|reply| drop(decode_reply(reply)));
+        for reply in answer.replies.iter() {
+            decode_reply(reply);
+        }
         assert_eq!(Answer::decode(&answer.encode()), Some(answer));
     }
     let _ = (decode_reply(input), SessionRecord::decode(input), session_of(input), once_of(input), split_number(input));

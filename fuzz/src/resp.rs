@@ -50,7 +50,9 @@ fn written(requests: &[Vec<Vec<u8>>]) -> Vec<u8> {
     let mut encoder = Encoder::new(Protocol::Resp3);
     for request in requests {
         encoder.array(request.len());
-        request.iter().for_each(|argument| encoder.bulk(argument));
+        for argument in request.iter() {
+            encoder.bulk(argument);
+        }
     }
     encoder.bytes().to_vec()
 }

@@ -12,7 +12,9 @@ impl Scratch {
     pub fn with(name: &str, files: &[(&str, &[u8])]) -> Scratch {
         let dir = std::env::temp_dir().join(format!("aidb-fuzz-{name}-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("a temporary directory");
-        files.iter().for_each(|(name, bytes)| fs::write(dir.join(name), bytes).expect("a temporary file"));
+        for (name, bytes) in files.iter() {
+            fs::write(dir.join(name), bytes).expect("a temporary file");
+        }
         Scratch(dir)
     }
 }

@@ -40,7 +40,8 @@ struct Connection {
 
 static CONNECTION: LazyLock<Mutex<StdEnv, Connection>> = LazyLock::new(|| {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-    let (mut config, (stream, other_end)) = (Config::default(), tokio::io::duplex(1 << 20));
+    let mut config = Config::default();
+    let (stream, other_end) = tokio::io::duplex(1 << 20);
     for (name, value) in [("engine", "memory"), ("save", "")] {
         config.set(name, value).expect("a known setting");
     }
@@ -51,8 +52,12 @@ static CONNECTION: LazyLock<Mutex<StdEnv, Connection>> = LazyLock::new(|| {
 
 /// Returns the replies to `requests`.
 pub fn ask(requests: &[&[&[u8]]]) -> Vec<u8> {
-    let (mut bytes, mut replies, end) = (Vec::new(), Vec::new(), format!("${}\r\n{END}\r\n", END.len()));
-    requests.iter().for_each(|request| put_command(&mut bytes, request));
+    let mut bytes = Vec::new();
+    let mut replies = Vec::new();
+    let end = format!("${}\r\n{END}\r\n", END.len());
+    for request in requests.iter() {
+        put_command(&mut bytes, request);
+    }
     put_command(&mut bytes, &["ECHO", END]);
     let Connection { runtime, stream, .. } = &mut *CONNECTION.lock();
     runtime.block_on(async {

@@ -60,7 +60,8 @@ fn damaged_payload(sealed: &[u8], raw: &[u8]) {
 }
 
 fn sound_block(block: &Block<'_>, input: &[u8]) {
-    let (mut key, mut builder) = (Vec::new(), BlockBuilder::default());
+    let mut key = Vec::new();
+    let mut builder = BlockBuilder::default();
     let mut newest: Option<Vec<u8>> = None;
     for at in 0..block.len() {
         let (tag, value) = block.read(at, &mut key).expect("checked");
@@ -100,7 +101,9 @@ pub fn filter(input: &[u8]) {
         }
     }
     let mut builder = FilterBuilder::default();
-    keys.iter().for_each(|hash| builder.add(*hash));
+    for hash in keys.iter() {
+        builder.add(*hash);
+    }
     let bits_per_key = 1 + input.first().map_or(14, |byte| byte % 30);
     let mut bytes = Vec::new();
     builder.finish(bits_per_key, &mut bytes);
@@ -167,7 +170,8 @@ fn assemble(input: &[u8]) -> Option<Vec<u8>> {
     let blocks = usize::from(decoder.u8()? % 3) + 1;
     let mut file = Vec::new();
     let mut own_index = IndexBuilder::default();
-    let (mut entries, mut separator) = (0, Vec::new());
+    let mut entries = 0;
+    let mut separator = Vec::new();
     for number in 0..blocks {
         let payload = decoder.slice()?;
         let offset = file.len() as u64;
@@ -230,7 +234,8 @@ pub fn table(input: &[u8]) {
     ranges(input);
     for file in assemble(input).into_iter().chain([input.to_vec()]) {
         let file_no = file.len().checked_sub(FOOTER_BYTES).and_then(|at| get_u64(&file, at)).unwrap_or(FILE_NO);
-        let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
+        let env = TestEnv::in_memory();
+        let path = Path::new("/table");
         env.put(path, file);
         if let Ok(table) = Table::open(&env, path, file_no, None, BlockCache::new(1 << 20)) {
             walk(&Arc::new(table));
@@ -244,7 +249,8 @@ fn walk(table: &Arc<Table<TestEnv>>) {
     if let Ok(info) = &verified {
         assert_eq!(info, table.info(), "what verifying counted is what the footer says");
     }
-    let (mut forward, mut backward) = (Vec::new(), Vec::new());
+    let mut forward = Vec::new();
+    let mut backward = Vec::new();
     let mut cursor = table.iter(true);
     let mut outcome = cursor.seek_to_first();
     while cursor.valid() {

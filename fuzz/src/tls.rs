@@ -18,7 +18,8 @@ fn pem(label: &str, der: &[u8]) -> String {
 
 /// Reads slices of `input` as a private key and as certificates, in DER. The rest is the end of their one PEM file.
 pub fn files(input: &[u8]) {
-    let (mut decoder, mut file) = (Decoder::new(input), Vec::new());
+    let mut decoder = Decoder::new(input);
+    let mut file = Vec::new();
     let mut rest = input;
     while let Some(der) = decoder.slice() {
         file.extend(pem(if file.is_empty() { "PRIVATE KEY" } else { "CERTIFICATE" }, der).bytes());

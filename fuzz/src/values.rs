@@ -32,7 +32,8 @@ pub fn file(input: &[u8]) {
 
 /// Reads a file in every way. Each record that the file lists must be found by its reference.
 fn walk(bytes: Vec<u8>, file_no: u64) {
-    let (env, path) = (TestEnv::in_memory(), Path::new("/values"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/values");
     let file_bytes = bytes.len() as u64;
     env.put(path, bytes);
     let Ok(file) = ValueFile::open(&env, path, file_no, None, BlockCache::new(1 << 16)) else { return };
@@ -61,7 +62,8 @@ fn written(input: &[u8]) {
     if entries.is_empty() || entries.iter().any(|(key, _)| key.len() > 1000) {
         return;
     }
-    let (env, path) = (TestEnv::in_memory(), Path::new("/values"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/values");
     let compression = [Compression::None, Compression::Lz4, Compression::Snappy][input.len() % 3];
     let mut writer = ValueFileWriter::create(&env, path, FILE_NO, compression, None).expect("a new file");
     let references: Vec<_> =

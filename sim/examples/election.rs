@@ -50,13 +50,19 @@ impl Voter {
 
     /// Asks all nodes for their votes. Returns whether this node has a majority.
     fn campaign(&self) -> aidb::Result<bool> {
-        let (net, count, mut answers) = (self.node.net(), self.node.count(), BTreeMap::new());
+        let net = self.node.net();
+        let count = self.node.count();
+        let mut answers = BTreeMap::new();
         while answers.len() < count.into() {
             // A random pause lets one candidate come first.
             match net.receive(Duration::from_millis(self.node.env().rand_u64() % 500)) {
                 Some(request) if request.bytes == REQUEST => self.answer(request)?,
                 Some(answer) => _ = answers.insert(answer.from, answer.bytes == YES),
-                None => (1..=count).filter(|to| !answers.contains_key(to)).for_each(|to| net.send(to, REQUEST)),
+                None => {
+                    for to in (1..=count).filter(|to| !answers.contains_key(to)) {
+                        net.send(to, REQUEST);
+                    }
+                }
             }
         }
         Ok(answers.values().filter(|is_yes| **is_yes).count() > usize::from(count / 2))

@@ -21,7 +21,9 @@ impl<E: Env> Ledger<E> {
         let ledger = Ledger { engine: Engine::open_in(env.clone(), dir, Options::default())?, env };
         if ledger.engine.get(ACCOUNTS[0])?.is_none() {
             let mut batch = WriteBatch::new();
-            ACCOUNTS.iter().for_each(|account| batch.put(account, OPENING.to_le_bytes()));
+            for account in &ACCOUNTS {
+                batch.put(account, OPENING.to_le_bytes());
+            }
             ledger.engine.write(batch)?;
         }
         Ok(ledger)
@@ -29,7 +31,8 @@ impl<E: Env> Ledger<E> {
 
     /// Moves `amount` and stores an entry `name`; returns whether the balance was sufficient.
     pub fn transfer(&self, name: &str, [from, to]: [&str; 2], amount: u64) -> aidb::Result<bool> {
-        let (left, more) = (self.balance(from)?, self.balance(to)?);
+        let left = self.balance(from)?;
+        let more = self.balance(to)?;
         if from == to || left < amount {
             return Ok(false);
         }

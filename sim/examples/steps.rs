@@ -13,10 +13,16 @@ fn locks(harness: &mut Harness) {
         let shared = Arc::new(Mutex::<SimEnv, u64>::new(0));
         let thread = |_| {
             let shared = Arc::clone(&shared);
-            env.spawn_local("adder", move || (0..100_000).for_each(|_| *shared.lock() += 1))
+            env.spawn_local("adder", move || {
+                for _ in 0..100_000 {
+                    *shared.lock() += 1;
+                }
+            })
         };
         let threads: Vec<_> = (0..4).map(thread).collect();
-        threads.into_iter().for_each(|thread| assert!(thread.join()));
+        for thread in threads {
+            assert!(thread.join());
+        }
     });
 }
 
@@ -50,13 +56,15 @@ fn main() {
         println!("switching 1 in {one_in:>2}: {ns} ns a step, {} events, {:?}", outcome.events, outcome.violation);
     }
     let start = Instant::now();
-    let (mut crashes, mut steps) = (0, 0);
+    let mut crashes = 0;
+    let mut steps = 0;
     for seed in 0..2000 {
         let faults =
             FaultConfig { crash: Rate::one_in(100), crashes_max: 3, crash_power_percent: 70, ..FaultConfig::default() };
         let outcome = run(&WorldConfig { faults, ..WorldConfig::calm(seed) }, log);
         assert_eq!(outcome.violation, None);
-        (crashes, steps) = (crashes + outcome.crashes, steps + outcome.steps);
+        crashes += outcome.crashes;
+        steps += outcome.steps;
     }
     let seconds = start.elapsed().as_secs_f64();
     println!(

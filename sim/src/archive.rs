@@ -77,7 +77,9 @@ impl ArchiveState {
         match fault {
             Some(Fault::RemoteGone) => drop(self.objects.remove(key)),
             Some(Fault::RemoteRot { salt }) => {
-                self.objects.get_mut(key).into_iter().for_each(|bytes| damage(bytes, salt));
+                if let Some(bytes) = self.objects.get_mut(key) {
+                    damage(bytes, salt);
+                }
             }
             _ => {}
         }
@@ -218,7 +220,11 @@ impl SimArchive {
 
     /// Damages an object without any client.
     pub fn damage(self, key: &str, salt: u64) {
-        self.with(|state| state.objects.get_mut(key).into_iter().for_each(|bytes| damage(bytes, salt)));
+        self.with(|state| {
+            if let Some(bytes) = state.objects.get_mut(key) {
+                damage(bytes, salt);
+            }
+        });
     }
 
     fn with<T>(self, body: impl FnOnce(&mut ArchiveState) -> T) -> T {

@@ -159,7 +159,8 @@ fn run_all(
     progress: &mut dyn FnMut(Progress),
 ) -> Totals {
     let start = Instant::now();
-    let (next, totals) = (AtomicU64::new(0), Mutex::new(Totals::default()));
+    let next = AtomicU64::new(0);
+    let totals = Mutex::new(Totals::default());
     let locked = || totals.lock().expect("no thread panics with the lock");
     let stop = AtomicBool::new(false);
     let work = || {
@@ -184,7 +185,8 @@ fn run_all(
             if told.elapsed() > Duration::from_millis(500) {
                 told = Instant::now();
                 let totals = locked();
-                let (done, failures) = (totals.runs, totals.failures.len() as u64);
+                let done = totals.runs;
+                let failures = totals.failures.len() as u64;
                 drop(totals);
                 progress(Progress { done, of, failures, elapsed: start.elapsed() });
             }
@@ -297,16 +299,18 @@ pub fn enumerate(
             return with(vec![crash(number / ways, number % ways, number)]);
         }
         if number >= single + doubles {
-            let (io, salt) = ((number - single - doubles) / 3, crate::roll(seed, "enum fail", number));
+            let io = (number - single - doubles) / 3;
+            let salt = crate::roll(seed, "enum fail", number);
             let fault = match number % 3 {
-                0 => Fault::SyncFail { no_space: salt % 4 == 0, salt },
+                0 => Fault::SyncFail { no_space: salt.is_multiple_of(4), salt },
                 1 => Fault::WriteFail { salt },
                 _ => Fault::NoSpace { ios: 1 + salt % 8, salt },
             };
             return with(vec![FaultEvent { at: At::Io(io), fault }]);
         }
         let number = number - single;
-        let (point, behind) = (number / (RECOVERY_IOS * 2), number % (RECOVERY_IOS * 2) / 2);
+        let point = number / (RECOVERY_IOS * 2);
+        let behind = number % (RECOVERY_IOS * 2) / 2;
         let first = point * ios / points.max(1);
         let ways =
             (crate::roll(seed, "enum first", number) % ways, crate::roll(seed, "enum second", number / 2) % ways);

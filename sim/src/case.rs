@@ -90,7 +90,8 @@ impl Case {
     #[doc(hidden)]
     pub fn variant(&self, number: u64) -> Case {
         let mut case = self.clone();
-        let (world, draw) = (&mut case.world, |site, count| crate::roll(number, site, 0) % count);
+        let world = &mut case.world;
+        let draw = |site, count| crate::roll(number, site, 0) % count;
         world.seed = world.seed.wrapping_add(number);
         if number > 0 && draw("schedule", 2) == 0 {
             world.schedule = crate::Schedule::BySeed;

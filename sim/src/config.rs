@@ -160,7 +160,9 @@ impl FaultConfig {
     /// Removes damage at rest, for workloads that expect every acknowledged byte back.
     #[must_use]
     pub fn without_damage_at_rest(mut self) -> FaultConfig {
-        (self.bit_rot, self.misdirected, self.lost_write) = (Rate(0), Rate(0), Rate(0));
+        self.bit_rot = Rate(0);
+        self.misdirected = Rate(0);
+        self.lost_write = Rate(0);
         self
     }
 }

@@ -57,7 +57,8 @@ pub(crate) fn clock_seen(time: u64) -> Result<(), String> {
     core.expiry_seen_us = core.expiry_seen_us.max(time);
     let now = core.uptime_us();
     let (before, at) = core.expiry_read.replace((time, now)).unwrap_or((time, now));
-    let (passed, due) = (i128::from(time) - i128::from(before), i128::from(now - at));
+    let passed = i128::from(time) - i128::from(before);
+    let due = i128::from(now - at);
     if (passed - due).unsigned_abs() <= ROUNDED_US.into() {
         Ok(())
     } else {

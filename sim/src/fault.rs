@@ -617,7 +617,8 @@ impl Faults {
         }
         let mut salted = Salted::new(site.wrapping_add(index));
         let power = salted.below(100) < u64::from(self.config.crash_power_percent);
-        let (after, loss) = (salted.below(2) == 1, self.loss(salted.bits()));
+        let after = salted.below(2) == 1;
+        let loss = self.loss(salted.bits());
         if power && salted.below(100) < u64::from(self.config.outage_percent) {
             return Some(Fault::Outage { after, loss });
         }
@@ -655,7 +656,8 @@ impl Faults {
         let drawn = Fault::NoSpace { ios: 1 + salt % self.config.no_space_ios_max.max(1), salt };
         let hits = self.hits(self.config.no_space, self.sites.no_space, io);
         let Fault::NoSpace { ios, salt } = self.strike(At::Io(io), drawn, hits)? else { return None };
-        (self.no_space_until, self.no_space_salt) = (io + ios, salt);
+        self.no_space_until = io + ios;
+        self.no_space_salt = salt;
         Some(salt.wrapping_add(io))
     }
 

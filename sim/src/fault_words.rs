@@ -65,7 +65,8 @@ impl fmt::Display for FaultEvent {
             Fault::Clock { node, drift_ppm, ahead_us } => {
                 let speed = if drift_ppm < 0 { "slower" } else { "faster" };
                 let date = if ahead_us < 0 { "back" } else { "ahead" };
-                let (drift, leap) = (drift_ppm.unsigned_abs(), Duration::from_micros(ahead_us.unsigned_abs()));
+                let drift = drift_ppm.unsigned_abs();
+                let leap = Duration::from_micros(ahead_us.unsigned_abs());
                 write!(
                     f,
                     "from {at} on the clock of node {node} runs {drift} ppm {speed}, and is set {date} by {leap:?}"

@@ -111,7 +111,8 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
 /// Returns the events that lead to the violation: starts and their ends; faults with the last change to the disk before them; and the last
 /// message of the program, which names the key or commit concerned.
 fn story(trace: &[TraceEvent]) -> Vec<usize> {
-    let (mut story, mut told) = (Vec::new(), None);
+    let mut story = Vec::new();
+    let mut told = None;
     let mut struck: Map<Option<u32>, usize> = Map::default();
     for (at, event) in trace.iter().enumerate() {
         match kind(event) {

@@ -585,7 +585,9 @@ impl Core {
         for node in (0..=NODES_MAX as u8).filter(|node| is_dead(*node)) {
             self.held[usize::from(node)] = None;
         }
-        (self.current, self.chosen, self.stop) = (None, None, None);
+        self.current = None;
+        self.chosen = None;
+        self.stop = None;
         if self.runnable.is_empty() && self.live.is_empty() {
             self.timers.clear();
         }

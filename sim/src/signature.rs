@@ -75,7 +75,9 @@ fn clause(text: &str) -> String {
 
 /// Returns the first clause with a placeholder for each quoted text and each pair of brackets.
 fn outside(text: &str) -> String {
-    let (mut out, mut depth, mut quoted) = (String::new(), 0_u32, false);
+    let mut out = String::new();
+    let mut depth = 0_u32;
+    let mut quoted = false;
     for c in text.chars() {
         match c {
             '"' => {

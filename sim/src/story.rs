@@ -77,7 +77,8 @@ pub fn crash_at_each(story: impl Fn(&mut Harness)) {
     let ios = told(Vec::new(), &story).mutating_ios;
     assert!(ios > 5, "the story is too short: {ios} operations");
     for crash in sampled(0..4 * ios, FAULTS_PART) {
-        let (io, after) = (crash / 4, crash % 4 >= 2);
+        let io = crash / 4;
+        let after = crash % 4 >= 2;
         let mode = [LossMode::All, LossMode::Sectors, LossMode::Prefix][(io % 3) as usize];
         let event = match crash % 2 {
             0 => FaultEvent::process_crash(io, after),

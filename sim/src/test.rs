@@ -192,7 +192,8 @@ const DIFFERS: &str = "  The same seed gives another run each time: the program 
 
 /// Drives one run of a program; see [`test`](test()).
 fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<K>, check: &Part<K>, each_crash: bool) {
-    let (known, mut crashes) = (Rc::new(K::default()), Crashes::default());
+    let known = Rc::new(K::default());
+    let mut crashes = Crashes::default();
     for start in 0.. {
         let is_well = start >= STARTS_MAX;
         if is_well {
@@ -230,7 +231,8 @@ fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<
 
 /// Runs one part as a process.
 fn part<K: 'static>(harness: &mut Harness, part: &Part<K>, known: &Rc<K>) -> (Exit, Option<Result<(), String>>) {
-    let (part, known) = (Rc::clone(part), Rc::clone(known));
+    let part = Rc::clone(part);
+    let known = Rc::clone(known);
     process(harness, move |env| part(env, &known))
 }
 

@@ -31,11 +31,14 @@ fn random(seed: u64) -> WorldConfig {
 /// Runs `count` threads to their end; `body` gets the number of each.
 fn in_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64) + Clone + 'static) {
     let spawn = |number| {
-        let (body, mine) = (body.clone(), env.clone());
+        let body = body.clone();
+        let mine = env.clone();
         env.spawn_local(name, move || body(&mine, number))
     };
     let threads: Vec<_> = (0..count).map(spawn).collect();
-    threads.into_iter().for_each(|thread| assert!(thread.join()));
+    for thread in threads {
+        assert!(thread.join());
+    }
 }
 
 /// A program with threads, locks, a condition variable, time and a disk, and a clean end.
@@ -191,7 +194,8 @@ fn lost_wakeup_is_found() {
     // The flag is checked outside the lock that the wait uses, so a notification in between is lost.
     let program = |env: SimEnv| {
         let shared = Arc::new((SimMutex::new(()), SimCondvar::default(), std::sync::atomic::AtomicBool::new(false)));
-        let (theirs, mine) = (Arc::clone(&shared), env.clone());
+        let theirs = Arc::clone(&shared);
+        let mine = env.clone();
         let thread = env.spawn("setter", move || {
             mine.yield_point();
             theirs.2.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -237,7 +241,8 @@ fn correct_condvar_never_loses_a_wakeup() {
 #[test]
 fn timed_wait_times_out_at_its_time() {
     let outcome = process(&WorldConfig::calm(1), |env| {
-        let (lock, condvar) = (SimMutex::new(()), SimCondvar::default());
+        let lock = SimMutex::new(());
+        let condvar = SimCondvar::default();
         let before = env.now();
         let mut guard = lock.lock();
         assert!(condvar.wait_for(&mut guard, Duration::from_secs(5)));
@@ -312,7 +317,8 @@ fn endless_run_is_a_livelock() {
 fn thread_that_outlives_main_is_a_leak() {
     let blocked = |env: SimEnv| {
         env.spawn_local("left behind", || {
-            let (lock, condvar) = (SimMutex::new(()), SimCondvar::default());
+            let lock = SimMutex::new(());
+            let condvar = SimCondvar::default();
             condvar.wait(&mut lock.lock());
         });
     };
@@ -399,13 +405,15 @@ fn killed_threads_unwind_without_blocking() {
                 let lock = Arc::new(SimMutex::new(0));
                 let closes =
                     |env: &SimEnv| Closes { env: env.clone(), lock: Arc::clone(&lock), dropped: Rc::clone(&counter) };
-                let (one, two, mine) = (closes(&env), closes(&env), env.clone());
+                let one = closes(&env);
+                let two = closes(&env);
+                let mine = env.clone();
                 env.spawn_local("holds the lock", move || {
                     let _guard = two.lock.lock();
                     mine.sleep(Duration::from_secs(1000));
                 });
-                let (file, other) =
-                    (env.disk().open(Path::new("/f"), OpenMode::CreateNew).expect("calm"), one.lock.clone());
+                let file = env.disk().open(Path::new("/f"), OpenMode::CreateNew).expect("calm");
+                let other = one.lock.clone();
                 env.spawn_local("wants the lock", move || drop(other.lock()));
                 for byte in 0..10 {
                     file.write_at(&[byte], u64::from(byte)).expect("calm");
@@ -426,7 +434,8 @@ fn destructor_that_waits_for_ever_is_a_violation_and_no_hang() {
     struct Waits;
     impl Drop for Waits {
         fn drop(&mut self) {
-            let (lock, condvar) = (SimMutex::new(()), SimCondvar::default());
+            let lock = SimMutex::new(());
+            let condvar = SimCondvar::default();
             let mut guard = lock.lock();
             loop {
                 condvar.wait(&mut guard);

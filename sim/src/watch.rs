@@ -85,11 +85,13 @@ impl Watch {
         // `PID/task/TID` of the calling thread.
         let thread = std::fs::read_link("/proc/thread-self").ok()?;
         let state = PathBuf::from("/proc").join(thread).join("stat");
-        let (pulse, test) = (Arc::new(Pulse::default()), test.to_owned());
+        let pulse = Arc::new(Pulse::default());
+        let test = test.to_owned();
         PULSE.with(|mine| *mine.borrow_mut() = Some(Arc::clone(&pulse)));
         let (end, ended) = channel();
         std::thread::spawn(move || {
-            let (mut asleep, mut before) = (0, 0);
+            let mut asleep = 0;
+            let mut before = 0;
             while ended.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
                 let steps = pulse.steps.load(Relaxed);
                 let sleeps = std::fs::read_to_string(&state).is_ok_and(|stat| sleeps(&stat));

@@ -162,7 +162,9 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T>
     let Caller::Fiber(world, me) = caller() else { return run() };
     world.catching.borrow_mut().push(me);
     let outcome = run();
-    [&world.catching, &world.unwinding].iter().for_each(|fibers| fibers.borrow_mut().retain(|fiber| *fiber != me));
+    for fibers in &[&world.catching, &world.unwinding] {
+        fibers.borrow_mut().retain(|fiber| *fiber != me);
+    }
     if world.killing() { Err(Box::new(fiber::Killed)) } else { outcome }
 }
 
@@ -469,7 +471,8 @@ impl World {
         for id in live.into_iter().map(|id| id as usize) {
             let mut core = self.core.borrow_mut();
             let thread = &mut core.threads[id];
-            let (fiber, name) = (thread.fiber.take_if(|_| dies(thread.node)), thread.name.clone());
+            let fiber = thread.fiber.take_if(|_| dies(thread.node));
+            let name = thread.name.clone();
             drop(core);
             let Some(mut fiber) = fiber else { continue };
             self.dying_ops.set(0);

@@ -57,7 +57,8 @@ fn write(log: &Log<TestEnv>, numbers: Range<usize>) -> Vec<Payload> {
     let kinds = [FrameKind::Data, FrameKind::Meta, FrameKind::Rewrite];
     numbers
         .map(|number| {
-            let (kind, payload) = (kinds[number % 3], secret(number));
+            let kind = kinds[number % 3];
+            let payload = secret(number);
             let end = append(log, kind, &payload).unwrap().end;
             log.sync_to(end).unwrap();
             (kind, payload)
@@ -179,7 +180,8 @@ fn a_plain_log_becomes_encrypted_from_the_next_segment_on() {
 #[test]
 fn an_encrypted_log_becomes_plain_and_encrypted_again() {
     for closed in [true, false] {
-        let (env, mut all) = (TestEnv::default(), Vec::new());
+        let env = TestEnv::default();
+        let mut all = Vec::new();
         for current in [2, 0, 3, 0, 0, 2] {
             let (log, found) = open(&env, Some(ring(current, &[2, 3]))).unwrap();
             assert!(found == all);
@@ -213,7 +215,8 @@ fn nothing_plain_is_left_once_a_log_is_encrypted_and_its_plain_segments_are_drop
 
 /// Runs a log through three opens: plain, encrypted, rotated. Returns the acknowledged and the issued records.
 fn lives(env: &TestEnv) -> (usize, usize) {
-    let (mut acknowledged, mut issued) = (0, 0);
+    let mut acknowledged = 0;
+    let mut issued = 0;
     let _ = (|| -> Result<()> {
         for keys in [None, Some(ring(1, &[1])), Some(ring(2, &[1, 2]))] {
             let (log, _) = open(env, keys)?;
@@ -390,14 +393,18 @@ fn an_archived_segment_reads_as_the_local_one() {
         // Read without any key, because the object's reader has decrypted the image.
         let remote = Arc::new(SegmentReader::new(env.clone(), Box::new(object), 1, Some(end), None).unwrap());
         let segment = log.open_segment(1).unwrap();
-        let (mut ours, mut theirs) = (segment.frames(0, end.0), remote.frames(0, end.0));
-        let (mut count, mut footers) = (0, 0);
+        let mut ours = segment.frames(0, end.0);
+        let mut theirs = remote.frames(0, end.0);
+        let mut count = 0;
+        let mut footers = 0;
         while let Some(local) = ours.advance().unwrap() {
-            let (local, remote) = (local.unwrap(), theirs.advance().unwrap().unwrap().unwrap());
+            let local = local.unwrap();
+            let remote = theirs.advance().unwrap().unwrap().unwrap();
             let same = FrameHeader { payload_crc: local.payload_crc, ..remote };
             if local.kind == FrameKind::Footer {
                 let of = |payload| Footer::decode(payload, 0).unwrap();
-                let (ours, theirs) = (of(ours.payload()), of(theirs.payload()));
+                let ours = of(ours.payload());
+                let theirs = of(theirs.payload());
                 let mut crc = Crc64::new();
                 crc.update(&image[..image.len() - frame_bytes(u64::from(local.len)) as usize]);
                 assert_eq!((ours.index, theirs.crc64), (theirs.index, crc.value()));
@@ -420,7 +427,8 @@ fn a_damaged_segment_is_not_archived() {
     let env = TestEnv::default();
     let (log, _) = open(&env, Some(ring(1, &[1]))).unwrap();
     write(&log, 0..30);
-    let (segment, before) = (log.open_segment(1).unwrap(), env.files());
+    let segment = log.open_segment(1).unwrap();
+    let before = env.files();
     assert!(segment_key(Some(&ring(1, &[1])), segment.header(), segment.name()).unwrap().is_some());
     env.damage(&path(1), |bytes| bytes[HEADER_BYTES + FRAME_BYTES] ^= 1);
     let made = archive_segment(&env, &segment, Path::new("log/1.upload"), Some(3), None);

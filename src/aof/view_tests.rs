@@ -26,7 +26,8 @@ fn open_with(env: &TestEnv, segment_bytes: u64) -> Log<TestEnv> {
 
 /// Appends one record of `len` bytes, all equal to `byte`.
 fn append(log: &Log<TestEnv>, byte: u8, len: usize) {
-    let (length, record) = (Length::encode(len), vec![byte; len]);
+    let length = Length::encode(len);
+    let record = vec![byte; len];
     let parts = [length.as_slice(), &record];
     let append = Append { kind: FrameKind::Data, count: 1, first_id: None, tag: 0, parts: &parts };
     log.append(&append).unwrap();
@@ -50,7 +51,8 @@ fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
     }
     append(&log, 20, 900);
     log.write_out().unwrap();
-    let (operations, files) = (env.operations(), env.files());
+    let operations = env.operations();
+    let files = env.files();
     let chain = view(&env);
     // The last frame records the earlier ones as durable, but no frame does so for the last one.
     assert_eq!(shown(Cursor::new(chain.clone(), CursorStart::First)), (0..20).collect::<Vec<_>>());
@@ -79,7 +81,8 @@ fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
 fn over_a_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn, Log<TestEnv>) {
     let env = TestEnv::default();
     let log = open_with(&env, segment_bytes);
-    let (chain, len) = (view(&env), segment_bytes as usize / 9);
+    let chain = view(&env);
+    let len = segment_bytes as usize / 9;
     for byte in 0..12 {
         append(&log, byte, len);
         log.sync_to(log.end()).unwrap();

@@ -139,10 +139,12 @@ struct Steps {
 
 impl Steps {
     const fn new(reflected_polynomial: u64, bits: u32) -> Steps {
-        let (mut table, mut by_top) = ([0; 256], [0; 256]);
+        let mut table = [0; 256];
+        let mut by_top = [0; 256];
         let mut byte = 0;
         while byte < 256 {
-            let (mut crc, mut bit) = (byte as u64, 0);
+            let mut crc = byte as u64;
+            let mut bit = 0;
             while bit < 8 {
                 crc = if crc & 1 == 1 { (crc >> 1) ^ reflected_polynomial } else { crc >> 1 };
                 bit += 1;

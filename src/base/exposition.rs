@@ -98,7 +98,9 @@ impl Exposition {
 #[cfg(test)]
 pub(crate) fn parsed(text: &str) -> std::collections::BTreeMap<String, f64> {
     use std::collections::{BTreeMap, BTreeSet};
-    let (mut helped, mut typed, mut values) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+    let mut helped = BTreeSet::new();
+    let mut typed = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             let (name, help) = rest.split_once(' ').unwrap();

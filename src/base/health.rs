@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn the_worst_finding_counts_from_its_beginning() {
-        let (mut health, found) = (NodeHealth::default(), |state, cause: &str| (state, Some(cause.to_owned())));
+        let mut health = NodeHealth::default();
+        let found = |state, cause: &str| (state, Some(cause.to_owned()));
         health.update(
             [found(HealthState::Full, "a"), found(HealthState::Slow, "b"), (HealthState::Stalled, None)],
             false,

@@ -41,7 +41,9 @@ impl<E: Env> ReplicaStore<E> {
     /// Applies entries as one batch. The last of all entries may have changed the `members`.
     fn apply_batch(&self, entries: &[Entry], members: &Members) -> Result<()> {
         let mut batch = WriteBatch::new();
-        entries.iter().try_for_each(|entry| self.add(&mut batch, entry))?;
+        for entry in entries {
+            self.add(&mut batch, entry)?;
+        }
         let Some(last) = entries.last().map(|entry| entry.mark) else { return Ok(()) };
         planted!(self.engine.env(), "raft_applied_apart" => {
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
@@ -59,7 +61,9 @@ impl<E: Env> ReplicaStore<E> {
         for entry in entries {
             self.saw_applied(entry);
         }
-        self.on_applied.get().iter().for_each(|tell| tell(last.index, entries));
+        for tell in &self.on_applied.get() {
+            tell(last.index, entries);
+        }
         Ok(())
     }
 
@@ -90,7 +94,9 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
             self.note_filled(generation);
         }
         *self.tabled.lock() = FlushedIndex { index, since: VecDeque::new() };
-        self.on_applied.get().iter().for_each(|tell| tell(index, &[]));
+        for tell in &self.on_applied.get() {
+            tell(index, &[]);
+        }
         Ok(())
     }
 
@@ -99,7 +105,8 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     }
 
     fn durable(&self) -> u64 {
-        let (in_tables, mut tabled) = (self.engine.flushed_seq(), self.tabled.lock());
+        let in_tables = self.engine.flushed_seq();
+        let mut tabled = self.tabled.lock();
         while let Some((_, index)) = tabled.since.pop_front_if(|(seq, _)| *seq <= in_tables) {
             tabled.index = index;
         }

@@ -71,7 +71,8 @@ impl<E: Env> Bootstrap<E> {
     }
 
     fn commit(&self, member: NodeConfig) -> Result<()> {
-        let (first, mut batch) = (raft::first_entry(&self.env), WriteBatch::new());
+        let first = raft::first_entry(&self.env);
+        let mut batch = WriteBatch::new();
         for group in 0..self.groups {
             let generation = Generation::first_of(GroupId::at(group));
             batch.put(format::applied_key(generation), format::encode_applied(first, member.nodes));
@@ -103,7 +104,8 @@ impl<E: Env> Store for GroupStore<E> {
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         writes.accepted()?;
-        let (mut batch, key) = (WriteBatch::new(), |key: &[u8]| format::engine_key(self.generation, key));
+        let mut batch = WriteBatch::new();
+        let key = |key: &[u8]| format::engine_key(self.generation, key);
         for write in writes.iter() {
             match write.kind {
                 ValueKind::Put => batch.put(key(write.key), write.value),
@@ -155,8 +157,11 @@ mod tests {
 
     /// Returns whether a power loss right after the bootstrap leaves all data.
     fn has_all(bug: Option<&'static str>) -> bool {
-        let (env, dir) = (TestEnv::below(), Path::new("db"));
-        bug.into_iter().for_each(|bug| env.plant(bug));
+        let env = TestEnv::below();
+        let dir = Path::new("db");
+        if let Some(bug) = bug {
+            env.plant(bug);
+        }
         let bootstrap = Bootstrap::begin(env.clone(), dir, Options::default(), 2).unwrap();
         for group in 0..2 {
             let mut writes = WriteBatch::new();

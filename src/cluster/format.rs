@@ -119,8 +119,11 @@ pub fn decode_cut(data: &[u8]) -> Option<CutId> {
 }
 
 fn take_write<'a>(from: &mut Decoder<'a>) -> Option<Write<'a>> {
-    let (kind, key, value) = (from.u8()?, from.u32()? as usize, from.u32()? as usize);
-    let (key, value) = (from.take(key)?, from.take(value)?);
+    let kind = from.u8()?;
+    let key = from.u32()? as usize;
+    let value = from.u32()? as usize;
+    let key = from.take(key)?;
+    let value = from.take(value)?;
     match kind {
         1 => Some(Write::Put(key, value)),
         2 if value.is_empty() => Some(Write::Delete(key)),
@@ -186,7 +189,9 @@ impl Applied {
         let last = EntryId { index: from.u64()?, term: from.u64()? };
         let mut roles = Vec::new();
         for _ in 0..from.u16()? {
-            let (replica, node, role) = (ReplicaId(from.u64()?), from.u64()?, from.u8()?);
+            let replica = ReplicaId(from.u64()?);
+            let node = from.u64()?;
+            let role = from.u8()?;
             if node != replica.node().0 || roles.last().is_some_and(|(before, _)| *before >= replica) {
                 return None;
             }
@@ -230,7 +235,9 @@ mod tests {
             Write::DeleteRange(b"e", None),
         ];
         let mut data = begin_entry();
-        all.iter().for_each(|write| put_write(&mut data, *write));
+        for write in &all {
+            put_write(&mut data, *write);
+        }
         assert_eq!(writes(&data).collect::<Option<Vec<_>>>().unwrap(), all);
         assert_eq!(writes(b"").count(), 0);
         assert_eq!(writes(&data[..data.len() - 1]).last(), Some(None));

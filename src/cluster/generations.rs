@@ -126,7 +126,10 @@ impl<E: Env> ReplicaStore<E> {
     /// Drops the data that belongs to no group: copies that never became current, or are out of date.
     pub(super) fn drop_dead_generations(&self) -> Result<()> {
         let numbers = self.numbers.lock().clone();
-        numbers.gaps().try_for_each(|gap| drop_keys(&self.engine, gap))
+        for gap in numbers.gaps() {
+            drop_keys(&self.engine, gap)?;
+        }
+        Ok(())
     }
 
     /// Switches to `generation`, and drops the data of the previous one.
@@ -189,7 +192,8 @@ impl<E: Env> ReplicaStore<E> {
     /// Returns the last entry applied to `generation`.
     pub(super) fn applied_to(&self, generation: Generation) -> Result<EntryId> {
         let Some(Applied { last, members }) = self.read_applied(generation)? else { return Ok(EntryId::default()) };
-        let (nodes, own) = (members.roles().len() as u64, self.nodes);
+        let nodes = members.roles().len() as u64;
+        let own = self.nodes;
         if nodes != own && own != 0 && members.changed_at() == 0 {
             let dir = self.engine.path().display();
             let what =
@@ -225,7 +229,8 @@ mod tests {
     type Keys = BTreeMap<Vec<u8>, Vec<u8>>;
 
     fn open(env: &TestEnv) -> Arc<ReplicaStore<TestEnv>> {
-        let (wal, durability) = (false, Durability::Buffered);
+        let wal = false;
+        let durability = Durability::Buffered;
         let options = Options { wal, durability, memtable_bytes: 4 << 10, ..Options::default() };
         let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
         ReplicaStore::all(&engine, 1, 0, 3).remove(0)
@@ -255,7 +260,9 @@ mod tests {
     /// Returns whether the data after a crash always matches the applied index that the store reports, for crashes at many moments.
     fn crashes_leave_a_prefix(bug: Option<&'static str>) -> bool {
         let env = TestEnv::below();
-        bug.into_iter().for_each(|bug| env.plant(bug));
+        if let Some(bug) = bug {
+            env.plant(bug);
+        }
         let store = open(&env);
         store.switch_to(Generation::FIRST).unwrap();
         (100..400).all(|index| {
@@ -284,7 +291,9 @@ mod tests {
     /// Returns whether a crash always leaves the members as of the applied index, when each entry changes them.
     fn crashes_keep_members(bug: Option<&'static str>) -> bool {
         let env = TestEnv::below();
-        bug.into_iter().for_each(|bug| env.plant(bug));
+        if let Some(bug) = bug {
+            env.plant(bug);
+        }
         let store = open(&env);
         store.switch_to(Generation::FIRST).unwrap();
         (100..400).all(|index| {
@@ -305,16 +314,26 @@ mod tests {
 
     /// Copies the data of one store to another, which has old data and half a copy. Then both go on.
     fn copy(bug: Option<&'static str>) -> bool {
-        let (from, env) = (open(&TestEnv::below()), TestEnv::below());
-        bug.into_iter().for_each(|bug| env.plant(bug));
+        let from = open(&TestEnv::below());
+        let env = TestEnv::below();
+        if let Some(bug) = bug {
+            env.plant(bug);
+        }
         let to = open(&env);
         from.switch_to(Generation::FIRST).unwrap();
         to.switch_to(Generation::FIRST).unwrap();
-        (100..150).for_each(|index| apply(&to, index));
-        (100..300).for_each(|index| apply(&from, index));
+        for index in 100..150 {
+            apply(&to, index);
+        }
+        for index in 100..300 {
+            apply(&from, index);
+        }
         let held = from.hold();
-        (300..320).for_each(|index| apply(&from, index));
-        let (abandoned, generation) = (to.new_life(), to.new_life());
+        for index in 300..320 {
+            apply(&from, index);
+        }
+        let abandoned = to.new_life();
+        let generation = to.new_life();
         to.restore(abandoned, &held.read(b"").unwrap()).unwrap();
         let mut next = Some(Bytes::new());
         while let Some(from) = next {
@@ -333,7 +352,9 @@ mod tests {
         }
         to.switch_to(generation).unwrap();
         to.forget(abandoned).unwrap();
-        (300..320).for_each(|index| apply(&to, index));
+        for index in 300..320 {
+            apply(&to, index);
+        }
         keys(&to, generation) == keys(&from, Generation::FIRST)
             && to.engine.iter().count() == from.engine.iter().count()
     }

@@ -292,7 +292,8 @@ impl<E: Env> Node<E> {
     }
 
     fn follow_with(&self, group: usize, databases: Option<&Databases<E>>) -> Result<bool> {
-        let (id, Group { store, served, .. }) = (GroupId::at(group), &self.groups[group]);
+        let id = GroupId::at(group);
+        let Group { store, served, .. } = &self.groups[group];
         let lead = self.raft.lead(id).unwrap_or_default();
         if lead.0 == served.load(Ordering::Acquire) {
             return Ok(false);
@@ -419,7 +420,9 @@ impl<E: Env> Node<E> {
         self.leave();
         self.raft.close();
         let threads = std::mem::take(&mut *self.threads.lock());
-        threads.into_iter().for_each(|thread| _ = thread.join());
+        for thread in threads {
+            thread.join();
+        }
         self.engine.close()
     }
 }

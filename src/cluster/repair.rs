@@ -106,7 +106,9 @@ impl DamageSurvey {
         if self.deleted.is_none() && !self.replaced.is_empty() {
             // The tombstones of earlier generations may go with the tables.
             let mut batch = WriteBatch::new();
-            node.store(0).numbers.lock().gaps().for_each(|gap| batch.delete_range(gap));
+            for gap in node.store(0).numbers.lock().gaps() {
+                batch.delete_range(gap);
+            }
             node.engine().write_opt(batch, buffered())?;
             self.deleted = Some((self.replaced.clone(), node.engine().flush_copy()?));
         }

@@ -165,7 +165,8 @@ impl Pending {
 
     /// As [`begin`](Self::begin) with a planted bug: the writes of the previous leadership survive, and are proposed again if `repeats`.
     fn begin_with_old(&mut self, phase: Phase, repeats: bool) {
-        let (new, batch) = (std::mem::take(&mut self.new), self.batch);
+        let new = std::mem::take(&mut self.new);
+        let batch = self.batch;
         self.begin(phase);
         if repeats && matches!(phase, Phase::Leading(_)) && !new.is_empty() {
             let mut data = format::begin_entry();
@@ -175,7 +176,8 @@ impl Pending {
             self.bytes = data.len();
             self.staged.push_back(Staged { data, last_batch: batch, ..Staged::default() });
         }
-        (self.new, self.batch) = (new, batch);
+        self.new = new;
+        self.batch = batch;
     }
 
     fn see(&mut self, write: Write<'_>) {
@@ -191,7 +193,9 @@ impl Pending {
             Write::DeleteRange(from, to) => {
                 let gone = Gone { batch, from: Bytes::copy_from_slice(from), to: to.map(Bytes::copy_from_slice) };
                 let covered: Vec<Bytes> = between(&self.new, from, to).map(|(key, _)| key.clone()).collect();
-                covered.iter().for_each(|key| drop(self.new.remove(key)));
+                for key in &covered {
+                    self.new.remove(key);
+                }
                 self.gone.push(gone);
             }
         }
@@ -308,7 +312,8 @@ impl<E: Env> ReplicaStore<E> {
     /// Takes a snapshot of the data as this node has applied it, whichever node leads.
     pub fn applied_data(&self) -> Arc<dyn Store> {
         loop {
-            let (generation, data) = (self.generation(), self.engine.snapshot());
+            let generation = self.generation();
+            let data = self.engine.snapshot();
             // Otherwise the data of another node has replaced this meanwhile.
             if generation == self.generation() {
                 return Arc::new(Frozen { data, generation, pending: Pending::default() });
@@ -571,7 +576,8 @@ impl<E: Env> Store for ReplicaStore<E> {
             Phase::Idle => Ok(Arc::new(MemoryStore::<E>::new())),
             Phase::Lost => Err(not_leader()),
             Phase::Leading(_) => {
-                let (new, gone) = (pending.new.clone(), pending.gone.clone());
+                let new = pending.new.clone();
+                let gone = pending.gone.clone();
                 let pending = Pending { new, gone, ..Pending::default() };
                 Ok(Arc::new(Frozen { data: self.engine.snapshot(), generation: self.generation(), pending }))
             }

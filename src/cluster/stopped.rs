@@ -82,7 +82,9 @@ impl<E: Env> Stopped<E> {
         let engine = Engine::open_among_peers(env.clone(), dir, options)?;
         let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), keys)?;
         let with_slots = groups_with_slots(log.groups().len());
-        let (mut groups, mut cluster, mut lacks_past) = (Vec::new(), None, false);
+        let mut groups = Vec::new();
+        let mut cluster = None;
+        let mut lacks_past = false;
         let stores = ReplicaStore::all(&engine, log.groups().len(), 0, 0);
         for (index, (store, group)) in stores.into_iter().zip(log.groups()).enumerate() {
             let applied = store.marked(group.generation())?.index;

@@ -59,7 +59,8 @@ fn store(dir: &Path) -> Arc<ReplicaStore<StdEnv>> {
 }
 
 fn walked(store: &dyn Store, from: &[u8], to: &[u8], seek: Option<&[u8]>, backward: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (mut walk, mut found) = (store.walk(from, to, backward).unwrap(), Vec::new());
+    let mut walk = store.walk(from, to, backward).unwrap();
+    let mut found = Vec::new();
     if let Some(seek) = seek {
         walk.seek(seek).unwrap();
     }
@@ -210,7 +211,8 @@ fn execute((node, databases): &Served, request: &str) -> Option<String> {
     let lead = node.lead(1)?;
     let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let command = REGISTRY.get(args[0]).unwrap().called(&args).unwrap();
-    let (mut plan, mut out) = (Plan::new(), Encoder::new(Protocol::Resp2));
+    let mut plan = Plan::new();
+    let mut out = Encoder::new(Protocol::Resp2);
     plan.add(command, &args);
     let mut batch = databases.begin(&mut plan, Context { now_ms: 1, seed: 1 });
     assert_eq!(batch.execute(0, command.run, command, &args, &mut out), Executed::Done);
@@ -259,7 +261,9 @@ fn another_node_goes_on_with_everything_that_was_confirmed() {
     assert_eq!(execute_somewhere(&nodes, "dbsize"), ":1\r\n");
     let (_, databases) = nodes.iter().find(|(node, _)| node.lead(1).is_some()).unwrap();
     assert_eq!(databases.check().unwrap(), Vec::<String>::new());
-    nodes.iter().for_each(|(node, _)| node.close().unwrap());
+    for (node, _) in &nodes {
+        node.close().unwrap();
+    }
     assert!(nodes.iter().all(|(node, _)| node.failure().is_none()));
 }
 
@@ -268,7 +272,9 @@ fn found(dir: &Path, number: u64, keys: usize) {
     let bootstrap = Bootstrap::begin(StdEnv, dir, Options::default(), 3).unwrap();
     let databases: Vec<Databases<StdEnv>> =
         (0..3).map(|group| Databases::open(bootstrap.store(group), 1).unwrap()).collect();
-    let (set, mut plan, mut out) = (REGISTRY.get(b"set").unwrap(), Plan::new(), Encoder::new(Protocol::Resp2));
+    let set = REGISTRY.get(b"set").unwrap();
+    let mut plan = Plan::new();
+    let mut out = Encoder::new(Protocol::Resp2);
     for key in 0..keys {
         let (key, value) = (format!("key{key}"), key.to_string());
         let args: [&[u8]; 3] = [b"set", key.as_bytes(), value.as_bytes()];
@@ -298,7 +304,9 @@ fn a_cluster_begins_with_the_data_of_one_node() {
     first.close().unwrap();
     assert_eq!(execute_somewhere(&nodes, "dbsize"), format!(":{}\r\n", KEYS + 1));
     assert_eq!(execute_somewhere(&nodes, "get key999"), "$3\r\n999\r\n");
-    nodes.iter().for_each(|(node, _)| node.close().unwrap());
+    for (node, _) in &nodes {
+        node.close().unwrap();
+    }
     assert!(nodes.iter().all(|(node, _)| node.failure().is_none()));
 }
 
@@ -318,7 +326,9 @@ fn only_one_node_brings_data() {
     };
     assert!(failure.contains("only one may be given some"), "{failure}");
     assert!(nodes.iter().all(|(node, _)| node.lead(1).is_none()), "nothing is lost");
-    nodes.iter().for_each(|(node, _)| node.close().unwrap());
+    for (node, _) in &nodes {
+        node.close().unwrap();
+    }
 }
 
 /// Returns whether the snapshot of a cut has the entries before it, and none behind. A second entry of that cut does not count.
@@ -354,7 +364,8 @@ fn a_cut_lies_between_two_entries() {
 
 /// Writes a key at the leader of a group, and returns when the reply may leave.
 fn put(node: &Node<StdEnv>, group: usize, key: &str) {
-    let ((sender, outcome), mut writes) = (mpsc::channel(), WriteBatch::new());
+    let (sender, outcome) = mpsc::channel();
+    let mut writes = WriteBatch::new();
     writes.put(key, "v");
     node.store(group).write(&mut writes).unwrap();
     node.ask(group, node.lead(group).unwrap(), Box::new(move |outcome| sender.send(outcome).unwrap()));
@@ -375,10 +386,13 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
     nodes[2].want_cut(id);
     let began = StdEnv.now();
     let first = mark(&nodes[0]);
-    let (key, at) = (format!("{id:?}"), nodes.to_vec());
+    let key = format!("{id:?}");
+    let at = nodes.to_vec();
     let writes = move || {
         plant(bug);
-        (0..2).for_each(|group| put(&at[group], group, &key));
+        for group in 0..2 {
+            put(&at[group], group, &key);
+        }
     };
     let client = StdEnv.spawn("client", writes).unwrap();
     let client = match bug {
@@ -393,7 +407,9 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
     };
     let others = [mark(&nodes[1]), mark(&nodes[2])];
     let is_in_time = StdEnv.now().since(began) < MARK_TIME || !bug.is_empty();
-    nodes.iter().for_each(|node| node.release_replies(id));
+    for node in nodes {
+        node.release_replies(id);
+    }
     assert!(client.is_none_or(EnvJoin::join));
     if !is_in_time || [vec![0], vec![1], vec![2]] != [&[first][..], &others].concat()[..] {
         return None;
@@ -410,7 +426,8 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
 
 #[test]
 fn no_reply_leaves_between_the_cuts_of_two_groups() {
-    let (dirs, net) = ([(); 3].map(|()| tempfile::tempdir().unwrap()), Calls::default());
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let net = Calls::default();
     let nodes: Vec<_> = (1..4).map(|number| serve(dirs[number as usize - 1].path(), number, &net).0).collect();
     net.0.set(nodes.clone()).unwrap();
     while !nodes.iter().enumerate().all(|(group, node)| node.lead(group).is_some()) {
@@ -419,7 +436,9 @@ fn no_reply_leaves_between_the_cuts_of_two_groups() {
     let judged = |bug, from: u8| (from..).find_map(|number| has_no_gap(&nodes, [number; 16], bug)).unwrap();
     assert!(judged("", 0));
     assert!(!judged("cluster_moment_not_held", 100));
-    nodes.iter().for_each(|node| node.close().unwrap());
+    for node in &nodes {
+        node.close().unwrap();
+    }
 }
 
 #[test]

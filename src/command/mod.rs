@@ -70,7 +70,8 @@ pub const COMMANDS: &[&[Command]] = &{
     const fn count(from: usize) -> usize {
         if part(from).is_empty() { 0 } else { part(from).len() + count(from + 1) }
     }
-    let (mut all, mut at): ([&[Command]; count(0)], _) = ([&[]; _], 0);
+    let mut all: [&[Command]; count(0)] = [&[]; _];
+    let mut at = 0;
     while !part(at).is_empty() {
         all.split_at_mut(count(0) - count(at)).1.split_at_mut(part(at).len()).0.copy_from_slice(part(at));
         at += 1;

@@ -34,7 +34,9 @@ impl Plan {
     /// Replaces the planned requests by these, which are valid.
     pub(super) fn only<'a>(&mut self, requests: &[impl AsRef<[&'a [u8]]>]) -> &mut Plan {
         self.clear();
-        requests.iter().map(AsRef::as_ref).for_each(|args| self.add(called(args).expect("valid"), args));
+        for args in requests.iter().map(AsRef::as_ref) {
+            self.add(called(args).expect("valid"), args);
+        }
         self
     }
 }
@@ -42,7 +44,8 @@ impl Plan {
 impl Databases<StdEnv> {
     /// Runs a valid request in its own batch. Returns the reply.
     pub(super) fn reply_to(&self, context: Context, db: usize, protocol: Protocol, args: &[&[u8]]) -> Vec<u8> {
-        let (mut plan, mut out) = (Plan::new(), Encoder::new(protocol));
+        let mut plan = Plan::new();
+        let mut out = Encoder::new(protocol);
         let mut batch = self.begin(plan.only(&[args]), context);
         let _ = execute(&mut batch, db, args, &mut out);
         batch.commit().expect("a store that works");
@@ -186,7 +189,9 @@ impl Counted {
         let command = |args: &[&[u8]]| called(args).expect("valid");
         self.store.take_cost();
         let mut plan = Plan::new();
-        requests.iter().for_each(|(_, args)| plan.add(command(args), args));
+        for (_, args) in requests {
+            plan.add(command(args), args);
+        }
         let mut batch = self.databases.begin(&mut plan, self.context);
         let mut out = Encoder::new(Protocol::Resp2);
         for (run, args) in requests {

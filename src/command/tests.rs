@@ -130,7 +130,8 @@ impl Client {
 
     /// Runs a scan to its end, and calls `before` ahead of each request. Returns the pages.
     fn scan(&mut self, command: &str, options: &str, mut before: impl FnMut(&mut Client, usize)) -> Vec<Vec<Reply>> {
-        let (mut cursor, mut pages) = (b"0".to_vec(), Vec::new());
+        let mut cursor = b"0".to_vec();
+        let mut pages = Vec::new();
         while pages.is_empty() || cursor != b"0" {
             before(self, pages.len());
             let reply = self.reply_to(&[words(command), vec![cursor], words(options)].concat());
@@ -154,7 +155,8 @@ impl Client {
 fn a_list_around_the_size_of_small_ones_is_whole() {
     let mut client = memory();
     for bytes in 500..520 {
-        let (key, value) = (format!("list:{bytes}"), "v".repeat(bytes));
+        let key = format!("list:{bytes}");
+        let value = "v".repeat(bytes);
         client.run(&["RPUSH", &key, &value, &value]);
         assert_eq!(client.run(&["RPUSH", &key, &value, &value]), ":4\n");
     }
@@ -226,7 +228,8 @@ fn quote(bytes: &[u8]) -> String {
 
 /// Splits a script's line into words; `"..."` is one word, with escapes.
 fn words(line: &str) -> Vec<Vec<u8>> {
-    let (mut words, mut bytes) = (Vec::new(), line.bytes().peekable());
+    let mut words = Vec::new();
+    let mut bytes = line.bytes().peekable();
     while let Some(first) = bytes.next() {
         let mut word = Vec::new();
         match first {
@@ -576,7 +579,9 @@ fn a_scan_returns_what_stays_whatever_comes_and_goes() {
     let pages = client.scan("SCAN", "COUNT 7", |client, calls| {
         client.run_all(&format!("SET comes:{calls} v;DEL comes:{}", calls / 2));
     });
-    pages.iter().for_each(|keys| assert!(keys.len() <= 8, "{} keys for COUNT 7", keys.len()));
+    for keys in &pages {
+        assert!(keys.len() <= 8, "{} keys for COUNT 7", keys.len());
+    }
     let seen = pages.concat();
     for number in 0..500 {
         assert!(seen.contains(&Reply::Bulk(format!("stays:{number}").into_bytes())), "stays:{number}");

@@ -169,7 +169,8 @@ mod tests {
     fn the_name_of_a_removed_file_is_free_while_the_file_is_open() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("table");
-        let (writer, reader) = (create(&path, b"old"), StdDisk.open(&path, OpenMode::Read).unwrap());
+        let writer = create(&path, b"old");
+        let reader = StdDisk.open(&path, OpenMode::Read).unwrap();
         StdDisk.remove(&path).unwrap();
         assert_eq!(listed(dir.path()), []);
         assert_eq!(StdDisk.remove(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
@@ -186,8 +187,10 @@ mod tests {
     #[test]
     fn an_open_file_replaces_an_open_one_and_is_synced_through_any_handle() {
         let dir = tempfile::tempdir().unwrap();
-        let (spare, segment) = (dir.path().join("spare"), dir.path().join("segment"));
-        let (writer, replaced) = (create(&spare, b"head"), create(&segment, b"replaced"));
+        let spare = dir.path().join("spare");
+        let segment = dir.path().join("segment");
+        let writer = create(&spare, b"head");
+        let replaced = create(&segment, b"replaced");
         StdDisk.rename(&spare, &segment).unwrap();
         assert_eq!(replaced.len().unwrap(), 8);
         let reader = StdDisk.open(&segment, OpenMode::Read).unwrap();

@@ -184,11 +184,13 @@ struct Content {
 
 /// Splits `bytes` from `offset` on into pieces within one block: the number of the block, the offset in it, and the length.
 fn pieces(offset: u64, bytes: usize) -> impl Iterator<Item = (usize, usize, usize)> {
-    let (first, mut at) = ((offset / BLOCK_BYTES as u64) as usize, (offset % BLOCK_BYTES as u64) as usize);
+    let first = (offset / BLOCK_BYTES as u64) as usize;
+    let mut at = (offset % BLOCK_BYTES as u64) as usize;
     let mut left = bytes;
     (first..).map_while(move |block| {
         let piece = (block, at, left.min(BLOCK_BYTES - at));
-        (at, left) = (0, left - piece.2);
+        at = 0;
+        left -= piece.2;
         (piece.2 > 0).then_some(piece)
     })
 }
@@ -244,7 +246,8 @@ impl DiskFile for MemoryFile {
     fn truncate(&self, bytes: u64) -> io::Result<()> {
         let mut content = self.0.write();
         if bytes < content.bytes {
-            let (whole, rest) = ((bytes / BLOCK_BYTES as u64) as usize, (bytes % BLOCK_BYTES as u64) as usize);
+            let whole = (bytes / BLOCK_BYTES as u64) as usize;
+            let rest = (bytes % BLOCK_BYTES as u64) as usize;
             content.blocks.truncate(whole + usize::from(rest > 0));
             if let Some(last) = content.blocks.get_mut(whole).filter(|held| !held.is_empty()) {
                 last[rest..].fill(0);

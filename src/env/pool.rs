@@ -75,7 +75,9 @@ impl Pool {
             return Ok(there);
         }
         self.open.fetch_add(1, Ordering::Relaxed);
-        let (file, is_used, stays_open) = (RwLock::new(Some(file)), AtomicBool::new(true), AtomicBool::new(false));
+        let file = RwLock::new(Some(file));
+        let is_used = AtomicBool::new(true);
+        let stays_open = AtomicBool::new(false);
         let pooled = Arc::new(Pooled { pool: self, path: path.clone(), identity, file, is_used, stays_open });
         let mut files = self.files.lock();
         files.named.insert(path, Arc::downgrade(&pooled));
@@ -113,7 +115,8 @@ impl Pool {
 
     /// Closes files without current readers until `left` are open; returns the number of closed files.
     fn close_down_to(&self, left: usize) -> usize {
-        let (mut closed, mut held) = (Vec::new(), Vec::new());
+        let mut closed = Vec::new();
+        let mut held = Vec::new();
         let mut files = self.files.lock();
         for _ in 0..2 * files.opened.len() {
             if self.open.load(Ordering::Relaxed) <= left + closed.len() {
@@ -200,7 +203,9 @@ mod tests {
         let pool: &'static Pool = Box::leak(Box::new(Pool::new(|| 5)));
         let dir = tempfile::tempdir().unwrap();
         let path = |number: u8| dir.path().join(number.to_string());
-        (0..40).for_each(|number| fs::write(path(number), [number]).unwrap());
+        for number in 0..40 {
+            fs::write(path(number), [number]).unwrap();
+        }
         let files: Vec<_> = (0..40).map(|number| pool.open(&path(number)).unwrap()).collect();
         assert!(Arc::ptr_eq(&files[7], &pool.open(&path(7)).unwrap()), "one file is open once");
         for round in 0..3 {
@@ -225,7 +230,8 @@ mod tests {
     fn what_is_removed_or_replaced_is_read_on() {
         let pool: &'static Pool = Box::leak(Box::new(Pool::new(|| 1)));
         let dir = tempfile::tempdir().unwrap();
-        let (one, two) = (dir.path().join("one"), dir.path().join("two"));
+        let one = dir.path().join("one");
+        let two = dir.path().join("two");
         fs::write(&one, [1]).unwrap();
         fs::write(&two, [2]).unwrap();
         let first_file = pool.open(&one).unwrap();

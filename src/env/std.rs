@@ -215,7 +215,9 @@ impl Disk for SystemDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        [from, to].into_iter().for_each(|path| POOL.keep_open(path));
+        for path in [from, to] {
+            POOL.keep_open(path);
+        }
         system::rename(from, to)
     }
 
@@ -482,7 +484,8 @@ impl DiskFile for SystemFile {
     fn begin_writeback(&self, from: u64, to: u64) {
         use std::os::fd::AsRawFd;
         // Use whole pages. A write to a page that is on its way to the device waits for the device, and the page is written twice.
-        let (from, to) = (from / PAGE_BYTES * PAGE_BYTES, to / PAGE_BYTES * PAGE_BYTES);
+        let from = from / PAGE_BYTES * PAGE_BYTES;
+        let to = to / PAGE_BYTES * PAGE_BYTES;
         let (Ok(from), Ok(bytes)) = (i64::try_from(from), i64::try_from(to.saturating_sub(from))) else { return };
         // The system call takes 0 for the whole rest of the file.
         if bytes == 0 {
@@ -559,11 +562,14 @@ pub(super) mod tests {
 
     #[test]
     fn a_forked_child_is_told_from_its_parent_and_has_random_bits_of_its_own() {
-        let (forks, before) = (StdEnv.forks(), StdEnv.rand_u64());
+        let forks = StdEnv.forks();
+        let before = StdEnv.rand_u64();
         assert_eq!(in_child(|| (StdEnv.forks() != forks).into()), 1);
         assert_eq!(StdEnv.forks(), forks);
-        let (first, second) = (in_child(|| StdEnv.rand_u64() as u8), in_child(|| StdEnv.rand_u64() as u8));
-        let (third, fourth) = (in_child(|| StdEnv.rand_u64() as u8), in_child(|| StdEnv.rand_u64() as u8));
+        let first = in_child(|| StdEnv.rand_u64() as u8);
+        let second = in_child(|| StdEnv.rand_u64() as u8);
+        let third = in_child(|| StdEnv.rand_u64() as u8);
+        let fourth = in_child(|| StdEnv.rand_u64() as u8);
         // This fails by chance once in sixteen million runs.
         assert!([second, third, fourth].iter().any(|other| *other != first), "children share their random bits");
         assert_ne!(StdEnv.rand_u64(), before);

@@ -23,7 +23,8 @@ pub(super) fn has_wait_hook() -> bool {
 /// Runs blocking work inside the hook, if there is one.
 pub(super) fn wait<R>(work: impl FnOnce() -> R) -> R {
     let Some(aside) = ASIDE.get() else { return work() };
-    let (mut work, mut done) = (Some(work), None);
+    let mut work = Some(work);
+    let mut done = None;
     aside(&mut || done = work.take().map(|work| work()));
     done.expect("what waits was done")
 }

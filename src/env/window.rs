@@ -249,7 +249,8 @@ mod tests {
     fn many_small_writes_open_it_and_a_sync_or_time_closes_it() {
         let file = tempfile::tempfile().unwrap();
         file.set_len(FILE_BYTES).unwrap();
-        let (mut window, mut now) = (Window::default(), Duration::from_secs(9));
+        let mut window = Window::default();
+        let mut now = Duration::from_secs(9);
         let mut next = 0;
         let mut open = |window: &mut Window, now| {
             let to = (0..=WRITES_MIN).find_map(|_| {
@@ -276,7 +277,8 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn steps_grow_only_while_writes_come_fast() {
-        let (mut window, mut now) = (Window::default(), Duration::ZERO);
+        let mut window = Window::default();
+        let mut now = Duration::ZERO;
         let mut step_after = |pause| {
             now += pause;
             window.note(PAGE_BYTES as usize, window.next, FILE_BYTES, now).map(|to| (to - window.next) >> 10)

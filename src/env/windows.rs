@@ -276,7 +276,8 @@ mod tests {
     #[test]
     fn a_file_that_another_program_holds_is_neither_replaced_nor_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let old = dir.path().join("old");
+        let new = dir.path().join("new");
         fs::write(&old, "old").unwrap();
         fs::write(&new, "new").unwrap();
         let held = OpenOptions::new().read(true).share_mode(FILE_SHARE_READ).open(&old).unwrap();

@@ -222,8 +222,11 @@ impl LogBuffer {
     pub(super) fn undo_append(&mut self, undo: Undo) {
         let is_last = self.bytes.is_empty() && self.open.is_none() && self.index.is_none();
         assert!(is_last, "nothing was staged behind what is taken back");
-        (self.start, self.end) = (undo.end, undo.end);
-        (self.next_id, self.claimed, self.content_end) = (undo.next_id, undo.claimed, undo.content_end);
+        self.start = undo.end;
+        self.end = undo.end;
+        self.next_id = undo.next_id;
+        self.claimed = undo.claimed;
+        self.content_end = undo.content_end;
         self.counts = undo.counts;
     }
 
@@ -271,7 +274,9 @@ impl LogBuffer {
         self.key = assign_key(self.keys.as_ref(), &mut next);
         let ended = self.index.take();
         self.index = ended.as_ref().map(|_| SegmentIndex::new(next.base_id));
-        (self.segment, self.rolling, self.limit) = (next, true, 0);
+        self.segment = next;
+        self.rolling = true;
+        self.limit = 0;
         self.set_room(file_bytes);
         (next, ended)
     }
@@ -402,7 +407,8 @@ impl LogBuffer {
     fn join(&mut self, append: &Append<'_>, first_id: u64, len: usize) -> Option<Appended> {
         let held_back = self.held_back();
         let Open { lsn, header } = self.open.as_mut()?;
-        let (lsn, before) = (*lsn, header.len as usize);
+        let lsn = *lsn;
+        let before = header.len as usize;
         let joined = before + len;
         let count = header.count.checked_add(append.count)?;
         let goes_on = header.first_id + u64::from(header.count) == first_id && header.tag == append.tag;
@@ -411,7 +417,8 @@ impl LogBuffer {
         if joined > self.joined_bytes || !goes_on || !grows || end + held_back > self.room {
             return None;
         }
-        (header.len, header.count) = (joined as u32, count);
+        header.len = joined as u32;
+        header.count = count;
         let ts = header.ts;
         let at = (lsn - self.start) as usize + FRAME_BYTES;
         self.bytes.truncate(at + before);

@@ -95,7 +95,8 @@ impl KeyRing {
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) with the number of the line but not its content; as [`new`](KeyRing::new).
     pub fn parse(text: &str) -> Result<KeyRing> {
-        let (mut current, mut keys) = (None, Vec::new());
+        let mut current = None;
+        let mut keys = Vec::new();
         for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
             let wrong = || {
                 let number = number + 1;
@@ -128,7 +129,8 @@ impl KeyRing {
 impl PartialEq for KeyRing {
     fn eq(&self, other: &KeyRing) -> bool {
         let same = |a: &[u8; 32], b: &[u8; 32]| a.iter().zip(b).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0;
-        let (mine, others) = (&self.0.keys, &other.0.keys);
+        let mine = &self.0.keys;
+        let others = &other.0.keys;
         let all_same = mine.iter().zip(others).all(|((id, key), (other_id, other))| id == other_id && same(key, other));
         self.0.current == other.0.current && mine.len() == others.len() && all_same
     }
@@ -320,7 +322,8 @@ pub fn assign_key(keys: Option<&KeyRing>, header: &mut SegmentHeader) -> Option<
 
 /// As [`assign_key`], with the key numbered `key_id`, which must be in the ring; 0 means no key.
 pub(super) fn assign_key_of(keys: Option<&KeyRing>, key_id: u32, header: &mut SegmentHeader) -> Option<SegmentKey> {
-    (header.key_id, header.key_check) = (0, [0; KEY_CHECK_BYTES]);
+    header.key_id = 0;
+    header.key_check = [0; KEY_CHECK_BYTES];
     if key_id == 0 {
         return None;
     }
@@ -381,7 +384,8 @@ mod tests {
     #[test]
     fn derivation_gives_the_known_answers_of_rfc_5869() {
         // RFC 5869, appendix A.1.
-        let (ikm, salt) = (bytes(&"0b".repeat(22)), bytes("000102030405060708090a0b0c"));
+        let ikm = bytes(&"0b".repeat(22));
+        let salt = bytes("000102030405060708090a0b0c");
         let mut out = [0; 42];
         expand(&salt, &ikm, &bytes("f0f1f2f3f4f5f6f7f8f9"), &mut out);
         let expected = "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf34007208d5b887185865";
@@ -398,7 +402,8 @@ mod tests {
             let tag = cipher.encrypt_inout_detached(&nonce.into(), associated, out.as_mut_slice().into()).unwrap();
             (out, tag.to_vec())
         };
-        let (zeros, iv) = ([0; 32], [0; 12]);
+        let zeros = [0; 32];
+        let iv = [0; 12];
         assert_eq!(seal(&zeros, &iv, &[], &[]), (vec![], bytes("530f8afbc74536b9a963b4f1c4cb738b")));
         let expected = (bytes("cea7403d4d606b6e074ec5d3baf39d18"), bytes("d0d1c8a799996bf0265b98b5d48ab919"));
         assert_eq!(seal(&zeros, &iv, &[], &[0; 16]), expected);

@@ -153,7 +153,8 @@ impl<E: Env> LogInner<E> {
         if io.next.is_some() && (direct || !carries || !self.may_carry(io, &stage, frame_bytes(len as u64))?) {
             return Ok(Pushed::Rolling);
         }
-        let (undo, durable) = (stage.undo(), self.durable.load(Ordering::Acquire));
+        let undo = stage.undo();
+        let durable = self.durable.load(Ordering::Acquire);
         let pushed = match direct {
             true => stage.push_direct(&self.env, append, crc, durable)?,
             false => stage.push(&self.env, append, Some(crc), durable)?,

@@ -305,7 +305,8 @@ impl SegmentHeader {
     /// that examine damage.
     pub fn repair(bytes: &[u8]) -> Option<(usize, SegmentHeader)> {
         let checked = bytes.get(..HEADER_CHECKED_BYTES)?;
-        let (stored, found) = (get_u32(checked, 0)?, crc32c(&[], &[&checked[4..]]));
+        let stored = get_u32(checked, 0)?;
+        let found = crc32c(&[], &[&checked[4..]]);
         let changed = (stored ^ found).to_le_bytes();
         let in_checksum = changed.iter().enumerate().filter(|(_, mask)| **mask != 0).map(|(at, mask)| (at, *mask));
         let in_checksum = if in_checksum.clone().count() == 1 { in_checksum.collect() } else { Vec::new() };
@@ -443,7 +444,8 @@ impl FrameHeader {
     /// tools that examine damage.
     pub fn repairs(bytes: &[u8], location: &FrameLocation) -> Vec<(usize, FrameHeader)> {
         let Some(header) = bytes.first_chunk::<FRAME_BYTES>() else { return Vec::new() };
-        let (stored, found) = (get_u32(header, 0).unwrap_or(0), location.crc(header));
+        let stored = get_u32(header, 0).unwrap_or(0);
+        let found = location.crc(header);
         let mut repaired = Vec::new();
         let mut consider = |at: usize, mask: u8| {
             let mut bytes = *header;
@@ -454,7 +456,9 @@ impl FrameHeader {
         };
         let changed = (stored ^ found).to_le_bytes();
         if changed.iter().filter(|byte| **byte != 0).count() == 1 {
-            changed.iter().enumerate().for_each(|(at, mask)| consider(at, *mask));
+            for (at, mask) in changed.iter().enumerate() {
+                consider(at, *mask);
+            }
         }
         for flip in locate_crc32c(stored, found, FrameLocation::BYTES + FRAME_BYTES - 4) {
             if let Some(at) = flip.at.checked_sub(FrameLocation::BYTES) {
@@ -636,7 +640,8 @@ mod tests {
     #[test]
     fn frames_are_admitted_by_version_kind_and_key() {
         let header = example().0;
-        let (v1, v2) = (SegmentHeader::default(), SegmentHeader { version: FormatVersion::V2, ..Default::default() });
+        let v1 = SegmentHeader::default();
+        let v2 = SegmentHeader { version: FormatVersion::V2, ..Default::default() };
         let keyed = SegmentHeader { key_id: 1, ..v2 };
         let tagged = FrameHeader { tagged: true, ..header };
         let mark = FrameHeader { kind: FrameKind::Mark, ..header };

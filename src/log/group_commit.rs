@@ -321,7 +321,8 @@ mod tests {
     #[test]
     fn nobody_waits_for_one_who_stays_away() {
         // It does not spin: on a busy machine each yield would give the processor away.
-        let (env, group) = (TestEnv::system(), SyncGroup::<TestEnv>::default());
+        let env = TestEnv::system();
+        let group = SyncGroup::<TestEnv>::default();
         let lead = |served| {
             assert_eq!((group.join(&env), group.close()), (Turn::Lead, 1));
             group.end(served, Duration::from_micros(10));
@@ -330,10 +331,14 @@ mod tests {
         lead(2);
         lead(1);
         assert_eq!(group.state.lock().pauses, 1);
-        (0..10).for_each(|_| lead(1));
+        for _ in 0..10 {
+            lead(1);
+        }
         assert_eq!(group.state.lock().pauses, 1);
         // The group waits less and less often for a thread that keeps staying away.
-        (0..200).for_each(|_| lead(2));
+        for _ in 0..200 {
+            lead(2);
+        }
         assert_eq!(group.state.lock().pauses, PAUSE_MAX);
     }
 }

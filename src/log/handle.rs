@@ -530,7 +530,8 @@ impl<E: Env> Log<E> {
 
     /// Returns the counters.
     pub fn stats(&self) -> LogStats {
-        let (stats, appended) = (&self.0.stats, self.0.stage.lock().counts());
+        let stats = &self.0.stats;
+        let appended = self.0.stage.lock().counts();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         LogStats {
             appends: appended.appends,

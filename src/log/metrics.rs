@@ -277,7 +277,8 @@ mod tests {
         assert_eq!(metrics.flush_records.percentile(50.0), 10);
         assert_eq!((metrics.flush_records.min(), metrics.flush_records.max()), (1, 10));
         for percentile in [1.0, 50.0, 90.0, 99.0, 99.9] {
-            let (got, want) = (metrics.flush_nanos.percentile(percentile) as f64, percentile * 10_000.0);
+            let got = metrics.flush_nanos.percentile(percentile) as f64;
+            let want = percentile * 10_000.0;
             assert!((got - want).abs() <= want * 0.002 + 1000.0, "{percentile}: {got}, not {want}");
         }
         assert_eq!((metrics.flush_nanos.count(), metrics.flush_nanos.sum()), (1001, 501_000_000));

@@ -155,7 +155,8 @@ mod tests {
         let watch = Notifier::<StdEnv>::default();
         let count = Arc::new(Count(AtomicU64::new(0)));
         let waker = Waker::from(Arc::clone(&count));
-        let (mut one, mut other) = (WakerKey::default(), WakerKey::default());
+        let mut one = WakerKey::default();
+        let mut other = WakerKey::default();
         watch.enter(&mut one, &waker);
         watch.enter(&mut one, &waker);
         watch.enter(&mut other, &waker);
@@ -175,7 +176,8 @@ mod tests {
         let value = Arc::new(AtomicU64::new(0));
         let rounds = 2000;
         let other = {
-            let (watch, value) = (Arc::clone(&watch), Arc::clone(&value));
+            let watch = Arc::clone(&watch);
+            let value = Arc::clone(&value);
             let body = move || {
                 for round in 0..rounds {
                     assert!(watch.wait(&StdEnv, None, || value.load(Ordering::Relaxed) > 2 * round));

@@ -259,7 +259,8 @@ impl<E: Env> Opening<'_, E> {
     /// Checks that the segments belong together and none is missing between them.
     fn check_chain(&self, chain: &[Found<E>]) -> Result<()> {
         for pair in chain.windows(2) {
-            let (before, after) = (&pair[0].segment.header, &pair[1].segment.header);
+            let before = &pair[0].segment.header;
+            let after = &pair[1].segment.header;
             let has_gap = after.segment_no != before.segment_no + 1;
             planted!(self.env, "aof_gap_ignored" => let has_gap = false);
             if has_gap {

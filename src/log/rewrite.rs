@@ -124,7 +124,8 @@ fn is_piece_of(segment: &SegmentHeader, saved: &SegmentHeader) -> bool {
 /// Reads the piece in the spare at `path`, whose header is `header`. Returns `None` if it is not whole.
 fn read_piece<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Result<Option<Vec<u8>>> {
     let spare = env.disk().open(path, OpenMode::Read)?;
-    let (mut frame, bytes) = ([0; FRAME_BYTES], spare.len()?);
+    let mut frame = [0; FRAME_BYTES];
+    let bytes = spare.len()?;
     if bytes < BEFORE_PIECE {
         return Ok(None);
     }
@@ -197,7 +198,8 @@ mod tests {
     /// A power loss has left garbage in the segment, and the piece is whole in the spare.
     #[test]
     fn readers_see_the_saved_piece_of_an_interrupted_rewrite() {
-        let (env, dir) = (TestEnv::default(), Path::new("log"));
+        let env = TestEnv::default();
+        let dir = Path::new("log");
         let options = LogOptions { ids_contiguous: true, ..LogOptions::default() };
         let log = Log::open(env.clone(), dir, options, &mut |_| Ok(())).unwrap().0;
         let mut lsns = Vec::new();

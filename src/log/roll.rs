@@ -234,7 +234,8 @@ impl<E: Env> LogInner<E> {
         if io.batch.bytes.is_empty() {
             io.batch.start = io.written;
         }
-        let (lsn, base_lsn) = (io.batch.start + io.batch.bytes.len() as u64, io.active.header.base_lsn);
+        let lsn = io.batch.start + io.batch.bytes.len() as u64;
+        let base_lsn = io.active.header.base_lsn;
         let footer = Footer { index, crc64: crc.value() };
         let payload = footer.encode(base_lsn);
         let header = FrameHeader {
@@ -317,7 +318,8 @@ impl<E: Env> LogInner<E> {
         self.write_batch(io)?;
         let Some(next) = &mut io.next else { unreachable!("only over a roll") };
         next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
-        (next.ahead, next.carried) = (true, Vec::new());
+        next.ahead = true;
+        next.carried = Vec::new();
         self.env.reached("aof.ahead");
         self.stage.lock().take(&self.env, &mut io.batch);
         if let Some(crc) = &mut next.crc {
@@ -332,7 +334,9 @@ impl<E: Env> LogInner<E> {
         let mut io = self.io.lock();
         let Some(next) = &mut io.next else { unreachable!("only over a roll") };
         next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
-        let (segment, file_bytes, base_lsn) = (next.segment.clone(), next.file_bytes, next.segment.header.base_lsn);
+        let segment = next.segment.clone();
+        let file_bytes = next.file_bytes;
+        let base_lsn = next.segment.header.base_lsn;
         let mut segments = self.segments.lock();
         segments.closed.push_back(SealedSegment {
             header: ended.header,
@@ -357,7 +361,8 @@ impl<E: Env> LogInner<E> {
         }
         count(&self.stats.rolls, 1);
         count(&self.stats.recycled, u64::from(recycled));
-        (io.crc, io.refused) = (crc, None);
+        io.crc = crc;
+        io.refused = None;
         io.active = Arc::new(SegmentFile { file: segment.file.clone(), path, header: segment.header });
         io.file_bytes = file_bytes;
         self.set_spare_at(base_lsn);
@@ -383,7 +388,8 @@ impl<E: Env> Next<E> {
 
     /// Writes the carried frames to this segment.
     fn write_carried(&mut self, env: &E) -> Result<()> {
-        let (base_lsn, file_bytes) = (self.segment.header.base_lsn, self.file_bytes);
+        let base_lsn = self.segment.header.base_lsn;
+        let file_bytes = self.file_bytes;
         match self.carried.is_empty() {
             true => Ok(()),
             false => self.segment.write_next(env, &mut self.carried, base_lsn, file_bytes),

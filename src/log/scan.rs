@@ -57,7 +57,8 @@ impl<R: ReadAt> Window<R> {
         let kept = if offset >= self.start { have_end.saturating_sub(offset) as usize } else { 0 };
         let room = usize::try_from(self.stop.saturating_sub(offset)).unwrap_or(usize::MAX);
         self.bytes.copy_within(self.have - kept..self.have, 0);
-        (self.start, self.have) = (offset, kept);
+        self.start = offset;
+        self.have = kept;
         let wanted = len.max(self.step).min(room).max(kept);
         if self.bytes.len() < wanted {
             self.bytes.resize(wanted, 0);

@@ -61,7 +61,9 @@ impl<E: Env> Log<E> {
             .and_then(|reader| verify_sealed(self.env(), &Paced(&reader, pace), end.0, &mut report));
         let problem =
             report.faults.first().map(|problem| Error::corruption(&segment.path, problem.offset, &problem.what));
-        problem.or(verified.err()).iter().for_each(|error| self.note_damage(segment.number, error));
+        for error in &problem.or(verified.err()) {
+            self.note_damage(segment.number, error);
+        }
     }
 
     fn has_segment(&self, number: u64) -> bool {

@@ -97,7 +97,8 @@ impl<E: Env> SegmentFile<E> {
     /// # Errors
     /// As [`write`](Self::write).
     pub(super) fn write_next(&self, env: &E, bytes: &mut Vec<u8>, lsn: u64, file_bytes: u64) -> Result<()> {
-        let (offset, len) = (self.offset(lsn), bytes.len());
+        let offset = self.offset(lsn);
+        let len = bytes.len();
         assert!(offset + len as u64 <= file_bytes, "frames are staged where there is space");
         let written = self.file.write_over(bytes, offset, file_bytes);
         // The write may have added zeros.
@@ -560,7 +561,8 @@ impl<E: Env> Segments<E> {
     }
 
     fn add_reserve(&mut self) -> Result<bool> {
-        let (number, bytes) = (self.spare_next, self.reserve_bytes());
+        let number = self.spare_next;
+        let bytes = self.reserve_bytes();
         let path = self.path(&spare_name(number));
         match make_spare(&self.env, &path, bytes, false) {
             Ok(()) => {
@@ -614,7 +616,8 @@ impl<E: Env> Segments<E> {
         }
         let next = self.closed.get(1).map_or(oldest.end_lsn, |next| next.base_lsn);
         assert_eq!(next, oldest.end_lsn, "closed segments lie back to back");
-        let (number, file_bytes) = (oldest.number, oldest.file_bytes);
+        let number = oldest.number;
+        let file_bytes = oldest.file_bytes;
         let path = self.path(&segment_name(number));
         // The reserve is kept in addition to the spares.
         let wanted = self.spares.len() < self.spares_max + RESERVES && file_bytes <= 2 * self.segment_bytes;

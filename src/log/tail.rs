@@ -114,7 +114,8 @@ impl<E: Env> ReadOnlyChain<E> {
     /// # Errors
     /// As [`replay`](Self::replay). [`NotFound`](crate::ErrorKind::NotFound) also if the log was opened again, which may have cut off frames.
     pub(crate) fn replay_after(&self, end: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
-        let (before, spans) = (self.opening(), self.spans()?);
+        let before = self.opening();
+        let spans = self.spans()?;
         if self.opening() != before {
             return Err(Error::not_found(format_args!("the log in {} was opened again", self.dir().display())));
         }
@@ -130,7 +131,8 @@ impl<E: Env> ReadOnlyChain<E> {
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Lsn> {
         if let Some(first) = spans.first().filter(|first| first.base_lsn > from) {
-            let (dir, first) = (self.dir().display(), first.base_lsn);
+            let dir = self.dir().display();
+            let first = first.base_lsn;
             return Err(Error::not_found(format_args!("the log in {dir} begins at {first}, it is needed from {from}")));
         }
         let written = self.seen_to(Visibility::Written);

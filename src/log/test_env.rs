@@ -138,7 +138,8 @@ impl TestEnv {
 
     pub fn set_wall(&self, wall: u64) {
         let mut state = self.disk.state.lock();
-        (state.wall, state.wall_runs) = (wall, false);
+        state.wall = wall;
+        state.wall_runs = false;
     }
 
     /// Advances the uptime and the wall clock, as a suspended machine does: values expire, and no timer fires.

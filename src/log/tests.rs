@@ -740,7 +740,9 @@ fn time_never_goes_back_along_the_log() {
 /// A workload with every kind of operation. Returns the numbers of acknowledged and issued records, and the number below which records may
 /// be truncated.
 fn workload(env: &TestEnv, options: &LogOptions, first: usize) -> (usize, usize, usize) {
-    let (mut acknowledged, mut issued, mut dropped) = (first, first, 0);
+    let mut acknowledged = first;
+    let mut issued = first;
+    let mut dropped = 0;
     let _ = (|| -> Result<()> {
         let (log, ..) = open_with(env, options.clone())?;
         let mut ends = Vec::new();

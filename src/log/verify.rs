@@ -165,7 +165,8 @@ pub(crate) fn look_at_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport
         report.merge(verify_if_there(env, &dir.join(MANIFEST_DIR), false)?);
         Ok((report, local))
     };
-    let (mut attempts, mut first) = (0, None::<Vec<Damage>>);
+    let mut attempts = 0;
+    let mut first = None::<Vec<Damage>>;
     loop {
         match (once(), &first) {
             // The writer has dropped a file since it was listed.
@@ -273,8 +274,11 @@ struct Check<'a, E: Env> {
 impl<'a, E: Env> Check<'a, E> {
     fn new(env: &'a E, file: &'a dyn ReadAt, header: &'a SegmentHeader, report: &'a mut VerifyReport) -> Check<'a, E> {
         let faults_before = report.faults.iter().filter(|fault| fault.file != file.name()).count();
-        let (next_id, index) = (Some(header.base_id), SegmentIndex::new(header.base_id));
-        let (ids_contiguous, is_image, unclear) = (true, false, None);
+        let next_id = Some(header.base_id);
+        let index = SegmentIndex::new(header.base_id);
+        let ids_contiguous = true;
+        let is_image = false;
+        let unclear = None;
         Check { env, file, header, report, next_id, ids_contiguous, index, faults_before, is_image, unclear }
     }
 
@@ -307,7 +311,8 @@ impl<'a, E: Env> Check<'a, E> {
         if self.is_image {
             return Ok(());
         }
-        let (end, crc) = (self.offset(lsn), self.crc64(lsn)?);
+        let end = self.offset(lsn);
+        let crc = self.crc64(lsn)?;
         if crc != footer.crc64 {
             let flip = locate_crc64(footer.crc64, crc, end as usize);
             let offset = flip.map_or(0, |flip| flip.at as u64);
@@ -331,7 +336,9 @@ impl<'a, E: Env> Check<'a, E> {
 
     /// Returns the checksum of the file's bytes before `lsn`.
     fn crc64(&self, lsn: u64) -> Result<u64> {
-        let (mut crc, mut at, end) = (Crc64::new(), 0, self.offset(lsn));
+        let mut crc = Crc64::new();
+        let mut at = 0;
+        let end = self.offset(lsn);
         let mut buffer = vec![0; 64 << 10];
         while at < end {
             let wanted = (end - at).min(buffer.len() as u64) as usize;
@@ -357,7 +364,8 @@ impl<'a, E: Env> Check<'a, E> {
                 self.header.base_lsn + room / ALIGN * ALIGN
             }
         };
-        let (mut lsn, mut ts) = (self.header.base_lsn, 0);
+        let mut lsn = self.header.base_lsn;
+        let mut ts = 0;
         while lsn < limit {
             match self.frame(lsn, limit, end)? {
                 Some(header) => {
@@ -485,7 +493,8 @@ impl<'a, E: Env> Check<'a, E> {
 
     /// Returns true if no later frame records the one at `lsn` as durable, and the file was not cut to its end, as a close does.
     fn may_be_unfinished(&self, lsn: u64, header: &FrameHeader) -> Result<bool> {
-        let (end, file_bytes) = (lsn + header.frame_bytes(), self.file.bytes());
+        let end = lsn + header.frame_bytes();
+        let file_bytes = self.file.bytes();
         planted!(self.env, "aof_torn_byte_is_damage" => return Ok(false));
         if self.offset(end) >= file_bytes {
             return Ok(false);
@@ -583,7 +592,8 @@ mod tests {
         let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts: &[&[7; 21]] };
         let end = log.append(&append).unwrap().end;
         log.sync_to(end).unwrap();
-        let (path, end) = (Path::new(DIR).join(segment_name(1)), HEADER_BYTES + end.0 as usize);
+        let path = Path::new(DIR).join(segment_name(1));
+        let end = HEADER_BYTES + end.0 as usize;
         // The file held zeros before, or it was recycled.
         for (old, cut) in [0, 0xa5].into_iter().flat_map(|old| (HEADER_BYTES..end).map(move |cut| (old, cut))) {
             let fork = env.fork_durable();

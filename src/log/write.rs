@@ -45,7 +45,8 @@ pub(super) struct Payload<'a> {
 impl<'a> Payload<'a> {
     /// Makes the payload of `append`, which has `len` bytes.
     pub(super) fn new(append: &'a Append<'a>, appended: &Appended, len: usize) -> Payload<'a> {
-        let (lsn, end) = (appended.lsn.0 + FRAME_BYTES as u64, appended.end.0);
+        let lsn = appended.lsn.0 + FRAME_BYTES as u64;
+        let end = appended.end.0;
         let padding = end - (lsn + len as u64);
         assert!(padding < ALIGN, "a frame ends with its padding");
         Payload { append, lsn, end, padding: padding as usize }
@@ -160,7 +161,9 @@ impl<E: Env> LogInner<E> {
     pub(super) fn write_direct(&self, io: &mut ActiveSegment<E>, payload: &Payload<'_>) -> Result<()> {
         if let Some(crc) = &mut io.crc {
             crc.update(&io.batch.bytes);
-            payload.parts().for_each(|part| crc.update(part));
+            for part in payload.parts() {
+                crc.update(part);
+            }
         }
         self.write_batch(io)?;
         assert_eq!(io.written, payload.lsn, "a payload follows its header");
@@ -444,7 +447,8 @@ impl<E: Env> LogInner<E> {
         let served = self.group.close();
         let target = self.end.load(Ordering::Acquire);
         let drained = settled.and_then(|()| self.drain(&mut io, target));
-        let (active, target) = (io.active.clone(), SyncTarget { lsn: io.written, records: io.records });
+        let active = io.active.clone();
+        let target = SyncTarget { lsn: io.written, records: io.records };
         drop((io, rolling));
         if served > 1 {
             self.env.reached("aof.group");

@@ -66,7 +66,8 @@ impl NodeAddresses {
 impl<P: Platform> Membership<P> {
     /// Writes the file, unless it has the text `written` already. Blocks on the disk.
     pub(crate) fn store_addresses(&self, settings: &dyn NodeSettings, written: &mut String) {
-        let (members, cluster) = (self.links.members(), self.links.cluster());
+        let members = self.links.members();
+        let cluster = self.links.cluster();
         let own = members.node(self.number);
         let is_here = own.ip().is_some_and(|ip| ip.is_unspecified()) || settings.is_here(own);
         let text = members.admission(self.number, cluster).text() + if is_here { HERE } else { "" };

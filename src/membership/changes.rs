@@ -112,12 +112,12 @@ impl<P: Platform> Membership<P> {
         let store = &**self.node.store(group);
         let before = stored::read(store).ok().flatten().filter(|_| self.node.holds(group, lead));
         let before = before.ok_or(Unchanged::NotLeader)?;
-        let (mut after, mut writes) = (before.clone(), WriteBatch::new());
+        let mut after = before.clone();
+        let mut writes = WriteBatch::new();
         let result = change(&mut after, &mut writes)?;
-        before
-            .present()
-            .filter(|(node, _)| !after.has(*node))
-            .try_for_each(|(node, _)| self.may_go(&after, node, asked.unwrap_or_else(Instant::<P>::now)))?;
+        for (node, _) in before.present().filter(|(node, _)| !after.has(*node)) {
+            self.may_go(&after, node, asked.unwrap_or_else(Instant::<P>::now))?;
+        }
         if after != before {
             stored::put_changes(Some(&before), &after, &mut writes);
             store.write_under(lead, &mut writes).map_err(|error| match error.kind() {
@@ -189,7 +189,8 @@ impl<P: Platform> Membership<P> {
             let is_taken = metadata.present().any(|(_, member)| member.address == candidate.address);
             let refusal = if is_taken { Unchanged::Waits } else { Unchanged::Refused };
             // A request of an earlier process at this address may still wait for its turn.
-            let (now_ms, nodes) = (self.now_ms(), metadata.nodes.clone());
+            let now_ms = self.now_ms();
+            let nodes = metadata.nodes.clone();
             let is_settled = |node| now_ms.abs_diff(nodes[&node].since_ms) >= FIRST_CONTACT_MS;
             metadata.join(candidate, now_ms, |node| is_settled(node) && self.is_dead(node)).map_err(refusal)
         });
@@ -232,7 +233,8 @@ impl<P: Platform> Membership<P> {
 
     /// Returns the way to the leader of the meta group, if there is one.
     pub fn way_to_meta_leader(&self) -> Option<Way> {
-        let (group, id) = (self.meta_group(), GroupId::at(self.meta_group()));
+        let group = self.meta_group();
+        let id = GroupId::at(self.meta_group());
         match self.reached_leader(group).or_else(|| self.links.reported_leader(id)) {
             Some(leader) if leader == self.number => Some(Way::Here),
             Some(leader) => Some(Way::To(leader)),
@@ -255,8 +257,8 @@ impl<P: Platform> Membership<P> {
             Some((_, requester)) => requester,
             None => self.links.requester(node).await.ok()?,
         };
-        let (relayed, is_released) =
-            (encode_request(kind, data), requester.other.greeting.speaks < VERSION_WITH_GOSSIP);
+        let relayed = encode_request(kind, data);
+        let is_released = requester.other.greeting.speaks < VERSION_WITH_GOSSIP;
         let (kind, data) = match kind {
             _ if way == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
             // An empty change returns the confirmed revision too.

@@ -55,17 +55,21 @@ struct SyncWatch {
 impl SyncWatch {
     /// Takes a sample if one is due. `fastest` is the lowest mean of another node.
     fn sample(&mut self, now: Mono, totals: (u64, Duration), fastest: Option<Duration>) {
-        let (count, age) = (totals.0 - self.totals.0, now.since(self.sampled));
+        let count = totals.0 - self.totals.0;
+        let age = now.since(self.sampled);
         if count > 0 && age >= SAMPLE_TIME {
             self.mean = (totals.1 - self.totals.1) / count as u32;
-            (self.totals, self.sampled) = (totals, now);
+            self.totals = totals;
+            self.sampled = now;
             let is_slow = fastest.is_some_and(|fastest| self.mean >= SLOW_SYNC.max(fastest * SLOW_FACTOR));
             self.streak = if is_slow == self.is_slow { 0 } else { self.streak + 1 };
             if self.streak == SLOW_SAMPLES {
-                (self.is_slow, self.streak) = (is_slow, 0);
+                self.is_slow = is_slow;
+                self.streak = 0;
             }
         } else if age >= IDLE_TIME {
-            (self.is_slow, self.streak) = (false, 0);
+            self.is_slow = false;
+            self.streak = 0;
         }
         if self.is_slow {
             self.leads_from = now.after(SLOW_PAUSE);
@@ -130,8 +134,11 @@ impl<P: Platform> Membership<P> {
     }
 
     pub(super) fn check_health(&self, watch: &mut HealthWatch) {
-        let (env, raft, members) = (P::current(), self.node.raft(), self.links.members());
-        let (now, now_ms) = (env.now(), env.wall().0 / 1000);
+        let env = P::current();
+        let raft = self.node.raft();
+        let members = self.links.members();
+        let now = env.now();
+        let now_ms = env.wall().0 / 1000;
         self.node.engine().set_has_copies(members.len() > 1);
         // The syncs of a node without these groups have far less to write.
         let voters: BTreeSet<NodeId> = (0..self.groups()).flat_map(|group| self.own_voters(group)).flatten().collect();
@@ -174,7 +181,8 @@ impl<P: Platform> Membership<P> {
                 watch.syncs.is_slow.then(|| format!("a sync takes {} ms, so faster nodes lead", mean.as_millis())),
             ),
         ];
-        let (mut health, is_failing) = (self.own_health(), self.repairs.state.lock().history.is_failing(now_ms));
+        let mut health = self.own_health();
+        let is_failing = self.repairs.state.lock().history.is_failing(now_ms);
         health.update(findings, is_failing, now_ms);
         let sync_us = if watch.syncs.totals.0 == 0 { 0 } else { (mean.as_micros() as u64).max(1) };
         self.links.set_vitals(Vitals { health, sync_us, behind, applied });
@@ -265,7 +273,8 @@ mod tests {
 
     /// Returns whether a node is slow after one sync a second with these times.
     fn is_slow(own_ms: &[u32], fastest_ms: u32) -> bool {
-        let (mut watch, mut time) = (SyncWatch::default(), Duration::ZERO);
+        let mut watch = SyncWatch::default();
+        let mut time = Duration::ZERO;
         for (count, ms) in (1..).zip(own_ms) {
             time += MS * *ms;
             watch.sample(second(count), (count, time), Some(MS * fastest_ms));

@@ -104,7 +104,8 @@ impl<'g, P: Platform> Applicant<'g, P> {
 
     /// Returns the HELLO of a process that is no node yet.
     pub fn hello(&self) -> Handshake {
-        let (node, identity) = (NodeId(0), self.token);
+        let node = NodeId(0);
+        let identity = self.token;
         let hello = Hello {
             version: self.settings.program().protocol(),
             node,
@@ -126,7 +127,8 @@ impl<'g, P: Platform> Applicant<'g, P> {
 
     /// Joins the cluster that the settings name, if there is one. `met` is a node that is known to have one.
     pub(super) async fn apply(&self, met: Option<ListedNode>) -> Result<Option<Admission>, Failure> {
-        let (must_join, names) = (met.is_some(), self.settings.program().names());
+        let must_join = met.is_some();
+        let names = self.settings.program().names();
         let mut contacts: Vec<ListedNode> = met.into_iter().chain(self.settings.contacts()?).collect();
         let refusal = match self.find_own().await {
             Ok(Some(members)) => {
@@ -236,8 +238,10 @@ impl<'g, P: Platform> Applicant<'g, P> {
     /// Asks the nodes at `addresses` until one of them has admitted this server. Returns none if a survivor founds their cluster anew.
     async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Option<Admission>, Failure> {
         let network = Sockets::<P>::default();
-        let (until, request) = (Instant::<P>::now() + JOIN_TIME, format!("{:016x} {own}", self.token));
-        let (mut last, mut reported) = (String::new(), String::new());
+        let until = Instant::<P>::now() + JOIN_TIME;
+        let request = format!("{:016x} {own}", self.token);
+        let mut last = String::new();
+        let mut reported = String::new();
         while Instant::<P>::now() < until {
             for address in addresses {
                 let asked = async {
@@ -309,7 +313,9 @@ pub(super) fn admission<P: Platform>(
         return Admission::read(dir);
     }
     let admitted = unless_stopped::<P, _>(stopping, Applicant::new(settings, guard, passwords()?).apply(met))?;
-    admitted.iter().try_for_each(|admission| admission.write(dir))?;
+    for admission in &admitted {
+        admission.write(dir)?;
+    }
     if is_replaced {
         dir.remove(NodeFile::Replaced)?;
     }

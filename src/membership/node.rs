@@ -128,7 +128,9 @@ impl<P: Platform> Membership<P> {
     ) -> crate::Result<Arc<Self>> {
         // A node that joins gets the members of each group with its data.
         let nodes = if has_joined { 0 } else { members.founder_count() as u64 };
-        let (number, groups, links) = (members.own, members.groups, Links::guarded(members, guard));
+        let number = members.own;
+        let groups = members.groups;
+        let links = Links::guarded(members, guard);
         links.set_cluster(cluster);
         let workers =
             P::Runtime::threads() / P::current().limit("cluster.threads_per_worker", THREADS_PER_WORKER) as usize;
@@ -178,12 +180,17 @@ impl<P: Platform> Membership<P> {
         self.announce_state();
         let follower = Arc::downgrade(self);
         self.node.store(self.meta_group()).on_applied.get_or_init(|| {
-            Box::new(move |_, _| follower.upgrade().iter().for_each(|follower| follower.changes.notify()))
+            Box::new(move |_, _| {
+                for follower in &follower.upgrade() {
+                    follower.changes.notify();
+                }
+            })
         });
         let own = self.clone();
         let changed = move || own.lead_changed();
         self.node.start(databases, changed.clone()).map_err(|error| failure!("cannot start a thread: {error}"))?;
-        let (node, opened) = (self.node.clone(), Arc::downgrade(&self.node));
+        let node = self.node.clone();
+        let opened = Arc::downgrade(&self.node);
         let listener = self.listener.lock().take().expect("a node starts once");
         let is_new = move || opened.upgrade().is_some_and(|node| node.is_new());
         let known = PeerIdentities::open(&self.dir.0, node.identity(), is_new)?;
@@ -207,7 +214,9 @@ impl<P: Platform> Membership<P> {
     fn lead_changed(&self) {
         self.changes.notify();
         self.announce_state();
-        self.service().iter().for_each(|service| service.changed());
+        for service in &self.service() {
+            service.changed();
+        }
         self.check_end();
     }
 
@@ -215,7 +224,8 @@ impl<P: Platform> Membership<P> {
     pub fn check_end(&self) {
         self.check_log();
         self.check_rejoin();
-        let (dismissal, failure) = (self.links.dismissal(), self.failure());
+        let dismissal = self.links.dismissal();
+        let failure = self.failure();
         if dismissal.is_none() && failure.is_none()
             || self.is_replaced()
             || self.has_logged_end.swap(true, Ordering::Relaxed)
@@ -224,7 +234,11 @@ impl<P: Platform> Membership<P> {
         }
         match failure {
             Some(failure) => tracing::error!("{failure}"),
-            None => dismissal.iter().for_each(|dismissal| tracing::info!("{}", dismissal.why)),
+            None => {
+                for dismissal in &dismissal {
+                    tracing::info!("{}", dismissal.why);
+                }
+            }
         }
         self.stopping.set();
     }
@@ -242,7 +256,8 @@ impl<P: Platform> Membership<P> {
     /// Lists the leaders and the nodes that this one reaches.
     fn gossip(&self) -> Gossip {
         let view = |group: usize| {
-            let (id, leader) = (GroupId::at(group), self.reached_leader(group)?);
+            let id = GroupId::at(group);
+            let leader = self.reached_leader(group)?;
             let [voters, former_voters] =
                 if leader == self.number { self.own_voters(group) } else { Default::default() };
             let term = self.links.view_of(leader, id).map_or(0, |view| view.term).max(self.node.term(group));
@@ -394,7 +409,8 @@ impl<P: Platform> Membership<P> {
         let asked: Vec<_> = leads.iter().map(ask).collect();
         let waiting = leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
         let time = OUTCOME_TIME + Duration::from_secs(waiting / OUTCOME_BYTES);
-        let (until, mut lost) = (Instant::<P>::now() + time, Vec::new());
+        let until = Instant::<P>::now() + time;
+        let mut lost = Vec::new();
         for (group, lead, mut outcome) in asked {
             let outcome = loop {
                 match timeout::<P, _>(OUTCOME_PAUSE, &mut outcome).await {
@@ -424,7 +440,8 @@ impl<P: Platform> Membership<P> {
             return Some(why.as_str().into());
         }
         if self.links.is_outdated() {
-            let (dir, empty) = (&self.dir, self.links.members().program.names().dir);
+            let dir = &self.dir;
+            let empty = self.links.members().program.names().dir;
             return Some(failure!(
                 "{dir} was put back from an older copy: others have met a later state of this node, and it has forgotten what it \
                  acknowledged since. Start it with an empty {empty}: it gets all data from the others"
@@ -495,7 +512,9 @@ impl<P: Platform> LinkOwner for Membership<P> {
     }
 
     fn receive_published(&self, channel: &[u8], message: &[u8]) {
-        self.service().iter().for_each(|service| service.receive_published(channel, message));
+        for service in &self.service() {
+            service.receive_published(channel, message);
+        }
     }
 
     fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient> {

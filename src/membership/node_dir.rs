@@ -153,14 +153,16 @@ impl<P: Platform> NodeDir<P> {
     }
 
     pub fn remove(&self, file: NodeFile) -> Result<(), Failure> {
-        let (env, path) = (P::current(), self.path(file));
+        let env = P::current();
+        let path = self.path(file);
         let removed = env.disk().remove(&path).and_then(|()| env.disk().sync_dir(&self.0));
         removed.map_err(|error| failure!("cannot remove {}: {error}", path.display()))
     }
 
     /// Deletes the files of a node that has never served, except those that are `kept`.
     pub fn clear(&self, kept: &[NodeFile]) -> crate::Result<()> {
-        let (env, dir) = (P::current(), &self.0);
+        let env = P::current();
+        let dir = &self.0;
         let disk = env.disk();
         disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
         let lock = disk.lock_dir(dir).map_err(|error| Error::io("lock", dir, error))?;

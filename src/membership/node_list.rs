@@ -43,7 +43,9 @@ pub struct NodeList {
 /// Returns the date of a time in milliseconds since 1970, such as `2027-01-31`.
 fn day_of(ms: u64) -> String {
     let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let (mut day, mut year, mut month) = (ms / 86_400_000, 1970, 1);
+    let mut day = ms / 86_400_000;
+    let mut year = 1970;
+    let mut month = 1;
     while day >= 365 + u64::from(is_leap(year)) {
         day -= 365 + u64::from(is_leap(year));
         year += 1;
@@ -52,7 +54,8 @@ fn day_of(ms: u64) -> String {
         if day < days {
             break;
         }
-        (day, month) = (day - days, month + 1);
+        day -= days;
+        month += 1;
     }
     format!("{year}-{month:02}-{:02}", day + 1)
 }
@@ -108,7 +111,8 @@ impl NodeList {
 
     /// Returns the same nodes with `node` at another address. An unknown node is added.
     pub(crate) fn with_address(&self, node: NodeId, listed: ListedNode) -> NodeList {
-        let (mut members, name) = (self.clone(), self.nodes.get(&node).and_then(|known| known.name.clone()));
+        let mut members = self.clone();
+        let name = self.nodes.get(&node).and_then(|known| known.name.clone());
         members.nodes.insert(node, KnownNode { listed, name });
         members
     }
@@ -126,7 +130,8 @@ impl NodeList {
 
     /// Returns what to tell a node that the cluster has removed.
     pub(crate) fn farewell(&self, node: NodeId) -> Option<String> {
-        let (day, dir) = (day_of(*self.gone.get(&node)?), self.program.names().dir);
+        let day = day_of(*self.gone.get(&node)?);
+        let dir = self.program.names().dir;
         Some(format!(
             "the cluster has let this node go on {day}, and its data is out of date: an empty {dir} makes it a new node"
         ))

@@ -131,7 +131,9 @@ impl<P: Platform> Membership<P> {
 
     /// Follows and keeps the metadata until the node ends.
     pub async fn reconcile(self: Arc<Self>) {
-        let (mut check_at, mut addresses, mut placed) = (P::current().now(), String::new(), None);
+        let mut check_at = P::current().now();
+        let mut addresses = String::new();
+        let mut placed = None;
         while let Some(service) = self.service().filter(|_| !self.node.has_ended()) {
             let looks = P::current().now() >= check_at;
             if looks {
@@ -178,7 +180,8 @@ impl<P: Platform> Membership<P> {
     }
 
     fn measure_disk(&self) {
-        let (engine, before) = (self.node.engine(), *self.reconciler.disk.lock());
+        let engine = self.node.engine();
+        let before = *self.reconciler.disk.lock();
         let free_bytes = P::current().disk().free_space(engine.path()).unwrap_or(before.1);
         *self.reconciler.disk.lock() = (engine.statistics().total_size, free_bytes);
     }
@@ -260,7 +263,9 @@ impl<P: Platform> Membership<P> {
         }
         *self.reconciler.known.lock() = Some(metadata.clone());
         self.adoptions.notify();
-        self.service().iter().for_each(|service| service.adopted());
+        for service in &self.service() {
+            service.adopted();
+        }
         Ok(())
     }
 
@@ -288,7 +293,8 @@ impl<P: Platform> Membership<P> {
     }
 
     fn adopt_copy(&self, copy: &[u8]) -> crate::Result<()> {
-        let (data, mut batch) = (MemoryStore::<P>::new(), WriteBatch::new());
+        let data = MemoryStore::<P>::new();
+        let mut batch = WriteBatch::new();
         for write in writes(copy) {
             let Some(Write::Put(key, value)) = write else {
                 return Err(crate::Error::invalid_argument("it is malformed"));
@@ -301,7 +307,8 @@ impl<P: Platform> Membership<P> {
 
     /// Answers a request for this node's copy of the metadata; none if it has no copy, or that is too long. Blocks on the disk.
     pub(crate) fn copy_of_metadata(&self, request: &[u8]) -> Option<Outcome> {
-        let (data, functions) = (self.node.store(self.meta_group()).applied_data(), function_keys());
+        let data = self.node.store(self.meta_group()).applied_data();
+        let functions = function_keys();
         let has_libraries = get_u64(request, 0)? == stored::read(&*data).ok()??.libraries;
         let mut copy = begin_entry();
         for (low, high) in
@@ -333,7 +340,8 @@ impl<P: Platform> Membership<P> {
         let report =
             |(node, Status { zone, used_bytes, free_bytes, .. })| (node, NodeReport { zone, used_bytes, free_bytes });
         let answering: BTreeMap<NodeId, NodeReport> = reports.into_iter().map(report).collect();
-        let (now, mut silent) = (P::current().now(), self.reconciler.silent.lock());
+        let now = P::current().now();
+        let mut silent = self.reconciler.silent.lock();
         let silent_now = metadata.present().filter(|(node, _)| !answering.contains_key(node));
         *silent = silent_now.map(|(node, _)| (node, silent.get(&node).copied().unwrap_or(now))).collect();
         let is_lost = |since: Mono| replace_after(metadata).is_some_and(|time| now.since(since) >= time);
@@ -362,7 +370,9 @@ impl<P: Platform> Membership<P> {
         self.note_addresses(&mut next);
         next.version = self.common_version(metadata.version);
         next.revision += u64::from(next.version != metadata.version);
-        change.iter().for_each(|change| next.change(change));
+        for change in &change {
+            next.change(change);
+        }
         if next.revision == metadata.revision || self.revision() != metadata.revision {
             return false;
         }
@@ -385,7 +395,8 @@ impl<P: Platform> Membership<P> {
     /// Writes the first metadata, if this node leads its group and all nodes have recovered: those of the list, as they are. Returns
     /// whether it did.
     async fn bootstrap_metadata(&self) -> bool {
-        let (group, members) = (self.meta_group(), self.links.members());
+        let group = self.meta_group();
+        let members = self.links.members();
         let _alone = self.reconciler.changing.lock().await;
         let Some(lead) = self.node.lead(group) else { return false };
         // Nodes of eaa727f report no recovery. They take entries only once they have all answers.

@@ -202,7 +202,9 @@ impl<P: Platform> Recovery<'_, P> {
 
         let last_entries: Vec<String> = copies.iter().map(|(_, last)| last.to_string()).collect();
         drop((copies, meta));
-        nodes.into_iter().try_for_each(Stopped::close)?;
+        for node in nodes {
+            node.close()?;
+        }
 
         let suffixes = (1..).map(|number| if number == 1 { ".former".to_owned() } else { format!(".former{number}") });
         let mut places = suffixes.map(|suffix| beside(dir, &suffix));

@@ -260,7 +260,8 @@ impl<P: Platform> Membership<P> {
 
     /// Repairs damage until the node ends.
     pub(super) async fn repair(self: Arc<Self>) {
-        let (mut survey, mut episode) = (DamageSurvey::default(), None);
+        let mut survey = DamageSurvey::default();
+        let mut episode = None;
         loop {
             self.changes.until(|| self.needs_repair() || episode.is_some()).await;
             if let Err(error) = run_blocking::<P, _>(|| self.repair_step(&mut survey, &mut episode))
@@ -350,8 +351,10 @@ impl<P: Platform> Membership<P> {
     }
 
     fn begin_episode(&self, survey: &DamageSurvey) -> Episode {
-        let (env, copy_bytes) = (P::current(), survey.copy_bytes(&self.node));
-        let (began, free_bytes) = (env.now(), env.disk().free_space(&self.dir.0).unwrap_or(u64::MAX));
+        let env = P::current();
+        let copy_bytes = survey.copy_bytes(&self.node);
+        let began = env.now();
+        let free_bytes = env.disk().free_space(&self.dir.0).unwrap_or(u64::MAX);
         self.node.raft().take_lack_of_space();
         let mut state = self.repairs.state.lock();
         state.is_under_way = true;
@@ -392,7 +395,8 @@ impl<P: Platform> Membership<P> {
     fn next_order(&self, episode: &mut Episode, has_damaged_files: bool) -> RepairOrder {
         let now = P::current().now();
         if self.node.raft().take_lack_of_space() {
-            (episode.is_tight, episode.retries) = (true, now.after(SPACE_PAUSE));
+            episode.is_tight = true;
+            episode.retries = now.after(SPACE_PAUSE);
         }
         let mut state = self.repairs.state.lock();
         state.lacks_space = now < episode.retries;

@@ -84,7 +84,8 @@ impl<P: Platform> Membership<P> {
     /// Records that the rival at `address` has connected. Returns whether this node stops.
     pub(super) fn note_rival(&self, hello: &Hello, address: &ListedNode) -> bool {
         let members = self.links.members();
-        let (is_alone, has_own_list) = (members.len() == 1, hello.list == members.hash());
+        let is_alone = members.len() == 1;
+        let has_own_list = hello.list == members.hash();
         let is_formed = self.links.cluster() != 0;
         // Several first nodes that have not formed a cluster yet join by themselves.
         if self.number.0 > members.founder_count() as u64 || !(is_alone || has_own_list && is_formed) {

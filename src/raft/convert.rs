@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 pub(super) fn snapshot_to_proto(mark: EntryId, members: &Members) -> proto::Snapshot {
     let mut snapshot = proto::Snapshot::default();
     let metadata = snapshot.mut_metadata();
-    (metadata.index, metadata.term) = (mark.index, mark.term);
+    metadata.index = mark.index;
+    metadata.term = mark.term;
     metadata.set_conf_state(members_to_proto(members));
     snapshot
 }
@@ -85,9 +86,16 @@ const KINDS: [(MessageKind, MessageType); 10] = [
 pub(super) fn message_to_proto(message: Message) -> proto::Message {
     let mut out = proto::Message::default();
     out.set_msg_type(KINDS.iter().find(|(kind, _)| *kind == message.kind).expect("snapshots are fetched elsewhere").1);
-    (out.from, out.to, out.term, out.index) = (message.from.0, message.to.0, message.term, message.index);
-    (out.log_term, out.commit, out.commit_term) = (message.log_term, message.commit, message.commit_term);
-    (out.reject, out.reject_hint, out.context) = (message.refuses, message.refusal_hint, message.context);
+    out.from = message.from.0;
+    out.to = message.to.0;
+    out.term = message.term;
+    out.index = message.index;
+    out.log_term = message.log_term;
+    out.commit = message.commit;
+    out.commit_term = message.commit_term;
+    out.reject = message.refuses;
+    out.reject_hint = message.refusal_hint;
+    out.context = message.context;
     out.request_snapshot = message.snapshot_min;
     out.set_entries(message.entries.into_iter().map(entry_to_proto).collect());
     out
@@ -96,8 +104,9 @@ pub(super) fn message_to_proto(message: Message) -> proto::Message {
 pub(super) fn message_from_proto(mut message: proto::Message) -> Message {
     let kind = KINDS.iter().find(|(_, known)| *known == message.msg_type);
     if message.msg_type == MessageType::MsgSnapshot {
-        let metadata = message.get_snapshot().get_metadata();
-        (message.index, message.log_term) = (metadata.index, metadata.term);
+        let proto::SnapshotMetadata { index, term, .. } = *message.get_snapshot().get_metadata();
+        message.index = index;
+        message.log_term = term;
     }
     Message {
         kind: kind.unwrap_or_else(|| unreachable!("{:?} is sent to nobody", message.msg_type)).0,

@@ -232,7 +232,8 @@ impl<E: Env> RaftCore<E> {
     /// The state machine has entries that the log lacks.
     pub(super) fn new(log: GroupLog<E>, replica: ReplicaConfig, applied: u64, seed: u64) -> Result<RaftCore<E>> {
         let ReplicaConfig { replica: own, nodes, members, preferred } = replica;
-        let (first, last) = (log.entries().base().index, log.entries().last().index);
+        let first = log.entries().base().index;
+        let last = log.entries().last().index;
         if applied > last {
             let what = format!("the data has everything up to entry {applied}, the log ends with entry {last}");
             return Err(log.lost_entries(format_args!("log and data do not belong together: {what}")));
@@ -279,9 +280,11 @@ impl<E: Env> RaftCore<E> {
 
     /// Sets the election timeout. The crate draws its own whenever the term or the role changes.
     fn set_timeout(&mut self) {
-        let (waits, is_preferred) = (self.waits(), self.is_preferred && self.fitness() == Fitness::Fit);
+        let waits = self.waits();
+        let is_preferred = self.is_preferred && self.fitness() == Fitness::Fit;
         let raft = &mut self.node.raft;
-        let (term, id) = (raft.term, raft.id);
+        let term = raft.term;
+        let id = raft.id;
         let drawn = hash64(b"election", self.seed ^ term.rotate_left(32) ^ id);
         let others = ELECTION_TICKS as u64 - PREFERRED_TICKS;
         let drawn = match (waits, is_preferred) {
@@ -334,7 +337,8 @@ impl<E: Env> RaftCore<E> {
     /// # Errors
     /// The data that this node was given is not that with which the cluster begins.
     fn greet(&mut self, message: &Message) -> Result<()> {
-        let (term, base) = (self.node.raft.term, self.node.store().log.entries().base().index);
+        let term = self.node.raft.term;
+        let base = self.node.store().log.entries().base().index;
         if message.kind == MessageKind::RecoveryRequest {
             if self.has_changed_members() {
                 // Later members may rely on the lost replica too, and it does not know them: a new replica must take its place.
@@ -427,7 +431,8 @@ impl<E: Env> RaftCore<E> {
         if self.is_leader() || leader.is_none_or(|leader| leader.node() != node) {
             return;
         }
-        (self.node.raft.leader_id, self.patience) = (::raft::INVALID_ID, 0);
+        self.node.raft.leader_id = ::raft::INVALID_ID;
+        self.patience = 0;
         let voters: Vec<ReplicaId> = self.members().voters().filter(|voter| voter.node() != node).collect();
         let position = voters.iter().position(|voter| *voter == self.own()).filter(|_| !self.waits());
         self.succession =
@@ -591,7 +596,8 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns whether `replica` will soon have all entries.
     pub(super) fn is_close(&self, replica: ReplicaId) -> bool {
-        let (last, progress) = (self.last(), self.node.raft.prs().get(replica.0));
+        let last = self.last();
+        let progress = self.node.raft.prs().get(replica.0);
         // After a snapshot, a follower stays in the probe state until there is a new entry.
         let is_close = |progress: &&Progress| match progress.state {
             ProgressState::Replicate => progress.matched + LACKED_MAX >= last,
@@ -716,7 +722,8 @@ impl<E: Env> RaftCore<E> {
 
     /// Lists the other replicas that complete a majority, the most recently heard first.
     fn nearest(&self) -> Vec<u64> {
-        let (own, members) = (self.own(), self.members());
+        let own = self.own();
+        let members = self.members();
         if members.is_joint() {
             return self.others().map(|replica| replica.0).collect();
         }
@@ -735,7 +742,8 @@ impl<E: Env> RaftCore<E> {
     /// Returns whether a majority of the voters is known to know that the last change of the members is committed, so that the next one may
     /// begin (D16).
     pub(super) fn is_change_known(&self) -> bool {
-        let (changed_at, raft) = (self.members().changed_at(), &self.node.raft);
+        let changed_at = self.members().changed_at();
+        let raft = &self.node.raft;
         let knows = |replica: &ReplicaId| {
             raft.prs().get(replica.0).is_some_and(|progress| progress.committed_index >= changed_at)
         };
@@ -805,7 +813,8 @@ impl<E: Env> RaftCore<E> {
     /// Sends the messages that may leave at once, and adds to `frame` the state that must be durable before [`end`](Self::end).
     pub(super) fn begin(&mut self, frame: &mut Vec<u8>, send: &mut dyn FnMut(Message)) -> PendingReady {
         std::mem::take(&mut self.greetings).into_iter().for_each(&mut *send);
-        let (before, joins) = (self.node.store().log.hard_state(), self.node.store().log.joins());
+        let before = self.node.store().log.hard_state();
+        let joins = self.node.store().log.joins();
         let mut ready = self.node.ready();
         let entries: Vec<Entry> = ready.take_entries().into_iter().map(entry_from_proto).collect();
         let has_voted = ready.hs().is_some_and(|hard| (hard.term, hard.vote) != (before.term, before.vote));
@@ -813,7 +822,9 @@ impl<E: Env> RaftCore<E> {
         let now = HardState { term: now.term, vote: now.vote, commit: now.commit };
         let mut early = ready.take_messages();
         if !has_voted {
-            early.drain(..).for_each(|message| self.send(message, send));
+            for message in early.drain(..) {
+                self.send(message, send);
+            }
         }
         let records_commit =
             std::mem::take(&mut self.owes_commit) || self.last_at_tick.is_some() && !entries.is_empty();
@@ -824,7 +835,9 @@ impl<E: Env> RaftCore<E> {
         let may_send = promised.is_none() && !ready.must_sync();
         planted!(self.node.store().log, "raft_vote_before_sync" => let may_send = may_send || promised.is_some());
         if may_send {
-            ready.take_persisted_messages().into_iter().for_each(|message| self.send(message, send));
+            for message in ready.take_persisted_messages() {
+                self.send(message, send);
+            }
         }
         let snapshot = ready.snapshot().get_metadata();
         let base = EntryId { index: snapshot.index, term: snapshot.term };
@@ -868,11 +881,15 @@ impl<E: Env> RaftCore<E> {
     pub(super) fn end(&mut self, begun: PendingReady, lsn: Lsn, send: &mut dyn FnMut(Message)) -> Committed {
         let PendingReady { mut ready, restored, early } = begun;
         self.log().written(lsn);
-        early.into_iter().chain(ready.take_persisted_messages()).for_each(|message| self.send(message, send));
+        for message in early.into_iter().chain(ready.take_persisted_messages()) {
+            self.send(message, send);
+        }
         let mut committed = ready.take_committed_entries();
         let proofs = ready.take_read_states();
         let mut light = self.node.advance_append(ready);
-        light.take_messages().into_iter().for_each(|message| self.send(message, send));
+        for message in light.take_messages() {
+            self.send(message, send);
+        }
         committed.extend(light.take_committed_entries());
         if self.is_paused() {
             committed.clear();

@@ -165,7 +165,9 @@ mod tests {
     #[test]
     fn a_new_suffix_takes_the_place_of_the_old() {
         let mut entries = EntryIndex::new(EntryId { index: 1, term: 1 });
-        (2..6).for_each(|index| entries.push(&entry(index, 1, 10), Lsn(index * 100), 7));
+        for index in 2..6 {
+            entries.push(&entry(index, 1, 10), Lsn(index * 100), 7);
+        }
         entries.truncate_from(4);
         assert_eq!(entries.last(), EntryId { index: 3, term: 1 });
         entries.push(&entry(4, 2, 5), Lsn(900), 7);
@@ -178,7 +180,9 @@ mod tests {
     #[test]
     fn a_dropped_prefix_is_known_by_its_last_term() {
         let mut entries = EntryIndex::new(EntryId { index: 1, term: 1 });
-        (2..8).for_each(|index| entries.push(&entry(index, 1 + index / 6, 10), Lsn(index * 100), 7));
+        for index in 2..8 {
+            entries.push(&entry(index, 1 + index / 6, 10), Lsn(index * 100), 7);
+        }
         entries.compact(5);
         assert_eq!((entries.base(), entries.last()), (EntryId { index: 5, term: 1 }, EntryId { index: 7, term: 2 }));
         assert_eq!([4, 5, 6].map(|index| entries.term(index)), [None, Some(1), Some(2)]);
@@ -194,7 +198,9 @@ mod tests {
     #[test]
     fn memory_has_the_last_entries() {
         let mut entries = EntryIndex::new(EntryId { index: 1, term: 1 });
-        (2..12).for_each(|index| entries.push(&entry(index, 1, 100), Lsn(0), 0));
+        for index in 2..12 {
+            entries.push(&entry(index, 1, 100), Lsn(0), 0);
+        }
         assert_eq!([9, 10, 11].map(|index| entries.recent(index).is_some()), [false, true, true]);
         entries.push(&entry(12, 1, 1000), Lsn(0), 0);
         assert!(entries.recent(12).is_some() && entries.recent(11).is_none());

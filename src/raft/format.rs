@@ -162,7 +162,9 @@ pub(super) fn put_entry(out: &mut Vec<u8>, term: u64, data: &[u8]) -> usize {
 
 /// Reads an entry written by [`put_entry`]: its term, and the range of its data.
 pub(super) fn take_entry(from: &mut Decoder<'_>) -> Option<(u64, Range<usize>)> {
-    let (term, kind, len) = (from.u64()?, from.u8()?, from.u32()? as usize);
+    let term = from.u64()?;
+    let kind = from.u8()?;
+    let len = from.u32()? as usize;
     let start = from.position();
     let data = from.take(len)?;
     let is_known = match kind {
@@ -187,13 +189,17 @@ pub fn decode(payload: &[u8]) -> Result<Vec<(GroupId, Record)>, &'static str> {
 }
 
 fn take_record(from: &mut Decoder<'_>) -> Option<(GroupId, Record)> {
-    let (group, kind, zeros) = (from.u32()?, from.u8()?, from.take(3)?);
+    let group = from.u32()?;
+    let kind = from.u8()?;
+    let zeros = from.take(3)?;
     if group == 0 || zeros != [0; 3] {
         return None;
     }
     let record = match kind {
         STATE => {
-            let (replica, generation, is_new) = (from.u64()?, Generation(from.u32()?), from.u32()?);
+            let replica = from.u64()?;
+            let generation = Generation(from.u32()?);
+            let is_new = from.u32()?;
             let hard = HardState { term: from.u64()?, vote: from.u64()?, commit: from.u64()? };
             let base = EntryId { index: from.u64()?, term: from.u64()? };
             if generation < Generation::FIRST || is_new > 1 {
@@ -202,7 +208,9 @@ fn take_record(from: &mut Decoder<'_>) -> Option<(GroupId, Record)> {
             Record::State(State { replica, life: generation, is_new: is_new == 1, hard, base })
         }
         ENTRIES => {
-            let (term, first, count) = (from.u64()?, from.u64()?, from.u32()? as usize);
+            let term = from.u64()?;
+            let first = from.u64()?;
+            let count = from.u32()? as usize;
             if count == 0 || count > from.rest().len() / ENTRY_HEAD_BYTES {
                 return None;
             }

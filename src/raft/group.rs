@@ -253,7 +253,8 @@ impl<E: Env> GroupDriver<E> {
     /// Sets the node that should lead. It need not wait as long as its predecessor would have.
     pub(super) fn prefer(&mut self, node: NodeId) {
         if std::mem::replace(&mut self.preferred, node) != node {
-            (self.preferred_ticks, self.patience) = (0, PATIENCE_MIN);
+            self.preferred_ticks = 0;
+            self.patience = PATIENCE_MIN;
         }
         self.core.prefer(node);
     }
@@ -412,7 +413,8 @@ impl<E: Env> GroupDriver<E> {
         if self.lead.is_none() || self.leaving.is_some() {
             return;
         }
-        let (best, fitness_of) = (self.core.best_successor(), |replica| self.core.condition_of(replica).fitness);
+        let best = self.core.best_successor();
+        let fitness_of = |replica| self.core.condition_of(replica).fitness;
         let is_full = self.group.is_full.load(Ordering::Relaxed);
         let has_vote = self.core.members().votes(self.core.own());
         let is_unwanted = self.lead == Some(LeaderTerm(self.group.unwanted_lead.swap(0, Ordering::Relaxed)));
@@ -438,7 +440,8 @@ impl<E: Env> GroupDriver<E> {
             preferred.filter(|_| self.preferred_ticks >= self.patience)
         };
         if let Some(to) = to {
-            (self.preferred_ticks, self.patience) = (0, (self.patience * 2).min(PATIENCE_MAX));
+            self.preferred_ticks = 0;
+            self.patience = (self.patience * 2).min(PATIENCE_MAX);
             self.leaving = Some(LeaderTransfer { to, ticks: u32::from(ends), is_told: false });
             self.group.is_transferring.store(true, Ordering::SeqCst);
             self.group.watch.notify();
@@ -447,7 +450,8 @@ impl<E: Env> GroupDriver<E> {
 
     /// Returns the index up to which the log can be truncated, and whether the state machine should flush. The whole log has `bytes`.
     pub(super) fn unneeded(&mut self, bytes: u64, bytes_max: u64) -> (u64, bool) {
-        let (core, snapshots) = (&mut self.core, &self.group.snapshots);
+        let core = &mut self.core;
+        let snapshots = &self.group.snapshots;
         for silent in
             snapshots.repeat(|replica| core.awaits_snapshot(replica) || core.condition_of(replica).asks_for_snapshot)
         {
@@ -493,7 +497,9 @@ impl<E: Env> GroupDriver<E> {
                 let is_transferred = self.leaving.take().is_some_and(|leaving| leaving.is_told);
                 tracing::debug!(group = group.id.0, term = lost.0, is_transferred, "the leadership has ended");
                 group.is_transferring.store(false, Ordering::Release);
-                self.late.drain(..).for_each(|(_, answer)| answer(Confirmation::Lost));
+                for (_, answer) in self.late.drain(..) {
+                    answer(Confirmation::Lost);
+                }
             }
             // Requests that wait for a read index fail. Entries may still commit.
             let (proved, unproved) = std::mem::take(&mut self.asked).into_iter().partition(|of| of.proof.is_none());
@@ -514,7 +520,9 @@ impl<E: Env> GroupDriver<E> {
         let changed = seen.into_iter().filter(|(seen, now)| seen.swap(*now, Ordering::AcqRel) != *now).count();
         group.last.store(self.core.last(), Ordering::Relaxed);
         let copied = self.core.others().map(|other| self.core.match_index(other)).chain(std::iter::repeat(0));
-        group.copied.iter().zip(copied).for_each(|(seen, now)| seen.store(now, Ordering::Relaxed));
+        for (seen, now) in group.copied.iter().zip(copied) {
+            seen.store(now, Ordering::Relaxed);
+        }
         group.is_new.store(self.core.is_new(), Ordering::Release);
         group.awaits_stalled.store(self.core.needs_stalled_follower(), Ordering::Relaxed);
         if changed > 0 {
@@ -533,7 +541,9 @@ impl<E: Env> GroupDriver<E> {
             return Ok(());
         }
         let Some(lead) = self.lead else {
-            self.late.drain(..).for_each(|(_, answer)| answer(Confirmation::Lost));
+            for (_, answer) in self.late.drain(..) {
+                answer(Confirmation::Lost);
+            }
             return Ok(());
         };
         if self.core.is_transferring() {
@@ -556,7 +566,9 @@ impl<E: Env> GroupDriver<E> {
 
         let (asked, late): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.late).into_iter().partition(|(of, _)| *of == lead);
-        late.into_iter().for_each(|(_, answer)| answer(Confirmation::Lost));
+        for (_, answer) in late {
+            answer(Confirmation::Lost);
+        }
         if !asked.is_empty() {
             planted!(self.group.env, "raft_read_without_proof" => if !proposed {
                 asked.into_iter().for_each(|(_, answer)| answer(Confirmation::Reached));
@@ -582,7 +594,8 @@ impl<E: Env> GroupDriver<E> {
 
     /// Sends the messages that may leave at once, and adds to `frame` the state that must be durable first.
     pub(super) fn begin(&mut self, frame: &mut Vec<u8>, send: &mut dyn FnMut(GroupId, &Message)) -> PendingReady {
-        let (group, copying) = (&self.group, &mut self.copying);
+        let group = &self.group;
+        let copying = &mut self.copying;
         self.core.begin(frame, &mut |message| group.pass(message, copying, send))
     }
 
@@ -593,7 +606,8 @@ impl<E: Env> GroupDriver<E> {
         lsn: Lsn,
         send: &mut dyn FnMut(GroupId, &Message),
     ) -> Result<()> {
-        let (group, copying) = (&self.group, &mut self.copying);
+        let group = &self.group;
+        let copying = &mut self.copying;
         let settled = self.core.end(begun, lsn, &mut |message| group.pass(message, copying, send));
         self.see();
         self.finish(settled)?;
@@ -615,7 +629,8 @@ impl<E: Env> GroupDriver<E> {
             let count = stop.map_or(self.committed.len(), |at| at + 1);
             let last = &self.committed[count - 1];
             let anchor = self.is_anchor(last).then_some(last.mark);
-            let (index, changed) = (last.mark.index, self.core.changed_by(last)?);
+            let index = last.mark.index;
+            let changed = self.core.changed_by(last)?;
             let applied = match &changed {
                 None => self.group.machine.apply_with(&self.committed[..count], self.core.members()),
                 Some((_, members)) => {
@@ -705,7 +720,9 @@ impl<E: Env> GroupDriver<E> {
             self.group.machine.lost(lead);
         }
         answer(std::mem::take(&mut self.asked), Confirmation::Lost);
-        self.late.drain(..).for_each(|(_, answer)| answer(Confirmation::Lost));
+        for (_, answer) in self.late.drain(..) {
+            answer(Confirmation::Lost);
+        }
     }
 }
 
@@ -720,5 +737,7 @@ fn no_room(full: Option<&Error>, others: &[ReplicaId]) -> Error {
 }
 
 fn answer(asked: Vec<PendingConfirms>, outcome: Confirmation) {
-    asked.into_iter().flat_map(|asked| asked.answers).for_each(|answer| answer(outcome));
+    for answer in asked.into_iter().flat_map(|asked| asked.answers) {
+        answer(outcome);
+    }
 }

@@ -151,8 +151,8 @@ impl<E: Env> NodeLog<E> {
         let replica = log_config.replica.0;
         let first = |group| State { replica, life: Generation::first_of(group), is_new: true, hard, base };
         let group = |(location, found): (usize, Option<_>)| {
-            let (group, has_begun) =
-                (GroupId::at(location), found.is_some() || location < log_config.groups - log_config.later);
+            let group = GroupId::at(location);
+            let has_begun = found.is_some() || location < log_config.groups - log_config.later;
             let (state, entries) = found.unwrap_or_else(|| (first(group), EntryIndex::new(base)));
             GroupLog { has_begun, ..GroupLog::new(env, &log, dir, group, state, entries) }
         };
@@ -171,9 +171,13 @@ impl<E: Env> NodeLog<E> {
         if is_new {
             let mut frame = Vec::new();
             let begun = groups.iter_mut().filter(|group| group.has_begun);
-            begun.for_each(|group| group.stage_base(&mut frame, 0));
+            for group in begun {
+                group.stage_base(&mut frame, 0);
+            }
             let lsn = log.write(&frame)?;
-            groups.iter_mut().for_each(|group| group.written(lsn));
+            for group in &mut groups {
+                group.written(lsn);
+            }
         }
         Ok((log, groups))
     }
@@ -318,12 +322,16 @@ impl<E: Env> NodeLog<E> {
         }
         let lsn = match self.write_bases(&frame) {
             Err(error) if error.is_transient() => {
-                groups.iter_mut().for_each(|(group, _)| group.take_back());
+                for (group, _) in &mut groups {
+                    group.take_back();
+                }
                 return Ok(());
             }
             appended => appended?,
         };
-        groups.iter_mut().for_each(|(group, _)| group.written(lsn));
+        for (group, _) in &mut groups {
+            group.written(lsn);
+        }
         self.needed[worker].store(needed, Ordering::Release);
         self.env.reached("raft.log_cut");
         Ok(())
@@ -473,7 +481,8 @@ impl<E: Env> GroupLog<E> {
     /// Returns the last index that at least `bytes` bytes of log follow, or else that of the base.
     pub(super) fn index_before_last(&self, bytes: u64) -> u64 {
         let position = self.log.end().0.saturating_sub(bytes);
-        let (mut low, mut high) = (self.entries.base().index, self.entries.last().index);
+        let mut low = self.entries.base().index;
+        let mut high = self.entries.last().index;
         while low < high {
             let middle = low + (high - low).div_ceil(2);
             (low, high) = if self.location(middle + 1) <= position { (middle, high) } else { (low, middle - 1) };
@@ -572,7 +581,8 @@ impl<E: Env> GroupLog<E> {
     /// # Panics
     /// The log lacks one of them.
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> Result<Vec<Entry>> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for index in from..to {
             let location = self.entries.location(index).expect("an entry of the log");
             bytes += u64::from(location.bytes) + format::ENTRY_HEAD_BYTES as u64;
@@ -608,7 +618,8 @@ impl<E: Env> GroupLog<E> {
 
     /// Reads data from disk. Checksum and encryption cover a whole frame, which often has several entries.
     fn read_at(&self, location: EntryLocation) -> Result<Bytes> {
-        let (mut last, at) = (self.reader.lock(), location.frame);
+        let mut last = self.reader.lock();
+        let at = location.frame;
         let holds = |(reader, read): &LastRead<E>| {
             read.as_ref().is_some_and(|(frame, _)| *frame == at)
                 || reader.header().base_lsn <= at.0 && reader.end_lsn().is_some_and(|end| at < end)
@@ -684,13 +695,17 @@ mod tests {
         /// Appends the same records for all groups.
         fn save(&mut self, promised: Option<HardState>, entries: &[Entry]) {
             let mut frame = Vec::new();
-            self.groups.iter_mut().for_each(|group| group.stage(&mut frame, promised, entries.to_vec()));
+            for group in &mut self.groups {
+                group.stage(&mut frame, promised, entries.to_vec());
+            }
             self.written(&frame);
         }
 
         fn written(&mut self, frame: &[u8]) {
             let lsn = self.node.write(frame).unwrap();
-            self.groups.iter_mut().for_each(|group| group.written(lsn));
+            for group in &mut self.groups {
+                group.written(lsn);
+            }
         }
 
         /// Drops entries of all groups, and a few more of the first.
@@ -763,13 +778,16 @@ mod tests {
 
     #[test]
     fn an_encrypted_log_is_read_with_its_key_alone() {
-        let (env, keys) = (TestEnv::below(), KeyRing::new(1, [(1, [7; 32])]).unwrap());
+        let env = TestEnv::below();
+        let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
         let entries: Vec<_> = (2..40).map(|index| entry(index, 2)).collect();
         // Encryption begins with the second process.
         open(&env, 1).unwrap().save(None, &entries[..10]);
         let mut log = open_with(&env, 1, Some(keys.clone())).unwrap();
         log.save(None, &entries[10..20]);
-        entries[20..].iter().for_each(|entry| log.save(None, std::slice::from_ref(entry)));
+        for entry in &entries[20..] {
+            log.save(None, std::slice::from_ref(entry));
+        }
         for log in [log, open_with(&env.fork_durable(), 1, Some(keys)).unwrap()] {
             assert!(log.entries().recent(15).is_none(), "memory is small in tests");
             assert_eq!(log.read(2, 40, u64::MAX).unwrap(), entries);
@@ -794,7 +812,8 @@ mod tests {
                 log.node.keep_ahead().unwrap();
                 let copy = open(&env.fork_durable(), 1).unwrap();
                 for (copy, log) in copy.groups.iter().zip(&log.groups) {
-                    let (base, last) = (log.entries().base(), log.entries().last());
+                    let base = log.entries().base();
+                    let last = log.entries().last();
                     assert_eq!((copy.hard_state(), copy.entries().base(), copy.entries().last()), (state, base, last));
                     let read = |log: &GroupLog<TestEnv>| log.read(base.index + 1, last.index + 1, u64::MAX).unwrap();
                     assert_eq!(read(copy), read(log));
@@ -810,7 +829,8 @@ mod tests {
     fn an_entry_without_data_lies_in_its_frame() {
         let mut log = open(&TestEnv::below(), 1).unwrap();
         for bytes in 0..8 {
-            let (last, mut frame) = (log.entries().last(), Vec::new());
+            let last = log.entries().last();
+            let mut frame = Vec::new();
             let entry = |number, bytes| {
                 let mark = EntryId { index: last.index + number, ..last };
                 Entry { mark, data: vec![1; bytes].into() }
@@ -826,7 +846,9 @@ mod tests {
         let bugs = ["raft_rewrite_not_synced", "raft_cut_past_quiet_group"].map(|bug| (Some(bug), false));
         for (bug, opens) in std::iter::once((None, true)).chain(bugs) {
             let env = TestEnv::below();
-            bug.into_iter().for_each(|bug| env.plant(bug));
+            if let Some(bug) = bug {
+                env.plant(bug);
+            }
             let mut log = open(&env, 1).unwrap();
             log.fill(100);
             log.compact(90);
@@ -840,7 +862,8 @@ mod tests {
         let env = TestEnv::below();
         let mut log = open(&env, 1).unwrap();
         log.save(Some(HardState { term: 2, vote: 0, commit: 1 }), &[entry(2, 2), entry(3, 2), entry(4, 2)]);
-        let (base, hard) = (EntryId { index: 4, term: 3 }, HardState { term: 3, vote: 0, commit: 4 });
+        let base = EntryId { index: 4, term: 3 };
+        let hard = HardState { term: 3, vote: 0, commit: 4 };
         let mut frame = Vec::new();
         log.groups[0].stage_restored(&mut frame, hard, (Generation(5), base), vec![entry(5, 3)]);
         log.written(&frame);

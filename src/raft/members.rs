@@ -136,7 +136,9 @@ impl Members {
                 *role = if *role & LEARNS_LATER != 0 { LEARNS } else { *role & !VOTED };
             }
         } else if change.is_joint() {
-            roles.values_mut().filter(|role| **role & VOTES != 0).for_each(|role| *role |= VOTED);
+            for role in roles.values_mut().filter(|role| **role & VOTES != 0) {
+                *role |= VOTED;
+            }
         }
         for (replica, role) in &change.0 {
             let now = roles.entry(*replica).or_default();

@@ -303,18 +303,23 @@ impl<E: Env> Node<E> {
     ) -> Result<Node<E>> {
         let NodeConfig { number, nodes, .. } = member;
         assert!(nodes == 0 || (1..=nodes).contains(&number.0), "node {number} of {nodes}");
-        let (count, workers) = (machines.len(), member.lanes.clamp(1, machines.len()));
-        let (replica, joins) = (ReplicaId::new(number, 0), nodes == 0);
+        let count = machines.len();
+        let workers = member.lanes.clamp(1, machines.len());
+        let replica = ReplicaId::new(number, 0);
+        let joins = nodes == 0;
         let log_config = LogConfig { replica, joins, groups: count, later, workers, bytes_max: member.log_bytes };
         let (log, logs) = NodeLog::open_with(&env, dir, log_config, keys, None)?;
-        let (watch, seed) = (Arc::new(Notifier::default()), env.rand_u64());
+        let watch = Arc::new(Notifier::default());
+        let seed = env.rand_u64();
         let mut parts: Vec<Vec<GroupDriver<E>>> = (0..workers).map(|_| Vec::new()).collect();
-        let (mut groups, mut lacking) = (Vec::new(), 0);
+        let mut groups = Vec::new();
+        let mut lacking = 0;
         for (index, (machine, mut log)) in machines.into_iter().zip(logs).enumerate() {
             if !log.has_begun() {
                 log.set_generation(machine.new_life());
             }
-            let (preferred, generation) = (member.preferred_leader(index, count - later), log.generation());
+            let preferred = member.preferred_leader(index, count - later);
+            let generation = log.generation();
             machine.switch_to(generation)?;
             let applied = machine.applied(generation)?.index;
             // Only the first replica of a node is an initial member.
@@ -502,7 +507,8 @@ impl<E: Env> Node<E> {
     /// # Panics
     /// The target has no voter, or the state machine does not [record](StateMachine::keeps_members) members.
     pub fn set_target(&self, group: GroupId, target: impl Into<TargetMembership>) {
-        let (target, shared) = (target.into(), self.group(group));
+        let target = target.into();
+        let shared = self.group(group);
         assert!(!target.voters.is_empty(), "a group needs a voter");
         assert!(shared.machine.keeps_members(), "the members of this state machine never change");
         let mut last = shared.target.lock();
@@ -611,36 +617,52 @@ impl<E: Env> Node<E> {
         if !self.write_unwritten(state)? {
             return Ok(self.env.now().after(SPACE_PAUSE));
         }
-        let (workers, ends) = (self.workers.len(), self.ends.load(Ordering::Acquire));
+        let workers = self.workers.len();
+        let ends = self.ends.load(Ordering::Acquire);
         let now = self.env.now();
         let ticks = now >= state.tick_at;
         let Inbox { messages, asked, targets, begins, ended, renewals, .. } =
             self.workers[worker].inbox.lock().take(ticks);
-        state.parts.iter_mut().filter(|_| ticks).try_for_each(GroupDriver::repair)?;
+        if ticks {
+            for part in &mut state.parts {
+                part.repair()?;
+            }
+        }
         self.hear(state, messages, ticks)?;
-        ended.into_iter().for_each(|node| state.parts.iter_mut().for_each(|part| part.node_ended(node)));
+        for node in ended {
+            for part in &mut state.parts {
+                part.node_ended(node);
+            }
+        }
         for (group, lead, answer) in asked {
             state.parts[group.index() / workers].ask(lead, answer);
         }
-        targets
-            .into_iter()
-            .for_each(|(group, number, target)| state.parts[group.index() / workers].set_target(number, target));
-        begins.into_iter().try_for_each(|group| self.begin_group(worker, &mut state.parts[group.index() / workers]))?;
+        for (group, number, target) in targets {
+            state.parts[group.index() / workers].set_target(number, target);
+        }
+        for group in begins {
+            self.begin_group(worker, &mut state.parts[group.index() / workers])?;
+        }
         if ticks {
             // Time in which the process was suspended does not count, since it received no messages.
             state.tick_at = now.after(TICK);
             let keeps_lead = self.keeps_leads.load(Ordering::Relaxed);
             self.wait_for_large_entries(state, now);
-            state.parts.iter_mut().try_for_each(|part| part.tick(ends, keeps_lead))?;
+            for part in &mut state.parts {
+                part.tick(ends, keeps_lead)?;
+            }
             state.ticks = state.ticks.wrapping_add(1);
-            state.parts.iter_mut().for_each(|part| part.core.align_heartbeats(state.ticks));
+            for part in &mut state.parts {
+                part.core.align_heartbeats(state.ticks);
+            }
             self.cut_log(worker, state)?;
         }
         let gathers = !ticks && !ends && state.gathers(now);
         // The other groups are unchanged.
         let is_called = |part: &mut GroupDriver<E>| part.is_called() || ticks || ends;
         let mut parts: Vec<_> = state.parts.iter_mut().filter_map(|part| is_called(part).then_some(part)).collect();
-        let (mut full, mut longest) = (None, 0);
+        let mut full = None;
+        let mut longest = 0;
         let mut has_room = |bytes: usize| {
             longest = bytes.max(longest);
             self.announce(bytes);
@@ -659,12 +681,16 @@ impl<E: Env> Node<E> {
             }
         }
         if full.is_some() {
-            parts.iter_mut().for_each(|part| part.look_at_room(full.as_ref()));
+            for part in &mut parts {
+                part.look_at_room(full.as_ref());
+            }
         }
         if longest >= LARGE_BYTES {
             // The other nodes send nothing in any group until they have written the entry.
             parts = state.parts.iter_mut().collect();
-            parts.iter_mut().for_each(|part| part.core.be_patient(ticks_for(longest)));
+            for part in &mut parts {
+                part.core.be_patient(ticks_for(longest));
+            }
         }
         while self.settle(&mut parts, &mut state.unwritten)? {}
         self.renew_replicas(state, renewals)?;
@@ -686,7 +712,8 @@ impl<E: Env> Node<E> {
 
     /// Replaces replicas, unless a frame waits for space: the caller asks again.
     fn renew_replicas(&self, state: &mut WorkerState<E>, renewals: BTreeMap<GroupId, ReplicaId>) -> Result<()> {
-        let (mut frame, mut renewed) = (Vec::new(), Vec::new());
+        let mut frame = Vec::new();
+        let mut renewed = Vec::new();
         for (group, replica) in renewals {
             let part = &mut state.parts[group.index() / self.workers.len()];
             if replica > part.core.own() && state.unwritten.is_none() {
@@ -741,7 +768,9 @@ impl<E: Env> Node<E> {
     /// Keeps the groups of a worker from timing out in this tick, while the large entries of another one hold up links and logs.
     fn wait_for_large_entries(&self, state: &mut WorkerState<E>, now: Mono) {
         if self.workers.len() > 1 && now.0 < self.large_until.load(Ordering::Relaxed) {
-            state.parts.iter_mut().for_each(|part| part.core.skip_timeout());
+            for part in &mut state.parts {
+                part.core.skip_timeout();
+            }
         }
     }
 
@@ -754,12 +783,13 @@ impl<E: Env> Node<E> {
         let ticks = ticks_for(self.large_bytes.load(Ordering::Relaxed));
         let mut out = self.outbox();
         for group in &self.groups {
-            let (own, lead) = (group.replica(), group.lead.load(Ordering::Acquire));
+            let own = group.replica();
+            let lead = group.lead.load(Ordering::Acquire);
             if lead != 0 {
                 let others = group.members.lock().clone();
-                others.all().filter(|to| *to != own).for_each(|to| {
+                for to in others.all().filter(|to| *to != own) {
                     out.send(group.id, &Message::last_heartbeat(own, to, lead, ticks));
-                });
+                }
             }
         }
         out.flush();
@@ -781,7 +811,9 @@ impl<E: Env> Node<E> {
             Some(error) => (Some(error), false),
             None => self.room_for(bytes)?,
         };
-        state.parts.iter_mut().for_each(|part| part.look_at_room(full.as_ref()));
+        for part in &mut state.parts {
+            part.look_at_room(full.as_ref());
+        }
         Ok(takes_entries && state.parts.iter().map(GroupDriver::unapplied_bytes).sum::<usize>() < UNAPPLIED_BYTES_MAX)
     }
 
@@ -793,7 +825,8 @@ impl<E: Env> Node<E> {
     /// disk is full.
     fn settle(&self, parts: &mut [&mut GroupDriver<E>], unwritten: &mut Option<Unwritten>) -> Result<bool> {
         let mut out = self.outbox();
-        let (mut frame, mut begun) = (Vec::new(), Vec::new());
+        let mut frame = Vec::new();
+        let mut begun = Vec::new();
         for part in parts.iter_mut() {
             part.leave();
             part.core.check_log()?;
@@ -896,7 +929,9 @@ impl<E: Env> Node<E> {
         for (group, message) in copies {
             self.group(group).snapshots.hear(message)?;
         }
-        self.groups.iter().for_each(|group| group.snapshots.ask_again());
+        for group in &self.groups {
+            group.snapshots.ask_again();
+        }
         Ok(())
     }
 
@@ -927,7 +962,8 @@ impl<E: Env> Node<E> {
     pub fn transfer_leads(&self, time: Duration) {
         self.ends.store(true, Ordering::Release);
         let leads = |group: &Arc<GroupShared<E>>| group.lead.load(Ordering::Acquire) != 0;
-        let (until, is_done) = (self.env.now().after(time), || self.has_ended() || !self.groups.iter().any(leads));
+        let until = self.env.now().after(time);
+        let is_done = || self.has_ended() || !self.groups.iter().any(leads);
         loop {
             for worker in &self.workers {
                 worker.inbox.lock().is_called = true;
@@ -950,15 +986,21 @@ impl<E: Env> Node<E> {
         }
         self.aside.lock().closed = true;
         self.aside_called.notify_one();
-        self.groups.iter().for_each(|group| group.snapshots.withdraw());
+        for group in &self.groups {
+            group.snapshots.withdraw();
+        }
     }
 
     /// Ends a worker: gives up its leaderships and answers all requests. The other workers end too.
     fn end(&self, worker: usize) {
         self.close();
         let left = std::mem::take(&mut self.workers[worker].inbox.lock().asked);
-        left.into_iter().for_each(|(.., answer)| answer(Confirmation::Lost));
-        self.workers[worker].state.lock().parts.iter_mut().for_each(GroupDriver::end);
+        for (.., answer) in left {
+            answer(Confirmation::Lost);
+        }
+        for part in &mut self.workers[worker].state.lock().parts {
+            part.end();
+        }
         self.ended.store(true, Ordering::Release);
         self.watch.notify();
     }

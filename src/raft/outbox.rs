@@ -28,6 +28,8 @@ impl Outbox<'_> {
     }
 
     pub(super) fn flush(&mut self) {
-        std::mem::take(&mut self.joined).into_iter().for_each(|(to, joined)| self.net.send(to, joined.into()));
+        for (to, joined) in std::mem::take(&mut self.joined) {
+            self.net.send(to, joined.into());
+        }
     }
 }

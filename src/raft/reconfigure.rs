@@ -30,8 +30,10 @@ impl<E: Env> GroupDriver<E> {
     /// Takes the next step to the target, see the module.
     pub(super) fn change_members(&mut self) {
         let Some((number, target)) = &self.target else { return };
-        let (core, members) = (&self.core, self.core.members());
-        let (leads, is_known) = (core.lead().is_some(), core.is_change_known());
+        let core = &self.core;
+        let members = self.core.members();
+        let leads = core.lead().is_some();
+        let is_known = core.is_change_known();
         let is_settled = leads && is_known && members.are(target);
         self.group.settled.store(if is_settled { *number } else { 0 }, Ordering::Release);
         let has_room = !self.group.is_full.load(Ordering::Relaxed);

@@ -56,7 +56,8 @@ impl RecoveringReplica {
 
     /// Returns the requests to all other nodes. They also carry the past, so that the leader learns of it.
     pub(super) fn questions(&self) -> impl Iterator<Item = Message> + '_ {
-        let (index, context) = (self.past().unwrap_or(0), &self.context);
+        let index = self.past().unwrap_or(0);
+        let context = &self.context;
         let question = move |to: &NodeId| Message {
             index,
             context: context.clone(),
@@ -199,8 +200,11 @@ mod tests {
 
     #[test]
     fn answers_to_an_earlier_process_do_not_count() {
-        let (earlier, mut newcomer) = (newcomer(), RecoveringReplica::new(ReplicaId(1), (1..=2).map(ReplicaId), 8));
-        earlier.questions().for_each(|question| newcomer.hear(&answer(&question, 1, BASE.index)));
+        let earlier = newcomer();
+        let mut newcomer = RecoveringReplica::new(ReplicaId(1), (1..=2).map(ReplicaId), 8);
+        for question in earlier.questions() {
+            newcomer.hear(&answer(&question, 1, BASE.index));
+        }
         assert_eq!(newcomer.past(), None);
     }
 }

@@ -37,14 +37,16 @@ impl<'a, E: Env> Replays<'a, E> {
     }
 
     pub(super) fn frame(&mut self, lsn: Lsn, payload: &[u8]) -> Result<()> {
-        let (dir, groups) = (self.dir, self.groups.len());
+        let dir = self.dir;
+        let groups = self.groups.len();
         let damaged = |what: &str| Error::corruption(dir, lsn.0, what);
         for (group, record) in format::decode(payload).map_err(damaged)? {
             let known = self.groups.get_mut(group.index());
             let group = known.ok_or_else(|| damaged(&format!("group {}, and there are {groups}", group.0)))?;
             match record {
                 Record::State(state) if ReplicaId(state.replica).node() != self.node => {
-                    let (its, own) = (ReplicaId(state.replica).node(), self.node);
+                    let its = ReplicaId(state.replica).node();
+                    let own = self.node;
                     let what = format!("this is the data of node {its}, and here is node {own} of --cluster-nodes");
                     return Err(Error::invalid_argument(format_args!("{}: {what}", dir.display())));
                 }
@@ -74,7 +76,8 @@ impl<'a, E: Env> Replays<'a, E> {
 
     /// Returns the state and the entries of each group after the last frame; none for a group that has not begun.
     pub(super) fn end(self) -> Result<Vec<Option<(State, EntryIndex)>>> {
-        let (dir, count) = (self.dir, self.groups.len());
+        let dir = self.dir;
+        let count = self.groups.len();
         let damaged = |what: &str| Error::corruption(dir, 0, what);
         let mut found = Vec::new();
         for Replay { state, entries, .. } in self.groups {
@@ -85,7 +88,8 @@ impl<'a, E: Env> Replays<'a, E> {
                 _ => return Err(damaged("the log begins behind what is needed of it")),
             }
         }
-        let (first, all) = (count - self.later, found.iter().flatten().count());
+        let first = count - self.later;
+        let all = found.iter().flatten().count();
         if all > 0 && found[..first].iter().any(Option::is_none) {
             return Err(damaged(&format!("{all} groups, and there should be {first}")));
         }

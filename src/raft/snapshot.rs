@@ -116,7 +116,8 @@ impl<E: Env> Snapshots<E> {
 
     /// Repeats unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that were silent for too long.
     pub(super) fn repeat(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
-        let (now, mut silent) = (self.env.now(), Vec::new());
+        let now = self.env.now();
+        let mut silent = Vec::new();
         self.given.lock().retain(|replica, given| {
             let is_silent = now.since(given.heard_at) >= PATIENCE;
             if is_silent {
@@ -208,7 +209,8 @@ impl<E: Env> Snapshots<E> {
             self.env.reached("raft.snapshot_given_up");
             self.forget(older.generation);
         }
-        let (generation, now) = (self.machine.new_life(), self.env.now());
+        let generation = self.machine.new_life();
+        let now = self.env.now();
         tracing::debug!(entry = offer.index, "the log was cut where this node's ends: copying the data of the leader");
         let next =
             IncomingSnapshot { offer, generation, next: Bytes::new(), asked_at: now, heard_at: now, is_whole: false };
@@ -269,8 +271,8 @@ impl<E: Env> Snapshots<E> {
             planted!(self.env, "raft_life_named_early" => return Ok(None));
             return Ok(Some(next));
         }
-        let (found, offered) =
-            (self.machine.applied(taken.generation)?, EntryId { index: taken.offer.index, term: taken.offer.log_term });
+        let found = self.machine.applied(taken.generation)?;
+        let offered = EntryId { index: taken.offer.index, term: taken.offer.log_term };
         planted!(self.env, "raft_snapshot_beside_index" => let found = offered);
         if found != offered {
             let what = format_args!("a snapshot of {offered:?} was offered, and this is one of {found:?}");

@@ -32,7 +32,8 @@ impl<E: Env> StoppedLog<E> {
     /// # Errors
     /// As [`open`](Self::open), or a key is missing.
     pub fn open_encrypted(env: &E, dir: &Path, keys: Option<KeyRing>) -> Result<StoppedLog<E>> {
-        let (mut replica, mut groups) = (None, 0);
+        let mut replica = None;
+        let mut groups = 0;
         let options = LogOptions { keys: keys.clone(), ..LogOptions::default() };
         let (log, _) = Log::open(env.clone(), dir, options, &mut |frame| {
             if frame.kind == FrameKind::Data {

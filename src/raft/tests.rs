@@ -96,7 +96,9 @@ struct Set {
 
 impl StateMachine for Numbers {
     fn switch_to(&self, generation: Generation) -> Result<()> {
-        let (truth, mut disk, mut state) = (self.truth.lock(), self.disk.lock(), self.state.lock());
+        let truth = self.truth.lock();
+        let mut disk = self.disk.lock();
+        let mut state = self.state.lock();
         let last = disk.keys().last().map_or(0, |last| last.0);
         self.generations.fetch_max(last.max(generation.0), Ordering::Relaxed);
         disk.retain(|other, _| *other == generation);
@@ -112,7 +114,8 @@ impl StateMachine for Numbers {
     }
 
     fn applied(&self, generation: Generation) -> Result<EntryId> {
-        let (disk, state) = (self.disk.lock(), self.state.lock());
+        let disk = self.disk.lock();
+        let state = self.state.lock();
         Ok(if state.generation == Some(generation) { state.now.last } else { disk[&generation].last })
     }
 
@@ -163,7 +166,8 @@ impl StateMachine for Numbers {
     }
 
     fn apply_with(&self, entries: &[Entry], members: &Members) -> Result<()> {
-        let (mut truth, mut state) = (self.truth.lock(), self.state.lock());
+        let mut truth = self.truth.lock();
+        let mut state = self.state.lock();
         for entry in entries {
             let index = entry.mark.index;
             assert_eq!(index, state.now.last.index.max(1) + 1, "entries come in order");
@@ -264,7 +268,11 @@ struct Cluster {
 impl Cluster {
     fn new(seed: u64, bug: Option<&'static str>) -> Cluster {
         let envs: Vec<_> = (0..3).map(|_| TestEnv::below()).collect();
-        envs.iter().for_each(|env| bug.iter().for_each(|bug| env.plant(bug)));
+        for env in &envs {
+            for bug in &bug {
+                env.plant(bug);
+            }
+        }
         let mut cluster = Cluster {
             dice: Dice(scatter(seed)),
             wires: Arc::default(),
@@ -290,7 +298,8 @@ impl Cluster {
 
     fn open(&self, number: u64) -> (Node<TestEnv>, [Arc<Numbers>; GROUPS]) {
         let numbers = std::array::from_fn(|group| {
-            let (truth, disk) = (self.truth[group].clone(), self.disks[number as usize - 1][group].clone());
+            let truth = self.truth[group].clone();
+            let disk = self.disks[number as usize - 1][group].clone();
             Arc::new(Numbers { truth, disk, generations: AtomicU32::new(0), state: Mutex::default() })
         });
         let net = Arc::new(Sender(NodeId(number), self.wires.clone()));
@@ -305,7 +314,8 @@ impl Cluster {
 
     /// Writes a number at a node, or reads all of them, if that node leads.
     fn ask(&mut self, at: usize) {
-        let (position, (node, numbers)) = (self.dice.roll(GROUPS as u64) as usize, &self.nodes[at]);
+        let position = self.dice.roll(GROUPS as u64) as usize;
+        let (node, numbers) = &self.nodes[at];
         let group = GroupId::at(position);
         let Some(lead) = node.lead(group).filter(|_| !node.is_transferring(group)) else { return };
         let mut state = numbers[position].state.lock();
@@ -324,7 +334,9 @@ impl Cluster {
         }
         drop(state);
         let question = Question { number, missed };
-        let (confirmed, stale, reads) = (self.confirmed[position].clone(), self.stale.clone(), self.reads.clone());
+        let confirmed = self.confirmed[position].clone();
+        let stale = self.stale.clone();
+        let reads = self.reads.clone();
         let answer = move |outcome| {
             if outcome == Confirmation::Reached {
                 reads.fetch_add(usize::from(question.number.is_none()), Ordering::Relaxed);
@@ -352,7 +364,8 @@ impl Cluster {
     }
 
     fn round(&mut self, at: usize) {
-        let (worker, (node, _)) = (self.dice.roll(2) as usize, &self.nodes[at]);
+        let worker = self.dice.roll(2) as usize;
+        let (node, _) = &self.nodes[at];
         if let Err(error) = node.round(worker) {
             assert!(self.faulty[at], "{error}");
             return self.lose_power(at);
@@ -381,7 +394,9 @@ impl Cluster {
         let mut others = self.nodes.iter().enumerate().filter(|(position, _)| *position != at);
         if !self.has_changed() && others.all(|(_, (node, _))| !node.is_new()) {
             self.envs[at] = TestEnv::below();
-            self.bug.iter().for_each(|bug| self.envs[at].plant(bug));
+            for bug in &self.bug {
+                self.envs[at].plant(bug);
+            }
             self.disks[at] = Default::default();
             self.faulty[at] = false;
             self.nodes[at] = self.open(at as u64 + 1);
@@ -392,7 +407,9 @@ impl Cluster {
     fn advance(&self) {
         let slow = self.alone.filter(|_| self.is_slow);
         let nanos = |node| if Some(node) == slow { 2_000_000 } else { 30_000_000 };
-        (1..).map(NodeId).zip(&self.envs).for_each(|(node, env)| env.advance(nanos(node)));
+        for (node, env) in (1..).map(NodeId).zip(&self.envs) {
+            env.advance(nanos(node));
+        }
     }
 
     fn step(&mut self, is_whole: bool) {
@@ -423,11 +440,16 @@ impl Cluster {
     /// Runs for a while, heals the network and checks that every confirmed number is there. Returns how many were confirmed before, whether
     /// a node received a snapshot, and how many disks were lost.
     fn run(mut self) -> (usize, bool, usize) {
-        (0..STEPS).for_each(|_| self.step(false));
+        for _ in 0..STEPS {
+            self.step(false);
+        }
         self.alone = None;
-        self.envs.iter().for_each(|env| env.set_room(None));
+        for env in &self.envs {
+            env.set_room(None);
+        }
         let confirmed = |cluster: &Cluster| [0, 1].map(|group| cluster.confirmed[group].lock().len());
-        let (before, mut steps) = (confirmed(&self), 0);
+        let before = confirmed(&self);
+        let mut steps = 0;
         while confirmed(&self).iter().zip(before).any(|(now, before)| *now < before + 5) {
             self.step(true);
             steps += 1;
@@ -487,7 +509,9 @@ const BY_UNITS: [&str; 9] = [
 #[test]
 fn a_node_that_comes_back_says_how_far_it_is() {
     let mut cluster = Cluster::new(1, None);
-    (0..2_000).for_each(|_| cluster.step(true));
+    for _ in 0..2_000 {
+        cluster.step(true);
+    }
     let (_, last) = cluster.nodes[0].0.progress(GroupId(1));
     cluster.lose_power(0);
     assert!(last > 5, "{last} entries");
@@ -523,7 +547,9 @@ fn each_group_has_its_preferred_leader_if_all_are_there() {
     let mut cluster = Cluster::new(3, None);
     cluster.run_until([Some(1), Some(2)]);
     cluster.alone = Some(NodeId(1));
-    (0..20_000).for_each(|_| cluster.step(true));
+    for _ in 0..20_000 {
+        cluster.step(true);
+    }
     cluster.alone = None;
     assert!(cluster.leaders()[0].is_some_and(|leader| leader != 1), "others go on without it");
     cluster.run_until([Some(1), Some(2)]);
@@ -533,21 +559,34 @@ fn each_group_has_its_preferred_leader_if_all_are_there() {
 fn full_disks_cost_writes_and_nothing_else() {
     let mut cluster = Cluster::new(5, None);
     cluster.run_until([Some(1), Some(2)]);
-    (0..20_000).for_each(|_| cluster.step(true));
-    cluster.envs.iter().for_each(|env| env.set_room(Some(0)));
+    for _ in 0..20_000 {
+        cluster.step(true);
+    }
+    for env in &cluster.envs {
+        env.set_room(Some(0));
+    }
     let confirmed = |cluster: &Cluster| cluster.confirmed.iter().map(|of| of.lock().len()).sum::<usize>();
     let is_full = |cluster: &Cluster| cluster.nodes.iter().flat_map(|node| &node.1).any(|of| of.state.lock().is_full);
     while !is_full(&cluster) {
         cluster.step(true);
     }
-    (0..5_000).for_each(|_| cluster.step(true));
-    let (writes, reads) = (confirmed(&cluster), cluster.reads.load(Ordering::Relaxed));
-    (0..20_000).for_each(|_| cluster.step(true));
+    for _ in 0..5_000 {
+        cluster.step(true);
+    }
+    let writes = confirmed(&cluster);
+    let reads = cluster.reads.load(Ordering::Relaxed);
+    for _ in 0..20_000 {
+        cluster.step(true);
+    }
     assert_eq!(confirmed(&cluster), writes, "there is no space");
     let reads = cluster.reads.load(Ordering::Relaxed) - reads;
     assert!(reads > 100, "{reads} reads on full disks");
-    cluster.envs.iter().for_each(|env| env.set_room(None));
-    (0..20_000).for_each(|_| cluster.step(true));
+    for env in &cluster.envs {
+        env.set_room(None);
+    }
+    for _ in 0..20_000 {
+        cluster.step(true);
+    }
     assert!(confirmed(&cluster) > writes + 100, "writes go on once there is space");
 }
 
@@ -561,7 +600,9 @@ fn who_has_no_space_leaves_the_lead_to_others() {
         cluster.step(true);
     }
     let before = confirmed(&cluster);
-    (0..20_000).for_each(|_| cluster.step(true));
+    for _ in 0..20_000 {
+        cluster.step(true);
+    }
     assert!(confirmed(&cluster) > before + 50, "two nodes of three have space");
     cluster.envs[0].set_room(None);
     cluster.run_until([Some(1), Some(2)]);
@@ -613,7 +654,8 @@ fn entries_with_impossible_terms_are_refused() {
 
 #[test]
 fn a_transfer_waits_for_pinned_work() {
-    let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
+    let mut cluster = Cluster::at_rest();
+    let group = GroupId(2);
     let pin = cluster.nodes[1].0.pin(group);
     cluster.nodes[1].0.transfer_leads(Duration::ZERO);
     cluster.run_at_once();
@@ -625,11 +667,14 @@ fn a_transfer_waits_for_pinned_work() {
 
 #[test]
 fn dropped_entries_are_answered_in_an_idle_group() {
-    let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
-    let (lead, lost) = (cluster.nodes[1].0.lead(group).unwrap(), Arc::new(AtomicUsize::new(0)));
+    let mut cluster = Cluster::at_rest();
+    let group = GroupId(2);
+    let lead = cluster.nodes[1].0.lead(group).unwrap();
+    let lost = Arc::new(AtomicUsize::new(0));
     cluster.alone = Some(NodeId(2));
     for number in 1000..1010 {
-        let ((node, numbers), lost) = (&cluster.nodes[1], lost.clone());
+        let (node, numbers) = &cluster.nodes[1];
+        let lost = lost.clone();
         numbers[1].state.lock().staged.push(number);
         let count = move |outcome| _ = lost.fetch_add(usize::from(outcome == Confirmation::Lost), Ordering::Relaxed);
         node.confirm(group, lead, Box::new(count));
@@ -647,9 +692,12 @@ fn dropped_entries_are_answered_in_an_idle_group() {
 
 #[test]
 fn the_end_of_a_leader_starts_an_election_at_once() {
-    let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
+    let mut cluster = Cluster::at_rest();
+    let group = GroupId(2);
     cluster.alone = Some(NodeId(2));
-    [0, 2].iter().for_each(|at| cluster.nodes[*at].0.node_ended(NodeId(2)));
+    for at in &[0, 2] {
+        cluster.nodes[*at].0.node_ended(NodeId(2));
+    }
     cluster.run_at_once();
     assert!([0, 2].iter().any(|at| cluster.nodes[*at].0.lead(group).is_some()));
 }
@@ -657,7 +705,8 @@ fn the_end_of_a_leader_starts_an_election_at_once() {
 #[test]
 fn a_false_report_of_an_end_deposes_no_leader() {
     for at in [0, 2] {
-        let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
+        let mut cluster = Cluster::at_rest();
+        let group = GroupId(2);
         let lead = cluster.nodes[1].0.lead(group);
         for _ in 0..50 {
             cluster.nodes[at].0.node_ended(NodeId(2));
@@ -672,7 +721,8 @@ fn a_false_report_of_an_end_deposes_no_leader() {
 #[ignore = "long: run with --ignored"]
 fn planted_bugs_are_found() {
     // Silence the panics that these runs provoke; other tests run at the same time.
-    let (loud, here) = (Arc::new(std::panic::take_hook()), std::thread::current().id());
+    let loud = Arc::new(std::panic::take_hook());
+    let here = std::thread::current().id();
     let hook = loud.clone();
     std::panic::set_hook(Box::new(move |info| {
         if std::thread::current().id() != here {

@@ -59,7 +59,8 @@ fn has_files(disk: &impl Disk, dir: &Path) -> bool {
 
 /// Lets `fill` write a directory beside `dir`, which must have no files, and renames that. After an error it removes the files.
 fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    let (env, partial) = (P::current(), partial_of::<P>(dir));
+    let env = P::current();
+    let partial = partial_of::<P>(dir);
     fill(&partial.0).inspect_err(|_| drop(partial.clear(&[])))?;
     let renamed = env.disk().rename(&partial.0, dir).and_then(|()| env.disk().sync_dir(dir.parent().unwrap_or(dir)));
     renamed.map_err(|error| Error::io("create", dir, error))
@@ -156,8 +157,11 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
     }
     let add = |batch: &mut WriteBatch, Entry { key, value }| {
         check_size(key.len() + value.len())?;
-        let (deadline_us, key) = (source.expiry(&key)?, user_key(checked(&key)?));
-        deadline_us.into_iter().for_each(|deadline_us| put_deadline(batch, &key, &value, deadline_us.div_ceil(1000)));
+        let deadline_us = source.expiry(&key)?;
+        let key = user_key(checked(&key)?);
+        if let Some(deadline_us) = deadline_us {
+            put_deadline(batch, &key, &value, deadline_us.div_ceil(1000));
+        }
         batch.put(key, value);
         Ok(())
     };

@@ -155,7 +155,8 @@ impl<P: Platform> CallQueue<P> {
             return None;
         }
         calls.last_ticket += 1;
-        let (ticket, since) = (calls.last_ticket, P::current().now());
+        let ticket = calls.last_ticket;
+        let since = P::current().now();
         let due = since.after(time.unwrap_or(self.patience));
         calls.waiting.insert(ticket, Waiting { request, since, time, finish: Some(finish) });
         _ = if time.is_some() { calls.deadlines.insert((due, ticket)) } else { calls.patient.insert(ticket) };
@@ -268,7 +269,8 @@ impl<P: Platform> CallQueue<P> {
     /// Ends the attempt under way. Its calls that have timed out are dropped, unless they are open.
     pub(super) fn end_attempt(&self) {
         let mut calls = self.calls.lock();
-        let (sent_to, open_to) = (std::mem::take(&mut calls.sent_to), calls.open_to);
+        let sent_to = std::mem::take(&mut calls.sent_to);
+        let open_to = calls.open_to;
         calls.waiting.extract_if(..=sent_to, |ticket, call| *ticket > open_to && call.finish.is_none()).for_each(drop);
     }
 

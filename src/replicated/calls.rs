@@ -354,7 +354,8 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Begins a [`forget`](Replicated::forget).
     pub fn forget(&self, node: impl AsRef<str>) -> Call<(), P> {
-        let (address, time) = (node.as_ref().to_owned(), self.time);
+        let address = node.as_ref().to_owned();
+        let time = self.time;
         self.at_node("forget", |node| async move {
             let name = node.name_of(&address)?;
             let changed =
@@ -375,7 +376,8 @@ impl<P: Platform> AsyncReplicated<P> {
         task: impl FnOnce(Arc<MapNode<P>>) -> F,
     ) -> Call<(), P> {
         self.shared.node().map_or_else(Call::failed, |node| {
-            let ((promise, call), task) = (Call::new(), task(node.clone()));
+            let (promise, call) = Call::new();
+            let task = task(node.clone());
             node.spawn(name, async move { promise.keep(task.await) });
             call
         })
@@ -409,7 +411,8 @@ impl<P: Platform> MapNode<P> {
 
     /// Returns the name that the metadata has for the node at an address.
     fn name_of(&self, node: &str) -> Result<String> {
-        let (wanted, members) = (address(node).map_err(Error::invalid_argument)?, self.membership.links.members());
+        let wanted = address(node).map_err(Error::invalid_argument)?;
+        let members = self.membership.links.members();
         let found = members.all().find(|node| *members.node(*node) == wanted);
         found.map(|node| members.name(node)).ok_or_else(|| {
             let known: Vec<String> = members.all().map(|node| members.node(node).to_string()).collect();

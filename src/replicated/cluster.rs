@@ -263,7 +263,9 @@ impl NodeSettings for Cluster {
     }
 
     fn first_nodes(&self) -> Result<Vec<ListedNode>, Failure> {
-        self.first_nodes.iter().try_for_each(|node| address(node).map(drop))?;
+        for node in &self.first_nodes {
+            address(node)?;
+        }
         Program::Library.list(&self.first_nodes.join(",")).map_err(|why| why.about("the list of nodes"))
     }
 
@@ -275,7 +277,8 @@ impl NodeSettings for Cluster {
         if self.seed.is_some() {
             return Ok(None);
         }
-        let (own, nodes) = (self.own()?, self.first_nodes()?);
+        let own = self.own()?;
+        let nodes = self.first_nodes()?;
         let at = nodes.iter().position(|node| *node == own);
         let at = at.ok_or_else(|| failure!("{own} is not on the list of nodes, and no cluster runs there"))?;
         Ok(Some(NodeList::founding(Program::Library, nodes, NodeId(at as u64 + 1))))

@@ -247,9 +247,14 @@ mod tests {
     }
 
     fn store_of(keys: impl Iterator<Item: AsRef<[u8]>>) -> MemoryStore<StdEnv> {
-        let (store, mut batch) = (MemoryStore::new(), WriteBatch::new());
-        keys.for_each(|key| batch.put(user_key(key.as_ref()), "old"));
-        [b"j\xff", b"l\0"].iter().for_each(|beside| batch.put(beside, "not the user's"));
+        let store = MemoryStore::new();
+        let mut batch = WriteBatch::new();
+        for key in keys {
+            batch.put(user_key(key.as_ref()), "old");
+        }
+        for beside in &[b"j\xff", b"l\0"] {
+            batch.put(beside, "not the user's");
+        }
         store.write(&mut batch).unwrap();
         store
     }

@@ -121,7 +121,8 @@ impl<'s, P: Platform> Driver<'s, P> {
 
     /// Sends an attempt, and repeats it while its answer can still come. The answer to any of the copies counts.
     async fn exchange(&self, node: &Arc<MapNode<P>>, leader: NodeId, body: Vec<u8>) -> Option<Answer> {
-        let ((sender, mut answer), shared) = (oneshot::channel(), self.shared);
+        let (sender, mut answer) = oneshot::channel();
+        let shared = self.shared;
         *self.queue.awaited.lock() = Some((self.attempt, sender));
         let connection = node.connection(leader);
         // A leader that hands over still answers, so only another one is a reason to stop waiting.
@@ -131,7 +132,8 @@ impl<'s, P: Platform> Driver<'s, P> {
                 || node.connection(leader) != connection
                 || !shared.node().is_ok_and(|now| Arc::ptr_eq(&now, node))
         };
-        let (patience, mut factor) = (PATIENCE * (1 + (body.len() / PATIENCE_BYTES) as u32), 1);
+        let patience = PATIENCE * (1 + (body.len() / PATIENCE_BYTES) as u32);
+        let mut factor = 1;
         loop {
             node.send(leader, self.queue.writes, body.clone());
             tokio::select! {
@@ -168,7 +170,9 @@ impl<'s, P: Platform> Driver<'s, P> {
                 self.session = 0;
                 planted!(P::current(), "replicated_repeated_after_expiry" => return true);
                 let error = Error::timed_out("the cluster has forgotten this handle's earlier calls");
-                self.queue.open().into_iter().for_each(|ticket| _ = self.queue.withdraw(ticket, error.clone(), true));
+                for ticket in self.queue.open() {
+                    self.queue.withdraw(ticket, error.clone(), true);
+                }
                 true
             }
             (_, Some(refusal)) => self.queue.withdraw(next, refusal, false),

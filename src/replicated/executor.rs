@@ -71,7 +71,8 @@ impl<P: Platform> Executor<P> {
     pub(super) fn run(&self, node: &Arc<MapNode<P>>, expires: bool) {
         let env = P::current();
         let pause = (node.cluster.memory / 4).clamp(Duration::from_millis(100), SESSIONS_PAUSE);
-        let (mut sessions_at, mut wait) = (env.now().after(pause), pause);
+        let mut sessions_at = env.now().after(pause);
+        let mut wait = pause;
         while let Some(next) = self.next(wait) {
             if let Some((from, body, _)) = next {
                 if expires {
@@ -127,11 +128,14 @@ impl<P: Platform> Executor<P> {
 
     /// Reports the end of a turn to the nodes that have waited long.
     fn reassure(&self, node: &MapNode<P>) {
-        let (now, queue) = (P::current().now(), self.queue.lock());
+        let now = P::current().now();
+        let queue = self.queue.lock();
         let waiting = queue.attempts.iter().filter(|(.., since)| now.since(*since) >= LONG_WAIT);
         let waiting: Vec<_> = waiting.filter_map(|(from, body, _)| Some((*from, split_number(body)?.0))).collect();
         drop(queue);
-        waiting.into_iter().for_each(|(to, attempt)| tell_queued(node, to, attempt));
+        for (to, attempt) in waiting {
+            tell_queued(node, to, attempt);
+        }
     }
 }
 

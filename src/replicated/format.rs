@@ -275,7 +275,9 @@ impl SessionRecord {
     /// As [`encode`](Self::encode), with the first call whose reply is stored.
     pub(super) fn encode_with(self, first_stored: Option<u64>) -> Vec<u8> {
         let mut value = self.encode();
-        first_stored.into_iter().for_each(|call| put_u64(&mut value, call));
+        if let Some(call) = first_stored {
+            put_u64(&mut value, call);
+        }
         value
     }
 
@@ -311,7 +313,9 @@ pub enum Request<'a> {
 
 fn put_maybe(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.push(bytes.is_some().into());
-    bytes.into_iter().for_each(|bytes| put_slice(out, bytes));
+    if let Some(bytes) = bytes {
+        put_slice(out, bytes);
+    }
 }
 
 fn take_maybe<'a>(from: &mut Decoder<'a>) -> Option<Option<&'a [u8]>> {
@@ -335,7 +339,9 @@ impl<'a> Request<'a> {
             Request::Swap { key, old, new } => {
                 out.push(3);
                 put_slice(&mut out, key);
-                [old, new].into_iter().for_each(|value| put_maybe(&mut out, value));
+                for value in [old, new] {
+                    put_maybe(&mut out, value);
+                }
             }
             Request::Command { name, once, argument } => {
                 out.push(4);
@@ -722,14 +728,19 @@ impl Attempt<'_> {
     /// Returns the bytes in front of the requests.
     pub fn head(number: u64, session: u64, first_call: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        [number, session, first_call].into_iter().for_each(|field| put_u64(&mut out, field));
+        for field in [number, session, first_call] {
+            put_u64(&mut out, field);
+        }
         out
     }
 
     /// Reads the body of a frame. Returns `None` if it is malformed.
     pub fn decode(body: &[u8]) -> Option<Attempt<'_>> {
         let mut from = Decoder::new(body);
-        let (number, session, first_call, mut requests) = (from.u64()?, from.u64()?, from.u64()?, Vec::new());
+        let number = from.u64()?;
+        let session = from.u64()?;
+        let first_call = from.u64()?;
+        let mut requests = Vec::new();
         while !from.is_empty() && requests.len() < CALLS_MAX {
             requests.push(Request::take(&mut from)?);
         }
@@ -762,7 +773,8 @@ pub fn encode_reply(reply: Result<Option<&[u8]>, &Error>) -> Vec<u8> {
         Ok(None) => Vec::new(),
         Ok(Some(value)) => [&[1], value].concat(),
         Err(error) => {
-            let (code, text) = (KINDS.iter().position(|kind| kind == error.kind()).unwrap_or(0), error.to_string());
+            let code = KINDS.iter().position(|kind| kind == error.kind()).unwrap_or(0);
+            let text = error.to_string();
             [&[2, code as u8], &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)]].concat()
         }
     }
@@ -813,7 +825,9 @@ impl Answer {
     /// Returns the body of the frame.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = numbered(self.attempt, &[self.verdict as u8]);
-        self.replies.iter().for_each(|reply| put_slice(&mut out, reply));
+        for reply in &self.replies {
+            put_slice(&mut out, reply);
+        }
         out
     }
 
@@ -822,7 +836,9 @@ impl Answer {
         let mut from = Decoder::new(body);
         let verdicts =
             [Verdict::Done, Verdict::Refused, Verdict::NotLeader, Verdict::Lost, Verdict::Expired, Verdict::Queued];
-        let (attempt, verdict, mut replies) = (from.u64()?, *verdicts.get(usize::from(from.u8()?))?, Vec::new());
+        let attempt = from.u64()?;
+        let verdict = *verdicts.get(usize::from(from.u8()?))?;
+        let mut replies = Vec::new();
         while !from.is_empty() && replies.len() < CALLS_MAX {
             replies.push(from.slice()?.to_vec());
         }

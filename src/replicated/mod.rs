@@ -205,7 +205,9 @@ impl<P: Platform> Replicated<P> {
     pub fn open_in(env: P, dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated<P>> {
         let presence = options.clone();
         let shared = Arc::new(Shared::new(dir.as_ref(), cluster, node_options(options)?));
-        let ((opened, opening), (ended, ending), own) = (Call::new(), Call::new(), shared.clone());
+        let (opened, opening) = Call::new();
+        let (ended, ending) = Call::new();
+        let own = shared.clone();
         let no_thread = |error| Error::io("start a thread for", dir.as_ref(), error);
         let path = shared.dir.clone();
         let run = move || {

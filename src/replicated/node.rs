@@ -96,7 +96,8 @@ fn listen<P: Platform>(own: &ListedNode) -> Result<Sockets<P>, Failure> {
 impl<P: Platform> MapNode<P> {
     /// Opens the directory, after joining a cluster or loading a backup if the settings ask for that. Blocks.
     pub(super) fn open(shared: &Arc<Shared<P>>, stopping: Arc<Latch>) -> Result<Arc<MapNode<P>>> {
-        let (cluster, dir) = (&shared.cluster, node_dir::<P>(&shared.dir));
+        let cluster = &shared.cluster;
+        let dir = node_dir::<P>(&shared.dir);
         let own = cluster.check_secret().and_then(|()| cluster.own()).map_err(invalid)?;
         check_dir::<P>(&shared.dir)?;
         let guard = cluster.secret_file.as_ref().map(|file| Guard::open(Program::Library, file));
@@ -190,11 +191,13 @@ impl<P: Platform> MapNode<P> {
 
     /// Waits until the node has applied the entries that its log knows to be committed. A full disk may prevent that.
     pub(super) async fn replay(&self) {
-        let (mut applied, mut since) = (self.applied(), Instant::<P>::now());
+        let mut applied = self.applied();
+        let mut since = Instant::<P>::now();
         while applied < self.committed && since.elapsed() < REPLAY_PATIENCE && !self.membership.node.has_ended() {
             sleep::<P>(REPLAY_PAUSE).await;
             if self.applied() > applied {
-                (applied, since) = (self.applied(), Instant::<P>::now());
+                applied = self.applied();
+                since = Instant::<P>::now();
             }
         }
         let written_ms = self.view().and_then(|view| stored_number(&*view.store?, TIME));
@@ -203,7 +206,9 @@ impl<P: Platform> MapNode<P> {
 
     /// Transfers the leadership of the map, if this node has it. Tries for `time`.
     pub(super) async fn hand_over(&self, time: Duration) -> Result<()> {
-        let (raft, group, since) = (self.membership.node.raft(), GroupId::at(GROUP), Instant::<P>::now());
+        let raft = self.membership.node.raft();
+        let group = GroupId::at(GROUP);
+        let since = Instant::<P>::now();
         while let Some(lead) = raft.lead(group) {
             if self.membership.links.members().len() == 1 {
                 return Err(Error::invalid_argument("this cluster has no other node that could lead"));

@@ -158,7 +158,8 @@ impl<P: Platform> fmt::Debug for StatusChanges<P> {
 impl<P: Platform> MapNode<P> {
     /// Records whether the data here is current, and returns its [age](Status::local_age).
     pub(super) fn local_age(&self) -> Option<Duration> {
-        let (membership, now_ms) = (&self.membership, self.membership.now_ms());
+        let membership = &self.membership;
+        let now_ms = self.membership.now_ms();
         let keeps_up = |leader| {
             leader == membership.number || membership.links.applied(leader).is_some_and(|index| index <= self.applied())
         };
@@ -174,8 +175,10 @@ impl<P: Platform> MapNode<P> {
     }
 
     pub(super) fn status(&self) -> Status {
-        let (membership, metadata) = (&self.membership, self.membership.known_metadata());
-        let (members, [voters, _]) = (membership.links.members(), membership.own_voters(GROUP));
+        let membership = &self.membership;
+        let metadata = self.membership.known_metadata();
+        let members = membership.links.members();
+        let [voters, _] = membership.own_voters(GROUP);
         let applied =
             |node| if node == membership.number { Some(self.applied()) } else { membership.links.applied(node) };
         let latest = members.all().filter_map(applied).max().unwrap_or(0);
@@ -199,7 +202,8 @@ impl<P: Platform> MapNode<P> {
 
     /// Says why a call may have got no answer.
     pub(super) fn obstacle(&self) -> String {
-        let (membership, members) = (&self.membership, self.membership.links.members());
+        let membership = &self.membership;
+        let members = self.membership.links.members();
         let missing = members.others().filter(|node| !membership.links.is_up(*node));
         let missing = missing.map(|node| members.node(node).to_string()).collect::<Vec<_>>().join(" and ");
         let refusal = membership.links.refusal().map(|why| format!(" ({why})")).unwrap_or_default();

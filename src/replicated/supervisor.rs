@@ -140,7 +140,9 @@ impl<P: Platform> Shared<P> {
 
     /// Refuses further calls. The node stops when the earlier ones have ended.
     pub(super) fn close(&self) {
-        [&self.writes, &self.reads].into_iter().for_each(|queue| queue.close(Error::closed()));
+        for queue in [&self.writes, &self.reads] {
+            queue.close(Error::closed());
+        }
     }
 
     /// Ends the node for good, and all calls with `error`, unless it has ended before.
@@ -169,7 +171,8 @@ impl<P: Platform> Shared<P> {
     /// Shows the calls an open node, or why there is none.
     fn show(&self, node: Option<Arc<MapNode<P>>>, setback: Option<Error>) {
         let mut state = self.state.lock();
-        (state.node, state.setback) = (node, setback);
+        state.node = node;
+        state.setback = setback;
         drop(state);
         self.notify();
     }
@@ -177,7 +180,8 @@ impl<P: Platform> Shared<P> {
 
 /// Runs the node until the handle is closed or the node fails. `opened` gets the outcome of the first opening. Returns the failure.
 pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promise<(), P>) -> Result<()> {
-    let (own, (sender, drained)) = (shared.clone(), oneshot::channel());
+    let own = shared.clone();
+    let (sender, drained) = oneshot::channel();
     P::Runtime::spawn("calls", async move {
         tokio::join!(biased; Driver::run(&own, &own.writes), Driver::run(&own, &own.reads));
         own.reads.backlog.drained().await;
@@ -203,7 +207,9 @@ pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
     let ended = serve(&shared, &mut opened).await;
     shared.fail(ended.clone().err().unwrap_or_else(Error::closed));
     let _ = drained.await;
-    opened.into_iter().for_each(|opened| opened.keep(ended.clone()));
+    if let Some(opened) = opened {
+        opened.keep(ended.clone());
+    }
     ended
 }
 
@@ -245,11 +251,15 @@ async fn serve_once<P: Platform>(
     if started.is_ok() {
         node.replay().await;
         shared.show(Some(node.clone()), None);
-        opened.take().into_iter().for_each(|opened| opened.keep(Ok(())));
+        if let Some(opened) = opened.take() {
+            opened.keep(Ok(()));
+        }
         stopping.wait().await;
     }
     let failure = started.err().or_else(|| node.failure());
-    failure.iter().filter(|failure| !may_pass(failure)).for_each(|failure| shared.fail(failure.clone()));
+    for failure in failure.iter().filter(|failure| !may_pass(failure)) {
+        shared.fail(failure.clone());
+    }
     shared.show(None, failure.clone());
     let closed = node.stop().await;
     // A node that the cluster has let go while it ran has not failed.

@@ -43,7 +43,9 @@ impl Annotation {
             Annotation::Reached(position) => put_position(out, b"#REACHED", position),
             Annotation::History(history) => {
                 out.extend_from_slice(b"#HISTORY:");
-                history.iter().for_each(|history| put_history(out, history));
+                for history in history {
+                    put_history(out, history);
+                }
             }
             Annotation::Replaced => out.extend_from_slice(b"#REPLACED"),
         }
@@ -119,7 +121,10 @@ impl AnnotatedPosition {
         match Annotation::parse(line) {
             Some(Annotation::Place(position)) => self.announced = Some(position),
             Some(Annotation::Reached(position)) => self.position = Some(position),
-            Some(Annotation::History(None)) => (self.history, self.position) = (None, None),
+            Some(Annotation::History(None)) => {
+                self.history = None;
+                self.position = None;
+            }
             Some(Annotation::History(history)) => self.history = history,
             Some(Annotation::Replaced) => self.is_replaced = true,
             None => {}

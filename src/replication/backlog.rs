@@ -69,7 +69,8 @@ impl Backlog {
         if from < self.start() {
             return None;
         }
-        let (first, mut at) = (self.chunks.partition_point(|chunk| chunk.start <= from).saturating_sub(1), from);
+        let first = self.chunks.partition_point(|chunk| chunk.start <= from).saturating_sub(1);
+        let mut at = from;
         for chunk in self.chunks.range(first..) {
             if at >= to || out.len() >= bytes_max {
                 break;
@@ -117,7 +118,8 @@ mod tests {
             let start = backlog.end();
             backlog.append(|out| out.extend((start..start + 30_000 + at).map(byte)));
         }
-        let (end, expected) = (backlog.end(), |from: u64, to: u64| Some((from..to).map(byte).collect()));
+        let end = backlog.end();
+        let expected = |from: u64, to: u64| Some((from..to).map(byte).collect());
         for from in [7, 8, 65_000, 90_010, end - 1] {
             for to in [from, from + 1, end] {
                 assert_eq!(read(&backlog, from, to), expected(from, to));

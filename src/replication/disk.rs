@@ -92,7 +92,8 @@ impl Frames {
         if self.index.back().is_none_or(|last| offset >= last.offset + self.index_step_bytes) {
             self.index.push_back(Indexed { offset, lsn });
         }
-        (self.end, self.tag) = (offset + bytes, tag);
+        self.end = offset + bytes;
+        self.tag = tag;
     }
 
     /// Takes back everything behind `offset` that lies before `lsn`.
@@ -101,7 +102,8 @@ impl Frames {
             self.index.pop_back();
         }
         self.undone.push(Indexed { offset, lsn });
-        (self.start, self.end) = (self.start.min(offset), offset);
+        self.start = self.start.min(offset);
+        self.end = offset;
     }
 
     fn is_undone(&self, offset: u64, lsn: Lsn) -> bool {
@@ -120,7 +122,8 @@ impl Frames {
         }
         if self.index.is_empty() && self.undone.is_empty() {
             // Earlier frames were dropped.
-            (self.start, self.end) = (offset, offset);
+            self.start = offset;
+            self.end = offset;
         }
         if offset > self.end {
             return Err(damaged("bytes of the stream are missing"));
@@ -318,7 +321,8 @@ impl<E: Env> DiskBacklog<E> {
 
     /// Returns a function that makes all bytes up to now survive a power loss. Appends go on meanwhile.
     pub(super) fn syncer(&self) -> impl FnOnce() -> Result<()> + use<E> {
-        let (log, end) = (self.log.clone(), self.log.end());
+        let log = self.log.clone();
+        let end = self.log.end();
         move || log.sync_to(end)
     }
 }
@@ -372,7 +376,8 @@ mod tests {
     }
 
     fn read(backlog: &DiskBacklog<StdEnv>, from: u64) -> Option<String> {
-        let (reader, mut out) = (backlog.reader(from)?, Vec::new());
+        let reader = backlog.reader(from)?;
+        let mut out = Vec::new();
         let end = reader.read(from, backlog.frames.end, usize::MAX, &mut out).unwrap();
         assert_eq!(end, backlog.frames.end);
         Some(String::from_utf8(out).unwrap())
@@ -422,7 +427,8 @@ mod tests {
         backlog.resume_at(1).unwrap();
         backlog.append(ID, 1, b"old bytes").unwrap();
         drop(backlog);
-        let (backlog, mut history) = (open(dir.path()), History::new(ID));
+        let backlog = open(dir.path());
+        let mut history = History::new(ID);
         assert!(backlog.belongs_to(&history, 10) && !backlog.belongs_to(&History::new(ReplicationId([2; 20])), 10));
         history.succeed(ReplicationId([2; 20]), 5);
         assert!(backlog.belongs_to(&history, 5) && !backlog.belongs_to(&history, 6));

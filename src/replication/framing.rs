@@ -55,7 +55,8 @@ mod tests {
         });
         let commands =
             commands.iter().map(|(group, database, bytes)| StreamCommand { group: *group, database: *database, bytes });
-        let (mut out, mut selected) = (Vec::new(), Some(0));
+        let mut out = Vec::new();
+        let mut selected = Some(0);
         put_commands(&mut out, &mut selected, commands);
         let text = String::from_utf8(out).unwrap();
         let words = text.split("\r\n").filter(|word| !word.starts_with(['*', '$']));

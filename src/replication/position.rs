@@ -40,7 +40,9 @@ impl ReplicationId {
     /// Makes an id from random numbers.
     pub fn random(mut next: impl FnMut() -> u64) -> ReplicationId {
         let mut bytes = Vec::with_capacity(24);
-        (0..3).for_each(|_| put_u64(&mut bytes, next()));
+        for _ in 0..3 {
+            put_u64(&mut bytes, next());
+        }
         ReplicationId(*bytes.first_chunk().expect("three numbers have 24 bytes"))
     }
 
@@ -142,7 +144,9 @@ impl History {
         if id == self.id {
             return;
         }
-        self.former.iter_mut().for_each(|former| former.end = former.end.min(offset));
+        for former in &mut self.former {
+            former.end = former.end.min(offset);
+        }
         self.former.insert(0, FormerId { id: self.id, end: offset });
         self.former.retain(|former| former.id != id);
         self.former.truncate(FORMER_IDS_MAX);
@@ -257,7 +261,9 @@ mod tests {
     #[test]
     fn history_forgets_the_oldest_id() {
         let mut history = History::new(id(0));
-        (1..=9).for_each(|byte| history.succeed(id(byte), u64::from(byte)));
+        for byte in 1..=9 {
+            history.succeed(id(byte), u64::from(byte));
+        }
         assert_eq!(history.former.len(), FORMER_IDS_MAX);
         assert!(history.includes(id(1), 1) && !history.includes(id(0), 1));
         assert_eq!(History::decode(&history.encode()), Some(history));

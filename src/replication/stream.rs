@@ -202,7 +202,9 @@ impl<E: Env> Stream<E> {
 
     /// Changes the size of the backlog on disk, if there is one, from the next trim on.
     pub fn resize_disk(&self, bytes_max: u64) {
-        self.disk.lock().backlog.iter_mut().for_each(|backlog| backlog.set_bytes_max(bytes_max));
+        for backlog in &mut self.disk.lock().backlog {
+            backlog.set_bytes_max(bytes_max);
+        }
     }
 
     /// Fits the backlog on disk to its limits and to the free space: it shrinks, ends, or begins anew. Must be called regularly.
@@ -236,7 +238,8 @@ impl<E: Env> Stream<E> {
     /// Sets the size of the backlog, and how far a reader may lag behind. Both are in bytes.
     pub fn set_limits(&self, backlog_bytes: u64, lag_bytes_max: u64) {
         let mut inner = self.inner.lock();
-        (inner.backlog_bytes, inner.lag_bytes_max) = (backlog_bytes, lag_bytes_max);
+        inner.backlog_bytes = backlog_bytes;
+        inner.lag_bytes_max = lag_bytes_max;
     }
 
     /// Sets whether replicas only see data that survives a power loss (`appendfsync always`).
@@ -429,7 +432,8 @@ impl<E: Env> Turn<'_, E> {
     fn write(&mut self, write: impl FnOnce(&mut Vec<u8>, &mut Option<u32>)) -> StreamPosition {
         assert!(self.before.is_none(), "a turn has one append");
         let mut inner = self.stream.inner.lock();
-        let (selected, position) = (inner.selected, inner.position);
+        let selected = inner.selected;
+        let position = inner.position;
         let mut now = selected;
         let mut appended = Vec::new();
         inner.backlog.append(|out| {
@@ -504,7 +508,8 @@ impl<E: Env> Drop for Turn<'_, E> {
         let mut inner = self.stream.inner.lock();
         if let Some((selected, position, _)) = self.before.take() {
             inner.backlog.take_back(position.offset);
-            (inner.selected, inner.position) = (selected, position);
+            inner.selected = selected;
+            inner.position = position;
             drop(inner);
             if !self.stream.has_failed_write.swap(true, Ordering::Relaxed) {
                 self.stream.change_disk(&mut self.stream.disk.lock(), |backlog| backlog.take_back(position.offset));
@@ -570,7 +575,8 @@ impl<E: Env> Reader<E> {
     /// Returns a function that tells whether the stream still has this reader. After that, its offsets mean nothing in the stream.
     #[doc(hidden)]
     pub fn probe(&self) -> impl Fn() -> bool + Send + Sync + use<E> {
-        let (stream, number) = (self.stream.clone(), self.number);
+        let stream = self.stream.clone();
+        let number = self.number;
         move || stream.inner.lock().readers.contains_key(&number)
     }
 
@@ -654,7 +660,8 @@ mod tests {
     fn only_a_known_past_goes_on() {
         let stream = begun();
         write(&stream, b"abc");
-        let (first, other) = (ReplicationId([1; 20]), ReplicationId([2; 20]));
+        let first = ReplicationId([1; 20]);
+        let other = ReplicationId([2; 20]);
         for (id, offset, goes_on) in [(first, 13, true), (first, 9, false), (first, 14, false), (other, 13, false)] {
             assert_eq!(stream.resume(id, offset).is_some(), goes_on, "{offset}");
         }
@@ -674,7 +681,8 @@ mod tests {
 
     /// Starts a process whose data is at `offset`, with a backlog on the disk of `env`.
     fn started(env: &TestEnv, offset: u64) -> Arc<Stream<TestEnv>> {
-        let (stream, env) = (Arc::new(Stream::new(|_| false)), env.clone());
+        let stream = Arc::new(Stream::new(|_| false));
+        let env = env.clone();
         stream.keep_on_disk(move || DiskBacklog::open(env.clone(), "backlog".as_ref(), 1 << 20, LogOptions::default()));
         stream.prepare(offset, Some(&History::new(ID)));
         stream.begin(History::new(ID), StreamPosition { offset, database: 0 });
@@ -683,7 +691,8 @@ mod tests {
 
     /// Returns the bytes that a replica at offset 10 gets, or `None` if it needs a copy.
     fn sent(stream: &Arc<Stream<TestEnv>>) -> Option<String> {
-        let (mut reader, mut bytes) = (stream.resume(ID, 10)?.1, Vec::new());
+        let mut reader = stream.resume(ID, 10)?.1;
+        let mut bytes = Vec::new();
         while reader.read(&mut bytes, 99).unwrap() {}
         Some(String::from_utf8(bytes).unwrap())
     }
@@ -733,7 +742,11 @@ mod tests {
         let stream = started(&env, 10);
         let (_, reader) = stream.resume(ID, 10).unwrap();
         let kept = || stream.written() - stream.report().backlog_start;
-        let fill = || (0..32).for_each(|_| write(&stream, &[7; 256 << 10]));
+        let fill = || {
+            for _ in 0..32 {
+                write(&stream, &[7; 256 << 10]);
+            }
+        };
         stream.set_limits(1, 0);
         stream.resize_disk(1 << 30);
         fill();
@@ -742,7 +755,9 @@ mod tests {
         stream.trim_disk();
         assert!((3 << 20..5 << 20).contains(&kept()) && reader.is_cut_off(), "{}", kept());
         env.set_room(Some(1 << 20));
-        (0..2).for_each(|_| stream.trim_disk());
+        for _ in 0..2 {
+            stream.trim_disk();
+        }
         assert_eq!(env.files(), Vec::<std::path::PathBuf>::new());
         env.set_room(None);
         stream.trim_disk();

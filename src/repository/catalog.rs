@@ -58,7 +58,8 @@ impl Inventory {
 
 impl<E: Env> Repository<E> {
     pub(super) fn inventory(&self) -> Result<Inventory> {
-        let (pieces, mut usable) = (self.pieces()?, BTreeMap::<_, Vec<_>>::new());
+        let pieces = self.pieces()?;
+        let mut usable = BTreeMap::<_, Vec<_>>::new();
         let damaged: BTreeSet<_> = self.list(DAMAGED, |key| PieceId::parse(DAMAGED, key))?.into_keys().collect();
         for (id, bytes) in pieces.iter().filter(|(id, _)| !damaged.contains(id)) {
             usable.entry((id.hash, *bytes)).or_default().push(*id);
@@ -121,7 +122,8 @@ impl<E: Env> Repository<E> {
             Ok(manifest) if newest.is_sound => doubt(manifest),
             _ => Some("its newest backup is damaged"),
         };
-        let (mut seen, now_ms) = (BTreeSet::new(), self.env.wall().millis());
+        let mut seen = BTreeSet::new();
+        let now_ms = self.env.wall().millis();
         let sound = all.iter().rev().filter(|backup| backup.is_sound).flat_map(|backup| &backup.manifest);
         let candidates: String = sound
             .filter(|backup| seen.insert((backup.origin, backup.keys > 0)))

@@ -177,7 +177,8 @@ impl<E: Env> Upload<E> {
 
     /// Checks that the manifest has gone to the same place as the claim. Only a later backup removes that.
     fn check_claim(&self) -> Result<()> {
-        let (repository, number) = (&self.repository, self.claim.backup);
+        let repository = &self.repository;
+        let number = self.claim.backup;
         if repository.storage.head(&self.claim.key())?.is_some() || repository.numbers()?.last() > Some(&number) {
             return Ok(());
         }
@@ -257,7 +258,8 @@ impl<E: Env> Upload<E> {
         remote: &mut [Box<dyn RemoteKeys + Send>],
     ) -> Result<Vec<StoredPiece>> {
         let written = Rc::new(RefCell::new((Vec::new(), Vec::new())));
-        let (upload, state) = (self.clone(), written.clone());
+        let upload = self.clone();
+        let state = written.clone();
         let sink = move |bytes: &[u8]| {
             let (pieces, rest) = &mut *state.borrow_mut();
             for part in bytes.chunks(upload.piece_bytes) {
@@ -279,7 +281,8 @@ impl<E: Env> Upload<E> {
         files: &PinnedFiles<'_, E>,
         shared: &SharedPieces,
     ) -> Result<Vec<(String, Vec<StoredPiece>)>> {
-        let (mut written, mut buffer) = (Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut buffer = Vec::new();
         files.for_each(|file| self.write_file(&file, shared, &mut buffer).map(|file| written.push(file)))?;
         for (name, bytes) in files.manifest() {
             written.push((name, bytes.chunks(self.piece_bytes).map(|part| self.put(part)).collect::<Result<_>>()?));
@@ -296,7 +299,8 @@ impl<E: Env> Upload<E> {
         let failed = |error| Error::io("read", file.path, error);
         let name = file.path.file_name().expect("a table has a name").to_string_lossy().into_owned();
         let opened = self.repository.env.disk().open(file.path, OpenMode::Read).map_err(failed)?;
-        let (mut pieces, mut verify) = (Vec::new(), Some(file.verify));
+        let mut pieces = Vec::new();
+        let mut verify = Some(file.verify);
         for offset in (0..file.bytes).step_by(self.piece_bytes) {
             self.check_wanted()?;
             buffer.resize((file.bytes - offset).min(self.piece_bytes as u64) as usize, 0);
@@ -322,7 +326,8 @@ impl<E: Env> Upload<E> {
 
     fn put(&self, content: &[u8]) -> Result<StoredPiece> {
         self.check_wanted()?;
-        let (storage, piece) = (&self.repository.storage, self.claim.piece(self.written.borrow().len(), content));
+        let storage = &self.repository.storage;
+        let piece = self.claim.piece(self.written.borrow().len(), content);
         let is_resumed = |id: &&PieceId| id.claim().is_some_and(|claim| self.resumed.borrow().contains(&claim));
         let has_arrived = |id: &&PieceId| storage.read(&id.key(), 0..piece.bytes).is_ok_and(|there| there == content);
         if let Some(id) = self.inventory.copies(&piece).iter().filter(is_resumed).find(has_arrived) {

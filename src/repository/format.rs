@@ -82,7 +82,8 @@ impl Claim {
 
     /// Names the piece that this attempt writes after `count` others.
     pub(super) fn piece(self, count: usize, content: &[u8]) -> StoredPiece {
-        let (hash, serial) = (xxh3_128(content), u64::from(self.attempt) << 32 | count as u64);
+        let hash = xxh3_128(content);
+        let serial = u64::from(self.attempt) << 32 | count as u64;
         StoredPiece {
             id: PieceId { backup: self.backup, hash: hash as u64, serial },
             bytes: content.len() as u64,
@@ -234,10 +235,9 @@ impl BackupManifest {
             return frame(&out);
         }
         put_varint(&mut out, self.settings.len() as u64);
-        self.settings
-            .iter()
-            .flat_map(|(name, value)| [name, value])
-            .for_each(|text| put_slice(&mut out, text.as_bytes()));
+        for text in self.settings.iter().flat_map(|(name, value)| [name, value]) {
+            put_slice(&mut out, text.as_bytes());
+        }
         frame_with_settings(&out)
     }
 
@@ -314,7 +314,9 @@ fn take_name(from: &mut Decoder<'_>) -> Option<String> {
 
 fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
     put_varint(out, items.len() as u64);
-    items.iter().for_each(|item| put(out, item));
+    for item in items {
+        put(out, item);
+    }
 }
 
 fn take_list<T>(from: &mut Decoder<'_>, take: impl Fn(&mut Decoder<'_>) -> Option<T>) -> Option<Vec<T>> {

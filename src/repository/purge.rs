@@ -32,7 +32,8 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// The storage fails, or has refused a delete. The remaining backups are intact.
     pub fn retain(&self, retention: &Retention, origin: Option<u64>) -> Result<usize> {
-        let (manifests, inventory) = (self.manifests()?, self.inventory()?);
+        let manifests = self.manifests()?;
+        let inventory = self.inventory()?;
         let all = self.judge(complete(&manifests), &inventory)?;
         let Some(newest) = all.last().map(|backup| backup.number) else { return Ok(0) };
         let intact = all.iter().rev().filter_map(|backup| Some((backup.manifest.as_ref().ok()?, backup.is_sound)));
@@ -84,7 +85,8 @@ struct Deletes<'s> {
 impl Deletes<'_> {
     /// Returns those of the `objects` that are gone.
     fn each<T: Copy + Ord>(&mut self, objects: impl Iterator<Item = T>, key: impl Fn(T) -> String) -> BTreeSet<T> {
-        let (mut gone, mut refusals) = (BTreeSet::new(), 0);
+        let mut gone = BTreeSet::new();
+        let mut refusals = 0;
         for object in objects {
             match self.storage.delete(&key(object)) {
                 Ok(()) => {

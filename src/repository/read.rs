@@ -95,8 +95,11 @@ impl<E: Env> OpenBackup<E> {
 
     fn remove_marks(&self) -> Result<()> {
         let damaged = self.repository.inventory()?.damaged;
-        let mut marked = self.manifest.pieces().filter(|piece| damaged.contains(&piece.id));
-        marked.try_for_each(|piece| self.repository.storage.delete(&piece.id.key_in(DAMAGED)))
+        let marked = self.manifest.pieces().filter(|piece| damaged.contains(&piece.id));
+        for piece in marked {
+            self.repository.storage.delete(&piece.id.key_in(DAMAGED))?;
+        }
+        Ok(())
     }
 
     fn read(&self, content: &mut dyn Content, scratch: &Path, progress: Progress<'_>) -> Result<()> {
@@ -111,7 +114,9 @@ impl<E: Env> OpenBackup<E> {
                 report(file_bytes + (file_bytes as f64 * done.min(all) as f64 / all.max(1) as f64) as u64)
             };
             let read = fetched.and_then(|()| self.read_engine(content, scratch, &mut report_keys));
-            created.iter().for_each(|path| drop(self.repository.env.disk().remove(path)));
+            for path in &created {
+                let _ = self.repository.env.disk().remove(path);
+            }
             read?;
         }
         if self.manifest.dump.is_empty() {
@@ -122,10 +127,12 @@ impl<E: Env> OpenBackup<E> {
     }
 
     fn fetch_files(&self, dir: &Path, created: &mut Vec<PathBuf>, progress: &mut dyn FnMut(u64)) -> Result<()> {
-        let (disk, mut done) = (self.repository.env.disk(), 0);
+        let disk = self.repository.env.disk();
+        let mut done = 0;
         disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
         for (name, pieces) in &self.manifest.files {
-            let (path, start) = (dir.join(name), done);
+            let path = dir.join(name);
+            let start = done;
             let file = disk.open(&path, OpenMode::CreateNew).map_err(|error| Error::io("create", &path, error))?;
             created.push(path.clone());
             for piece in pieces {
@@ -176,7 +183,8 @@ impl<E: Env> OpenBackup<E> {
 
     /// Reads the bytes of `piece` from the object `id`.
     fn fetch_from(&self, id: PieceId, piece: &StoredPiece) -> Result<Vec<u8>> {
-        let (key, number) = (id.key(), self.manifest.number);
+        let key = id.key();
+        let number = self.manifest.number;
         let what = match self.repository.storage.read(&key, 0..piece.bytes) {
             Ok(content) if piece.holds(&content) => return Ok(content),
             Ok(_) => {

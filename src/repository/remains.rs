@@ -20,7 +20,8 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// The storage fails, or has no backup from `number_min` on.
     pub(super) fn take_over(&self, pieces: &BTreeMap<PieceId, u64>, number_min: u64) -> Result<(u64, u64)> {
-        let (claims, manifests) = (self.claims()?, self.manifests()?);
+        let claims = self.claims()?;
+        let manifests = self.manifests()?;
         let mut newest = complete(&manifests).pop().unwrap_or(0);
         if newest < number_min {
             return Err(Error::not_found(format_args!("{} has lost backup {number_min}", self.location)));
@@ -43,11 +44,16 @@ impl<E: Env> Repository<E> {
     /// goes too.
     pub(super) fn discard(&self, own: Claim, pieces: &[PieceId]) -> Result<()> {
         let claims: BTreeSet<Claim> = pieces.iter().filter_map(|id| id.claim()).chain([own]).collect();
-        claims.iter().try_for_each(|claim| self.storage.delete(&claim.key()))?;
+        for claim in &claims {
+            self.storage.delete(&claim.key())?;
+        }
         if self.claims()?.iter().any(|other| other.backup >= own.backup) || self.is_overtaken(own)? {
             return Ok(());
         }
-        pieces.iter().try_for_each(|id| self.storage.delete(&id.key()))
+        for id in pieces {
+            self.storage.delete(&id.key())?;
+        }
+        Ok(())
     }
 
     /// Returns whether another process has used or fenced off the number of an attempt, or a later one.

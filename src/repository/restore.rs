@@ -96,7 +96,8 @@ impl<E: Env> OpenBackup<E> {
         plan: &RestorePlan<'_>,
         progress: Progress<'_>,
     ) -> Result<u64> {
-        let (disk, dir) = (self.repository.env.disk(), plan.dir);
+        let disk = self.repository.env.disk();
+        let dir = plan.dir;
         let failed = |error| Error::io("restore into", dir, error);
         disk.create_dir_all(dir).map_err(failed)?;
         // The first check keeps the file of the lock out of a foreign directory.
@@ -106,7 +107,8 @@ impl<E: Env> OpenBackup<E> {
         let mut remains = remains.iter().filter(|entry| entry.name != INCOMPLETE);
         remains.try_for_each(|entry| remove(disk, dir, entry)).and_then(|()| disk.sync_dir(dir)).map_err(failed)?;
         let names = plan.files.iter().map(|(name, _)| *name).chain(plan.dump);
-        let (work, mark) = (dir.join(WORK_DIR), dir.join(INCOMPLETE));
+        let work = dir.join(WORK_DIR);
+        let mark = dir.join(INCOMPLETE);
         let text = names.fold(MARK_TEXT.to_owned(), |text, name| text + name + "\n");
         write_file_atomic(disk, &mark, text.as_bytes()).map_err(failed)?;
         let built = self.build(plan, compatible_with, &work, progress);
@@ -122,7 +124,8 @@ impl<E: Env> OpenBackup<E> {
     /// # Errors
     /// As [`load`](Self::load).
     pub fn load_within(&self, dir: &Path, databases: &Databases<E>, progress: Progress<'_>) -> Result<Loaded> {
-        let (env, work) = (&self.repository.env, dir.join(WORK_DIR));
+        let env = &self.repository.env;
+        let work = dir.join(WORK_DIR);
         let clear = || remove_all(env.disk(), &work).map_err(|error| Error::io("remove", &work, error));
         clear()?;
         let context = Context { now_ms: env.wall().millis(), seed: env.rand_u64() };
@@ -138,12 +141,15 @@ impl<E: Env> OpenBackup<E> {
         work: &Path,
         progress: Progress<'_>,
     ) -> Result<u64> {
-        let (env, data) = (&self.repository.env, work.join("data"));
-        let (disk, failed) = (env.disk(), |error| Error::io("write to", &data, error));
+        let env = &self.repository.env;
+        let data = work.join("data");
+        let disk = env.disk();
+        let failed = |error| Error::io("write to", &data, error);
         disk.create_dir_all(&data).map_err(failed)?;
         let expired = if let Some(name) = plan.dump {
             assert!(self.manifest.is_of_memory(), "the RDB file has all keys");
-            let (file, mut end) = (disk.open(&data.join(name), OpenMode::CreateNew).map_err(failed)?, 0);
+            let file = disk.open(&data.join(name), OpenMode::CreateNew).map_err(failed)?;
+            let mut end = 0;
             for part in self.dump() {
                 let part = part?;
                 file.write_at(&part, end).map_err(failed)?;
@@ -175,7 +181,8 @@ impl RestorePlan<'_> {
         let Some(entry) = others.iter().find(|entry| !self.allows_others || is_of_engine(&entry.name)) else {
             return Ok(remains);
         };
-        let (dir, name) = (self.dir.display(), entry.name.display());
+        let dir = self.dir.display();
+        let name = entry.name.display();
         Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; name a new directory")))
     }
 }
@@ -212,7 +219,9 @@ fn remove<D: Disk>(disk: &D, dir: &Path, entry: &DirEntry) -> io::Result<()> {
 }
 
 fn remove_all<D: Disk>(disk: &D, dir: &Path) -> io::Result<()> {
-    or_default(disk.list(dir))?.iter().try_for_each(|entry| remove(disk, dir, entry))?;
+    for entry in &or_default(disk.list(dir))? {
+        remove(disk, dir, entry)?;
+    }
     or_default(disk.remove_empty_dir(dir))
 }
 

@@ -41,7 +41,8 @@ impl<E: Env> Repository<E> {
         failed.extend(self.check_all(split_due(older, newest, now_ms).0, false, go_on)?);
         if let Some(first) = failed.first().copied() {
             failed.extend(self.check_all(rest, true, go_on)?);
-            let (count, first) = (failed.len(), self.path(&first.key()));
+            let count = failed.len();
+            let first = self.path(&first.key());
             tracing::warn!(
                 "{count} pieces of earlier backups are damaged or cannot be read, such as {}. This backup needs none of them. Check \
                  the target, and see `aidb backup list`",

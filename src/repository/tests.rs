@@ -34,7 +34,8 @@ impl Served {
     }
 
     fn source(&self) -> BackupSource<'_, StdEnv> {
-        let (snapshots, users) = (vec![self.databases.freeze(0).unwrap()], b"user bookkeeper\n".to_vec());
+        let snapshots = vec![self.databases.freeze(0).unwrap()];
+        let users = b"user bookkeeper\n".to_vec();
         BackupSource { origin: 7, now_ms: 5, snapshots, engine: self.engine.as_ref(), remote: Vec::new(), users }
     }
 
@@ -45,7 +46,8 @@ impl Served {
 
     /// Begins a backup, and cancels it once it has written a piece.
     fn interrupt(&self) {
-        let (repository, before) = (self.repository.clone(), self.repository.pieces().unwrap());
+        let repository = self.repository.clone();
+        let before = self.repository.pieces().unwrap();
         let has_written = move || repository.pieces().unwrap().keys().any(|id| !before.contains_key(id));
         self.repository.create(self.source(), has_written).unwrap_err();
     }
@@ -73,7 +75,9 @@ impl Served {
 /// Returns the last line of the reply to a request in database 1.
 fn ask(databases: &Databases<StdEnv>, request: &str) -> String {
     let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-    let ((run, spec), mut plan, mut out) = (find_command(&words).unwrap(), Plan::new(), Encoder::new(Protocol::Resp2));
+    let (run, spec) = find_command(&words).unwrap();
+    let mut plan = Plan::new();
+    let mut out = Encoder::new(Protocol::Resp2);
     plan.add(spec, &words);
     let mut batch = databases.begin(&mut plan, NOW);
     let _ = batch.execute(1, run, spec, &words, &mut out);
@@ -103,13 +107,15 @@ fn a_backup_has_its_snapshot_and_no_later_write() {
 fn shared_pieces_outlive_their_first_backup_and_damage_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let served = Served::with_table(dir.path());
-    let (first, second) = (served.back_up("get k").unwrap(), served.back_up("get k").unwrap());
+    let first = served.back_up("get k").unwrap();
+    let second = served.back_up("get k").unwrap();
     assert!(second.new_bytes() < first.new_bytes());
     assert_eq!(served.repository.purge(1, Some(7)).unwrap(), 1);
     assert_eq!(served.repository.pieces().unwrap().len(), second.pieces().count());
     assert_eq!(served.restored(2).unwrap(), "v");
 
-    let (table, piece) = (&second.files[0].0, served.repository.path(&second.files[0].1[0].id.key()));
+    let table = &second.files[0].0;
+    let piece = served.repository.path(&second.files[0].1[0].id.key());
     flip_a_bit(&piece);
     assert!(served.restored(2).unwrap_err().to_string().contains(piece.to_str().unwrap()));
     StdDisk.remove(&piece).unwrap();
@@ -122,7 +128,9 @@ fn shared_pieces_outlive_their_first_backup_and_damage_is_named() {
 fn a_damaged_manifest_keeps_its_pieces_and_stops_no_purge() {
     let dir = tempfile::tempdir().unwrap();
     let served = Served::open(dir.path(), false, None);
-    (1..=3).for_each(|number| drop(served.back_up(&format!("set k {number}")).unwrap()));
+    for number in 1..=3 {
+        served.back_up(&format!("set k {number}")).unwrap();
+    }
     let damaged = served.repository.path(&manifest_key(1));
     flip_a_bit(&damaged);
     assert_eq!(served.repository.purge(1, Some(7)).unwrap(), 1);
@@ -226,7 +234,9 @@ fn a_crash_at_any_change_leaves_whole_backups() {
         let served = Served::open(dir.path(), false, None);
         let numbers = served.repository.numbers().unwrap();
         assert!(numbers.contains(if is_created { &2 } else { &1 }), "at {operation}");
-        numbers.into_iter().for_each(|number| assert_eq!(served.restored(number).unwrap(), number.to_string()));
+        for number in numbers {
+            assert_eq!(served.restored(number).unwrap(), number.to_string());
+        }
         served.back_up("set k 3").and_then(|_| served.repository.purge(1, Some(7))).unwrap();
         assert_eq!(served.repository.storage.list("").unwrap().len(), 2, "at {operation}");
         if is_purged {
@@ -302,11 +312,15 @@ fn refused_deletes_harm_no_backup() {
         served.repository.storage =
             Arc::new(Faulty { storage: served.repository.storage, steps: i64::MAX.into(), locked: Some(locked) });
         served.interrupt();
-        (2..=4).for_each(|number| assert_eq!(served.back_up(&format!("set k {number}")).unwrap().number, number));
+        for number in 2..=4 {
+            assert_eq!(served.back_up(&format!("set k {number}")).unwrap().number, number);
+        }
         served.repository.purge(1, Some(7)).unwrap_err();
         let numbers = served.repository.numbers().unwrap();
         assert_eq!(numbers.contains(&3), !locked.ends_with('2'));
-        numbers.into_iter().for_each(|number| assert_eq!(served.restored(number).unwrap(), number.to_string()));
+        for number in numbers {
+            assert_eq!(served.restored(number).unwrap(), number.to_string());
+        }
     }
 }
 

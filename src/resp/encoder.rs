@@ -316,7 +316,8 @@ pub fn spell(value: f64) -> String {
     let scientific = format!("{:e}", value.abs());
     let (digits, exponent) = scientific.split_once('e').expect("the format has an exponent");
     let digits = digits.replace('.', "");
-    let (len, exponent) = (digits.len() as i32, exponent.parse::<i32>().expect("the format has an exponent"));
+    let len = digits.len() as i32;
+    let exponent = exponent.parse::<i32>().expect("the format has an exponent");
     // The value is the digits, as a whole number, times 10 to this power.
     let power = exponent - (len - 1);
     let sign = if value.is_sign_negative() { "-" } else { "" };

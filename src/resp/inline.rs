@@ -34,7 +34,8 @@ pub(super) fn split(line: &mut [u8], base: usize, words: &mut Vec<Span>) -> Resu
                 byte if is_space(byte) => break,
                 byte => {
                     line[write] = byte;
-                    (read, write) = (read + 1, write + 1);
+                    read += 1;
+                    write += 1;
                     continue;
                 }
             }

@@ -28,7 +28,8 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Replayed<IO> {
         buf.put_slice(&self.first[self.at..self.at + count]);
         self.at += count;
         if self.at == self.first.len() {
-            (self.first, self.at) = (Vec::new(), 0);
+            self.first = Vec::new();
+            self.at = 0;
         }
         Poll::Ready(Ok(()))
     }

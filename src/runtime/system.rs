@@ -178,7 +178,8 @@ impl Runtime for Tokio {
             (SignalKind::interrupt(), Signal::Interrupt),
             (SignalKind::hangup(), Signal::Hangup),
         ] {
-            let (mut signals, sender) = (signal(kind)?, sender.clone());
+            let mut signals = signal(kind)?;
+            let sender = sender.clone();
             tokio::spawn(async move { while signals.recv().await.is_some() && sender.send(name).is_ok() {} });
         }
         Ok(receiver)

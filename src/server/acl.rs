@@ -19,7 +19,8 @@ pub fn describe(rules: &[&[u8]]) -> Result<Vec<u8>, Vec<u8>> {
 /// # Errors
 /// As [`describe`].
 pub fn dry_run(rules: &[&[u8]], request: &[&[u8]]) -> Result<bool, Vec<u8>> {
-    let (user, command) = (user_with(rules)?, request.first().and_then(|name| COMMANDS.get(name)));
+    let user = user_with(rules)?;
+    let command = request.first().and_then(|name| COMMANDS.get(name));
     Ok(command
         .and_then(|command| command.called(request).ok())
         .is_some_and(|command| user.check(command, request).is_ok()))

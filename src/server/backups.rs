@@ -123,7 +123,8 @@ impl Backups {
         if self.target.is_empty() {
             return Ok(());
         }
-        let (disk, config) = (HostEnv.disk(), self.settings.get());
+        let disk = HostEnv.disk();
+        let config = self.settings.get();
         if !self.target.contains("..")
             && !is_remote(&self.target)
             && disk.absolute(self.target.as_ref()).starts_with(disk.absolute(&config.data_dir))
@@ -176,7 +177,8 @@ impl Backups {
     /// # Errors
     /// As [`request`](Self::request), or the backup fails.
     pub(crate) fn request_and_wait(&self, is_anew: bool) -> Result<(), ReplyError> {
-        let (outcome, mut state) = (self.begin(is_anew)?, self.state.lock());
+        let outcome = self.begin(is_anew)?;
+        let mut state = self.state.lock();
         while outcome.get().is_none() && !self.stopping.is_set() {
             self.changed.wait(&mut state);
         }
@@ -207,7 +209,8 @@ impl Backups {
                 self.refresh(refreshed.is_none());
                 refreshed = Some(HostEnv.now());
             }
-            let (is_due, mut state) = (self.is_due(), self.state.lock());
+            let is_due = self.is_due();
+            let mut state = self.state.lock();
             state.status.is_running |= is_due;
             if state.status.is_running {
                 drop(state);
@@ -222,7 +225,8 @@ impl Backups {
     fn is_due(&self) -> bool {
         let Some(schedule) = self.schedule() else { return false };
         let state = self.state.lock();
-        let (last_ms, failed) = (state.status.newest.as_ref().map(|newest| newest.created_ms), state.failed);
+        let last_ms = state.status.newest.as_ref().map(|newest| newest.created_ms);
+        let failed = state.failed;
         drop(state);
         let pause =
             |before: u32| (RETRY * (1 << before.min(DOUBLINGS_MAX))).min(Duration::from_millis(schedule.period_ms));
@@ -256,7 +260,8 @@ impl Backups {
         let is_newer = state.status.newest.as_ref().map(|of| of.number) < newest.as_ref().map(|of| of.number);
         let was_read = std::mem::replace(&mut state.has_read_target, true);
         if is_newer && !is_foreign {
-            (state.status.error, state.failed) = (None, None);
+            state.status.error = None;
+            state.failed = None;
         } else if is_newer && was_read && state.status.error.is_none() {
             let why = failure!(
                 "another server has written a backup to {}: each needs a backup-target of its own",
@@ -282,7 +287,8 @@ impl Backups {
         repository: &Repository<HostEnv>,
         own_newest: Option<&BackupManifest>,
     ) -> Result<(), ServerError> {
-        let (config, cluster) = (self.settings.get(), self.cluster.as_ref());
+        let config = self.settings.get();
+        let cluster = self.cluster.as_ref();
         let Some(last) = LastBackup::read(&config, cluster)? else {
             let Some(newest) = own_newest else { return Ok(()) };
             repository.sync_manifests()?;
@@ -290,7 +296,11 @@ impl Backups {
         };
         let loss = (!last.is_in(repository)?).then(|| self.loss_of(last).about(&self.target));
         let before = std::mem::replace(&mut self.state.lock().loss, loss.clone());
-        loss.iter().filter(|_| before.is_none()).for_each(|why| tracing::error!("{why}"));
+        if before.is_none() {
+            for why in &loss {
+                tracing::error!("{why}");
+            }
+        }
         Ok(())
     }
 
@@ -310,10 +320,13 @@ impl Backups {
         if let Err(why) = &outcome {
             tracing::error!("{why}");
         }
-        let (now, mut state) = (HostEnv.now(), self.state.lock());
+        let now = HostEnv.now();
+        let mut state = self.state.lock();
         state.failed = outcome.is_err().then(|| (now, state.failed.map_or(0, |(_, before)| before + 1)));
         let status = &mut state.status;
-        (status.is_running, status.took, status.error) = (false, now.since(began), outcome.clone().err());
+        status.is_running = false;
+        status.took = now.since(began);
+        status.error = outcome.clone().err();
         status.attempts += 1;
         status.failures += u64::from(outcome.is_err());
         std::mem::take(&mut state.outcome).get_or_init(|| outcome);
@@ -323,7 +336,9 @@ impl Backups {
 
     fn back_up(&self) -> Result<(), ServerError> {
         let is_anew = std::mem::take(&mut self.state.lock().is_anew);
-        let (config, cluster, stopping) = (self.settings.get(), self.cluster.as_ref(), self.stopping.clone());
+        let config = self.settings.get();
+        let cluster = self.cluster.as_ref();
+        let stopping = self.stopping.clone();
         let is_stopping = move || stopping.is_set();
         let repository = self.open(is_stopping.clone())?;
         let last = if is_anew { None } else { LastBackup::read(&config, cluster)? };
@@ -337,8 +352,11 @@ impl Backups {
             repository.create_with(self.source(&repository)?, context, is_stopping)?;
         HostEnv.reached("server.backed_up");
         tracing::info!("{} has {manifest}", self.target);
-        let (manifest, mut state) = (Arc::new(manifest), self.state.lock());
-        (state.status.newest, state.status.damaged_pieces, state.loss) = (Some(manifest.clone()), damaged_pieces, None);
+        let manifest = Arc::new(manifest);
+        let mut state = self.state.lock();
+        state.status.newest = Some(manifest.clone());
+        state.status.damaged_pieces = damaged_pieces;
+        state.loss = None;
         drop(state);
         let remembered = LastBackup::write(&manifest, &config, cluster);
         if let Some(Err(error)) =

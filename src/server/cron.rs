@@ -35,7 +35,8 @@ pub(super) async fn run(server: Arc<Server>) {
             () = server.stopping.wait() => return,
             () = timer.tick() => {}
         }
-        let (is_second, databases) = (tick % TICKS_PER_SECOND == 0, server.backend.databases());
+        let is_second = tick % TICKS_PER_SECOND == 0;
+        let databases = server.backend.databases();
         if is_second || databases.stream().is_on() || databases.follows() {
             start_unless_running("maintain", &server, &looking, move |server| run_blocking_checks(server, tick));
         }
@@ -80,7 +81,8 @@ fn start_unless_running(
     work: impl FnOnce(&Arc<Server>) + Send + 'static,
 ) {
     if !is_running.swap(true, Ordering::AcqRel) {
-        let (server, is_running) = (server.clone(), is_running.clone());
+        let server = server.clone();
+        let is_running = is_running.clone();
         Host::spawn_blocking(name, move || {
             work(&server);
             is_running.store(false, Ordering::Release);
@@ -111,7 +113,8 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
 
 /// Records how long writes have waited for the storage in the last second.
 fn note_stalls(server: &Server) {
-    let (stalled, before) = (server.backend.stall_time(), server.stats.stalled_nanos.get());
+    let stalled = server.backend.stall_time();
+    let before = server.stats.stalled_nanos.get();
     server.stats.stalled_nanos.set(stalled.as_nanos() as u64);
     server.latency.note("write-stall", stalled.saturating_sub(Duration::from_nanos(before)));
 }
@@ -150,7 +153,9 @@ fn expire(server: &Arc<Server>) {
 
 /// In a cluster, waits until the writes so far are committed. Pending writes take memory, and delay those of clients.
 fn await_majority(server: &Server) {
-    server.cluster.iter().for_each(|cluster| drop(server.publisher.confirm_blocking(cluster, cluster.leads())));
+    for cluster in &server.cluster {
+        server.publisher.confirm_blocking(cluster, cluster.leads());
+    }
 }
 
 /// Closes the clients with the largest buffers until all buffers fit into `bytes_max` (`maxmemory-clients`); 0 disables the limit.
@@ -176,7 +181,9 @@ fn bound_buffers(server: &Server, bytes_max: u64) {
 fn close_clients(server: &Server) {
     let config = server.config();
     let messages = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_listeners();
-    server.clients.all().iter().for_each(|client| client.check_outbox(messages));
+    for client in &server.clients.all() {
+        client.check_outbox(messages);
+    }
     bound_buffers(server, config.client_bytes_max());
     let limit = config.timeout_seconds;
     if limit == 0 {

@@ -217,8 +217,11 @@ fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) ->
         applied.map_err(|why| failure!("--{name}: {why}"))?;
     }
     // Users come last, because they depend on other settings.
-    let mut users = flags.iter().filter(|(name, _)| *name == "user");
-    users.try_for_each(|(_, values)| set_user(config, values).map_err(|why| why.about("--user")))
+    let users = flags.iter().filter(|(name, _)| *name == "user");
+    for (_, values) in users {
+        set_user(config, values).map_err(|why| why.about("--user"))?;
+    }
+    Ok(())
 }
 
 /// Defines a user, who replaces one of the file.

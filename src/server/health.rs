@@ -26,7 +26,8 @@ impl Server {
             (HealthState::Full, fullness.map(str::to_owned)),
             (HealthState::CatchingUp, self.replication.lag().map(str::to_owned)),
         ];
-        let (is_failing, now_ms) = (self.replication.repair.is_failing(), self.now_ms());
+        let is_failing = self.replication.repair.is_failing();
+        let now_ms = self.now_ms();
         let mut health = self.health.lock();
         health.update(findings, is_failing, now_ms);
         health.clone()

@@ -68,7 +68,8 @@ impl Interval {
     /// Completes at the next tick. If the future is dropped earlier, the tick is still due.
     pub(super) async fn tick(&mut self) {
         sleep_until(self.next).await;
-        let (next, now) = (self.next + self.period, Instant::now());
+        let next = self.next + self.period;
+        let now = Instant::now();
         self.next = if next > now { next } else { now + self.period };
     }
 }

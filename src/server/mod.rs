@@ -352,7 +352,8 @@ impl Server {
         let names = Arc::new(CommandNames::new(&COMMANDS, &config.sources.renamed)?);
         cluster::data_dir_check::check(&config)?;
         let users = Arc::new(Users::new(&COMMANDS, first_users(&mut config)?));
-        let (settings, scripts) = (Arc::new(Settings::new(config)), Arc::new(Scripts::new(names.clone())));
+        let settings = Arc::new(Settings::new(config));
+        let scripts = Arc::new(Scripts::new(names.clone()));
         let (stats, latency): (Arc<Stats>, Arc<LatencyLog>) = Default::default();
         let (clients, pubsub, pause, tls): (Arc<Clients>, Arc<PubSub>, Arc<Pause>, Arc<Tls>) = Default::default();
         let tracking = Arc::new(Tracking::new(clients.clone()));
@@ -365,7 +366,8 @@ impl Server {
             notifier: notifier.clone(),
             stopping: stopping.clone(),
         })?;
-        let (config, replicated) = (settings.get(), cluster.clone().map(net::node::replicated));
+        let config = settings.get();
+        let replicated = cluster.clone().map(net::node::replicated);
         if let Some(kept) = cluster.as_ref().map_or(Ok(None), |cluster| cluster.kept_users(&config))? {
             users.replace(kept);
         }
@@ -414,10 +416,13 @@ impl Server {
 
     /// Lets the lower layers call back, and gives them their settings.
     fn connected(self: Arc<Self>) -> Arc<Server> {
-        let (server, config) = (Arc::downgrade(&self), self.config());
+        let server = Arc::downgrade(&self);
+        let config = self.config();
         self.scripts.connect(server.clone());
         self.settings.on_change(move |before, next| {
-            server.upgrade().iter().for_each(|server| server.adopt_change(before, next))
+            for server in &server.upgrade() {
+                server.adopt_change(before, next);
+            }
         });
         self.adopt(&config);
         if config.loglevel != Config::default().loglevel {
@@ -439,7 +444,9 @@ impl Server {
         if self.cluster.is_none() {
             password_history::write(&config);
         }
-        self.backend.groups().iter().for_each(|databases| databases.show(crate::command::db::Occasion::Start));
+        for databases in self.backend.groups() {
+            databases.show(crate::command::db::Occasion::Start);
+        }
         self.backend.appending().begin_if_missing()?;
         net::node::start(self)?;
         self.replication.resume()?;
@@ -457,7 +464,9 @@ impl Server {
     fn loaded(self: Arc<Self>) -> Result<Arc<Server>, ServerError> {
         if let Err(why) = self.load() {
             self.stop();
-            self.clients.all().iter().for_each(|client| client.kill());
+            for client in &self.clients.all() {
+                client.kill();
+            }
             return Err(why);
         }
         Ok(self)
@@ -485,10 +494,9 @@ impl Server {
     /// Puts changed settings in force, and logs what does not hold of them.
     fn adopt_change(&self, before: &Config, next: &Config) {
         let known = before.warnings();
-        next.warnings()
-            .iter()
-            .filter(|warning| !known.contains(warning))
-            .for_each(|warning| tracing::warn!("{warning}"));
+        for warning in next.warnings().iter().filter(|warning| !known.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
         self.adopt(next);
         let mut known = unmet(before, &self.users.all());
         known.retain(|(name, _)| Parameter::find(name).is_some_and(|found| before.get(found) == next.get(found)));
@@ -594,11 +602,15 @@ async fn end_orderly(server: Arc<Server>) {
         // The clients of this node connect again at once, and find the next leader.
         cluster.leave().await;
     }
-    server.clients.all().iter().for_each(|client| client.drain());
+    for client in &server.clients.all() {
+        client.drain();
+    }
     let drained = async {
         while !server.clients.is_empty() {
             // Include connections that were accepted meanwhile.
-            server.clients.all().iter().for_each(|client| client.drain());
+            for client in &server.clients.all() {
+                client.drain();
+            }
             let _ = timeout(Duration::from_millis(50), server.clients.left()).await;
         }
     };
@@ -608,7 +620,9 @@ async fn end_orderly(server: Arc<Server>) {
             while !server.clients.is_empty() {
                 // An endless script would keep its session forever, and another one may follow it.
                 server.scripts.end_all();
-                server.clients.all().iter().for_each(|client| client.kill());
+                for client in &server.clients.all() {
+                    client.kill();
+                }
                 let _ = timeout(Duration::from_millis(50), server.clients.left()).await;
             }
         };

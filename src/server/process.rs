@@ -36,7 +36,8 @@ pub fn run(mut config: Config) -> Result<(), String> {
 
 /// As [`restore::prepare_dir`]. The ports answer probes meanwhile.
 async fn prepare_dir(config: &Config) -> Result<Config, ServerError> {
-    let (config, loading) = (config.clone(), Arc::new(Loading::begin(&HostEnv, false)));
+    let config = config.clone();
+    let loading = Arc::new(Loading::begin(&HostEnv, false));
     if !restore::may_fill(&config) {
         return restore::prepare_dir(&COMMANDS, config, &loading);
     }
@@ -117,11 +118,14 @@ async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<O
 
 async fn serve(config: Config) -> Result<(), ServerError> {
     let mut signals = Signals::listen()?;
-    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-    let (mut idle, mut service) = (None, None);
+    for warning in &config.warnings() {
+        tracing::warn!("{warning}");
+    }
+    let mut idle = None;
+    let mut service = None;
     if let Some(listener) = Cluster::bootstrap_listener(&config)? {
-        let (server, (state, mut introductions)) =
-            (Server::open(Idle::settings(&config)?, Arc::default())?, Idle::new());
+        let server = Server::open(Idle::settings(&config)?, Arc::default())?;
+        let (state, mut introductions) = Idle::new();
         let _ = server.idle.set(state);
         let server = server.loaded()?;
         print_addresses(&server, "none yet: this server waits for CLUSTER MEET, as from `redis-cli --cluster create`");
@@ -201,9 +205,11 @@ fn describe_data(config: &Config) -> String {
 
 /// Prints where the server listens, where its data is, and how to connect.
 fn print_addresses(server: &Server, data: &str) {
-    let (mut addresses, socket) = (server.endpoints.names(), server.config().value(setting::UNIXSOCKET));
+    let mut addresses = server.endpoints.names();
+    let socket = server.config().value(setting::UNIXSOCKET);
     addresses.extend((!socket.is_empty()).then_some(socket));
-    let (version, addresses) = (version::NUMBER, addresses.join(" and "));
+    let version = version::NUMBER;
+    let addresses = addresses.join(" and ");
     let connect = connect_line(server);
     let text = format!("aikv {version} listens on {addresses}\ndata {data}\nconnect with: {connect}");
     Host::print(&log_line(tracing::Level::INFO, &text));
@@ -234,7 +240,8 @@ async fn ending(signals: &mut Signals, server: &Server) {
 /// Shuts the server down after a signal. If its data cannot be saved, the server continues until the next signal.
 async fn obey(signals: &mut Signals, server: &Arc<Server>) {
     loop {
-        let (setting, ending) = (signals.received().await, server.clone());
+        let setting = signals.received().await;
+        let ending = server.clone();
         tracing::info!("told to stop");
         if let Ok(Ok(())) = unblock("shutdown", move || task::end_as(&ending, setting)).await {
             return;

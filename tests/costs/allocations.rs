@@ -12,7 +12,11 @@ fn appending_and_reading_records_allocates_nothing_a_record() {
     let dir = tempfile::tempdir().unwrap();
     let config = AofConfig::builder().flush_strategy(FlushStrategy::Async).build().unwrap();
     let (aof, _) = Aof::open(StdEnv, dir.path(), config).unwrap();
-    let append = || (0..COUNT).for_each(|_| drop(aof.append(&[7; 64]).unwrap()));
+    let append = || {
+        for _ in 0..COUNT {
+            let _ = aof.append(&[7; 64]).unwrap();
+        }
+    };
     append();
     let appended = measure(append).count_total;
     // After the flusher has taken a grown buffer, its replacement grows again.
@@ -45,7 +49,11 @@ fn the_engine_allocates_little_an_entry() {
     let got = measure(|| (0..COUNT).for_each(hit)).count_total;
     // The value, which outlives its block.
     assert!(got <= COUNT, "{got} allocations for {COUNT} gets");
-    let missed = measure(|| (COUNT..2 * COUNT).for_each(|number| assert!(db.get(key(number)).unwrap().is_none())));
+    let missed = measure(|| {
+        for number in COUNT..2 * COUNT {
+            assert!(db.get(key(number)).unwrap().is_none());
+        }
+    });
     assert!(missed.count_total == 0, "{} allocations for {COUNT} gets of absent keys", missed.count_total);
     let scanned = measure(|| {
         let mut cursor = db.iter().into_cursor().unwrap();

@@ -35,7 +35,8 @@ fn events(db: &DB, work: impl FnOnce()) -> u64 {
         let all = db.statistics();
         all.cache_hits + all.cache_misses + all.table_read_bytes / EVENT_BYTES
     };
-    let (before, allocated) = (reads(), measure(work));
+    let before = reads();
+    let allocated = measure(work);
     reads() - before + allocated.count_total + allocated.bytes_total / EVENT_BYTES
 }
 
@@ -72,7 +73,9 @@ fn steps_are_linear(step: impl Fn(&mut Transaction, u64)) {
     for pessimistic in [false, true] {
         is_linear(|db, size| {
             let mut transaction = db.transaction(TransactionOptions { pessimistic, ..TransactionOptions::default() });
-            (0..size).for_each(|number| step(&mut transaction, number));
+            for number in 0..size {
+                step(&mut transaction, number);
+            }
             transaction.commit().unwrap();
         });
     }
@@ -80,7 +83,13 @@ fn steps_are_linear(step: impl Fn(&mut Transaction, u64)) {
 
 #[test]
 fn writes_and_reads() {
-    let each = |call: fn(&DB, Vec<u8>)| move |db: &DB, size: u64| (0..size).for_each(|number| call(db, job(0, number)));
+    let each = |call: fn(&DB, Vec<u8>)| {
+        move |db: &DB, size: u64| {
+            for number in 0..size {
+                call(db, job(0, number));
+            }
+        }
+    };
     is_linear(each(|db, key| db.put(key, "new").unwrap()));
     is_linear(each(|db, key| db.put_with_ttl(key, "new", Duration::from_secs(3600)).unwrap()));
     is_linear(each(|db, key| db.merge(key, "more").unwrap()));
@@ -96,12 +105,16 @@ fn writes_and_reads() {
     is_linear(|db, size| drop(db.multi_get((0..size).map(|number| job(0, number))).unwrap()));
     is_linear(|db, size| {
         let mut batch = WriteBatch::new();
-        (0..size).for_each(|number| batch.put(job(1, number), "new"));
+        for number in 0..size {
+            batch.put(job(1, number), "new");
+        }
         db.write(batch).unwrap();
     });
     is_linear(|db, size| {
         let snapshots: Vec<_> = (0..size).map(|number| (db.put("hot", key(number)), db.snapshot()).1).collect();
-        snapshots.iter().for_each(|snapshot| assert!(snapshot.get("hot").unwrap().is_some()));
+        for snapshot in &snapshots {
+            assert!(snapshot.get("hot").unwrap().is_some());
+        }
     });
 }
 
@@ -166,7 +179,9 @@ fn transactions_that_lock_and_merge() {
 fn keyspaces() {
     let open = |db: &DB, number: u64| db.keyspace(&format!("customer {number}"), KeyspaceOptions::default()).unwrap();
     is_constant(30, |db, size| {
-        (0..size).for_each(|number| open(db, number).put("plan", "free").unwrap());
+        for number in 0..size {
+            open(db, number).put("plan", "free").unwrap();
+        }
         let memory = measure(|| open(db, size).put("plan", [7; 100]).unwrap()).bytes_max;
         assert!(memory < 32 << 10, "a keyspace with one entry takes {memory} bytes");
         events(db, || {
@@ -179,7 +194,9 @@ fn keyspaces() {
 #[test]
 fn a_refresh_reads_only_new_commits() {
     is_constant(1000, |db, size| {
-        (0..size).for_each(|number| db.put(key(number), [7; 100]).unwrap());
+        for number in 0..size {
+            db.put(key(number), [7; 100]).unwrap();
+        }
         let reader = DB::open_read_only(db.path(), options()).unwrap();
         let before = reader.iter();
         let events = events(db, || {
@@ -203,12 +220,20 @@ fn a_scan_reads_no_large_value_beside_its_range() {
             let entries = (0..7u8).map(|part| ([part], value(part))).chain([([7], value(1))]);
             match is_ingested {
                 true => drop(db.ingest(entries).unwrap()),
-                false => entries.into_iter().for_each(|(key, value)| db.put(key, value).unwrap()),
+                false => {
+                    for (key, value) in entries {
+                        db.put(key, value).unwrap();
+                    }
+                }
             }
             db.flush().unwrap();
             let scan =
                 |part: u8| (db.prefix([part]).count(), db.prefix([part]).rev().count(), db.prefix([part, 0]).count());
-            let events = events(db, || [1, 3, 5].into_iter().for_each(|part| assert_eq!(scan(part), (1, 1, 0))));
+            let events = events(db, || {
+                for part in [1, 3, 5] {
+                    assert_eq!(scan(part), (1, 1, 0));
+                }
+            });
             assert_eq!((db.iter().count(), db.range([2]..[5]).rev().count()), (8, 3));
             events
         });

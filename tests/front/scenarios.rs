@@ -105,7 +105,8 @@ async fn who_waits_is_served_in_turn<N: Network>(stage: Stage<N>) {
 }
 
 async fn an_element_and_the_end_of_the_time_meet<N: Network>(stage: Stage<N>) {
-    let (mut admin, mut taker) = (stage.connect().await, stage.connect().await);
+    let mut admin = stage.connect().await;
+    let mut taker = stage.connect().await;
     let mut taken = 0;
     for round in 0..20 {
         taker.send("BLPOP queue 0.02").await;
@@ -120,7 +121,8 @@ async fn an_element_and_the_end_of_the_time_meet<N: Network>(stage: Stage<N>) {
 }
 
 async fn an_element_and_unblock_meet<N: Network>(stage: Stage<N>) {
-    let (mut admin, mut taker) = (stage.connect().await, stage.connect().await);
+    let mut admin = stage.connect().await;
+    let mut taker = stage.connect().await;
     taker.send("CLIENT ID").await;
     let id = taker.reply().await.expect("an open connection");
     for how in ["TIMEOUT", "ERROR"] {
@@ -151,7 +153,8 @@ async fn nothing_is_taken_for_who_has_gone<N: Network>(stage: Stage<N>) {
 
 async fn messages_reach_who_is_busy<N: Network>(stage: Stage<N>) {
     const COUNT: usize = 60;
-    let (mut sender, mut listener) = (stage.connect().await, stage.connect().await);
+    let mut sender = stage.connect().await;
+    let mut listener = stage.connect().await;
     listener.send("HELLO 3\nSUBSCRIBE news").await;
     listener.reply().await;
     listener.expect("subscribe news 1").await;
@@ -161,7 +164,8 @@ async fn messages_reach_who_is_busy<N: Network>(stage: Stage<N>) {
         }
     };
     let listening = async {
-        let (mut messages, mut answers) = (0, 0);
+        let mut messages = 0;
+        let mut answers = 0;
         while messages < COUNT {
             listener.send("PING\nPING").await;
             let before = answers;
@@ -192,7 +196,9 @@ async fn messages_reach_who_is_busy<N: Network>(stage: Stage<N>) {
 }
 
 async fn who_does_not_read_is_closed_alone<N: Network>(stage: Stage<N>) {
-    let (mut sender, mut listener, mut deaf) = (stage.connect().await, stage.connect().await, stage.connect().await);
+    let mut sender = stage.connect().await;
+    let mut listener = stage.connect().await;
+    let mut deaf = stage.connect().await;
     for client in [&mut listener, &mut deaf] {
         client.ask("SUBSCRIBE news", "subscribe news 1").await;
     }
@@ -213,8 +219,9 @@ async fn who_does_not_read_is_closed_alone<N: Network>(stage: Stage<N>) {
 
 async fn half_open_connections_hold_up_nobody<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
-    let (mut waiting, mut watching, mut writing) =
-        (stage.connect().await, stage.connect().await, stage.connect().await);
+    let mut waiting = stage.connect().await;
+    let mut watching = stage.connect().await;
+    let mut writing = stage.connect().await;
     waiting.ask("CLIENT SETNAME waiting", "OK").await;
     waiting.send("BLPOP queue 0").await;
     watching.send("WATCH key\nMULTI\nSET key theirs").await;
@@ -237,7 +244,8 @@ async fn half_open_connections_hold_up_nobody<N: Network>(stage: Stage<N>) {
 }
 
 async fn nobody_reads_what_was_forbidden_before<N: Network>(stage: Stage<N>) {
-    let (mut admin, mut reader) = (stage.connect().await, stage.connect().await);
+    let mut admin = stage.connect().await;
+    let mut reader = stage.connect().await;
     admin.ask("ACL SETUSER reader on nopass +@all ~*", "OK").await;
     reader.ask("AUTH reader x", "OK").await;
     for round in 0..10 {
@@ -257,7 +265,8 @@ async fn nobody_reads_what_was_forbidden_before<N: Network>(stage: Stage<N>) {
 }
 
 async fn nobody_waits_on_without_the_right<N: Network>(stage: Stage<N>) {
-    let (mut admin, mut waiting) = (stage.connect().await, stage.connect().await);
+    let mut admin = stage.connect().await;
+    let mut waiting = stage.connect().await;
     admin.ask("ACL SETUSER waiting on nopass +@all ~*", "OK").await;
     waiting.ask("AUTH waiting x", "OK").await;
     for _ in 0..3 {

@@ -146,7 +146,8 @@ impl<N: Network> Client<N> {
 
     /// Reads a reply as words: texts and numbers unchanged, `-` for null.
     async fn read(&mut self) -> Option<String> {
-        let (mut words, mut missing) = (Vec::new(), 1);
+        let mut words = Vec::new();
+        let mut missing = 1;
         while missing > 0 {
             missing -= 1;
             let line = self.line().await?;

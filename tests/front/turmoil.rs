@@ -75,7 +75,8 @@ fn play(scenario: &Scenario<Turmoil>, seed: u64) -> Result<String, String> {
         Ok(())
     });
     let story = Rc::new(RefCell::new(String::new()));
-    let (told, play) = (story.clone(), scenario.play);
+    let told = story.clone();
+    let play = scenario.play;
     simulation.client("clients", async move {
         *told.borrow_mut() = scenarios::play(Turmoil, play).await;
         Ok(())

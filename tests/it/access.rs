@@ -102,7 +102,9 @@ fn drawn_rules_permit_what_they_do_in_redis() {
     let every = registry.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
     let drawn: Vec<&Spec> = every.map(|command| &**command).filter(|spec| known.contains(spec.name)).collect();
     let users = scaled(150, 3_000) as usize;
-    let (mut draw, mut wrong, mut permitted) = (Draw::new(7), Vec::new(), 0);
+    let mut draw = Draw::new(7);
+    let mut wrong = Vec::new();
+    let mut permitted = 0;
     for _ in 0..users {
         let rules: Vec<&str> = (0..1 + draw.below(7)).map(|_| RULES[draw.below(RULES.len())]).collect();
         // Half of the users begin with all commands, and half with all keys.
@@ -172,7 +174,8 @@ fn lost_rights_end_what_a_client_does() {
 #[test]
 fn an_acl_file_keeps_the_users() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (dir, file) = (scratch.path().join("data"), scratch.path().join("users.acl"));
+    let dir = scratch.path().join("data");
+    let file = scratch.path().join("users.acl");
     let name = file.to_str().expect("text");
     let flags = ["--aclfile", name, "--requirepass", "secret"];
     let output = command(&dir, &flags).output().expect("aikv runs");

@@ -35,7 +35,9 @@ impl Nodes {
         let dir = tempfile::tempdir().expect("a directory");
         let ports = (first..first + NODES as u16).collect();
         let mut nodes = Nodes { dir, ports, running: (0..NODES).map(|_| None).collect() };
-        (0..NODES).for_each(|at| nodes.revive(at));
+        for at in 0..NODES {
+            nodes.revive(at);
+        }
         nodes
     }
 
@@ -78,7 +80,8 @@ impl Nodes {
 fn any_node_looks_like_one_server() {
     let nodes = Nodes::start();
     let leader = nodes.leader();
-    let (one, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
+    let one = (leader + 1) % NODES;
+    let other = (leader + 2) % NODES;
     let mut raw = nodes.connect(one);
     raw.ask("MSET a 1 b 2 c 3", "+OK\r\n");
     raw.ask("SELECT 3", "+OK\r\n");
@@ -133,7 +136,9 @@ fn clients_find_the_next_leader_at_the_same_address() {
 
     nodes.running[leader].take().expect("it runs").kill();
     // Sessions do not move, so all of them end.
-    [raw, blocked, listener].iter_mut().for_each(|raw| assert_eq!(raw.rest(), ""));
+    for raw in &mut [raw, blocked, listener] {
+        assert_eq!(raw.rest(), "");
+    }
     let mut raw = nodes.connect(survivor);
     raw.ask("GET kept", "$1\r\n1\r\n");
     raw.ask("FCALL answer 0", ":42\r\n");
@@ -152,7 +157,9 @@ fn clients_find_the_next_leader_at_the_same_address() {
     back.ask("GET kept", "$1\r\n2\r\n");
 
     // Without a majority, a new client waits and then hears of it.
-    (0..NODES).filter(|at| *at != leader).for_each(|at| nodes.running[at].take().expect("it runs").kill());
+    for at in (0..NODES).filter(|at| *at != leader) {
+        nodes.running[at].take().expect("it runs").kill();
+    }
     let mut alone = nodes.connect(leader);
     let told = alone.line_after("GET kept");
     assert!(told.starts_with("-LOADING "), "{told}");

@@ -169,7 +169,8 @@ fn segments_are_listed_beside_the_writer() {
 fn keys_are_needed_and_never_shown() {
     let (dir, log) = scratch();
     let file = dir.path().join("keys");
-    let (keys, secret) = (file.to_str().expect("text"), "5e".repeat(32));
+    let keys = file.to_str().expect("text");
+    let secret = "5e".repeat(32);
     std::fs::write(&file, format!("1 {secret}\n")).expect("written");
     good(&["append", &log, "--keys", keys, "--wait"], b"classified\n");
     let segment = segments(&log).remove(0);
@@ -242,7 +243,8 @@ fn changed_bytes_are_named_with_file_and_offset() {
 #[test]
 fn changed_bytes_of_archived_objects_are_named() {
     let (dir, log) = scratch();
-    let (file, target) = (dir.path().join("keys"), dir.path().join("archive").to_str().expect("text").to_owned());
+    let file = dir.path().join("keys");
+    let target = dir.path().join("archive").to_str().expect("text").to_owned();
     let keys = file.to_str().expect("text");
     std::fs::write(&file, format!("1 {}\n", "5e".repeat(32))).expect("written");
     good(&["append", &log, "--segment-bytes", "16384", "--keys", keys], &lines(1000));
@@ -319,7 +321,8 @@ fn tail_shows_the_last_records_or_some_from_a_position_on() {
     let parsed: Vec<serde_json::Value> = json.lines().map(|line| serde_json::from_str(line).expect("json")).collect();
     assert!(parsed.len() == 2 && parsed[0]["id"] == 3 && parsed[0]["hex"] == "7468ff726565", "{json}");
     assert!(parsed[1]["text"] == "four" && parsed[1].get("hex").is_none(), "{json}");
-    let (lsn, ts) = (parsed[1]["lsn"].to_string(), parsed[1]["ts_us"].to_string());
+    let lsn = parsed[1]["lsn"].to_string();
+    let ts = parsed[1]["ts_us"].to_string();
     assert_eq!(good(&["tail", &log, "--from-lsn", &lsn], b""), "four\n");
     assert!(good(&["tail", &log, "--from-time", &ts, "--format", "hex"], b"").ends_with("\t666f7572\n"));
     let hex = good(&["tail", &log, "-n", "1", "--format", "hex"], b"");

@@ -28,7 +28,9 @@ fn ask(client: &mut Client<'_>, args: &[&str]) -> String {
 }
 
 fn check(client: &mut Client<'_>) {
-    READS.iter().for_each(|(args, reply)| assert_eq!(ask(client, args), *reply));
+    for (args, reply) in &READS {
+        assert_eq!(ask(client, args), *reply);
+    }
 }
 
 pub(crate) fn tool(words: &[&str]) -> Result<String, String> {
@@ -63,10 +65,12 @@ fn a_server_comes_back_with_keys_functions_and_users() {
             &["--engine", engine, "--backup-target", target, "--backup-keep", "2"],
         );
         let client = &mut Client::new(std::slice::from_ref(&server.address));
-        WRITES.iter().for_each(|args| drop(ask(client, args)));
-        ["BACKUP", "BACKUP", "BACKUP", "FLUSHALL", "BACKUP"]
-            .iter()
-            .for_each(|command| assert_eq!(ask(client, &[command]), "+OK"));
+        for args in &WRITES {
+            ask(client, args);
+        }
+        for command in &["BACKUP", "BACKUP", "BACKUP", "FLUSHALL", "BACKUP"] {
+            assert_eq!(ask(client, &[command]), "+OK");
+        }
         assert_eq!(tool(&["backup", "list", target]).unwrap().lines().count(), 3, "the empty one replaces none");
         assert!(tool(&["restore", target, &format!("{target}.new")]).unwrap_err().contains("--number"));
         assert!(tool(&["backup", "verify", target, "--number", "1"]).unwrap_err().contains("there is no backup 1"));
@@ -84,7 +88,9 @@ fn a_cluster_comes_back_as_a_cluster_and_as_a_server() {
     let cluster = Cluster::start_with(&["--backup-target", target, "--key-file", keys]);
     cluster.settle();
     let client = &mut Client::new(&cluster.addresses);
-    WRITES.iter().for_each(|args| drop(ask(client, args)));
+    for args in &WRITES {
+        ask(client, args);
+    }
     assert_eq!(ask(client, &["ACL", "SETUSER", "default", "-flushall"]), "+OK");
     until(|| (cluster.node(1).connect().line_after("BACKUP") == "+OK\r\n").then_some(()));
     drop(cluster);
@@ -112,7 +118,9 @@ fn a_failed_and_late_backup_shows_until_the_next_one() {
         &["--backup-target", target, "--backup-every", "1s", "--logfile", log],
     );
     let client = &mut server.connect();
-    ["aidb_backup_last_status:err", "aidb_backup_late:1"].iter().for_each(|field| await_info(client, field));
+    for field in &["aidb_backup_last_status:err", "aidb_backup_late:1"] {
+        await_info(client, field);
+    }
     let metrics = get(open_port(client), "/metrics").1;
     assert!(metrics.contains("\naidb_backup_last_status 0") && metrics.contains("\naidb_backup_late 1"));
     let log = fs::read_to_string(log).unwrap();
@@ -129,7 +137,9 @@ fn a_server_notices_another_one_at_its_target() {
     let [target, log] = &["backups", "log"].map(|name| format!("{}/{name}", dir.path().display()));
     let servers = ["one", "other"]
         .map(|name| Process::start(&dir.path().join(name), &["--backup-target", target, "--logfile", log]));
-    servers.iter().for_each(|server| server.connect().ask("BACKUP", "+OK\r\n"));
+    for server in &servers {
+        server.connect().ask("BACKUP", "+OK\r\n");
+    }
     // A short period makes it read the target soon.
     servers[0].connect().ask("CONFIG SET backup-every 1s", "+OK\r\n");
     until(|| fs::read_to_string(log).unwrap().contains("another server has written").then_some(()));
@@ -158,7 +168,9 @@ fn a_server_and_a_copy_of_its_directory_keep_their_backups_apart() {
     back_up(one);
     fs::create_dir(copy).unwrap();
     fs::copy(one.join("backup-origin"), copy.join("backup-origin")).unwrap();
-    [one, copy, copy, one].into_iter().for_each(|data| back_up(data));
+    for data in [one, copy, copy, one] {
+        back_up(data);
+    }
     let is_sound = |number| tool(&["backup", "verify", target, "--number", number]).is_ok();
     assert_eq!(["1", "2", "3", "4", "5"].map(is_sound), [false, false, false, true, true]);
 }
@@ -175,8 +187,8 @@ fn wrong_targets_and_unfinished_restores_are_refused_at_the_start() {
 /// The tar file has an encrypted backup of three nodes, and one of a server in memory, each after [`WRITES`].
 #[test]
 fn backups_of_the_first_format_are_restored() {
-    let (dir, golden) =
-        (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/formats/v7/repository.tar"));
+    let dir = tempfile::tempdir().unwrap();
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/formats/v7/repository.tar");
     assert!(Command::new("tar").arg("-xf").arg(golden).current_dir(&dir).status().unwrap().success());
     let [target, keys] = &["backups", "keys"].map(|name| format!("{}/{name}", dir.path().display()));
     check_restored(target, &["--number", "1", "--key-file", keys]);
@@ -194,7 +206,9 @@ fn a_target_without_the_last_backup_gets_no_other_until_it_is_accepted() {
     let client = &mut server.connect();
     await_info(client, "aidb_backup_last_status:err");
     assert!(client.line_after("BACKUP").contains("BACKUP ANEW") && !Path::new(target).exists());
-    ["BACKUP ANEW", "BACKUP"].iter().for_each(|line| client.ask(line, "+OK\r\n"));
+    for line in &["BACKUP ANEW", "BACKUP"] {
+        client.ask(line, "+OK\r\n");
+    }
     await_info(client, "aidb_backup_last_status:ok");
     drop(server);
     start(&format!("{target}.other")).connect().ask("BACKUP", "+OK\r\n");

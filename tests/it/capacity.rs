@@ -54,7 +54,9 @@ fn settle(nodes: &mut [Raw], groups: usize) {
     let has_share =
         |raw: &mut Raw| text(raw, "CLUSTER INFO").contains(&format!("aidb_cluster_groups_here:{groups}\r\n"));
     let is_done = |raw: &mut Raw| text(raw, "CLUSTER INFO").contains("status:all slots are served");
-    nodes.iter_mut().for_each(|raw| until(|| has_share(raw).then_some(())));
+    for raw in nodes.iter_mut() {
+        until(|| has_share(raw).then_some(()));
+    }
     until(|| nodes.iter_mut().all(is_done).then_some(()));
 }
 
@@ -63,7 +65,9 @@ fn check_file(dir: &Path) {
     let server = Process::start(dir, &["--engine", "memory"]);
     let mut raw = server.connect();
     until(|| (raw.line_after("DBSIZE") == format!(":{}\r\n", KEYS + 1)).then_some(()));
-    (0..KEYS).for_each(|key| assert_eq!(text(&mut raw, &format!("FCALL get 1 key:{key}")), key.to_string()));
+    for key in 0..KEYS {
+        assert_eq!(text(&mut raw, &format!("FCALL get 1 key:{key}")), key.to_string());
+    }
     assert_eq!(text(&mut raw, "HGET hash field"), "1");
 }
 
@@ -77,8 +81,12 @@ fn create(servers: &Servers) -> Vec<Raw> {
         raw.ask(&format!("CLUSTER ADDSLOTS {at}"), "+OK\r\n");
         raw.ask(&format!("CLUSTER SET-CONFIG-EPOCH {at}"), "+OK\r\n");
     }
-    tools[1..3].iter_mut().for_each(|raw| servers.meet(raw, 0));
-    tools[..3].iter_mut().for_each(|raw| until(|| (text(raw, "CLUSTER NODES").lines().count() == 3).then_some(())));
+    for raw in &mut tools[1..3] {
+        servers.meet(raw, 0);
+    }
+    for raw in &mut tools[..3] {
+        until(|| (text(raw, "CLUSTER NODES").lines().count() == 3).then_some(()));
+    }
     let info = text(&mut tools[1], "CLUSTER INFO");
     assert!(info.contains("aidb_cluster_copies:3\r\n") && info.contains("aidb_cluster_groups_here:32\r\n"), "{info}");
     // This figure follows the reports of health, which come a moment later.
@@ -90,7 +98,9 @@ fn create(servers: &Servers) -> Vec<Raw> {
     assert!(tools[0].line_after("CLUSTER RESET").starts_with("-ERR this node has copies of slots"));
     servers.meet(&mut tools[0], 1);
     let mut client = Client::new(&servers.addresses[..3]);
-    (0..KEYS).for_each(|key| until(|| client.ask(&["SET", &format!("key:{key}"), &key.to_string()]).then_some(())));
+    for key in 0..KEYS {
+        until(|| client.ask(&["SET", &format!("key:{key}"), &key.to_string()]).then_some(()));
+    }
     until(|| client.ask(&["HSET", "hash", "field", "1"]).then_some(()));
     servers.meet(&mut tools[0], 3);
     settle(&mut tools, 24);
@@ -99,10 +109,14 @@ fn create(servers: &Servers) -> Vec<Raw> {
 
 fn share_functions(nodes: &mut [Raw]) {
     // Clients of Redis Cluster send each change to all nodes.
-    nodes.iter_mut().for_each(|raw| raw.ask(LOAD, "$3\r\nlib\r\n"));
+    for raw in nodes.iter_mut() {
+        raw.ask(LOAD, "$3\r\nlib\r\n");
+    }
     nodes[1].ask(&LOAD.replace("GET", "TYPE"), "-ERR Library 'lib' already exists\r\n");
     nodes[2].ask(&LOAD.replace("=lib", "=other"), "-ERR Function get already exists\r\n");
-    nodes.iter_mut().for_each(|raw| raw.ask("FUNCTION DELETE lib", "+OK\r\n"));
+    for raw in nodes.iter_mut() {
+        raw.ask("FUNCTION DELETE lib", "+OK\r\n");
+    }
     nodes[0].ask("FUNCTION DELETE never", "-ERR Library not found\r\n");
     nodes[3].ask(LOAD, "$3\r\nlib\r\n");
     nodes[0].ask("MULTI", "+OK\r\n");
@@ -133,7 +147,9 @@ fn four_nodes_share_three_copies() {
     check_file(&restored);
 
     // Stopped nodes have all keys together.
-    servers.nodes.drain(..).for_each(Process::kill);
+    for node in servers.nodes.drain(..) {
+        node.kill();
+    }
     let (is_done, told) = export(&servers, &[]);
     assert!(!is_done && told.contains("other nodes have the slots") && told.contains("--with DIR"), "{told}");
     assert!(export(&servers, &["--partial"]).1.contains("the file lacks the slots"));

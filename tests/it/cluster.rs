@@ -60,7 +60,9 @@ impl Cluster {
         let nodes = (0..NODES).map(|_| None).collect();
         let flags = flags.iter().map(ToString::to_string).collect();
         let mut cluster = Cluster { dir, addresses: free_addresses(), nodes, flags, load };
-        (0..NODES).for_each(|at| cluster.revive(at));
+        for at in 0..NODES {
+            cluster.revive(at);
+        }
         cluster
     }
 
@@ -87,7 +89,8 @@ impl Cluster {
     /// Waits until each node leads its own part of the slots, and all nodes know it. Each has its votes by then, so one may fail.
     pub(crate) fn settle(&self) {
         let leads = |nodes: &str, address: &SocketAddr, (first, last): (u16, u16)| {
-            let (name, slots) = (format!(" {address}@"), format!("connected {first}-{last}"));
+            let name = format!(" {address}@");
+            let slots = format!("connected {first}-{last}");
             nodes.lines().any(|line| line.contains(&name) && line.ends_with(&slots))
         };
         for node in self.nodes.iter().flatten() {
@@ -210,7 +213,8 @@ pub(crate) fn write(
     total: &AtomicU64,
     stop: &AtomicBool,
 ) {
-    let (mut client, mut number) = (Client::new(addresses), 0);
+    let mut client = Client::new(addresses);
+    let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         let key = writer * KEYS_PER_WRITER as usize + (number % KEYS_PER_WRITER) as usize;
@@ -234,7 +238,8 @@ pub(crate) fn check(client: &mut Client<'_>, key: usize, acknowledged: &Acknowle
 }
 
 fn read(addresses: &[SocketAddr], reader: usize, acknowledged: &Acknowledged, stop: &AtomicBool) -> u64 {
-    let (mut client, mut reads) = (Client::new(addresses), 0);
+    let mut client = Client::new(addresses);
+    let mut reads = 0;
     for number in reader.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -250,27 +255,36 @@ fn a_killed_leader_costs_no_acknowledged_write() {
     let mut cluster = Cluster::start();
     let addresses = cluster.addresses.clone();
     let acknowledged: Acknowledged = (0..WRITERS * KEYS_PER_WRITER as usize).map(|_| AtomicU64::new(0)).collect();
-    let (total, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let total = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     let more = |writes: u64| {
         let before = total.load(Ordering::Relaxed);
         // The patience is for each write, so that a slow machine passes.
-        (before..before + writes).for_each(|seen| until(|| (total.load(Ordering::Relaxed) > seen).then_some(())));
+        for seen in before..before + writes {
+            until(|| (total.load(Ordering::Relaxed) > seen).then_some(()));
+        }
     };
     let reads: u64 = thread::scope(|scope| {
         let load = Stop(&stop);
         for writer in 0..WRITERS {
-            let (addresses, acknowledged, total, stop) = (&addresses, &acknowledged, &total, &stop);
+            let addresses = &addresses;
+            let acknowledged = &acknowledged;
+            let total = &total;
+            let stop = &stop;
             scope.spawn(move || write(addresses, writer, acknowledged, total, stop));
         }
         let readers: Vec<_> = (0..READERS)
             .map(|reader| {
-                let (addresses, acknowledged, stop) = (&addresses, &acknowledged, &stop);
+                let addresses = &addresses;
+                let acknowledged = &acknowledged;
+                let stop = &stop;
                 scope.spawn(move || read(addresses, reader, acknowledged, stop))
             })
             .collect();
         for _ in 0..KILLS {
             more(ROUND_WRITES_MIN);
-            let (killed, began) = (cluster.kill_leader(), Instant::now());
+            let killed = cluster.kill_leader();
+            let began = Instant::now();
             let mut client = Client::new(&addresses);
             until(|| client.ask(&["SET", "who", "leads"]).then_some(()));
             println!("node {} killed, the next write to its slots after {:?}", killed + 1, began.elapsed());
@@ -293,9 +307,13 @@ fn all_nodes_may_be_killed_at_once() {
     let mut cluster = Cluster::start();
     let addresses = cluster.addresses.clone();
     let mut client = Client::new(&addresses);
-    (0..10).for_each(|number| until(|| client.ask(&["SET", "key", &number.to_string()]).then_some(())));
+    for number in 0..10 {
+        until(|| client.ask(&["SET", "key", &number.to_string()]).then_some(()));
+    }
     cluster.nodes.iter_mut().filter_map(Option::take).for_each(Process::kill);
-    (0..NODES).for_each(|at| cluster.revive(at));
+    for at in 0..NODES {
+        cluster.revive(at);
+    }
     until(|| client.ask(&["GET", "key"]).then_some(()));
     assert_eq!(client.reply, "9\r\n");
 }
@@ -379,7 +397,9 @@ fn count(client: &mut Raw, line: &str) -> usize {
     let head = client.line_after(line);
     let count = head[1..].trim_end().parse().unwrap_or_else(|_| panic!("{line}: {head}"));
     if head.starts_with('*') {
-        (0..count).for_each(|_| drop(client.bulk()));
+        for _ in 0..count {
+            client.bulk();
+        }
     }
     count
 }
@@ -418,13 +438,16 @@ fn clients_learn_where_to_go() {
         assert_eq!(raw.line(), "*3\r\n");
         for (address, (first, last)) in cluster.addresses.iter().zip(PARTS) {
             let slots = ["*3", &format!(":{first}"), &format!(":{last}"), "*4", "$9", "127.0.0.1"];
-            slots.iter().for_each(|line| assert_eq!(raw.line().trim_end(), *line));
+            for line in &slots {
+                assert_eq!(raw.line().trim_end(), *line);
+            }
             assert_eq!(raw.line(), format!(":{}\r\n", address.port()));
             assert_eq!(raw.bulk().expect("a name").len(), 40);
             assert_eq!(raw.line(), "*0\r\n");
         }
     }
-    let (list, dir) = (cluster.list(), cluster.dir.path());
+    let list = cluster.list();
+    let dir = cluster.dir.path();
     let port = cluster.addresses[0].port().to_string();
     assert!(refusal(&dir.join("x"), &["--cluster-nodes", &list]).contains("not on the list"));
     assert!(refusal(&dir.join("x"), &["--port", &port, "--cluster-nodes", &list]).contains("already in use"));
@@ -437,11 +460,14 @@ fn each_node_has_a_part_of_the_keys() {
     let cluster = Cluster::start();
     cluster.settle();
     let mut client = Client::new(&cluster.addresses);
-    (0..KEYS).for_each(|key| until(|| client.ask(&["SET", &format!("key:{key}"), "1"]).then_some(())));
+    for key in 0..KEYS {
+        until(|| client.ask(&["SET", &format!("key:{key}"), "1"]).then_some(()));
+    }
     let mut sum = 0;
     for at in 0..NODES {
         let mut raw = cluster.node(at).connect();
-        let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
+        let mut cursor = "0".to_owned();
+        let mut keys = BTreeSet::new();
         loop {
             assert_eq!(raw.line_after(&format!("SCAN {cursor} COUNT 7")), "*2\r\n");
             cursor = String::from_utf8(raw.bulk().expect("a cursor")).expect("text");
@@ -462,7 +488,9 @@ fn each_node_has_a_part_of_the_keys() {
         assert!(keys.contains(&text(&mut raw, "RANDOMKEY")));
         // One pipeline over all slot groups that the node leads.
         raw.send(keys.iter().map(|key| format!("INCR {key}\r\nGET {key}\r\n")).collect::<String>());
-        keys.iter().for_each(|_| raw.expect(":2\r\n$1\r\n2\r\n"));
+        for _ in &keys {
+            raw.expect(":2\r\n$1\r\n2\r\n");
+        }
         let slot = count(&mut raw, &format!("CLUSTER KEYSLOT {}", keys.first().expect("it has some")));
         assert!(count(&mut raw, &format!("CLUSTER COUNTKEYSINSLOT {slot}")) > 0);
         assert!(count(&mut raw, &format!("CLUSTER GETKEYSINSLOT {slot} 10")) > 0);
@@ -492,7 +520,8 @@ fn who_waits_for_a_key_hears_where_its_slot_has_gone() {
     until_blocked(&mut other, 2);
     cluster.revive(2);
     // On a busy machine the third node may win an election before the slot is back.
-    let (line, redirect) = (moved.line(), |at: usize| format!("-MOVED 12182 {}\r\n", addresses[at]));
+    let line = moved.line();
+    let redirect = |at: usize| format!("-MOVED 12182 {}\r\n", addresses[at]);
     assert!(line == redirect(2) || line == redirect(1 - heir), "{line}");
     until(|| (moved.line_after("EXISTS foo") == redirect(2)).then_some(()));
     until_blocked(&mut other, 1);
@@ -503,14 +532,17 @@ fn who_waits_for_a_key_hears_where_its_slot_has_gone() {
 /// Sets keys in all parts.
 fn fill(addresses: &[SocketAddr], keys: usize, value: &str) {
     let mut client = Client::new(addresses);
-    (0..keys).for_each(|key| until(|| client.ask(&["SET", &format!("key:{key}"), value]).then_some(())));
+    for key in 0..keys {
+        until(|| client.ask(&["SET", &format!("key:{key}"), value]).then_some(()));
+    }
 }
 
 /// Copies a directory recursively.
 fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
     for entry in std::fs::read_dir(from).expect("a directory").flatten() {
-        let (path, copy) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let copy = to.join(entry.file_name());
         if path.is_dir() {
             copy_dir(&path, &copy);
         } else {
@@ -527,7 +559,8 @@ fn an_older_copy_of_a_directory_undoes_nothing() {
     let addresses = cluster.addresses.clone();
     cluster.settle();
     fill(&addresses, KEYS, "old");
-    let (own, copy) = (cluster.dir.path().join("2"), cluster.dir.path().join("copy"));
+    let own = cluster.dir.path().join("2");
+    let copy = cluster.dir.path().join("copy");
     cluster.nodes[2].take().expect("it runs").terminate();
     copy_dir(&own, &copy);
     cluster.revive(2);
@@ -567,7 +600,8 @@ fn one_node_is_enough_to_get_all_data_out() {
     cluster.nodes[0].take().expect("it runs").terminate();
     cluster.nodes.iter_mut().filter_map(Option::take).for_each(Process::kill);
     for (at, below) in [(0, ""), (1, "cluster")] {
-        let (file, dir) = (cluster.dir.path().join("saved.rdb"), cluster.dir.path().join(at.to_string()).join(below));
+        let file = cluster.dir.path().join("saved.rdb");
+        let dir = cluster.dir.path().join(at.to_string()).join(below);
         let run = |args: &[&Path]| {
             let mut tool = std::process::Command::new(env!("CARGO_BIN_EXE_aidb"));
             let output = tool.args(args).output().expect("aidb starts");
@@ -582,7 +616,9 @@ fn one_node_is_enough_to_get_all_data_out() {
         assert!(done && told.contains(&format!("{KEYS} keys imported")), "{told}");
     }
     // They continue as before.
-    (0..NODES).for_each(|at| cluster.revive(at));
+    for at in 0..NODES {
+        cluster.revive(at);
+    }
     let mut client = Client::new(&cluster.addresses);
     until(|| client.ask(&["GET", "key:7"]).then_some(()));
     assert_eq!(client.reply, "value\r\n");
@@ -596,7 +632,9 @@ fn a_cluster_begins_with_the_data_of_a_single_server() {
     let single = dir.path().join("single");
     let server = Process::start(&single, &[]);
     let mut raw = server.connect();
-    (0..KEYS).for_each(|key| raw.ask(&format!("SET key:{key} {key}"), "+OK\r\n"));
+    for key in 0..KEYS {
+        raw.ask(&format!("SET key:{key} {key}"), "+OK\r\n");
+    }
     raw.ask("RPUSH list a b c", ":3\r\n");
     raw.ask(
         r##"FUNCTION LOAD "#!lua name=one\nredis.register_function('one', function() return 1 end)""##,
@@ -635,10 +673,12 @@ fn a_backup_of_any_node_is_a_consistent_cut() {
     const SAVES: usize = 4;
     let cluster = Cluster::start();
     cluster.settle();
-    let (stop, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let acknowledged = AtomicU64::new(0);
     let written = thread::scope(|scope| {
         let writer = scope.spawn(|| {
-            let (mut client, mut number) = (Client::new(&cluster.addresses), 0);
+            let mut client = Client::new(&cluster.addresses);
+            let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
                 number += 1;
                 until(|| client.ask(&["SET", &format!("key:{number}"), "x"]).then_some(()));
@@ -667,7 +707,9 @@ fn a_backup_of_any_node_is_a_consistent_cut() {
         let keys = count(&mut raw, "DBSIZE");
         assert!(last < keys && keys <= written, "{keys} keys after {last}, and {written} were written");
         // The client wrote each key after the reply for the one before.
-        (1..=keys).for_each(|key| raw.ask(&format!("EXISTS key:{key}"), ":1\r\n"));
+        for key in 1..=keys {
+            raw.ask(&format!("EXISTS key:{key}"), ":1\r\n");
+        }
         last = keys;
     }
 }
@@ -678,9 +720,13 @@ fn messages_reach_listeners_wherever_they_are() {
     let mut cluster = Cluster::start();
     cluster.settle();
     let mut listeners: Vec<Raw> = (0..NODES).map(|at| cluster.node(at).connect()).collect();
-    listeners.iter_mut().for_each(|raw| raw.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n"));
+    for raw in &mut listeners {
+        raw.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
+    }
     cluster.node(1).connect().ask("PUBLISH news hi", ":1\r\n");
-    listeners.iter_mut().for_each(|raw| raw.expect("*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2\r\nhi\r\n"));
+    for raw in &mut listeners {
+        raw.expect("*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2\r\nhi\r\n");
+    }
 
     // A channel of a slot moves with the slot.
     cluster.nodes[2].take().expect("it runs").kill();
@@ -744,10 +790,14 @@ fn no_event_tells_of_a_write_that_nobody_confirmed() {
     let mut writer = cluster.node(0).connect();
     writer.ask("SET bar 1", "+OK\r\n");
     listener.expect(event("bar"));
-    (1..NODES).for_each(|at| cluster.nodes[at].take().expect("it runs").kill());
+    for at in 1..NODES {
+        cluster.nodes[at].take().expect("it runs").kill();
+    }
     writer.send("SET {bar}lost 1\r\n");
     assert!(!writer.rest().contains("OK"));
-    (1..NODES).for_each(|at| cluster.revive(at));
+    for at in 1..NODES {
+        cluster.revive(at);
+    }
     cluster.settle();
     cluster.node(0).connect().ask("SET {bar}kept 1", "+OK\r\n");
     listener.expect(event("{bar}kept"));

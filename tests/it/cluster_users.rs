@@ -44,7 +44,9 @@ fn a_change_at_one_node_holds_for_all() {
     app.ask("GET other", "-NOPERM No permissions to access a key\r\n");
 
     // A cluster client sends the same request to every node.
-    admins.iter_mut().for_each(|admin| admin.ask("ACL SETUSER app >second <first", OK));
+    for admin in &mut admins {
+        admin.ask("ACL SETUSER app >second <first", OK);
+    }
     until_all(&cluster, ("app", "first"), false);
     app.ask("PING", "+PONG\r\n");
     assert!(admins[1].line_after("ACL SETUSER app >third +nothing").starts_with("-ERR Error in ACL SETUSER"));
@@ -57,7 +59,9 @@ fn a_change_at_one_node_holds_for_all() {
             scope.spawn(move || admin.ask(&format!("ACL SETUSER user{number} on >secret"), OK));
         }
     });
-    (0..admins.len()).for_each(|number| until_all(&cluster, (&format!("user{number}"), "secret"), true));
+    for number in 0..admins.len() {
+        until_all(&cluster, (&format!("user{number}"), "secret"), true);
+    }
 
     admins[1].ask("ACL DELUSER app nobody", ":1\r\n");
     until_all(&cluster, ("app", "second"), false);
@@ -75,7 +79,9 @@ fn no_start_brings_back_a_password() {
     until_all(&cluster, ("default", "new"), true);
 
     // Without a majority the file of the node is all that it has.
-    cluster.nodes.iter_mut().for_each(|node| node.take().expect("it runs").kill());
+    for node in &mut cluster.nodes {
+        node.take().expect("it runs").kill();
+    }
     cluster.revive(1);
     assert!(!lets_in(cluster.node(1), "default", "leaked") && lets_in(cluster.node(1), "default", "new"));
     cluster.revive(0);
@@ -86,9 +92,10 @@ fn no_start_brings_back_a_password() {
     until_all(&cluster, ("late", "secret"), true);
 
     // Only the current password adds a node.
-    let (port, first) = (free_addresses()[0].port().to_string(), cluster.addresses[0].to_string());
-    let (dir, flags) =
-        (cluster.dir.path().join("fourth"), ["--port", &port, "--cluster-join", &first, "--requirepass"]);
+    let port = free_addresses()[0].port().to_string();
+    let first = cluster.addresses[0].to_string();
+    let dir = cluster.dir.path().join("fourth");
+    let flags = ["--port", &port, "--cluster-join", &first, "--requirepass"];
     for password in ["", "leaked"] {
         let refused = refusal(&dir, &[&flags[..], &[password]].concat());
         assert!(refused.contains("the cluster has a password"), "{refused}");
@@ -103,7 +110,9 @@ fn a_node_without_a_majority_tells_only_its_state() {
     let mut cluster = Cluster::start_with(&["--requirepass", "secret"]);
     let mut admin = log_in(cluster.node(0), "secret");
     change(&mut admin, "ACL SETUSER app on >other");
-    (1..3).for_each(|at| cluster.nodes[at].take().expect("it runs").kill());
+    for at in 1..3 {
+        cluster.nodes[at].take().expect("it runs").kill();
+    }
     until(|| admin.line_after("ACL SETUSER late on").starts_with("-CLUSTERDOWN").then_some(()));
     let mut admin = log_in(cluster.node(0), "secret");
     assert!(admin.line_after("CONFIG GET requirepass").starts_with("-CLUSTERDOWN"));
@@ -129,17 +138,24 @@ fn a_refused_setting_changes_no_node() {
         let expected = format!("*2\r\n$21\r\ncluster-replace-after\r\n${}\r\n{seconds}\r\n", seconds.len());
         raw.ask("CONFIG GET cluster-replace-after", &expected);
     };
-    (0..3).for_each(|at| has(at, "1800"));
+    for at in 0..3 {
+        has(at, "1800");
+    }
     assert!((0..3).all(|at| lets_in(cluster.node(at), "default", "any")));
     change(&mut admin, both);
-    (0..3).for_each(|at| has(at, "77"));
+    for at in 0..3 {
+        has(at, "77");
+    }
     assert!((0..3).all(|at| !lets_in(cluster.node(at), "default", "any")));
 }
 
 #[test]
 fn a_key_hides_the_users_of_a_node() {
-    let (dir, address) = (tempfile::tempdir().expect("a directory"), free_addresses()[0]);
-    let (port, list, key) = (address.port().to_string(), address.to_string(), dir.path().join("key"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let address = free_addresses()[0];
+    let port = address.port().to_string();
+    let list = address.to_string();
+    let key = dir.path().join("key");
     std::fs::write(&key, format!("1 {}\n", "a7".repeat(32))).expect("a file");
     let flags = ["--port", &port, "--cluster-nodes", &list, "--key-file", key.to_str().expect("text")];
     let is_readable =
@@ -160,7 +176,9 @@ fn a_lost_password_is_set_anew() {
     change(&mut cluster.node(0).connect(), "ACL SETUSER default >lost");
     until_all(&cluster, ("default", "wrong"), false);
     assert_eq!(cluster.nodes[0].take().expect("it runs").terminate(), Some(0));
-    let (dir, port, list) = (cluster.dir.path().join("0"), cluster.addresses[0].port().to_string(), cluster.list());
+    let dir = cluster.dir.path().join("0");
+    let port = cluster.addresses[0].port().to_string();
+    let list = cluster.list();
     let flags = ["--port", &port, "--cluster-nodes", &list];
 
     std::fs::write(dir.join("cluster/USERS"), "damaged!damaged").expect("a file");
@@ -183,7 +201,8 @@ fn a_lost_password_is_set_anew() {
 fn cluster_info_names_settings_that_differ() {
     let cluster = Cluster::start();
     cluster.settle();
-    let (mut changed, mut other) = (cluster.node(0).connect(), cluster.node(1).connect());
+    let mut changed = cluster.node(0).connect();
+    let mut other = cluster.node(1).connect();
     let mut until_differing = |names: &str| {
         let line = format!("aidb_cluster_settings_differing_names:{names}\r\n");
         until(|| Some(text(&mut other, "CLUSTER INFO")).filter(|info| info.contains(&line)))

@@ -255,7 +255,8 @@ fn commands_are_described_as_by_redis() {
 fn keys_of_requests_are_found_as_by_redis() {
     let Some(redis) = Redis::start() else { return };
     let server = InProcess::start(&[]);
-    let (mut theirs, mut ours) = (connect(redis.address), connect(server.address()));
+    let mut theirs = connect(redis.address);
+    let mut ours = connect(server.address());
     for request in [
         "get k",
         "set k v",

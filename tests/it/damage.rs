@@ -33,8 +33,11 @@ fn a_scrub_finds_damage_and_writes_the_manifest_anew() {
     };
     let db = open(1);
     db.put("key", noise(0)).and_then(|_| db.flush()).unwrap();
-    (0..30).for_each(|key| db.put(key.to_string(), noise(key)).unwrap());
-    let (table, manifest) = (flip(dir.path(), ".sst"), flip(dir.path(), "MANIFEST"));
+    for key in 0..30 {
+        db.put(key.to_string(), noise(key)).unwrap();
+    }
+    let table = flip(dir.path(), ".sst");
+    let manifest = flip(dir.path(), "MANIFEST");
     until(|| {
         (!manifest.exists() && !db.damage().is_empty() && db.scrub_status().ended_seconds.is_some()).then_some(())
     });
@@ -59,17 +62,23 @@ fn until_info(client: &mut Raw, line: &str) {
 
 #[test]
 fn a_replica_replaces_damaged_files_by_a_full_copy() {
-    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let first = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
     let master = Process::start(first.path(), &[]);
-    let (mut writer, address) = (master.connect(), format!("127.0.0.1 {}", master.address.port()));
-    (0..40).for_each(|key| writer.ask(&format!("SET {key} {}", noise(key)), "+OK\r\n"));
+    let mut writer = master.connect();
+    let address = format!("127.0.0.1 {}", master.address.port());
+    for key in 0..40 {
+        writer.ask(&format!("SET {key} {}", noise(key)), "+OK\r\n");
+    }
     for part in ["", "MANIFEST", ".sst"] {
         let damaged = (!part.is_empty()).then(|| flip(second.path(), part));
         let replica = Process::start(second.path(), &["--replicaof", &address, "--scrub-every", "1s"]);
         let mut reader = replica.connect();
         until_info(&mut reader, if damaged.is_some() { "aidb_disk_repairs:1" } else { "master_link_status:up" });
         until_info(&mut reader, "aidb_health:healthy");
-        (0..40).for_each(|key| assert_eq!(text_after(&mut reader, &format!("GET {key}")), noise(key)));
+        for key in 0..40 {
+            assert_eq!(text_after(&mut reader, &format!("GET {key}")), noise(key));
+        }
         assert!(!second.path().join("damaged").exists());
         assert_eq!(replica.terminate(), Some(0));
     }
@@ -122,7 +131,8 @@ fn a_replica_goes_back_to_a_backup_only_when_told() {
 
 #[test]
 fn a_damaged_master_advises_a_failover_and_its_repair_reaches_the_replica() {
-    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let first = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
     let (master, replica, port) = master_with_replica(first.path(), second.path(), &[]);
     flip(first.path(), ".sst");
     let mut client = master.connect();

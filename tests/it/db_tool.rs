@@ -11,7 +11,8 @@ use crate::support::{Process, image};
 fn aidb(words: &[&str]) -> Result<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_aidb")).args(words).output().expect("aidb runs");
     let text = |bytes| String::from_utf8(bytes).expect("text");
-    let (out, err) = (text(output.stdout), text(output.stderr));
+    let out = text(output.stdout);
+    let err = text(output.stderr);
     match output.status.code() {
         Some(0) => Ok(out),
         Some(1) => {
@@ -133,7 +134,8 @@ fn look_everywhere(dir: &str) {
 #[test]
 fn checkpoint_is_a_database_and_damage_is_named() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (dir, copy) = (scratch.path().join("db"), scratch.path().join("copy"));
+    let dir = scratch.path().join("db");
+    let copy = scratch.path().join("copy");
     let text = |path: &Path| path.to_str().expect("text").to_owned();
     database(&dir).close().expect("closed");
     aidb(&["checkpoint", &text(&dir), &text(&copy)]).expect("made");
@@ -157,10 +159,13 @@ fn checkpoint_is_a_database_and_damage_is_named() {
 #[test]
 fn backups_are_made_listed_verified_purged_and_restored() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (dir, backups, again) =
-        (scratch.path().join("db"), scratch.path().join("backups"), scratch.path().join("again"));
+    let dir = scratch.path().join("db");
+    let backups = scratch.path().join("backups");
+    let again = scratch.path().join("again");
     let text = |path: &Path| path.to_str().expect("text").to_owned();
-    let (dir, backups, again) = (text(&dir), text(&backups), text(&again));
+    let dir = text(&dir);
+    let backups = text(&backups);
+    let again = text(&again);
     database(Path::new(&dir)).close().expect("closed");
     for number in 1..=3 {
         let made = aidb(&["backup", "create", &dir, &backups]).expect("made");
@@ -188,7 +193,9 @@ fn a_range_is_compacted() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().to_str().expect("text");
     let db = database(scratch.path());
-    (0..100).for_each(|number| db.delete(format!("user:{number:03}")).expect("deleted"));
+    for number in 0..100 {
+        db.delete(format!("user:{number:03}")).expect("deleted");
+    }
     db.close().expect("closed");
     let tombstones = || {
         let levels = aidb(&["levels", dir]).expect("read");
@@ -208,7 +215,8 @@ fn a_range_is_compacted() {
 #[test]
 fn tools_find_the_cold_directory_by_themselves() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (dir, cold) = (scratch.path().join("db"), scratch.path().join("cold"));
+    let dir = scratch.path().join("db");
+    let cold = scratch.path().join("cold");
     let text = |path: &Path| path.to_str().expect("text").to_owned();
     database(&dir).close().expect("closed");
     let options = Options { cold: Some(ColdStorage::at(&cold)), ..small() };
@@ -238,7 +246,8 @@ fn damage(path: &Path, at: usize) {
 #[test]
 fn every_file_is_dumped_and_damage_passed_over() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (dir, backups) = (scratch.path().join("db"), scratch.path().join("backups"));
+    let dir = scratch.path().join("db");
+    let backups = scratch.path().join("backups");
     let text = |path: &Path| path.to_str().expect("text").to_owned();
     database(&dir).close().expect("closed");
     aidb(&["backup", "create", &text(&dir), &text(&backups)]).expect("made");
@@ -316,7 +325,9 @@ fn every_command_works_on_an_encrypted_database_with_its_keys_alone() {
     std::fs::write(&new, line(1) + &line(2)).expect("written");
     let keys = aidb::KeyRing::parse(&line(1)).expect("a key");
     let db = DB::open(&dir, Options { encryption: Some(keys), ..small() }).expect("it opens");
-    (0..300).for_each(|number| db.put(format!("user:{number:03}"), "value").expect("written"));
+    for number in 0..300 {
+        db.put(format!("user:{number:03}"), "value").expect("written");
+    }
     db.force_compaction().expect("compacted");
     db.put("user:last", "in the log").expect("written");
     db.close().expect("closed");
@@ -341,7 +352,8 @@ fn every_command_works_on_an_encrypted_database_with_its_keys_alone() {
     assert!(aidb(&["levels", &dir, "--key-file", &old]).expect("read").contains("    key 1  "));
     assert!(aidb(&["backup", "list", &backups]).expect("needs no key").contains("backup 1: "));
     for file in image(scratch.path()).into_keys().filter(|file| !file.ends_with("LOCK")) {
-        let (name, file) = (file.to_str().expect("text"), file.parent().expect("a directory"));
+        let name = file.to_str().expect("text");
+        let file = file.parent().expect("a directory");
         if file == scratch.path() || name.ends_with("spare") {
             continue;
         }

@@ -132,7 +132,8 @@ fn same_numbers(theirs: &str, ours: &str) -> bool {
         text.split([' ', '[', ']', '(', ')', '"', '\'', '\\']).map(str::to_owned).collect()
     };
     let same = |(a, b): (&String, &String)| a == b || a.parse::<f64>().is_ok_and(|a| b.parse() == Ok(a));
-    let (theirs, ours) = (parts(theirs), parts(ours));
+    let theirs = parts(theirs);
+    let ours = parts(ours);
     theirs.len() == ours.len() && theirs.iter().zip(&ours).all(same)
 }
 
@@ -234,7 +235,8 @@ impl Pair {
 
     /// Compares all values; `requests` are those since the last comparison.
     fn compare_states(&mut self, requests: &[String]) {
-        let (theirs, ours) = (state(&mut self.theirs), state(&mut self.ours));
+        let theirs = state(&mut self.theirs);
+        let ours = state(&mut self.ours);
         let same = |(theirs, ours): (&String, &String)| {
             theirs == ours || theirs.starts_with("zset") && same_numbers(theirs, ours)
         };
@@ -279,7 +281,9 @@ fn compare_with_redis(requests: usize) {
         })
         .collect();
     let mut draw = Draw::new(seed);
-    let (mut meant, mut wrong, mut called) = (0, Vec::new(), BTreeSet::new());
+    let mut meant = 0;
+    let mut wrong = Vec::new();
+    let mut called = BTreeSet::new();
     for protocol in ["resp2", "resp3"] {
         let [theirs, ours] = [redis.address, server.address()].map(|address| connect(address, protocol));
         let mut pair = Pair { theirs, ours, lag: Duration::ZERO, meant: 0, wrong: Vec::new() };

@@ -100,7 +100,8 @@ impl Draw {
             ("setrange", "b1"),
         ];
         let (name, key) = LARGE[self.below(LARGE.len())];
-        let (first, count) = (self.below(100), 50 + self.below(400));
+        let first = self.below(100);
+        let count = 50 + self.below(400);
         let mut words = vec![name.to_owned(), key.to_owned()];
         if name == "setrange" {
             return [words, vec![(first * 300).to_string(), "longer".repeat(count)]].concat();
@@ -145,7 +146,9 @@ impl Draw {
         }
         // Otherwise the clock would decide about ids.
         if spec.name == "xadd" {
-            words.iter_mut().filter(|word| *word == "*").for_each(|word| *word = "6-*".to_owned());
+            for word in words.iter_mut().filter(|word| *word == "*") {
+                *word = "6-*".to_owned();
+            }
         }
         words
     }

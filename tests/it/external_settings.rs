@@ -8,7 +8,8 @@ use std::fs;
 #[test]
 fn variables_stand_between_file_and_flags_and_stay_out_of_the_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, log) = (dir.path().join("aikv.toml"), dir.path().join("log"));
+    let file = dir.path().join("aikv.toml");
+    let log = dir.path().join("log");
     fs::write(&file, "[server]\ntimeout = 100\nrequirepass = \"kept\"\n").unwrap();
     let mut start = command(&dir.path().join("data"), &["--config", file.to_str().unwrap(), "--maxclients", "7"]);
     start.envs([
@@ -56,7 +57,9 @@ fn a_new_password_in_its_file_replaces_the_old_one_after_users_were_saved() {
             let server = Process::start(dir.path(), &flags);
             let mut client = server.connect();
             assert!(client.line_after("PING").starts_with("-NOAUTH"));
-            [&format!("AUTH {word}"), "ACL SETUSER app on", save].iter().for_each(|line| client.ask(line, "+OK\r\n"));
+            for line in &[&format!("AUTH {word}"), "ACL SETUSER app on", save] {
+                client.ask(line, "+OK\r\n");
+            }
             assert!(!fs::read_to_string(&file).unwrap().contains(word));
             client.ask("CONFIG SET requirepass third", "+OK\r\n");
             assert!(client.line_after(save).contains("change it there"));

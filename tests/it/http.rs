@@ -49,9 +49,9 @@ fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
     until(|| (get(address, "/readyz").0 == 200).then_some(()));
     let metrics = get(address, "/metrics").1;
     let words = include_str!("../../dist/prometheus/alerts.yml").split([' ', '(', ')', '[', '{', '\n']);
-    words
-        .filter(|word| word.starts_with("aidb_"))
-        .for_each(|name| assert!(metrics.contains(&format!("TYPE {name} ")), "{name}"));
+    for name in words.filter(|word| word.starts_with("aidb_")) {
+        assert!(metrics.contains(&format!("TYPE {name} ")), "{name}");
+    }
     cluster.nodes.truncate(1);
     until(|| (get(address, "/readyz?reads").0 == 503).then_some(()));
     let dead = cluster.addresses[1];
@@ -76,7 +76,8 @@ fn names_stay_text_in_a_browser() {
 
 fn check_names(load_page: fn(SocketAddr) -> String) {
     let server = InProcess::start(&[("engine", "memory"), ("masterauth", "private"), ("slowlog-log-slower-than", "0")]);
-    let (mut client, mut replica) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut replica = server.connect();
     let address = open_port(&mut client);
     client.ask("SET private private", "+OK\r\n");
     client.ask("EVAL \"return {err='private x'}\" 0", "-private x\r\n");
@@ -96,7 +97,8 @@ fn check_names(load_page: fn(SocketAddr) -> String) {
 
 /// Returns the page as Chromium has parsed it.
 fn rendered(address: SocketAddr) -> String {
-    let (profile, mut browser) = (tempfile::tempdir().unwrap(), Command::new("chromium"));
+    let profile = tempfile::tempdir().unwrap();
+    let mut browser = Command::new("chromium");
     browser.args(["--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--dump-dom"]);
     browser.args(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
     browser.arg(format!("--user-data-dir={}", profile.path().display())).arg(format!("http://{address}/"));

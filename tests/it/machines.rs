@@ -127,7 +127,8 @@ pub(crate) struct Machine {
 
 impl Machine {
     fn boot(network: &Path, number: usize, hosts: &str) -> Machine {
-        let (name, address) = (format!("db{number}"), format!("10.0.0.{number}"));
+        let name = format!("db{number}");
+        let address = format!("10.0.0.{number}");
         let dir = network.join(&name);
         let arguments = [dir.to_str().expect("text"), env!("CARGO_BIN_EXE_aikv"), hosts];
         let holder = Holder::start(&["--net", "--mount"], BOOT, &arguments);
@@ -162,7 +163,8 @@ impl Machine {
     /// Starts the service of a systemd unit, and waits until it says that it is ready.
     pub(crate) fn start(&mut self, unit: &str) {
         let entry = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)).expect("an entry of the unit");
-        let (user, line) = (entry("User="), entry("ExecStart="));
+        let user = entry("User=");
+        let line = entry("ExecStart=");
         let log = File::options().create(true).append(true).open(self.dir.join("log")).expect("a log");
         let mut command = self.command();
         command.args(["setpriv", "--reuid", user, "--regid", user, "--init-groups", "--pdeathsig", "KILL"]);

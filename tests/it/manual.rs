@@ -106,7 +106,8 @@ impl Application {
 
     /// Writes until `count` more writes are acknowledged.
     fn write(&mut self, count: usize) {
-        let (began, goal) = (Instant::now(), self.acknowledged.len() + count);
+        let began = Instant::now();
+        let goal = self.acknowledged.len() + count;
         while self.acknowledged.len() < goal {
             // A write without an answer may be lost, so its key is not tried again.
             self.tried += 1;
@@ -124,7 +125,8 @@ impl Application {
 
     fn count_lost(&mut self) -> usize {
         self.write(1);
-        let (keys, connection) = (self.acknowledged.clone(), self.connection().expect("it has just written"));
+        let keys = self.acknowledged.clone();
+        let connection = self.connection().expect("it has just written");
         let values: Vec<Option<u64>> = redis::cmd("MGET").arg(&keys).query(connection).expect("values");
         keys.iter().zip(values).filter(|(key, value)| *value != Some(**key)).count()
     }
@@ -171,7 +173,8 @@ fn three_machines_from_zero_lose_no_acknowledged_write() {
         machines[alone].connect(true);
         until_whole(&machines);
 
-        let (first, second) = (leader(&machines), alone);
+        let first = leader(&machines);
+        let second = alone;
         assert_ne!(first, second, "the lead has moved");
         machines[first].part_from(&machines[second], true);
         let mut neighbour = Application::new(&machines[second..=second], 1 << 32);

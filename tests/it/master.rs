@@ -50,7 +50,8 @@ fn redis_has_what_random_commands_leave_in_memory() {
 fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
     const KILLS: usize = 4;
     let Some(redis) = Redis::start() else { return };
-    let (dir, other) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let other = tempfile::tempdir().expect("a directory");
     let replica = Process::start(other.path(), &[]);
     let mut master = Process::start(dir.path(), flags);
     let port = master.address.port().to_string();
@@ -90,7 +91,8 @@ fn replicas_of_a_killed_master_in_memory_go_on_without_another_copy() {
 #[test]
 fn chain_has_the_bytes_of_its_master() {
     let Some(last) = Redis::start() else { return };
-    let (first, second) = (InProcess::start(&[]), InProcess::start(&[]));
+    let first = InProcess::start(&[]);
+    let second = InProcess::start(&[]);
     let mut writer = Writer::new(first.address(), 17).without_newer();
     writer.write(scaled(150, 500) as usize);
     follow(second.address(), first.address());
@@ -105,7 +107,8 @@ fn chain_has_the_bytes_of_its_master() {
 
 #[test]
 fn wait_counts_replicas_that_have_the_write() {
-    let (master, replica) = (InProcess::start(&[]), InProcess::start(&[]));
+    let master = InProcess::start(&[]);
+    let replica = InProcess::start(&[]);
     let client = &mut connect(master.address(), "resp3");
     assert_eq!(ask(client, &["WAIT", "1", "0"]), Ok(Value::Int(0)), "a server without replicas replies at once");
     follow(replica.address(), master.address());
@@ -124,7 +127,8 @@ fn wait_counts_replicas_that_have_the_write() {
 fn too_few_replicas_refuse_transactions_and_scripts_that_may_write() {
     const REFUSAL: &str = "NOREPLICAS Not enough good replicas to write.\r\n";
     let server = InProcess::start(&[]);
-    let (mut client, mut admin) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut admin = server.connect();
     client.ask("MULTI\r\nGET a\r\nSET a 1", "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
     admin.ask("CONFIG SET min-replicas-to-write 1", "+OK\r\n");
     client.ask("EXEC", &format!("-EXECABORT Transaction discarded because of: {REFUSAL}"));
@@ -143,7 +147,8 @@ struct MockReplica {
 
 impl MockReplica {
     fn copy(master: &InProcess) -> MockReplica {
-        let (mut link, mut observer) = (master.connect(), connect(master.address(), "resp3"));
+        let mut link = master.connect();
+        let mut observer = connect(master.address(), "resp3");
         assert!(link.line_after("PSYNC ? -1").starts_with("+FULLRESYNC"));
         eventually("the copy ends", || info(&mut observer, "replication", "slave0").contains("state=online"));
         MockReplica { link, observer }
@@ -185,7 +190,9 @@ fn wait_does_not_count_a_replica_that_still_loads_its_copy() {
 #[test]
 fn wait_covers_served_pops_and_functions() {
     let master = InProcess::start(&[]);
-    let (client, producer, replica) = (&mut master.connect(), &mut master.connect(), &mut MockReplica::copy(&master));
+    let client = &mut master.connect();
+    let producer = &mut master.connect();
+    let replica = &mut MockReplica::copy(&master);
     replica.acknowledge();
     client.ask("WAIT 1 0", ":1\r\n");
 
@@ -203,7 +210,8 @@ fn wait_covers_served_pops_and_functions() {
 #[test]
 fn wait_counts_a_write_of_a_stream_that_has_ended() {
     let master = InProcess::start(&[]);
-    let (client, mut first) = (&mut master.connect(), MockReplica::copy(&master));
+    let client = &mut master.connect();
+    let mut first = MockReplica::copy(&master);
     client.ask(&format!("SET a {}", "1".repeat(10_000)), "+OK\r\n");
     drop(first.link);
     client.ask("CONFIG SET repl-backlog-ttl 1", "+OK\r\n");
@@ -213,7 +221,8 @@ fn wait_counts_a_write_of_a_stream_that_has_ended() {
 
 #[test]
 fn failover_changes_the_roles_without_a_copy() {
-    let (first, second) = (InProcess::start(&[]), InProcess::start(&[]));
+    let first = InProcess::start(&[]);
+    let second = InProcess::start(&[]);
     let client = &mut connect(first.address(), "resp3");
     assert!(ask(client, &["FAILOVER"]).expect_err("no replica").contains("requires connected replicas"));
     ask(client, &["SET", "a", "1"]).expect("a write");
@@ -234,7 +243,8 @@ fn redis_cli_gets_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let master = InProcess::start(&[]);
     ask(&mut connect(master.address(), "resp3"), &["SET", "a", "1"]).expect("a write");
-    let (port, file) = (master.address().port().to_string(), dir.path().join("copy.rdb"));
+    let port = master.address().port().to_string();
+    let file = dir.path().join("copy.rdb");
     for option in ["--rdb", "--functions-rdb"] {
         let got = Command::new("redis-cli").args(["-p", &port, option]).arg(&file).output().expect("it runs");
         assert!(got.status.success(), "{option}: {}", String::from_utf8_lossy(&got.stderr));
@@ -246,7 +256,8 @@ fn redis_cli_gets_a_snapshot() {
 #[test]
 fn shutdown_waits_for_replicas() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (master, replica) = (Process::start(dir.path(), &[]), InProcess::start(&[]));
+    let master = Process::start(dir.path(), &[]);
+    let replica = InProcess::start(&[]);
     follow(replica.address(), master.address);
     let mut writer = Writer::new(master.address, 23);
     until(&mut writer.connection, "replication", "connected_slaves", "1");

@@ -34,7 +34,8 @@ fn nodes_join_leave_and_are_replaced_under_load() {
     let fourth = free_addresses()[0];
     let addresses: Vec<SocketAddr> = cluster.addresses.iter().copied().chain([fourth]).collect();
     let acknowledged: Acknowledged = (0..WRITERS * KEYS_PER_WRITER as usize).map(|_| AtomicU64::new(0)).collect();
-    let (total, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let total = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     let more = || {
         let before = total.load(Ordering::Relaxed);
         until(|| (total.load(Ordering::Relaxed) >= before + ROUND_WRITES_MIN).then_some(()));
@@ -42,11 +43,15 @@ fn nodes_join_leave_and_are_replaced_under_load() {
     thread::scope(|scope| {
         let load = Stop(&stop);
         for writer in 0..WRITERS {
-            let (addresses, acknowledged, total, stop) = (&addresses, &acknowledged, &total, &stop);
+            let addresses = &addresses;
+            let acknowledged = &acknowledged;
+            let total = &total;
+            let stop = &stop;
             scope.spawn(move || write(addresses, writer, acknowledged, total, stop));
         }
         more();
-        let (dir, port) = (cluster.dir.path().join("fourth"), fourth.port().to_string());
+        let dir = cluster.dir.path().join("fourth");
+        let port = fourth.port().to_string();
         let joined = Process::start(&dir, &["--port", &port, "--cluster-join", &addresses[0].to_string()]);
         let mut raw = cluster.node(1).connect();
         until(|| leads(&mut raw, fourth));
@@ -89,7 +94,8 @@ fn nodes_join_leave_and_are_replaced_under_load() {
 
 /// Waits until the cluster has its metadata, and a value.
 fn found(cluster: &Cluster) {
-    let (mut admin, mut client) = (cluster.node(0).connect(), Client::new(&cluster.addresses));
+    let mut admin = cluster.node(0).connect();
+    let mut client = Client::new(&cluster.addresses);
     until(|| (admin.line_after("ACL SETUSER app on") == "+OK\r\n").then_some(()));
     until(|| client.ask(&["SET", "kept", "1"]).then_some(()));
 }
@@ -109,9 +115,13 @@ fn an_empty_node_that_starts_first_joins_the_others() {
     let mut cluster = Cluster::start();
     found(&cluster);
     let before = name(cluster.node(0));
-    cluster.nodes.iter_mut().for_each(|node| node.take().expect("it runs").kill());
+    for node in &mut cluster.nodes {
+        node.take().expect("it runs").kill();
+    }
     std::fs::remove_dir_all(cluster.dir.path().join("0")).expect("it is there");
-    (0..3).for_each(|at| cluster.revive(at));
+    for at in 0..3 {
+        cluster.revive(at);
+    }
     let mut raw = cluster.node(1).connect();
     until(|| leads(&mut raw, cluster.addresses[0]).filter(|line| !line.contains(&before)));
     until_whole(&cluster);
@@ -122,9 +132,11 @@ fn an_empty_node_that_starts_first_joins_the_others() {
 fn nodes_return_under_other_addresses() {
     let mut cluster = Cluster::start();
     found(&cluster);
-    let (list, moved) = (cluster.list(), free_addresses());
+    let list = cluster.list();
+    let moved = free_addresses();
     let start = |cluster: &mut Cluster, at: usize, address: SocketAddr| {
-        let (dir, port) = (cluster.dir.path().join(at.to_string()), address.port().to_string());
+        let dir = cluster.dir.path().join(at.to_string());
+        let port = address.port().to_string();
         cluster.nodes[at] = Some(Process::start(&dir, &["--port", &port, "--cluster-nodes", &list]));
     };
     let stop = |cluster: &mut Cluster, at: usize| {
@@ -137,8 +149,12 @@ fn nodes_return_under_other_addresses() {
 
     // When all have moved, they need a hint.
     let moved = free_addresses();
-    (0..3).for_each(|at| stop(&mut cluster, at));
-    (0..3).for_each(|at| start(&mut cluster, at, moved[at]));
+    for at in 0..3 {
+        stop(&mut cluster, at);
+    }
+    for at in 0..3 {
+        start(&mut cluster, at, moved[at]);
+    }
     for other in &moved[1..] {
         cluster.node(0).connect().ask(&format!("CLUSTER MEET 127.0.0.1 {}", other.port()), "+OK\r\n");
     }
@@ -150,8 +166,10 @@ fn nodes_return_under_other_addresses() {
 
 #[test]
 fn a_first_node_that_has_lost_its_disk_serves_no_second_cluster() {
-    let (dir, addresses) = (tempfile::tempdir().expect("a directory"), free_addresses());
-    let (first, ports) = (addresses[0].to_string(), [0, 1].map(|node| addresses[node].port().to_string()));
+    let dir = tempfile::tempdir().expect("a directory");
+    let addresses = free_addresses();
+    let first = addresses[0].to_string();
+    let ports = [0, 1].map(|node| addresses[node].port().to_string());
     let founding = ["--port", &ports[0], "--cluster-nodes", &first, "--cluster-groups", "1"];
     let found = |name: &str| {
         let node = Process::start(&dir.path().join(name), &founding);
@@ -161,7 +179,8 @@ fn a_first_node_that_has_lost_its_disk_serves_no_second_cluster() {
     let join = || Process::start(&dir.path().join("joined"), &["--port", &ports[1], "--cluster-join", &first]);
     [found("lost"), join()].into_iter().for_each(Process::kill);
 
-    let (second, _member) = (found("empty"), join());
+    let second = found("empty");
+    let _member = join();
     assert_eq!(second.wait(), Some(1));
     let refused = command(&dir.path().join("empty"), &founding).output().expect("aikv starts").stderr;
     assert!(String::from_utf8_lossy(&refused).contains("has founded a second cluster"));

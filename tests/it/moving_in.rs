@@ -143,7 +143,8 @@ fn redis_moves_into_one_group_while_each_node_dies() {
     assert_ne!(info(&mut master, "stats", "sync_partial_ok"), "0");
     order(&cluster, "NO", "ONE");
     let client = &mut connect(cluster.addresses[0], "resp3");
-    let (expected, found) = (content(&mut master, DATABASES), content(client, DATABASES));
+    let expected = content(&mut master, DATABASES);
+    let found = content(client, DATABASES);
     assert_eq!(expected.symmetric_difference(&found).take(6).collect::<Vec<_>>(), Vec::<&String>::new());
     assert_eq!(ask(client, &["SET", "own", "1"]), Ok(Value::Okay));
 }

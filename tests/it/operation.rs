@@ -74,7 +74,8 @@ fn late_and_refused_commands_are_counted() {
 fn a_pause_holds_clients_and_the_master() {
     let master = InProcess::start(&[]);
     let (replica, mut admin) = replica_of(&master, &[]);
-    let (writer, publisher) = (&mut master.connect(), &mut replica.connect());
+    let writer = &mut master.connect();
+    let publisher = &mut replica.connect();
     admin.ask("CLIENT PAUSE 1000000 WRITE", "+OK\r\n");
     publisher.send("PUBLISH news 1\r\n");
     until_blocked(&mut admin, 1);
@@ -127,7 +128,8 @@ fn replicas_and_monitors_end_with_their_rights() {
 #[test]
 fn an_idle_connection_frees_its_buffers() {
     let server = InProcess::start(&[]);
-    let (admin, client) = (&mut server.connect(), &mut server.connect());
+    let admin = &mut server.connect();
+    let client = &mut server.connect();
     let list = format!("CLIENT LIST ID {}", client.line_after("CLIENT ID")[1..].trim());
     for _ in 0..2 {
         client.send("SET key value\r\n".repeat(1000));
@@ -163,7 +165,8 @@ fn the_backlog_on_disk_follows_its_setting_whatever_a_replica_needs() {
     let dir = tempfile::tempdir().expect("a directory");
     let settings = [("engine", "aidb"), ("dir", dir.path().to_str().expect("text")), ("repl-backlog-disk-size", "2mb")];
     let master = InProcess::start(&settings);
-    let (admin, mut deaf) = (&mut master.connect(), master.connect());
+    let admin = &mut master.connect();
+    let mut deaf = master.connect();
     let megabytes = || image(&dir.path().join("replication")).values().map(Vec::len).sum::<usize>() >> 20;
     deaf.line_after("PSYNC ? -1");
     write_megabytes(admin, 40);
@@ -206,7 +209,8 @@ fn a_library_that_cannot_be_loaded_stops_the_link_by_name() {
     let in_stream = [&copy(b"")[..], load.as_bytes(), code, b"\r\n"].concat();
     for bytes in [in_copy, in_stream] {
         let replica = InProcess::start(&[]);
-        let (_link, client) = (announce_copy(&replica, &bytes), &mut replica.connect());
+        let _link = announce_copy(&replica, &bytes);
+        let client = &mut replica.connect();
         until("the link stops", || text(client, "INFO replication").contains("library of functions odd is not loaded"));
         assert!(text(client, "INFO replication").contains("master_link_status:down"));
     }

@@ -23,10 +23,14 @@ fn data_is_for_its_owner_and_a_plain_copy_gets_a_warning() {
         data.as_ref(),
         &["--key-file", keys, "--logfile", log, "--backup-target", &format!("{data}/backups")],
     );
-    ["SET a 1", "SAVE", "BACKUP"].iter().for_each(|line| server.connect().ask(line, "+OK\r\n"));
+    for line in &["SET a 1", "SAVE", "BACKUP"] {
+        server.connect().ask(line, "+OK\r\n");
+    }
     server.connect().line_after("BGREWRITEAOF");
     server.terminate();
-    image(data.as_ref()).keys().for_each(|file| assert_eq!(rights(Path::new(data).join(file)), 0o600, "{file:?}"));
+    for file in image(data.as_ref()).keys() {
+        assert_eq!(rights(Path::new(data).join(file)), 0o600, "{file:?}");
+    }
     assert_eq!(fs::read_to_string(log).unwrap().matches("is not encrypted").count(), 2);
     assert_eq!(rights(log), rights(keys), "other programs still read the log");
     tool(&["export", export, "--data-dir", data, "--key-file", keys]).unwrap();

@@ -63,7 +63,9 @@ fn start(variable: &str) -> Redis {
 }
 
 fn send_all(connection: &mut Connection, requests: &str) {
-    requests.split(';').for_each(|request| _ = ask(connection, &request.split(' ').collect::<Vec<_>>()));
+    for request in requests.split(';') {
+        ask(connection, &request.split(' ').collect::<Vec<_>>());
+    }
 }
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -117,11 +119,13 @@ fn facts(server: SocketAddr) -> BTreeSet<String> {
 
 #[track_caller]
 fn expect_same(theirs: SocketAddr, ours: SocketAddr, requests: &[String]) {
-    let (theirs, ours) = (facts(theirs), facts(ours));
+    let theirs = facts(theirs);
+    let ours = facts(ours);
     let only = |one: &BTreeSet<String>, other| -> Vec<String> {
         one.difference(other).take(5).map(|fact| fact.chars().take(500).collect()).collect()
     };
-    let (there, here) = (only(&theirs, &ours), only(&ours, &theirs));
+    let there = only(&theirs, &ours);
+    let here = only(&ours, &theirs);
     assert!(theirs == ours, "after\n{}\nonly there: {there:#?}\nonly here: {here:#?}", requests.join("\n"));
 }
 
@@ -151,7 +155,8 @@ impl Rounds {
 
     /// Replaces the data, and changes it. Returns the requests that have succeeded.
     fn next(&mut self) -> Vec<String> {
-        let (focus, db) = (FOCUS[self.round % FOCUS.len()], self.round / FOCUS.len() % DATABASES);
+        let focus = FOCUS[self.round % FOCUS.len()];
+        let db = self.round / FOCUS.len() % DATABASES;
         send_all(&mut self.master, &format!("FLUSHALL;SELECT {db};{FILLING}"));
         let library = format!("#!lua name=lib\nredis.register_function('f{}', function() end)", self.round);
         ask(&mut self.master, &["FUNCTION", "LOAD", "REPLACE", &library]).expect("a library");
@@ -168,7 +173,9 @@ impl Rounds {
             }
         }
         send_all(&mut self.master, RARE);
-        ["h3", "x5", "l1", "z1"].into_iter().for_each(|key| self.restore(key));
+        for key in ["h3", "x5", "l1", "z1"] {
+            self.restore(key);
+        }
         sent
     }
 
@@ -213,9 +220,13 @@ fn aikv_follows_each_peer() {
         let known = write_commands(peer.address);
         let mut rounds = Rounds::new(peer.address, |name| known.contains(name));
         let mut requests = rounds.next();
-        [twin.address, aikv.address()].into_iter().for_each(|replica| follow(replica, peer.address));
+        for replica in [twin.address, aikv.address()] {
+            follow(replica, peer.address);
+        }
         for _ in 0..Rounds::count() {
-            [twin.address, aikv.address()].into_iter().for_each(|replica| catch_up(&mut rounds.master, replica));
+            for replica in [twin.address, aikv.address()] {
+                catch_up(&mut rounds.master, replica);
+            }
             expect_same(twin.address, aikv.address(), &requests);
             requests = rounds.next();
         }
@@ -256,7 +267,9 @@ fn append_only_files_of_each_peer_load() {
     for (peer, twin) in PEERS.into_iter().map(|name| (start(name), start(name))) {
         let known = write_commands(peer.address);
         let mut rounds = Rounds::new(peer.address, |name| known.contains(name));
-        (0..4).for_each(|_| _ = rounds.next());
+        for _ in 0..4 {
+            rounds.next();
+        }
         send_all(&mut rounds.master, "CONFIG SET appendfsync always appendonly yes");
         let is_idle = |master: &mut Connection, what: &str| info(master, "persistence", what) == "0";
         until("the base is not written", || {

@@ -122,7 +122,8 @@ fn sigterm_ends_it_orderly_and_keeps_the_data() {
 fn a_server_that_ends_executes_no_suspended_write() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Process::start(dir.path(), &[]);
-    let (mut client, mut writer) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut writer = server.connect();
     client.ask("SET key old", "+OK\r\n");
     client.ask("CLIENT PAUSE 1000000 WRITE", "+OK\r\n");
     writer.send("GET key\r\nSET key new\r\n");
@@ -136,8 +137,8 @@ fn a_server_that_ends_executes_no_suspended_write() {
 #[test]
 fn encrypted_data_is_served_with_its_key_file_and_left_alone_without() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (dir, files) =
-        (scratch.path().join("data"), ["first", "another", "both"].map(|name| scratch.path().join(name)));
+    let dir = scratch.path().join("data");
+    let files = ["first", "another", "both"].map(|name| scratch.path().join(name));
     let [first, another, both] = files.each_ref().map(|file| file.to_str().expect("text"));
     let key = |number: u8, byte: &str| format!("{number} {}\n", byte.repeat(32));
     std::fs::write(first, key(1, "5e")).expect("written");

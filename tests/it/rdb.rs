@@ -212,7 +212,8 @@ fn a_refused_import_takes_no_space() {
     std::fs::write(&file, rdb).expect("written");
     let (code, text) = aidb(&["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), disk.as_os_str()]);
     assert!(code == Some(1) && text.contains("cut.rdb, at offset 8388625"), "{text}");
-    let (mut dirs, mut bytes) = (vec![disk], 0);
+    let mut dirs = vec![disk];
+    let mut bytes = 0;
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(dir).expect("listed") {
             let entry = entry.expect("listed");

@@ -84,7 +84,8 @@ fn syntax(argument: &Fields) -> String {
 /// Adds a row for each command to its group. A command with subcommands has only their rows, unless it has arguments too.
 fn add_rows(commands: BTreeMap<String, Fields>, groups: &mut BTreeMap<String, String>) {
     for (name, command) in commands {
-        let (subcommands, arguments) = (field::<BTreeMap<_, _>>(&command, "subcommands"), arguments(&command));
+        let subcommands = field::<BTreeMap<_, _>>(&command, "subcommands");
+        let arguments = arguments(&command);
         if subcommands.is_empty() || !arguments.is_empty() {
             let usage = [vec![name.replace('|', " ").to_uppercase()], arguments].concat().join(" ");
             let row = row(&[&format!("`{usage}`"), &field::<String>(&command, "summary")]);

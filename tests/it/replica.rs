@@ -66,13 +66,15 @@ pub(crate) fn content(connection: &mut Connection, databases: usize) -> BTreeSet
 /// Waits until the replica has everything that the master has written, and compares the data.
 #[track_caller]
 pub(crate) fn expect_same(master: SocketAddr, replica: SocketAddr) {
-    let (mut master, mut replica) = (connect(master, "resp3"), connect(replica, "resp3"));
+    let mut master = connect(master, "resp3");
+    let mut replica = connect(replica, "resp3");
     eventually("the replica catches up", || {
         info(&mut replica, "replication", "master_link_status") == "up"
             && info(&mut master, "replication", "master_repl_offset")
                 == info(&mut replica, "replication", "slave_repl_offset")
     });
-    let (theirs, ours) = (content(&mut master, DATABASES), content(&mut replica, DATABASES));
+    let theirs = content(&mut master, DATABASES);
+    let ours = content(&mut replica, DATABASES);
     let differing: Vec<&String> = theirs.symmetric_difference(&ours).take(6).collect();
     assert!(differing.is_empty(), "of {} facts differ: {differing:#?}", theirs.len());
     assert_eq!(info(&mut replica, "stats", "unexpected_error_replies"), "0");

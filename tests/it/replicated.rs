@@ -96,7 +96,8 @@ fn every_node_takes_every_call() {
             (vec![round], vec![1])
         );
     }
-    let (before, mut batch) = (nodes[1].snapshot().unwrap(), WriteBatch::new());
+    let before = nodes[1].snapshot().unwrap();
+    let mut batch = WriteBatch::new();
     batch.put("zebra", "1");
     batch.delete_range("n"..);
     batch.put("pear", vec![7; 3 << 20]);
@@ -109,11 +110,14 @@ fn every_node_takes_every_call() {
 
     // More calls than one attempt takes. Closing waits for them.
     let db = nodes.pop().unwrap();
-    let (late, begun) = (db.to_async(), (0..600).map(|number| db.to_async().put("last", number.to_string())));
+    let late = db.to_async();
+    let begun = (0..600).map(|number| db.to_async().put("last", number.to_string()));
     let begun: Vec<_> = begun.collect();
     db.close().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    begun.into_iter().for_each(|call| runtime.block_on(call).unwrap());
+    for call in begun {
+        runtime.block_on(call).unwrap();
+    }
     refused(late.put("last", "late").wait(), ErrorKind::Closed, "closed");
     assert_eq!(runtime.block_on(async { nodes[0].get("last") }).unwrap().unwrap(), b"599");
 }
@@ -151,8 +155,10 @@ fn the_key_of_a_call_is_forgotten_in_time() {
 
 #[test]
 fn wrong_settings_are_refused_at_once() {
-    let (site, invalid) = (Site::new(4), ErrorKind::InvalidArgument);
-    let (own, open) = (&*site.addresses[0], |cluster| site.open("new", cluster));
+    let site = Site::new(4);
+    let invalid = ErrorKind::InvalidArgument;
+    let own = &*site.addresses[0];
+    let open = |cluster| site.open("new", cluster);
     for (cluster, words) in [
         (Cluster::new("7000", [own]), "\"7000\" is no address"),
         (Cluster::new(own, [own, "", own]), "\"\" is no address"),
@@ -238,7 +244,8 @@ fn a_restored_directory_is_refused() {
 
 #[test]
 fn a_backup_or_a_survivor_founds_a_cluster() {
-    let (site, next) = (Site::new(8), Site::new(9));
+    let site = Site::new(8);
+    let next = Site::new(9);
     let nodes = site.three();
     nodes[0].put("apple", "red").unwrap();
     nodes[1].backup(site.path("backup")).unwrap();
@@ -262,7 +269,8 @@ fn a_backup_or_a_survivor_founds_a_cluster() {
 
     // The first node loses its disk, and starts before the others.
     let first = || next.open("empty", next.cluster(0).founded_on(site.path("rescued"))).unwrap();
-    let (reloaded, others) = (first(), [1, 2].map(open));
+    let reloaded = first();
+    let others = [1, 2].map(open);
     refused(reloaded.get("apple"), ErrorKind::Closed, "start it with an empty directory");
     assert_eq!(keys(&others[0].snapshot().unwrap()), ["pear"]);
     drop(reloaded);
@@ -281,7 +289,8 @@ fn options_are_honoured_or_refused() {
             aidb::lsm::Verdict::Remove
         }
     }
-    let (site, invalid) = (Site::new(11), ErrorKind::InvalidArgument);
+    let site = Site::new(11);
+    let invalid = ErrorKind::InvalidArgument;
     DB::open(site.path("backup"), Options::default()).unwrap().close().unwrap();
     let open = |options| Replicated::open(site.path(0), site.alone().founded_on(site.path("backup")), options);
     let filtered = Options { compaction_filter: Some(std::sync::Arc::new(Nothing)), ..Options::default() };
@@ -332,7 +341,8 @@ fn a_node_without_the_map_shows_no_empty_one() {
 #[test]
 fn a_backup_removes_no_file_of_another() {
     let site = Site::new(10);
-    let (db, notes) = (site.open(0, site.alone()).unwrap(), site.path("backup.partial/old/notes"));
+    let db = site.open(0, site.alone()).unwrap();
+    let notes = site.path("backup.partial/old/notes");
     std::fs::create_dir_all(site.path("backup.partial/old")).unwrap();
     std::fs::write(&notes, "mine").unwrap();
     refused(db.backup(site.path("backup")), ErrorKind::InvalidArgument, "backup.partial has files");
@@ -407,7 +417,8 @@ fn nodes_of_the_last_release_are_upgraded_one_by_one() {
 #[test]
 fn a_directory_of_the_last_release_keeps_its_keys_and_replies() {
     // The example `replicated` has left it, as one node that was killed after two guests.
-    let (site, archive) = (Site::new(15), concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/formats/v7/replicated.tar.gz"));
+    let site = Site::new(15);
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/formats/v7/replicated.tar.gz");
     assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(site.path("")).status().unwrap().success());
     let db = site.open("", site.alone()).unwrap();
     assert_eq!(keys(&db.snapshot().unwrap()), ["free/2A", "free/2B", "taken/ada", "taken/grace"]);

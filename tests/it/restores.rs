@@ -110,7 +110,8 @@ fn a_restore_replaces_its_own_remains_and_nothing_else() {
 #[test]
 fn an_empty_server_restores_itself_again_and_again() {
     for engine in ["aidb", "memory --appendonly yes", "memory --save 900 1"] {
-        let (site, flags) = (Site::new(), &format!("{IF_EMPTY} --backup-keep 1 --engine {engine}"));
+        let site = Site::new();
+        let flags = &format!("{IF_EMPTY} --backup-keep 1 --engine {engine}");
         assert_eq!(site.run(flags, "INCR n;ACL SETUSER app on >word;BACKUP"), ":1 +OK +OK");
         site.lose_volume();
         assert_eq!(site.run(flags, "INCR n;BACKUP;AUTH app word"), ":2 +OK +OK");
@@ -123,7 +124,8 @@ fn an_empty_server_restores_itself_again_and_again() {
 
 #[test]
 fn a_server_without_files_starts_from_its_newest_backup_or_not_at_all() {
-    let (site, flags) = (Site::new(), &format!("{IF_EMPTY} --engine memory"));
+    let site = Site::new();
+    let flags = &format!("{IF_EMPTY} --engine memory");
     site.run("", "INCR n;BACKUP");
     site.lose_volume();
     assert_eq!([(); 2].map(|()| site.run(flags, "INCR n;BACKUP")), [":2 +OK", ":3 +OK"]);
@@ -161,9 +163,12 @@ fn neither_saved_rules_nor_a_backup_bring_a_former_password_back() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn a_cluster_restores_itself_only_when_all_nodes_are_empty() {
-    let (site, flags) = (Site::new(), format!("{IF_EMPTY} --cluster-groups 1 --backup-keep 1"));
+    let site = Site::new();
+    let flags = format!("{IF_EMPTY} --cluster-groups 1 --backup-keep 1");
     let mut cluster = Cluster::start_with(&site.flags(&flags));
-    let (addresses, first_dir, list) = (cluster.addresses.clone(), cluster.dir.path().join("0"), cluster.list());
+    let addresses = cluster.addresses.clone();
+    let first_dir = cluster.dir.path().join("0");
+    let list = cluster.list();
     let ask = |args: &[&str]| {
         let mut client = Client::new(&addresses);
         until(|| client.ask(args).then(|| client.reply.trim_end().to_owned()))
@@ -174,7 +179,9 @@ fn a_cluster_restores_itself_only_when_all_nodes_are_empty() {
     ask(&["SET", "a", "later"]);
     for (lost, expected) in [(1, "later"), (3, "saved")] {
         cluster.nodes.fill_with(|| None);
-        (0..lost).for_each(|at| fs::remove_dir_all(cluster.dir.path().join(at.to_string())).unwrap());
+        for at in 0..lost {
+            fs::remove_dir_all(cluster.dir.path().join(at.to_string())).unwrap();
+        }
         let http = free_port();
         let own = format!("{flags} --cluster-nodes {list} --port {} --http-port {}", addresses[0].port(), http.port());
         std::thread::scope(|scope| {
@@ -182,7 +189,9 @@ fn a_cluster_restores_itself_only_when_all_nodes_are_empty() {
             until(|| TcpStream::connect(http).ok());
             let answers =
                 (["/healthz", "/readyz"].map(|path| get(http, path).0), Raw::connect(addresses[0]).line_after("PING"));
-            (1..3).for_each(|at| cluster.revive(at));
+            for at in 1..3 {
+                cluster.revive(at);
+            }
             cluster.nodes[0] = Some(first.join().unwrap());
             assert!(answers.0 == [200, 503] && answers.1.starts_with("-LOADING"), "{answers:?}");
         });

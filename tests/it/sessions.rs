@@ -8,7 +8,8 @@ use crate::support::{InProcess, Raw, request, until_blocked};
 #[test]
 fn a_transaction_is_executed_at_once_with_session_commands_in_between() {
     let server = InProcess::start(&[]);
-    let (mut client, mut other) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut other = server.connect();
     client.ask("MULTI", "+OK\r\n");
     for line in ["SET k 1", "INCR k", "SELECT 1", "SET k other", "PING", "INFO keyspace", "LPUSHX"] {
         let expected = if line == "LPUSHX" { "-ERR" } else { "+QUEUED\r\n" };
@@ -38,7 +39,8 @@ fn a_transaction_is_executed_at_once_with_session_commands_in_between() {
 #[test]
 fn a_watched_key_that_changes_ends_the_transaction() {
     let server = InProcess::start(&[]);
-    let (mut client, mut other) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut other = server.connect();
     client.ask("SET there 1", "+OK\r\n");
     let cases = [
         ("SET other 1", true),
@@ -77,7 +79,9 @@ fn array(parts: &[&str]) -> String {
 #[test]
 fn messages_reach_who_listens_in_the_order_they_were_sent() {
     let server = InProcess::start(&[("notify-keyspace-events", "KEA")]);
-    let (mut listener, mut modern, mut client) = (server.connect(), server.connect(), server.connect());
+    let mut listener = server.connect();
+    let mut modern = server.connect();
+    let mut client = server.connect();
     listener.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
     listener.ask("PSUBSCRIBE n*", "*3\r\n$10\r\npsubscribe\r\n$2\r\nn*\r\n:2\r\n");
     let refused = "-ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
@@ -152,7 +156,9 @@ fn statistics_count_calls_errors_hits_and_begin_again_when_told() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     client.send("SET k 1\r\nGET k\r\nGET none\r\nINCRBY k text\r\nNOSUCH\r\n");
-    (0..5).for_each(|_| drop(client.line()));
+    for _ in 0..5 {
+        client.line();
+    }
     client.expect("-ERR unknown command 'NOSUCH', with args beginning with: \r\n");
     let mut info = |section: &str| {
         client.send(format!("INFO {section}\r\n"));
@@ -197,7 +203,9 @@ fn who_waits_first_is_served_first_and_nobody_else_sees_the_element() {
 #[test]
 fn waiting_ends_by_time_by_word_and_when_the_client_goes() {
     let server = InProcess::start(&[]);
-    let (mut client, mut waiter, mut gone) = (server.connect(), server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut waiter = server.connect();
+    let mut gone = server.connect();
     waiter.ask("BLPOP q 0.01", "*-1\r\n");
     waiter.ask("BLMOVE q r LEFT RIGHT 0.01", "$-1\r\n");
     waiter.ask("BLPOP q -1", "-ERR timeout is negative\r\n");
@@ -220,7 +228,8 @@ fn waiting_ends_by_time_by_word_and_when_the_client_goes() {
 #[test]
 fn an_element_passes_through_a_chain_of_moves_at_once() {
     let server = InProcess::start(&[]);
-    let (mut client, mut waiters) = (server.connect(), Vec::new());
+    let mut client = server.connect();
+    let mut waiters = Vec::new();
     let moves = ["BLMOVE a b LEFT RIGHT 0", "BLMOVE b c LEFT RIGHT 0", "BLMPOP 0 2 x c LEFT COUNT 5"];
     for (number, request) in moves.iter().enumerate() {
         let mut waiter = server.connect();
@@ -238,7 +247,8 @@ fn an_element_passes_through_a_chain_of_moves_at_once() {
 #[test]
 fn writers_wait_out_a_pause_and_go_on_where_they_were() {
     let server = InProcess::start(&[]);
-    let (mut client, mut other) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut other = server.connect();
     other.send("MULTI\r\nGET k\r\n");
     other.expect("+OK\r\n+QUEUED\r\n");
     server.connect().ask("CLIENT PAUSE 100000000 WRITE", "+OK\r\n");
@@ -257,7 +267,8 @@ fn writers_wait_out_a_pause_and_go_on_where_they_were() {
 #[test]
 fn commands_are_shown_to_those_who_look() {
     let server = InProcess::start(&[("slowlog-log-slower-than", "0")]);
-    let (mut client, mut monitor) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut monitor = server.connect();
     monitor.ask("MONITOR", "+OK\r\n");
     client.send("SELECT 1\r\nAUTH secret\r\nCONFIG GET port\r\nMULTI\r\nSET k v\r\nEXEC\r\n");
     let expected = ["\"SELECT\" \"1\"", "\"AUTH\" \"(redacted)\"", "\"MULTI\"", "\"SET\" \"k\" \"v\"", "\"EXEC\""];
@@ -278,7 +289,8 @@ fn commands_are_shown_to_those_who_look() {
 #[test]
 fn a_client_without_replies_monitors_once_it_wants_them() {
     let server = InProcess::start(&[]);
-    let (mut client, mut monitor) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut monitor = server.connect();
     monitor.send("CLIENT REPLY OFF\r\nMONITOR\r\nSET monitors 1\r\n");
     while client.line_after("EXISTS monitors") == ":0\r\n" {}
     client.ask("SET k 1", "+OK\r\n");
@@ -293,7 +305,8 @@ fn a_client_without_replies_monitors_once_it_wants_them() {
 #[test]
 fn the_last_event_of_a_key_tells_whether_it_exists() {
     let server = InProcess::start(&[("notify-keyspace-events", "Kg$")]);
-    let (mut listener, mut client) = (server.connect(), server.connect());
+    let mut listener = server.connect();
+    let mut client = server.connect();
     listener.send("SUBSCRIBE __keyspace@0__:k\r\n");
     listener.read("*3\r\n$9\r\nsubscribe\r\n$16\r\n__keyspace@0__:k\r\n:1\r\n".len());
     for round in 0..50 {
@@ -326,7 +339,9 @@ fn the_last_event_of_a_key_tells_whether_it_exists() {
 #[test]
 fn who_waits_for_a_stream_gets_what_comes_behind_its_id() {
     let server = InProcess::start(&[]);
-    let (mut client, mut waiter, mut other) = (server.connect(), server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut waiter = server.connect();
+    let mut other = server.connect();
     client.ask("XADD s 1 a 1", "$3\r\n1-0\r\n");
     waiter.send("XREAD BLOCK 0 STREAMS none s 0 $\r\n");
     until_blocked(&mut client, 1);
@@ -416,7 +431,8 @@ fn awaited_keys_and_served_pops_are_counted() {
 #[test]
 fn a_key_that_expires_within_a_transaction_serves_nobody() {
     let server = InProcess::start(&[("enable-debug-command", "yes")]);
-    let (mut client, mut waiter) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut waiter = server.connect();
     waiter.send("BLPOP l 0\r\n");
     until_blocked(&mut client, 1);
     client.ask("MULTI\r\nRPUSH l old\r\nPEXPIRE l 1\r\nDEBUG SLEEP 0.005", "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
@@ -427,7 +443,8 @@ fn a_key_that_expires_within_a_transaction_serves_nobody() {
 #[test]
 fn a_blocked_consumer_claims_entries_that_become_idle_or_are_returned() {
     let server = InProcess::start(&[]);
-    let (mut client, mut waiter) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut waiter = server.connect();
     client.ask("XADD s 1 a 1\r\nXGROUP CREATE s g $", "$3\r\n1-0\r\n+OK\r\n");
     for (min_idle, request, deliveries) in
         [(200, "XCLAIM s g c 0 1 FORCE JUSTID", 1), (1_000_000, "XNACK s g FAIL IDS 1 1", 2)]
@@ -446,7 +463,9 @@ fn a_blocked_consumer_claims_entries_that_become_idle_or_are_returned() {
 #[test]
 fn who_waits_to_be_told_something_is_not_idle() {
     let server = InProcess::start(&[("timeout", "1")]);
-    let (mut idle, mut waits, mut listens) = (server.connect(), server.connect(), server.connect());
+    let mut idle = server.connect();
+    let mut waits = server.connect();
+    let mut listens = server.connect();
     waits.send("BLPOP list 0\r\n");
     listens.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
     idle.ask("PING", "+PONG\r\n");
@@ -466,7 +485,8 @@ fn who_waits_to_be_told_something_is_not_idle() {
 #[test]
 fn who_wants_no_reply_gets_none_from_a_key_either() {
     let server = InProcess::start(&[]);
-    let (mut client, mut waiter) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut waiter = server.connect();
     waiter.send("CLIENT REPLY SKIP\r\nBLPOP q 0\r\nPING\r\n");
     until_blocked(&mut client, 1);
     client.ask("RPUSH q a", ":1\r\n");
@@ -480,7 +500,9 @@ fn who_wants_no_reply_gets_none_from_a_key_either() {
 #[test]
 fn operators_see_what_scripts_call_and_who_has_waited() {
     let server = InProcess::start(&[("slowlog-log-slower-than", "0"), ("slowlog-max-len", "100000")]);
-    let (mut client, mut waiter, mut monitor) = (server.connect(), server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut waiter = server.connect();
+    let mut monitor = server.connect();
     monitor.ask("MONITOR", "+OK\r\n");
     client.send(request(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "k"]));
     client.expect(":1\r\n");
@@ -504,7 +526,8 @@ fn operators_see_what_scripts_call_and_who_has_waited() {
 #[test]
 fn memory_is_missed_where_a_command_is_queued() {
     let server = InProcess::start(&[]);
-    let (mut client, mut other) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut other = server.connect();
     client.send("MULTI\r\nSET a 1\r\n");
     client.expect("+OK\r\n+QUEUED\r\n");
     other.ask("CONFIG SET maxmemory 1", "+OK\r\n");
@@ -518,7 +541,8 @@ fn memory_is_missed_where_a_command_is_queued() {
 #[test]
 fn data_stands_still_during_a_pause() {
     let server = InProcess::start(&[]);
-    let (mut client, mut waiter) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut waiter = server.connect();
     // The key is stored after the pause has begun, so it cannot be removed before.
     client.send("MULTI\r\nCLIENT PAUSE 100000 WRITE\r\nSET k v PX 1\r\nEXEC\r\n");
     client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
@@ -536,7 +560,8 @@ fn data_stands_still_during_a_pause() {
 #[test]
 fn a_move_that_cannot_be_made_ends_the_waiting() {
     let server = InProcess::start(&[]);
-    let (mut client, mut waiter) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut waiter = server.connect();
     waiter.send("BLMOVE jobs taken LEFT LEFT 0\r\n");
     until_blocked(&mut client, 1);
     client.ask("SET taken text", "+OK\r\n");

@@ -127,7 +127,8 @@ fn without_a_file_there_is_nothing_to_write_to() {
 #[test]
 fn it_listens_where_it_is_told_and_keeps_its_connections() {
     let server = InProcess::start(&[]);
-    let (mut client, old) = (server.connect(), server.address());
+    let mut client = server.connect();
+    let old = server.address();
     let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let mut address = free.local_addr().expect("an address");
     let set = format!("CONFIG SET port {}", address.port());
@@ -150,7 +151,8 @@ fn it_listens_where_it_is_told_and_keeps_its_connections() {
 #[test]
 fn the_client_with_the_largest_buffers_goes_first() {
     let server = InProcess::start(&[("maxmemory-clients", "300kb")]);
-    let (mut small, mut large) = (server.connect(), server.connect());
+    let mut small = server.connect();
+    let mut large = server.connect();
     large.send(format!("*2\r\n$4\r\nECHO\r\n$9000000\r\n{}", "x".repeat(1 << 20)));
     assert_eq!(large.rest(), "");
     small.ask("PING", "+PONG\r\n");

@@ -83,8 +83,11 @@ impl Files {
     /// Starts a server with a plain port and a TLS port.
     fn serve(&self, settings: &[(&str, &str)]) -> (InProcess, SocketAddr) {
         let [plain, tls] = [free_port(), free_port()];
-        let (plain, tls_port) = (plain.port().to_string(), tls.port().to_string());
-        let (certificate, key, ca) = (self.text("server.crt"), self.text("server.key"), self.text("ca.crt"));
+        let plain = plain.port().to_string();
+        let tls_port = tls.port().to_string();
+        let certificate = self.text("server.crt");
+        let key = self.text("server.key");
+        let ca = self.text("ca.crt");
         let own = [("port", &*plain), ("tls-port", &tls_port), ("tls-cert-file", &certificate), ("tls-key-file", &key)];
         let server = InProcess::start(&[&own[..], &[("tls-ca-cert-file", &ca)], settings].concat());
         (server, tls)
@@ -165,7 +168,8 @@ fn a_replica_over_tls_announces_its_tls_port() {
     let (master, tls) = files.serve(&[]);
     let (replica, own) = files.serve(&[("tls-replication", "yes")]);
     crate::replica::follow(replica.address(), tls);
-    let (mut client, began) = (master.connect(), std::time::Instant::now());
+    let mut client = master.connect();
+    let began = std::time::Instant::now();
     loop {
         client.send("INFO replication\r\n");
         let told = String::from_utf8(client.bulk().expect("text")).expect("text");
@@ -211,7 +215,8 @@ fn one_self_signed_certificate_serves_clients_and_replicas() {
     std::fs::rename(files.path("ca.key"), files.path("first.key")).expect("renamed");
     // It has the same name as the first one, and another key.
     files.own_ca("ca");
-    let (certificate, key) = (files.text("ca.crt"), files.text("ca.key"));
+    let certificate = files.text("ca.crt");
+    let key = files.text("ca.key");
     let settings = [("tls-cert-file", &*certificate), ("tls-key-file", &key), ("tls-replication", "yes")];
     let [(_master, tls), (replica, _)] = [files.serve(&settings), files.serve(&settings)];
     assert_eq!(files.ask(tls, Some("ca"), &["SET", "key", "1"]), "OK");

@@ -29,7 +29,8 @@ fn id(client: &mut Raw) -> String {
 #[test]
 fn a_client_hears_once_of_what_it_has_read() {
     let server = InProcess::start(&[]);
-    let (mut reader, mut writer) = (connect(&server), connect(&server));
+    let mut reader = connect(&server);
+    let mut writer = connect(&server);
     writer.ask("MSET a 1 b 2", OK);
     reader.ask("CLIENT TRACKING ON", OK);
     reader.ask("GET a", "$1\r\n1\r\n");
@@ -69,7 +70,8 @@ fn what_expires_has_changed() {
 #[test]
 fn prefixes_options_and_own_changes() {
     let server = InProcess::start(&[]);
-    let (mut reader, mut writer) = (connect(&server), connect(&server));
+    let mut reader = connect(&server);
+    let mut writer = connect(&server);
     reader.ask("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item: NOLOOP", OK);
     reader.ask("SET user:1 a", OK);
     writer.ask("MSET user:2 a other 1 user:1 b", OK);
@@ -89,7 +91,9 @@ fn prefixes_options_and_own_changes() {
 #[test]
 fn another_connection_is_told_by_a_message() {
     let server = InProcess::start(&[]);
-    let (mut reader, mut listener, mut writer) = (server.connect(), server.connect(), server.connect());
+    let mut reader = server.connect();
+    let mut listener = server.connect();
+    let mut writer = server.connect();
     let target = id(&mut listener);
     listener.ask("SUBSCRIBE __redis__:invalidate", "*3\r\n$9\r\nsubscribe\r\n$20\r\n__redis__:invalidate\r\n:1\r\n");
     reader.ask(&format!("CLIENT TRACKING ON REDIRECT {target}"), OK);
@@ -133,7 +137,9 @@ fn nobody_keeps_what_has_changed() {
             }
             match reader.line().as_str() {
                 ">2\r\n" => {
-                    (0..5).for_each(|_| drop(reader.line()));
+                    for _ in 0..5 {
+                        reader.line();
+                    }
                     kept = None;
                 }
                 "_\r\n" => kept = Some("nothing".to_owned()),
@@ -151,7 +157,8 @@ fn nobody_keeps_what_has_changed() {
 #[test]
 fn who_waited_for_a_key_hears_of_its_next_change() {
     let server = InProcess::start(&[]);
-    let (mut reader, mut writer) = (connect(&server), server.connect());
+    let mut reader = connect(&server);
+    let mut writer = server.connect();
     reader.ask("CLIENT TRACKING ON", OK);
     reader.send("XREAD BLOCK 0 STREAMS s t 0 0\r\n");
     until_blocked(&mut writer, 1);

@@ -125,7 +125,8 @@ fn script(lines: &[&str]) -> String {
 /// Runs a script with the programs of this build. Returns its output if it fails.
 fn failure_of(script: &str) -> Option<String> {
     let dir = tempfile::tempdir().expect("a directory");
-    let (work, log) = (dir.path().join("work"), dir.path().join("output"));
+    let work = dir.path().join("work");
+    let log = dir.path().join("output");
     fs::create_dir(&work).expect("a directory");
     let output = File::create(&log).expect("a file");
     let programs = Path::new(env!("CARGO_BIN_EXE_aikv")).parent().expect("it is in a directory");

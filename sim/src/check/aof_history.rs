@@ -97,7 +97,8 @@ impl History {
     pub fn pin_called(&mut self, name: u8) -> u64 {
         self.pins.remove(&name);
         let (calls, running) = self.pin_calls.entry(name).or_default();
-        (*calls, *running) = (*calls + 1, *running + 1);
+        *calls += 1;
+        *running += 1;
         *calls
     }
 

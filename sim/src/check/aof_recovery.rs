@@ -134,7 +134,9 @@ fn order(recovered: &Recovered) -> Result<(), Fault> {
         before = Some(got);
         next = got.id + 1;
     }
-    gaps.for_each(|(_, to)| next = next.max(*to));
+    for (_, to) in gaps {
+        next = next.max(*to);
+    }
     if next != recovered.next_id {
         let said = recovered.next_id;
         return Err(Fault::Wrong(format!("a full read ended before id {next}, the log says that {said} is next")));
@@ -209,6 +211,7 @@ fn promises(history: &History, recovered: &Recovered, rules: Rules) -> Result<()
             return Ok(());
         }
     }
-    let (stop, last) = (rules.stop, promised - 1);
+    let stop = rules.stop;
+    let last = promised - 1;
     Err(Fault::Lost(format!("id {last} was promised and is lost after {stop:?}; the log ends before id {next}")))
 }

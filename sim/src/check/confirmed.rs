@@ -118,7 +118,8 @@ impl LastWrite {
     /// Returns whether the log in `files` holds the write in an entry of `group`, or has dropped entries after `last`. The entry of the write
     /// comes after `last`.
     pub fn is_held<'f>(&self, files: impl Iterator<Item = &'f [u8]>, group: usize, last: u64) -> bool {
-        let (mut held, mut base) = (None, 0);
+        let mut held = None;
+        let mut base = 0;
         each_frame(files, |payload| {
             for (of, record) in decode(payload).expect("a frame that a node has written") {
                 match record {
@@ -143,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_proof_is_later_than_the_request_and_of_the_same_term() {
-        let (acknowledged, group) = (Acknowledged::new(5, 2), GroupId(2));
+        let acknowledged = Acknowledged::new(5, 2);
+        let group = GroupId(2);
         let hears = |from, term| {
             acknowledged.sends(group, &Message::new(MessageKind::HeartbeatHeard, NodeId(from), NodeId(1), term));
         };

@@ -37,7 +37,8 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
     let commits = Commits::new(history, txns);
     let mut nodes = vec![Node { step: 0, called: 0, returned: Some(0), reads: &[], writes: &[] }];
     for view in history.views.iter().filter(|view| !view.sights.is_empty()) {
-        let (called, returned) = (view.called, Some(view.opened));
+        let called = view.called;
+        let returned = Some(view.opened);
         nodes.push(Node { step: view.step, called, returned, reads: &view.sights, writes: &[] });
     }
     for txn in txns {
@@ -194,7 +195,9 @@ impl Graph {
             let mut reach = vec![0; self.reach[from].len()];
             for to in self.edges[from].keys() {
                 reach[to / 64] |= 1 << (to % 64);
-                reach.iter_mut().zip(&self.reach[*to]).for_each(|(mine, theirs)| *mine |= theirs);
+                for (mine, theirs) in reach.iter_mut().zip(&self.reach[*to]) {
+                    *mine |= theirs;
+                }
             }
             self.reach[from] = reach;
         }
@@ -204,7 +207,9 @@ impl Graph {
     /// Returns a topological order of the nodes, if there is one.
     fn order(&self) -> Option<Vec<usize>> {
         let mut before = vec![0_usize; self.edges.len()];
-        self.edges.iter().flat_map(BTreeMap::keys).for_each(|to| before[*to] += 1);
+        for to in self.edges.iter().flat_map(BTreeMap::keys) {
+            before[*to] += 1;
+        }
         let mut order: Vec<usize> = (0..before.len()).filter(|at| before[*at] == 0).collect();
         let mut done = 0;
         while let Some(from) = order.get(done).copied() {

@@ -64,7 +64,8 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
     let survivors = survivors(history, &line, stop, damages);
 
     let place = |survivors: usize, seq_max: u64| {
-        let (recovered, line) = (recovered.content, &line);
+        let recovered = recovered.content;
+        let line = &line;
         let (from, to) = history.fading.moments_of_opening();
         // Damage may also affect the recorded time of the clock.
         let moments = (if damages > 0 { 0 } else { from }, to);
@@ -259,7 +260,8 @@ fn explain(history: &History, recovered: &Content, line: &[&Commit], survivors: 
     let mut differences = Vec::new();
     let keys: std::collections::BTreeSet<KeyId> = expected.keys().chain(recovered.keys()).copied().collect();
     for key in keys {
-        let (want, have) = (expected.get(&key), recovered.get(&key));
+        let want = expected.get(&key);
+        let have = recovered.get(&key);
         if want != have {
             let show =
                 |stamp: Option<&Stamp>| stamp.map_or("nothing".into(), |s| format!("the value of step {}", s.step));
@@ -387,7 +389,9 @@ mod tests {
         assert!(check(&history, &prefix(5), Stop::Close, 1).is_err());
         put(&mut history, 21, &[21], Promise::Power, Some(21));
         assert!(check(&history, &prefix(19), Stop::Power, 1).is_ok());
-        (22..=40).for_each(|step| put(&mut history, step, &[step as KeyId], Promise::Power, Some(u64::from(step))));
+        for step in 22..=40 {
+            put(&mut history, step, &[step as KeyId], Promise::Power, Some(u64::from(step)));
+        }
         assert!(check(&history, &prefix(19), Stop::Power, 1).is_err());
     }
 

@@ -67,8 +67,12 @@ impl Sums {
 }
 
 fn check(events: &[Event], statistics: &Statistics) -> Result<(), String> {
-    let (mut jobs, mut stalled, mut poisoned) = (BTreeSet::new(), false, false);
-    let (mut begun, mut created, mut deleted) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut jobs = BTreeSet::new();
+    let mut stalled = false;
+    let mut poisoned = false;
+    let mut begun = BTreeSet::new();
+    let mut created = BTreeSet::new();
+    let mut deleted = BTreeSet::new();
     let mut sums = Sums::default();
     for (at, event) in events.iter().enumerate() {
         let good = match event {

@@ -148,7 +148,8 @@ pub(crate) fn verdict(history: &[Operation]) -> Result<bool, String> {
     let read = (answered..history.len()).filter(was_read).fold(none.clone(), |set, at| set.with(at));
     let mut failure = String::new();
     for plausible in [read, every] {
-        let (best, seen) = ((0, none.clone(), None), Map::default());
+        let best = (0, none.clone(), None);
+        let seen = Map::default();
         let mut search = Search { history: &history, answered, plausible, seen, states: 0, best };
         if search.run(&none) {
             return Ok(search.best.0 == answered);

@@ -110,7 +110,9 @@ impl Locks {
         };
         let own = self.0.entry(me).or_default();
         own.call = None;
-        own.waited.iter_mut().filter(|waited| waited.until.is_none()).for_each(|waited| waited.until = Some(now));
+        for waited in own.waited.iter_mut().filter(|waited| waited.until.is_none()) {
+            waited.until = Some(now);
+        }
         if answer == Answer::Given {
             let held = own.held.entry(call.key).or_insert(call.mode);
             *held = call.mode.max(*held);
@@ -132,7 +134,9 @@ impl Locks {
         if let Some(own) = self.0.get_mut(&me) {
             let held = &own.held;
             let over = own.may.iter_mut().filter(|may| may.until.is_none() && !held.contains_key(&may.key));
-            over.for_each(|may| may.until = Some(now));
+            for may in over {
+                may.until = Some(now);
+            }
         }
     }
 
@@ -203,7 +207,8 @@ impl Locks {
 
 /// Returns whether `me` waits for itself through others.
 fn circle(me: u64, blockers: impl Fn(u64) -> Vec<u64>) -> bool {
-    let (mut seen, mut next) = (BTreeSet::new(), vec![me]);
+    let mut seen = BTreeSet::new();
+    let mut next = vec![me];
     while let Some(waiter) = next.pop() {
         for blocker in blockers(waiter) {
             if blocker == me {

@@ -207,7 +207,8 @@ impl<'a> Model<'a> {
 
     /// Returns the sequence numbers at which `key` had `stamp`; `None` if a commit without an answer may explain it.
     fn visible(&self, key: KeyId, stamp: Option<Stamp>, view: &View) -> Result<Option<Vec<Interval>>, String> {
-        let (opened, fading) = (view.opened, &self.history.fading);
+        let opened = view.opened;
+        let fading = &self.history.fading;
         let moments = if view.late { (0, u64::MAX) } else { fading.moments(view.called, opened) };
         if stamp.is_some_and(|stamp| fading.may_be_back(key, stamp, moments)) {
             return Ok(None);
@@ -239,7 +240,8 @@ impl<'a> Model<'a> {
     fn explain(&self, key: KeyId, stamp: Option<Stamp>, allowed: &[Interval]) -> String {
         let what = stamp.map_or("it is missing".into(), |stamp| format!("it has the value of step {}", stamp.step));
         let versions: Vec<String> = self.versions.get(&key).into_iter().flatten().map(show).collect();
-        let (least, most) = (allowed[0].0, allowed[allowed.len() - 1].1);
+        let least = allowed[0].0;
+        let most = allowed[allowed.len() - 1].1;
         let most = if most == u64::MAX { "now".into() } else { most.to_string() };
         format!("{what}, while the view stands between sequence {least} and {most}; versions: {}", versions.join(", "))
     }

@@ -56,7 +56,8 @@ impl Durable {
                         kept.has_forgotten |= state.replica == kept.replica && kept.hard.term > 0;
                         kept.last = EntryId::default();
                     }
-                    (kept.hard, kept.replica) = (state.hard, state.replica);
+                    kept.hard = state.hard;
+                    kept.replica = state.replica;
                     kept.last = kept.last.max(state.base);
                 }
                 Record::Entries { before, entries } => {
@@ -162,7 +163,8 @@ impl Lost {
     pub fn allows(&self, group: GroupId, message: &Message, durable: &Durable) -> Result<(), String> {
         let Message { kind, from, to, term, refuses, .. } = message;
         let [given, lost] = &self.terms[self.first_of(*from) + group.0 as usize - 1];
-        let (last, lost) = (durable.0.get(&group).map_or(0, |kept| kept.last.term), lost.load(Ordering::Relaxed));
+        let last = durable.0.get(&group).map_or(0, |kept| kept.last.term);
+        let lost = lost.load(Ordering::Relaxed);
         let votes = *kind == MessageKind::RequestVote || *kind == MessageKind::RequestVoteReply && !refuses;
         if votes && lost > 0 && last <= lost {
             let what = format!("it has lost promises of term {lost}, and its log ends in term {last}");
@@ -183,7 +185,9 @@ mod tests {
 
     #[test]
     fn a_node_with_a_new_disk_votes_when_its_log_has_a_later_term() {
-        let (lost, group, node) = (Lost::new(3, 2), GroupId(2), NodeId(1));
+        let lost = Lost::new(3, 2);
+        let group = GroupId(2);
+        let node = NodeId(1);
         let kept = |term| Durable([(group, Kept { last: EntryId { index: 9, term }, ..Kept::default() })].into());
         let votes = |term| Message::new(MessageKind::RequestVoteReply, node, NodeId(2), term);
         assert_eq!(lost.allows(group, &votes(4), &kept(3)), Ok(()));
@@ -197,7 +201,9 @@ mod tests {
     #[test]
     fn a_reply_without_an_index_promises_nothing() {
         for (index, may_vote) in [(0, true), (9, false)] {
-            let (lost, group, node) = (Lost::new(3, 1), GroupId(1), NodeId(1));
+            let lost = Lost::new(3, 1);
+            let group = GroupId(1);
+            let node = NodeId(1);
             let kept = Durable([(group, Kept { last: EntryId { index: 9, term: 7 }, ..Kept::default() })].into());
             let says = |kind, term| Message { index, ..Message::new(kind, node, NodeId(2), term) };
             assert_eq!(lost.allows(group, &says(MessageKind::AppendEntriesReply, 7), &kept), Ok(()));

@@ -28,7 +28,9 @@ impl Register {
     }
 
     pub(crate) fn acknowledge(&mut self, value: u32, now: Time) {
-        self.writes.iter_mut().filter(|write| write.value == value).for_each(|write| write.acknowledged = Some(now));
+        for write in self.writes.iter_mut().filter(|write| write.value == value) {
+            write.acknowledged = Some(now);
+        }
     }
 
     /// Lists all values in the order of their writes.

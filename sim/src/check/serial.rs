@@ -36,7 +36,9 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
     }
     for txn in txns {
         if let TxnEnd::Read { at, seq } = txn.end {
-            let (returned, reads, writes) = (Some(at), txn.reads.as_slice(), [].as_slice());
+            let returned = Some(at);
+            let reads = txn.reads.as_slice();
+            let writes = [].as_slice();
             let node = Node { step: txn.step, called: txn.begun, returned, reads, writes };
             line.push(Item { seq, reads_only: true, node });
         }

@@ -163,7 +163,8 @@ pub(super) mod tests {
         /// Commits it; `false` deletes a key.
         pub(in super::super) fn commit(&mut self, txn: usize, writes: &[(KeyId, bool)]) {
             self.next += writes.len() as u64;
-            let (last, operations) = (self.next, writes.len() as u64);
+            let last = self.next;
+            let operations = writes.len() as u64;
             let commit = self.called(txn, writes);
             let at = self.history.tick();
             let first = last + 1 - operations;
@@ -181,7 +182,8 @@ pub(super) mod tests {
             let called = self.history.tick();
             let operations = writes.len() as u64;
             let writes = writes.iter().map(|(key, put)| (*key, put.then(|| stamp(step)))).collect();
-            let (promise, ending) = (Promise::None, Ending::Unknown);
+            let promise = Promise::None;
+            let ending = Ending::Unknown;
             self.history.commits.push(Commit { step, writes, operations, promise, called, ending });
             self.txns[txn].end = TxnEnd::Commit(self.history.commits.len() - 1);
             self.history.commits.len() - 1

@@ -142,7 +142,8 @@ fn key_of(shape: KeyShape, number: u32) -> Vec<u8> {
         KeyShape::Binary => {
             const BYTES: [u8; 5] = [0x00, 0x01, 0x7f, 0xfe, 0xff];
             // Bijective base 5: 1, 2 .. 5, 11, 12 ..: no two numbers give the same digits.
-            let (mut rest, mut key) = (number + 1, Vec::new());
+            let mut rest = number + 1;
+            let mut key = Vec::new();
             while rest > 0 {
                 key.push(BYTES[((rest - 1) % 5) as usize]);
                 rest = (rest - 1) / 5;
@@ -233,7 +234,8 @@ fn decode_first(key: KeyId, value: &[u8], before: Option<Stamp>) -> Result<Stamp
     if written_to != u32::from(key) {
         return Err(format!("it says that it belongs to key {written_to} (step {step})"));
     }
-    let (bytes, operand) = (length & !OPERAND, length & OPERAND != 0);
+    let bytes = length & !OPERAND;
+    let operand = length & OPERAND != 0;
     let fits = bytes >= VALUE_BYTES_MIN && bytes as usize <= value.len();
     if !fits || (!operand && before.is_some()) {
         return Err(format!("it has {} bytes and says {bytes} (step {step})", value.len()));
@@ -268,7 +270,9 @@ mod tests {
 
     #[test]
     fn merged_values_tell_their_operands_in_order() {
-        let (put, first, second) = (Stamp::put(1, 20), Stamp::operand(2, 31), Stamp::operand(3, 20));
+        let put = Stamp::put(1, 20);
+        let first = Stamp::operand(2, 31);
+        let second = Stamp::operand(3, 20);
         let value = |stamps: &[Stamp]| stamps.iter().flat_map(|stamp| encode(3, *stamp)).collect::<Vec<u8>>();
         let both = second.onto(Some(first.onto(Some(put))));
         assert_eq!(decode(3, &value(&[put, first, second])), Ok(both));

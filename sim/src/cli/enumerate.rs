@@ -30,7 +30,9 @@ impl Command {
         let campaign = self.effort.campaign(self.common.planted()?);
         let result = enumerate(&campaign, self.common.profile, self.seed, self.double, &mut progress("crash points"));
         clear_progress();
-        result.totals.failures.iter().for_each(report);
+        for failure in &result.totals.failures {
+            report(failure);
+        }
         summary(&result.totals);
         println!(
             "seed {}: {} disk writes, {} failures tested; {} crash points tested, {} of them with a second crash during recovery",

@@ -35,7 +35,8 @@ impl Command {
                 println!("DIFFERENT ANSWERS to the log of seed {seed}; made smaller:");
                 println!("{}", difference.reduced(self.tries));
                 let bugs: String = planted.iter().map(|bug| format!(" --planted {bug}")).collect();
-                let (next, sets) = (seed + 1, self.sets);
+                let next = seed + 1;
+                let sets = self.sets;
                 println!(
                     "  replay: cargo run --release -p aidb-sim -- meta --seeds {seed}..{next} --sets {sets}{bugs}"
                 );

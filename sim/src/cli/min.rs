@@ -56,7 +56,9 @@ pub(super) fn tell(case: &Case, indent: &str, lines_max: usize) {
         lines.splice(0..0, events.iter().map(ToString::to_string));
     }
     if lines.len() <= lines_max {
-        lines.iter().for_each(|line| println!("{indent}{line}"));
+        for line in &lines {
+            println!("{indent}{line}");
+        }
     }
     let switches = Size::of(case).switches;
     println!("{indent}schedule: {}", switches.map_or("by seed".into(), |count| format!("{count} switches")));

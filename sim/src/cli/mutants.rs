@@ -40,7 +40,9 @@ impl Command {
             return Err(format!("there is no planted bug '{name}'; `sim mutants --list` names them"));
         }
         if self.list {
-            bugs.iter().for_each(|(name, what)| println!("{name:40} {what}"));
+            for (name, what) in &bugs {
+                println!("{name:40} {what}");
+            }
             return Ok(true);
         }
         let campaign = self.effort.campaign(std::collections::BTreeSet::new());

@@ -18,7 +18,8 @@ impl Command {
     pub(crate) fn run(self) -> Result<bool, String> {
         let case = self.common.profile.case(self.seed, &self.common.planted()?);
         let run = self.common.profile.run(&case);
-        let (outcome, size) = (&run.outcome, Size::of(&case));
+        let outcome = &run.outcome;
+        let size = Size::of(&case);
         println!(
             "seed {}: {} steps of {} clients over {}",
             self.seed,

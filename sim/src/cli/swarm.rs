@@ -25,7 +25,9 @@ impl Command {
         let campaign = self.effort.campaign(self.common.planted()?);
         let totals = swarm(&campaign, self.common.profile, self.seeds.0, &mut progress("seeds"));
         clear_progress();
-        totals.failures.iter().for_each(report);
+        for failure in &totals.failures {
+            report(failure);
+        }
         summary(&totals);
         for (kind, runs) in &totals.faults {
             println!("  {runs:>8} runs with {kind}");

@@ -268,7 +268,7 @@ impl SimEnv {
         self.tell(|| format!("node {node}: each sync takes {each:?}, for {time:?}"));
         let world = world();
         let ailments = &mut world.disks[usize::from(node)].borrow_mut().ailments;
-        (ailments.sync_ns, ailments.until_ns) =
-            (each.as_nanos() as u64, world.core.borrow().now_ns + time.as_nanos() as u64);
+        ailments.sync_ns = each.as_nanos() as u64;
+        ailments.until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
     }
 }

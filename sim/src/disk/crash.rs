@@ -132,7 +132,8 @@ impl DiskState {
     pub(super) fn fail_sync(&mut self, inode: u32, until: u64, salt: u64) {
         self.losses += 1;
         let mut salted = Salted::new(salt);
-        let (evict, in_order) = (salted.below(2) == 0, self.grows_in_order);
+        let evict = salted.below(2) == 0;
+        let in_order = self.grows_in_order;
         match &mut self.nodes[inode as usize] {
             Node::File(file) => {
                 let count = file.pending.partition_point(|pending| pending.seq <= until);
@@ -234,7 +235,8 @@ impl DiskState {
         if cached > 0 {
             put(&mut file.seen, offset, &content[..cached]);
         }
-        let (path, what) = (path.to_owned(), what.to_owned());
+        let path = path.to_owned();
+        let what = what.to_owned();
         self.damage.push(Damage { path, offset, bytes: content.len() as u64, what });
         true
     }

@@ -130,7 +130,9 @@ impl DiskState {
             if std::mem::take(&mut file.evict) {
                 let before = file.seen.len() as u64;
                 file.seen.clone_from(&file.durable);
-                file.pending.iter().for_each(|pending| pending.change.apply(&mut file.seen));
+                for pending in &file.pending {
+                    pending.change.apply(&mut file.seen);
+                }
                 self.used = self.used - before + file.seen.len() as u64;
             }
         }
@@ -291,7 +293,8 @@ impl DiskState {
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<u32> {
         let inode = self.find(from)?;
-        let ((from_dir, from_name), (to_dir, to_name)) = (self.parent(from)?, self.parent(to)?);
+        let (from_dir, from_name) = self.parent(from)?;
+        let (to_dir, to_name) = self.parent(to)?;
         let replaced = self.dir(to_dir)?.seen.get(to_name).copied();
         if replaced == Some(inode) {
             return Ok(inode);
@@ -499,7 +502,9 @@ impl DiskState {
                 Node::File(file) => {
                     file.pending.clear();
                     file.seen.clone_from(&file.durable);
-                    (file.handles, file.links, file.evict) = (0, 0, false);
+                    file.handles = 0;
+                    file.links = 0;
+                    file.evict = false;
                 }
                 Node::Dir(dir) => {
                     dir.pending.clear();
@@ -545,7 +550,8 @@ impl DiskState {
                 used += file.seen.len() as u64;
             }
         }
-        (self.used, self.unlinked) = (used, 0);
+        self.used = used;
+        self.unlinked = 0;
     }
 
     /// Returns every name with its inode, sorted by path, directories too.

@@ -158,7 +158,9 @@ fn renamed_file_is_old_or_new_and_never_neither() {
                     env.disk().rename(Path::new("/tmp"), Path::new(to)).expect("there");
                 });
                 harness.power_loss(Loss { mode, salt });
-                let (f, tmp, moved) = (content(harness, "/f"), content(harness, "/tmp"), content(harness, "/d/f"));
+                let f = content(harness, "/f");
+                let tmp = content(harness, "/tmp");
+                let moved = content(harness, "/d/f");
                 let state = (f.as_deref() == Some(&b"new"[..]), tmp.is_some(), moved.is_some());
                 assert!(f.is_some() && (state.0 || state.1 || state.2), "{mode:?} {salt}: {state:?}");
                 assert!(!(state.0 && state.1), "within a directory a rename is atomic");
@@ -289,7 +291,9 @@ fn failed_directory_sync_writes_a_prefix_and_the_next_one_the_rest() {
         let events = vec![FaultEvent { at: At::Io(3), fault: Fault::SyncFail { no_space: false, salt } }];
         passes(with(events), |harness| {
             harness.run_process(move |env| {
-                ["/a", "/b", "/c"].into_iter().for_each(|path| drop(create(&env, path)));
+                for path in ["/a", "/b", "/c"] {
+                    create(&env, path);
+                }
                 assert!(env.disk().sync_dir(Path::new("/")).is_err());
                 if again {
                     env.disk().sync_dir(Path::new("/")).expect("well again");
@@ -466,7 +470,8 @@ fn slow_disk_takes_simulated_time() {
 fn long_files_of_small_unsynced_writes_stay_bounded() {
     passes(calm(), |harness| {
         harness.run_process(|env| {
-            let (file, other) = (durable(&env, "/f", b""), create(&env, "/g"));
+            let file = durable(&env, "/f", b"");
+            let other = create(&env, "/g");
             for at in 0..5000u64 {
                 file.write_at(&[at as u8], at).expect("space");
                 other.write_at(&[1], 0).expect("space");

@@ -50,8 +50,10 @@ impl Clock {
 impl Faults {
     /// Changes the clock of a node, if one changes in `second`.
     pub(super) fn begin_clock(&mut self, second: u64, now_ns: u64, nodes: u8) {
-        let (at, site) = (At::Second(second), self.sites.second ^ 8);
-        let (bits, far) = (roll_at(site ^ 1, second), roll_at(site ^ 2, second));
+        let at = At::Second(second);
+        let site = self.sites.second ^ 8;
+        let bits = roll_at(site ^ 1, second);
+        let far = roll_at(site ^ 2, second);
         let drift_ppm = ((bits >> 8) % (2 * DRIFT_PPM_MAX + 1)) as i32 - DRIFT_PPM_MAX as i32;
         let ahead_us = ((far >> 1) % self.config.wall_step_us_max.max(1)) as i64;
         let ahead_us = if far & 1 == 0 { ahead_us } else { -ahead_us };

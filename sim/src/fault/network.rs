@@ -197,7 +197,8 @@ impl Faults {
             }
             (left != 0 && self.hits(self.config.left, self.sites.left, 0)).then_some(Fault::Left { nodes: left, dead })
         });
-        (self.faults_on, self.crashes_on) = (false, false);
+        self.faults_on = false;
+        self.crashes_on = false;
         let Some(Fault::Left { nodes: left, dead }) = left.map(|fault| self.fire(At::End, fault)) else {
             return Vec::new();
         };
@@ -215,13 +216,16 @@ impl Faults {
         while self.links.next_second <= second {
             let index = self.links.next_second;
             self.links.next_second += 1;
-            let (at, bits) = (At::Second(index), roll_at(self.sites.second ^ 1, index));
+            let at = At::Second(index);
+            let bits = roll_at(self.sites.second ^ 1, index);
             let seconds = 1 + (bits >> 32) % self.config.cut_seconds_max.max(1);
-            let (cut, hits) = (Cut::drawn(bits, nodes), self.hits(self.config.cut, self.sites.second, index));
+            let cut = Cut::drawn(bits, nodes);
+            let hits = self.hits(self.config.cut, self.sites.second, index);
             if let Some(Fault::Cut { cut, seconds }) = self.strike(at, Fault::Cut { cut, seconds }, hits) {
                 self.links.cut = Some((index + seconds, cut));
             }
-            let (node, ns) = (1 + (bits >> 16) as u8 % nodes, 1 + (bits >> 24) % self.config.frame_late_ns_max.max(1));
+            let node = 1 + (bits >> 16) as u8 % nodes;
+            let ns = 1 + (bits >> 24) % self.config.frame_late_ns_max.max(1);
             let hits = self.hits(self.config.slow, self.sites.second ^ 2, index);
             if let Some(Fault::Slow { node, ns, seconds }) = self.strike(at, Fault::Slow { node, ns, seconds }, hits) {
                 self.links.slow = Some((index + seconds, node, ns));

@@ -21,13 +21,14 @@ pub(super) struct Coming {
 impl Faults {
     /// Schedules a pause, if one begins in `second`.
     pub(super) fn begin_pause(&mut self, second: u64, nodes: u8) {
-        let (at, site) = (At::Second(second), self.sites.second ^ 4);
+        let at = At::Second(second);
+        let site = self.sites.second ^ 4;
         let pause = self.listed(at, |fault| matches!(fault, Fault::Pause { .. })).or_else(|| {
             let bits = roll_at(site ^ 1, second);
             // Each order of magnitude is equally likely, so that many pauses begin within the first steps.
             let steps = (bits >> 32) as u32 % (1 << (bits % 12));
-            let (node, ns) =
-                (1 + (bits >> 8) as u8 % nodes, roll_at(site ^ 2, second) % self.config.pause_ns_max.max(1));
+            let node = 1 + (bits >> 8) as u8 % nodes;
+            let ns = roll_at(site ^ 2, second) % self.config.pause_ns_max.max(1);
             self.hits(self.config.pause, site, second).then_some(Fault::Pause { node, steps, ns: NS_MIN + ns })
         });
         if let Some(fault @ Fault::Pause { node, steps, .. }) = pause {

@@ -55,7 +55,9 @@ impl Machines {
     pub(crate) fn prepare(&mut self, count: u8) {
         self.nodes = count;
         // Otherwise a world with low limits would let them pose as an earlier release.
-        self.all.iter_mut().for_each(|machine| _ = machine.limits.insert("cluster_version", u64::MAX));
+        for machine in self.all.iter_mut() {
+            machine.limits.insert("cluster_version", u64::MAX);
+        }
     }
 
     pub(crate) fn address(&self, node: u8) -> IpAddr {
@@ -89,7 +91,8 @@ pub fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
     }
     super::env().sleep(LOOK_UP_TIME);
     let world = world();
-    let (mut machines, now_ns) = (world.machines.borrow_mut(), world.core.borrow().now_ns);
+    let mut machines = world.machines.borrow_mut();
+    let now_ns = world.core.borrow().now_ns;
     let node = (1..=NODES_MAX as u8).find(|node| name_of(*node) == host);
     match node.filter(|node| machines.get(*node).named_from_ns <= now_ns) {
         Some(node) => Ok(vec![machines.address(node)]),

@@ -37,7 +37,8 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     let world = world();
     let me = world.running().expect("futures run on fibers");
     let parker = Arc::new(Parker { fiber: me, is_woken: AtomicBool::new(false) });
-    let (waker, mut future) = (Waker::from(parker.clone()), pin!(future));
+    let waker = Waker::from(parker.clone());
+    let mut future = pin!(future);
     let swap_deadline = |next| std::mem::replace(&mut world.core.borrow_mut().threads[me as usize].polls_at_ns, next);
     let outer = swap_deadline(None);
     loop {
@@ -81,7 +82,8 @@ impl World {
 /// Reads the monotonic clock of the running fiber's machine.
 pub fn now_ns() -> u64 {
     let world = world();
-    let (node, core) = (process(&world).node, world.core.borrow());
+    let node = process(&world).node;
+    let core = world.core.borrow();
     core.faults.clocks[usize::from(node)].shows(core.now_ns)
 }
 

@@ -68,8 +68,12 @@ struct Socket {
 
 impl Socket {
     fn new(node: u8, address: SocketAddr) -> Socket {
-        let (state, segments) = (SocketState::Open, VecDeque::new());
-        let (ends_ns, resets_ns, reader, writer) = (None, None, None, None);
+        let state = SocketState::Open;
+        let segments = VecDeque::new();
+        let ends_ns = None;
+        let resets_ns = None;
+        let reader = None;
+        let writer = None;
         Socket { node, address, state, segments, bytes: 0, last_ns: 0, ends_ns, resets_ns, reader, writer }
     }
 
@@ -124,15 +128,18 @@ impl Tcp {
 
     /// As [`arrival`](Self::arrival), for a segment to the peer of `socket` that is sent again if it is lost.
     fn arrival_at_peer(&self, world: &World, socket: usize) -> u64 {
-        let (own, peer) = (&self.sockets[socket], &self.sockets[socket ^ 1]);
+        let own = &self.sockets[socket];
+        let peer = &self.sockets[socket ^ 1];
         let again_ns = || world.core.borrow().now_ns + RETRY_NS;
         self.arrival(world, (own.node, peer.node)).unwrap_or_else(again_ns).max(peer.last_ns)
     }
 
     fn shut_down(&mut self, world: &World, socket: usize) {
         if self.sockets[socket ^ 1].ends_ns.is_none() && self.sockets[socket].resets_ns.is_none() {
-            let (at_ns, peer) = (self.arrival_at_peer(world, socket), &mut self.sockets[socket ^ 1]);
-            (peer.ends_ns, peer.last_ns) = (Some(at_ns), at_ns);
+            let at_ns = self.arrival_at_peer(world, socket);
+            let peer = &mut self.sockets[socket ^ 1];
+            peer.ends_ns = Some(at_ns);
+            peer.last_ns = at_ns;
             peer.wake();
         }
     }
@@ -204,7 +211,8 @@ impl Listener {
     /// The machine lacks the address, or another socket listens there.
     pub fn bind(mut address: SocketAddr) -> io::Result<Listener> {
         let world = world();
-        let (node, tcp) = (process(&world).node, &mut *world.tcp.borrow_mut());
+        let node = process(&world).node;
+        let tcp = &mut *world.tcp.borrow_mut();
         if world.machines.borrow().owner(address.ip(), node) != Some(node) {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
@@ -239,7 +247,8 @@ impl Listener {
 
 impl Backlog {
     fn takes(&self, node: u8, address: SocketAddr) -> bool {
-        let (own, other) = (self.address.ip(), address.ip());
+        let own = self.address.ip();
+        let other = address.ip();
         (self.node, self.address.port()) == (node, address.port())
             && (own == other || own.is_unspecified() || other.is_unspecified())
     }
@@ -250,7 +259,9 @@ impl Drop for Listener {
         let Caller::Fiber(world, _) = caller() else { return };
         let tcp = &mut *world.tcp.borrow_mut();
         let waiting = tcp.listeners.remove(&self.number).map(|backlog| backlog.waiting);
-        waiting.into_iter().flatten().for_each(|socket| tcp.close(&world, socket));
+        for socket in waiting.into_iter().flatten() {
+            tcp.close(&world, socket);
+        }
     }
 }
 
@@ -282,7 +293,8 @@ impl Stream {
         let (from, tcp, machines) =
             (process(&world).node, &mut *world.tcp.borrow_mut(), &mut *world.machines.borrow_mut());
         let to = machines.owner(address.ip(), from).filter(|to| machines.get(*to).is_on)?;
-        let (local, socket) = (SocketAddr::new(machines.address(from), tcp.free_port()), tcp.sockets.len());
+        let local = SocketAddr::new(machines.address(from), tcp.free_port());
+        let socket = tcp.sockets.len();
         let Some(backlog) = tcp.listeners.values_mut().find(|listener| listener.takes(to, address)) else {
             return Some(Err(io::ErrorKind::ConnectionRefused.into()));
         };
@@ -308,7 +320,9 @@ impl Stream {
         let own = &mut tcp.sockets[self.socket];
         let due_ns = own.segments.front().map(|(at_ns, _)| *at_ns).or(own.ends_ns).or(own.resets_ns);
         if due_ns.is_none_or(|due_ns| due_ns > now_ns) {
-            due_ns.into_iter().for_each(|due_ns| world.poll_again_at(due_ns));
+            if let Some(due_ns) = due_ns {
+                world.poll_again_at(due_ns);
+            }
             own.reader = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -316,7 +330,8 @@ impl Stream {
             return Poll::Ready(own.ends_ns.map(|_| 0).ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
         }
         tcp.transfers += 1;
-        let (bits, mut count) = (roll(world.seed(), "read", tcp.transfers), 0);
+        let bits = roll(world.seed(), "read", tcp.transfers);
+        let mut count = 0;
         while let Some((_, bytes)) =
             own.segments.front_mut().filter(|(at_ns, _)| *at_ns <= now_ns && count < buffer.len())
         {
@@ -345,18 +360,22 @@ impl Stream {
         let Caller::Fiber(world, me) = caller() else { return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())) };
         world.switch_point(me);
         let (tcp, now_ns) = (&mut *world.tcp.borrow_mut(), world.core.borrow().now_ns);
-        let (own, peer) = (self.socket, self.socket ^ 1);
+        let own = self.socket;
+        let peer = self.socket ^ 1;
         let resets_ns = tcp.sockets[own].resets_ns;
         if resets_ns.is_some_and(|at_ns| at_ns <= now_ns) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         if tcp.sockets[peer].bytes >= WINDOW_BYTES {
-            resets_ns.into_iter().for_each(|at_ns| world.poll_again_at(at_ns));
+            if let Some(at_ns) = resets_ns {
+                world.poll_again_at(at_ns);
+            }
             tcp.sockets[own].writer = Some(context.waker().clone());
             return Poll::Pending;
         }
         let bytes_max = tcp.segment_bytes_max.map_or(WINDOW_BYTES, |bytes| (bytes as usize).clamp(1, WINDOW_BYTES));
-        let (bytes, link) = (&bytes[..bytes.len().min(bytes_max)], (tcp.sockets[own].node, tcp.sockets[peer].node));
+        let bytes = &bytes[..bytes.len().min(bytes_max)];
+        let link = (tcp.sockets[own].node, tcp.sockets[peer].node);
         if bytes.is_empty() || resets_ns.is_some() {
             return Poll::Ready(Ok(bytes.len()));
         }
@@ -369,14 +388,19 @@ impl Stream {
             || format!("{} bytes to {}: {}", bytes.len(), link.1, bytes[..bytes.len().min(40)].escape_ascii());
         world.core.borrow_mut().event_named(Event::Send, own as u64, hash, describe);
         match tcp.arrival(&world, link) {
-            None => [own, peer].into_iter().for_each(|socket| tcp.sockets[socket].reset(now_ns + LATENCY_NS_MIN)),
+            None => {
+                for socket in [own, peer] {
+                    tcp.sockets[socket].reset(now_ns + LATENCY_NS_MIN);
+                }
+            }
             Some(at_ns) if tcp.sockets[peer].state == SocketState::Closed => {
                 let back_ns = tcp.arrival_at_peer(&world, peer);
                 tcp.sockets[own].reset(at_ns.max(back_ns));
             }
             Some(at_ns) => {
                 let peer = &mut tcp.sockets[peer];
-                (peer.last_ns, peer.bytes) = (at_ns.max(peer.last_ns), peer.bytes + bytes.len());
+                peer.last_ns = at_ns.max(peer.last_ns);
+                peer.bytes += bytes.len();
                 peer.segments.push_back((peer.last_ns, bytes.to_vec()));
                 peer.reader.take().into_iter().for_each(Waker::wake);
             }
@@ -395,7 +419,9 @@ impl Stream {
 /// Returns the time until the answer to a request for a connection arrives; `None` if one of them is lost.
 fn round_trip_ns(address: SocketAddr) -> Option<u64> {
     let world = world();
-    let (from, tcp, now_ns) = (process(&world).node, world.tcp.borrow(), world.core.borrow().now_ns);
+    let from = process(&world).node;
+    let tcp = world.tcp.borrow();
+    let now_ns = world.core.borrow().now_ns;
     let to = world.machines.borrow().owner(address.ip(), from)?;
     Some(tcp.arrival(&world, (from, to))?.max(tcp.arrival(&world, (to, from))?) - now_ns)
 }

@@ -66,7 +66,8 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     let nodes = events.iter().filter_map(|event| split(event)).map(|(node, _)| node).max().unwrap_or(1);
     let left_out = events.len().saturating_sub(ROWS_MAX);
     events.drain(events.len().min(ROWS_MAX / 2)..events.len().min(ROWS_MAX / 2) + left_out);
-    let (title, mut page) = (escape(title), PAGE.to_owned());
+    let title = escape(title);
+    let mut page = PAGE.to_owned();
     let verdict = outcome.violation.as_ref().map_or("<p class=good>no violation</p>".to_owned(), |violation| {
         format!(
             "<p class=bad role=alert>{} <a href=#end>Go to the end of the run.</a></p>",
@@ -86,7 +87,9 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
         page.push_str(LEGEND);
     }
     page.push_str("</p>\n<table><thead><tr><th>seconds");
-    (1..=nodes).for_each(|node| _ = write!(page, "<th>node {node}"));
+    for node in 1..=nodes {
+        write!(page, "<th>node {node}");
+    }
     page.push_str("<tbody>\n");
     for (at, event) in events.into_iter().enumerate() {
         if at == ROWS_MAX / 2 && left_out > 0 {
@@ -95,7 +98,8 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
         let seconds = event.ns as f64 / 1e9;
         let _ = match split(event) {
             Some((node, text)) => {
-                let (before, after) = ("<td>".repeat(node - 1), "<td>".repeat(nodes - node));
+                let before = "<td>".repeat(node - 1);
+                let after = "<td>".repeat(nodes - node);
                 writeln!(page, "<tr class='{}'><td>{seconds:.4}{before}<td>{}{after}", class(text), cell(text))
             }
             None => writeln!(page, "<tr class=fault><td>{seconds:.4}<td colspan={nodes}>{}", escape(&event.note)),

@@ -37,7 +37,8 @@ pub(super) fn focus<W: Work>(seed: u64, world: &mut WorldConfig, workload: &mut 
         1 => {
             // One power loss after another: most strike a recovery.
             world.faults.crash = one_of(seed, [10, 25]);
-            (world.faults.crashes_max, world.faults.crash_power_percent) = (16, 90);
+            world.faults.crashes_max = 16;
+            world.faults.crash_power_percent = 90;
         }
         2 => {
             // Only threads, without faults.
@@ -50,10 +51,14 @@ pub(super) fn focus<W: Work>(seed: u64, world: &mut WorldConfig, workload: &mut 
             match roll(seed, "focus", 2) % 3 {
                 0 => world.faults.sync_fail = rate,
                 1 => world.faults.write_fail = rate,
-                _ => (world.faults.no_space, world.faults.no_space_ios_max) = (rate, 20),
+                _ => {
+                    world.faults.no_space = rate;
+                    world.faults.no_space_ios_max = 20;
+                }
             }
             world.faults.crash = Rate::one_in(40);
-            (world.faults.crashes_max, world.faults.crash_power_percent) = (8, 70);
+            world.faults.crashes_max = 8;
+            world.faults.crash_power_percent = 70;
         }
         _ => {}
     }

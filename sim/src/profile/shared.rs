@@ -213,12 +213,15 @@ impl<S: Subject> Shared<S> {
         step: fn(&mut C, StepId, &Op<S>),
     ) {
         let spawn = |number| {
-            let (shared, mut client) = (self.clone(), client());
+            let shared = self.clone();
+            let mut client = client();
             let run = move || shared.each_step(number, |id, op| step(&mut client, id, op));
             env.spawn_local(format!("client {number}"), run)
         };
         let joins: Vec<_> = (0..self.plan().segments[0].clients.len()).map(spawn).collect();
-        joins.into_iter().for_each(|join| _ = join.join());
+        for join in joins {
+            join.join();
+        }
     }
 
     /// Runs the steps of a client in the current segment that were not started yet.

@@ -138,7 +138,9 @@ pub(super) fn ops_mut<Op, End>(steps: &mut [Step<Op, End>]) -> impl Iterator<Ite
 
 /// Disables some kinds of operations, and favours others.
 pub(super) fn vary(random: &mut Salted, weights: &mut [u64]) {
-    weights.iter_mut().for_each(|weight| *weight *= [0, 4, 1, 1, 1][random.below(5) as usize]);
+    for weight in weights.iter_mut() {
+        *weight *= [0, 4, 1, 1, 1][random.below(5) as usize];
+    }
 }
 
 /// Draws a step for each of `ids`. One in `reopen_one_in` is a barrier that `end` draws; `op` draws each other one, for one of `clients` clients.

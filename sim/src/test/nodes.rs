@@ -89,9 +89,13 @@ impl NodesTest {
         K: Default + 'static,
         E: Display + 'static,
     {
-        let (NodesTest { test, count, patience }, program, check) = (self, Rc::new(program), Rc::new(check));
+        let NodesTest { test, count, patience } = self;
+        let program = Rc::new(program);
+        let check = Rc::new(check);
         let run = |world: &WorldConfig| {
-            let (known, program, check) = (Rc::new(K::default()), program.clone(), check.clone());
+            let known = Rc::new(K::default());
+            let program = program.clone();
+            let check = check.clone();
             let shared = known.clone();
             let program: Program = Rc::new(move |node| program(node, &shared).map_err(|error| error.to_string()));
             let progress = Rc::new(Progress::new(world.seed, count));
@@ -232,7 +236,9 @@ pub(crate) fn run_until_done(
 fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience: Duration) {
     host::world().machines.borrow_mut().prepare(progress.count());
     let supervisor = |node| {
-        let (mine, progress, program) = (env.clone(), progress.clone(), program.clone());
+        let mine = env.clone();
+        let progress = progress.clone();
+        let program = program.clone();
         env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &progress, &program, node))
     };
     let supervisors: Vec<SimJoin> = (1..=progress.count()).map(supervisor).collect();
@@ -245,15 +251,20 @@ fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience:
         env.violation("no-progress", format!("node {node} is not done {patience:?} after the last fault{error}"));
     }
     progress.is_over.set(true);
-    supervisors.into_iter().for_each(|supervisor| _ = supervisor.join());
+    for supervisor in supervisors {
+        supervisor.join();
+    }
 }
 
 /// Starts the program on a node, and again after each crash or error.
 fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8) {
-    let (own, away_ms_max) = (progress.of(node), AWAY_MS_MAX[roll(progress.seed, "longest absence", 0) as usize % 3]);
+    let own = progress.of(node);
+    let away_ms_max = AWAY_MS_MAX[roll(progress.seed, "longest absence", 0) as usize % 3];
     for start in 0.. {
         let result = Rc::new(RefCell::new(None));
-        let (own_result, own_progress, program) = (result.clone(), progress.clone(), program.clone());
+        let own_result = result.clone();
+        let own_progress = progress.clone();
+        let program = program.clone();
         let exit = env.run_node(node, move |env| {
             env.tell(|| "starts".to_owned());
             let ended = program(&SimNode { env: env.clone(), progress: own_progress });

@@ -75,7 +75,9 @@ fn exhaustive_search_finds_every_interleaving() {
                 let order = Rc::clone(&theirs);
                 env.spawn_local(name, move || order.borrow_mut().push_str(name))
             });
-            writers.into_iter().for_each(|writer| assert!(writer.join()));
+            for writer in writers {
+                assert!(writer.join());
+            }
         });
         orders.insert(order.take());
         explorer.ran(&outcome.draws);
@@ -141,13 +143,17 @@ fn wall_clock_drifts_and_steps_and_monotonic_never_goes_back() {
         ..FaultConfig::default()
     };
     let outcome = process(&WorldConfig { faults, ..WorldConfig::calm(3) }, |env| {
-        let (mut backwards, mut last, mut mono) = (0, env.wall(), env.now());
+        let mut backwards = 0;
+        let mut last = env.wall();
+        let mut mono = env.now();
         for _ in 0..200 {
             env.sleep(Duration::from_millis(1));
-            let (wall, now) = (env.wall(), env.now());
+            let wall = env.wall();
+            let now = env.now();
             backwards += usize::from(wall < last);
             assert!(now > mono);
-            (last, mono) = (wall, now);
+            last = wall;
+            mono = now;
         }
         assert!(backwards > 5);
     });

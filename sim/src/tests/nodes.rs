@@ -27,7 +27,8 @@ fn longest(moments: &[Duration]) -> Duration {
 
 /// Sends frames to the other of two nodes for five seconds, and receives its frames.
 fn chat(env: &SimEnv, node: u8, seen: &RefCell<Seen>) {
-    let (net, began) = (SimNet::new(node, 2), env.now());
+    let net = SimNet::new(node, 2);
+    let began = env.now();
     let take = |wait| {
         while net.wait(Some(wait)).is_some() {
             seen.borrow_mut().frames += 1;
@@ -54,7 +55,9 @@ fn two_nodes(event: FaultEvent) -> (Outcome, [Seen; 2]) {
                 env.spawn_local("keeper", move || _ = mine.run_node(node, move |env| chat(&env, node, &seen)))
             };
             let supervisors: Vec<_> = (1..).zip(theirs).map(start).collect();
-            supervisors.into_iter().for_each(|supervisor| assert!(supervisor.join()));
+            for supervisor in supervisors {
+                assert!(supervisor.join());
+            }
         });
     });
     assert_eq!((&outcome.violation, &outcome.fired[..]), (&None, &[event][..]));

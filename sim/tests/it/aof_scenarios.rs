@@ -118,7 +118,8 @@ fn adopt(oracle: &mut Oracle, found: &[(u64, u64, u64)]) {
     oracle.issued.split_off(&(last + 1));
     oracle.issued.extend(found.iter().map(|(_, end, number)| (*end, *number)));
     oracle.in_flight.clear();
-    (oracle.acknowledged, oracle.handed_over) = (last, last);
+    oracle.acknowledged = last;
+    oracle.handed_over = last;
 }
 
 /// One start of the process.
@@ -160,7 +161,9 @@ fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     adopt(&mut oracle.borrow_mut(), &found);
     let threads: Vec<_> = (0..plan.threads)
         .map(|thread| {
-            let (env, log, oracle) = (env.clone(), log.clone(), Rc::clone(oracle));
+            let env = env.clone();
+            let log = log.clone();
+            let oracle = Rc::clone(oracle);
             env.clone().spawn_local(format!("appender {thread}"), move || {
                 // A failure poisons the log; the other threads meet the poison themselves.
                 let _ = appender(&env, &log, &oracle, plan);
@@ -315,7 +318,8 @@ fn every_planted_bug_is_found() {
 #[test]
 fn a_seed_is_the_same_run_twice() {
     for seed in 0..scaled(3, 20) {
-        let (first, second) = (run_seed(seed, &[]), run_seed(seed, &[]));
+        let first = run_seed(seed, &[]);
+        let second = run_seed(seed, &[]);
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }
 }

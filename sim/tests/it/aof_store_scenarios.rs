@@ -315,7 +315,8 @@ fn an_empty_directory_beside_a_manifest_is_not_a_new_log() {
 }
 
 fn lose_manifest(harness: &Harness) {
-    let (env, dir) = (harness.env(), Path::new(DIR).join("manifest"));
+    let env = harness.env();
+    let dir = Path::new(DIR).join("manifest");
     for entry in env.disk().list(&dir).unwrap() {
         env.disk().remove(&dir.join(entry.name)).unwrap();
     }
@@ -538,7 +539,8 @@ fn a_tailing_reader_crosses_roll_truncation_and_archive() {
     told(Vec::new(), |harness| {
         finished(harness, |env| {
             let log = open(env, archived())?;
-            let (reading, mine) = (log.clone(), env.clone());
+            let reading = log.clone();
+            let mine = env.clone();
             let reader = env.spawn_local("reader", move || {
                 let mut next = 1;
                 for record in reading.cursor(CursorStart::First).expect("a cursor").follow(true) {

@@ -85,7 +85,8 @@ fn a_sweep_that_is_stopped_says_how_to_go_on() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
     command.args(["sweep", "--profile", "txn", "--seeds", "7.."]).current_dir(dir.path());
     let mut sweep = command.stdout(Stdio::piped()).spawn().unwrap();
-    let (mut out, mut text) = (BufReader::new(sweep.stdout.take().unwrap()), String::new());
+    let mut out = BufReader::new(sweep.stdout.take().unwrap());
+    let mut text = String::new();
     // It handles signals from its first line of output on.
     out.read_line(&mut text).unwrap();
     assert!(Command::new("kill").args(["-TERM", &sweep.id().to_string()]).status().unwrap().success());

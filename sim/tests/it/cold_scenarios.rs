@@ -31,7 +31,8 @@ fn life(env: &SimEnv, written: &Cell<u32>) -> Result<()> {
             written.set(number + 1);
         }
         db.force_compaction()?;
-        let (cold, all) = (db.statistics().cold_bytes(), db.statistics().table_bytes());
+        let cold = db.statistics().cold_bytes();
+        let all = db.statistics().table_bytes();
         assert_eq!(cold, if levels == 0 { 0 } else { all }, "with {levels} cold levels");
         db.close()?;
     }

@@ -252,7 +252,8 @@ fn a_read_only_view_beside_a_busy_writer_sees_one_moment() {
                         told.store(info.seq.0, Ordering::Relaxed);
                     }
                 });
-                let (mut looks, mut newest) = (0, None);
+                let mut looks = 0;
+                let mut newest = None;
                 while newest != Some(149) {
                     looks += 1;
                     newest = look(env, &acknowledged);

@@ -23,7 +23,8 @@ fn every_case_passes_and_still_bites() {
     assert!(cases.len() >= 3, "the corpus is missing");
     for path in cases {
         let mut case = Case::read(&path).unwrap_or_else(|message| panic!("{message}"));
-        let (profile, name) = (case.profile().unwrap(), path.display());
+        let profile = case.profile().unwrap();
+        let name = path.display();
         if profile == Profile::Cluster && !cfg!(target_os = "linux") {
             continue;
         }

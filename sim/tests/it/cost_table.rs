@@ -152,7 +152,9 @@ fn calls_of_replicated() {
                 };
                 for (_, call) in CALLS {
                     let before = counts();
-                    (0..STEPS).try_for_each(|step| call(&map, step))?;
+                    for step in 0..STEPS {
+                        call(&map, step)?;
+                    }
                     let after = counts();
                     rows.borrow_mut().push([0, 1, 2].map(|at| (after[at] - before[at]) as f64 / STEPS as f64));
                 }

@@ -50,7 +50,8 @@ fn shows_secrets(harness: &Harness) -> Option<String> {
 /// Rewrites a database from key `from` to key `to`, 0 for none. It must be readable at every moment, and in the end without the old key.
 fn rotation(harness: &mut Harness, from: u32, to: u32) {
     let both: Vec<u32> = [from, to].into_iter().filter(|key| *key != 0).collect();
-    let (mine, theirs) = (both.clone(), both.clone());
+    let mine = both.clone();
+    let theirs = both.clone();
     let written = process(harness, move |env| life(env, from, &mine)).1.and_then(Result::ok);
     process(harness, move |env| {
         let db = open(env, to, &theirs)?;

@@ -31,7 +31,9 @@ fn looks_later(planted: Option<&str>) -> Option<String> {
         let compaction_filter = Some(Arc::clone(&spy) as Arc<dyn CompactionFilter>);
         let options = Options { compaction_filter, ..Options::default() };
         let db = Engine::open_in(env.clone(), "/db", options).expect("the disk is well");
-        (0..20).for_each(|number| db.put(format!("key {number}"), "value").expect("the disk is well"));
+        for number in 0..20 {
+            db.put(format!("key {number}"), "value").expect("the disk is well");
+        }
         assert!(spy.db.set(db.clone()).is_ok());
         db.force_compaction().expect("the disk is well");
         let held = spy.held.get().expect("the filter was asked");

@@ -32,7 +32,9 @@ fn stream() -> Vec<u8> {
         &["APPEND", "due", "2"],
     ];
     let mut bytes = Vec::new();
-    (0..ROUNDS).flat_map(|_| &round).for_each(|command| put_command(&mut bytes, command));
+    for command in (0..ROUNDS).flat_map(|_| &round) {
+        put_command(&mut bytes, command);
+    }
     bytes
 }
 
@@ -44,7 +46,8 @@ fn open(env: &SimEnv) -> Result<Databases<SimEnv>> {
 fn ask(databases: &Databases<SimEnv>, context: Context, db: usize, words: &[&str]) -> String {
     let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let (run, spec) = find_command(&args).expect("a known command");
-    let (mut plan, mut out) = (Plan::new(), Encoder::new(Protocol::Resp2));
+    let mut plan = Plan::new();
+    let mut out = Encoder::new(Protocol::Resp2);
     plan.add(spec, &args);
     let mut batch = databases.begin(&mut plan, context);
     let _ = batch.execute(db, run, spec, &args, &mut out);
@@ -54,14 +57,16 @@ fn ask(databases: &Databases<SimEnv>, context: Context, db: usize, words: &[&str
 
 /// Applies the stream from the stored position on. A client reads meanwhile, and maintenance runs.
 fn life(env: &SimEnv) -> Result<()> {
-    let (databases, stream) = (open(env)?, stream());
+    let databases = open(env)?;
+    let stream = stream();
     let now = Context { now_ms: 0, ..LATER };
     let pair = ["left", "right"].map(|key| ask(&databases, now, 1, &["GET", key]));
     assert_eq!(pair[0], pair[1], "half of a transaction is there");
     let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20]))?;
     let position = databases.stream_state()?.map(|(position, _)| position).unwrap_or_default();
     let mut follower = Follower::new(env.clone(), &databases, term, position.database, find_command);
-    let (mut at, mut args) = (position.offset as usize, Vec::new());
+    let mut at = position.offset as usize;
+    let mut args = Vec::new();
     while at < stream.len() {
         let Ok(Found::Command(bytes)) = parse(&stream[at..], &mut args) else { panic!("a command begins at {at}") };
         let words: Vec<&[u8]> = args.iter().map(|arg| &stream[at..][arg.clone()]).collect();

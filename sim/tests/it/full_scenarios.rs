@@ -118,7 +118,9 @@ fn reopened(config: &WorldConfig, opens: u32) -> Outcome {
     run(config, |harness| {
         process(harness, |env| {
             let (log, _) = open_log(env, 8 << 10).expect("the disk is well");
-            (1..4).for_each(|number| drop(log.append(&record(&[&[number; 1_000]]))));
+            for number in 1..4 {
+                let _ = log.append(&record(&[&[number; 1_000]]));
+            }
             log.sync_to(log.end()).expect("the disk is well");
         });
         if opens > 0 {

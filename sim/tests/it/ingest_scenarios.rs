@@ -114,7 +114,8 @@ fn flush_beside_it(planted: Option<&str>) -> Option<String> {
     (0..150).find_map(|seed| {
         let outcome = run_once(&planting(planted, shuffled(seed, 3)), |env| {
             let db = open(env)?;
-            let (writer, reader) = (db.clone(), db.clone());
+            let writer = db.clone();
+            let reader = db.clone();
             let writing = env.spawn_local("writer", move || {
                 for number in 0..40u32 {
                     let of = ["a", "z"][number as usize % 2];

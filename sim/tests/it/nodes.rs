@@ -30,7 +30,8 @@ fn count(node: &SimNode, _: &()) -> Result<(), String> {
 
 #[test]
 fn each_fault_reaches_a_program_and_shrinks_to_one_line() {
-    let (calm, some) = (FaultConfig::default, Rate::one_in(5));
+    let calm = FaultConfig::default;
+    let some = Rate::one_in(5);
     let late = || FaultConfig { frame_late_ns_max: 2_000_000_000, ..calm() };
     aidb_sim::test(0..10).faults(move |_| calm()).nodes(2).run(count, no_check);
     for (faults, line) in [

@@ -14,7 +14,9 @@ fn failing() -> Outcome {
         harness.run_process(|env| {
             env.disk().create_dir_all(Path::new(NAME).parent().unwrap()).unwrap();
             let file = env.disk().open(Path::new(NAME), OpenMode::CreateNew).unwrap();
-            (0..50).for_each(|at| file.write_at(b"x", at).unwrap());
+            for at in 0..50 {
+                file.write_at(b"x", at).unwrap();
+            }
             env.tell(|| "fifty bytes were written".into());
             env.violation("short", "the file <i>should</i> have 51 bytes");
         });

@@ -14,7 +14,9 @@ use aidb_sim::test_scale::scaled;
 const WIDTHS: [u8; 4] = [1, 2, 5, 18];
 
 fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
-    let (durability, memtable_bytes, wal_segment_bytes) = (Durability::Os, 8 << 10, 16 << 10);
+    let durability = Durability::Os;
+    let memtable_bytes = 8 << 10;
+    let wal_segment_bytes = 16 << 10;
     Engine::open_in(env.clone(), "/db", Options { durability, memtable_bytes, wal_segment_bytes, ..Options::default() })
 }
 
@@ -29,15 +31,18 @@ fn read(snapshot: &Snapshot<SimEnv>) -> Result<[Option<u8>; 4]> {
 }
 
 fn write(db: &Engine<SimEnv>, writer: usize) -> Result<()> {
-    let (width, other) = (WIDTHS[writer], db.keyspace("other", KeyspaceOptions::default())?);
+    let width = WIDTHS[writer];
+    let other = db.keyspace("other", KeyspaceOptions::default())?;
     let mut seen = Vec::new();
     for round in 0..10 {
         let mut batch = WriteBatch::new();
-        if (round + width) % 7 == 0 {
+        if (round + width).is_multiple_of(7) {
             // The leader inserts such a batch itself.
             batch.delete_range([0, width]..=[0, width]);
         }
-        (0..width).for_each(|key| batch.put([key, width], [round]));
+        for key in 0..width {
+            batch.put([key, width], [round]);
+        }
         batch.put_in(&other, [width], [round]);
         db.write(batch)?;
         let snapshot = db.snapshot();
@@ -60,7 +65,9 @@ fn run(test: aidb_sim::Test) {
             // A fault of the disk ends a writer.
             env.spawn_local("writer", move || drop(write(&db, writer)))
         };
-        [0, 1, 2, 3].map(spawn).into_iter().for_each(|writer| _ = writer.join());
+        for writer in [0, 1, 2, 3].map(spawn) {
+            writer.join();
+        }
         db.close()
     };
     test.run(program, |env, _| read(&open(env)?.snapshot()).map(drop));

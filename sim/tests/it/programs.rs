@@ -73,7 +73,9 @@ fn what_the_program_repairs_or_has_not_promised_is_no_bug() {
                 asked.set(asked.get() + 1);
             }
             let waiting: Vec<Vec<u8>> = db.iter().map(|entry| Ok(entry?.key.to_vec())).collect::<aidb::Result<_>>()?;
-            waiting.iter().try_for_each(|job| db.delete(job))?;
+            for job in &waiting {
+                db.delete(job)?;
+            }
             db.close()
         },
         |env, _| {
@@ -126,14 +128,17 @@ fn hangs() {
             let db = open(env)?;
             let count = Arc::new(Mutex::new(0_u8));
             let work = |_| {
-                let (db, count) = (db.clone(), Arc::clone(&count));
+                let db = db.clone();
+                let count = Arc::clone(&count);
                 env.spawn_local("worker", move || {
                     let mut count = count.lock().unwrap();
                     *count += 1;
                     drop(db.put("count", [*count]));
                 })
             };
-            [0, 1].map(work).into_iter().for_each(|thread| assert!(thread.join()));
+            for thread in [0, 1].map(work) {
+                assert!(thread.join());
+            }
             db.close()
         },
         |_, ()| Ok::<(), aidb::Error>(()),

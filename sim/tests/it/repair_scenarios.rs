@@ -81,7 +81,8 @@ const CASES: &[Case] = &[
     Case {
         name: "the MANIFEST lacks its end",
         damage: |harness| {
-            let (path, env) = (manifest(harness), harness.env());
+            let path = manifest(harness);
+            let env = harness.env();
             let bytes = read_file(env.disk(), &path).expect("it is there");
             // The cut is within its second record, so that it looks like an interrupted write.
             write_file_atomic(env.disk(), &path, &bytes[..bytes.len() / 2]).expect("the disk is well");
@@ -114,11 +115,13 @@ fn story(case: &'static Case, config: &WorldConfig, span: &mut Span) -> Outcome 
     run(config, |harness| {
         let before = healed(harness, life);
         (case.damage)(harness);
-        (span.ios.start, span.ops.start) = (harness.mutating_ios(), harness.disk_ops());
+        span.ios.start = harness.mutating_ios();
+        span.ops.start = harness.disk_ops();
         harness.set_faults(true);
         harness.set_crashes(true);
         let (_, first) = process(harness, fix);
-        (span.ios.end, span.ops.end) = (harness.mutating_ios(), harness.disk_ops());
+        span.ios.end = harness.mutating_ios();
+        span.ops.end = harness.disk_ops();
         let was_whole = matches!(first, Some(Ok(_)));
         let again = healed(harness, fix);
         assert!(!(was_whole && again.needed), "{}: a second repair finds more: {again}", case.name);

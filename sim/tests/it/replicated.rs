@@ -143,7 +143,8 @@ impl Evidence {
     }
 
     fn read(&self, key: &'static str, read: impl FnOnce() -> Result<Option<Value>>) -> Result<Option<Value>> {
-        let (number, value) = (self.begin(key, |_| Call::Get), read());
+        let number = self.begin(key, |_| Call::Get);
+        let value = read();
         self.end((key, number), value.clone().map(|value| bulk(value.as_deref())))?;
         Ok(value.unwrap_or_default())
     }
@@ -159,8 +160,13 @@ impl Evidence {
         };
         let begun: Vec<_> =
             numbers.iter().map(|number| calls(*number).call("append", format!("{key},{number}"))).collect();
-        numbers.iter().zip(&begun).filter(|(number, _)| *number % 7 == 1).for_each(|(_, call)| _ = call.cancel());
-        numbers.into_iter().zip(begun).try_for_each(|(number, call)| self.end((key, number), call.wait().map(text)))
+        for (_, call) in numbers.iter().zip(&begun).filter(|(number, _)| *number % 7 == 1) {
+            call.cancel();
+        }
+        for (number, call) in numbers.into_iter().zip(begun) {
+            self.end((key, number), call.wait().map(text))?;
+        }
+        Ok(())
     }
 
     /// Appends by a compare-and-set.
@@ -176,7 +182,8 @@ impl Evidence {
 
     /// Repeats the open `call_once`, or begins one. No error tells anything about the other attempts.
     fn order(&self, db: &Map) {
-        let (key, number) = (TEXTS[0], self.order.get().unwrap_or_else(|| self.begin(TEXTS[0], Call::Append)));
+        let key = TEXTS[0];
+        let number = self.order.get().unwrap_or_else(|| self.begin(TEXTS[0], Call::Append));
         self.order.set(Some(number));
         if let Ok(reply) = db.call_once(number.to_string(), "append", format!("{key},{number}")).map(text) {
             self.end((key, number), Ok(reply.clone())).unwrap();
@@ -186,9 +193,11 @@ impl Evidence {
     }
 
     fn step(&self, env: &SimEnv, db: &Map) -> Result<()> {
-        let (plan, draw) = (self.plan.get().unwrap(), |below: u64| env.rand_u64() % below);
+        let plan = self.plan.get().unwrap();
+        let draw = |below: u64| env.rand_u64() % below;
         env.sleep(Duration::from_millis(draw(plan.pause_ms_max)));
-        let (text, any) = (TEXTS[draw(2) as usize], [TEXTS[0], TEXTS[1], REGISTER][draw(3) as usize]);
+        let text = TEXTS[draw(2) as usize];
+        let any = [TEXTS[0], TEXTS[1], REGISTER][draw(3) as usize];
         match draw(9) {
             0 | 1 => self.read(any, || db.get(any)).map(drop),
             2 => self.read(any, || db.snapshot()?.get(any)).map(drop),
@@ -251,9 +260,12 @@ fn program(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
 }
 
 fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
-    let (env, at, addresses) = (node.env(), usize::from(node.number()) - 1, node.net().addresses());
+    let env = node.env();
+    let at = usize::from(node.number()) - 1;
+    let addresses = node.net().addresses();
     let one_of = |values: &[u64]| values[env.rand_u64() as usize % values.len()];
-    let (grows, any_node) = (node.count() > NODES, || one_of(&[1, 2, 3, 4]) as u8);
+    let grows = node.count() > NODES;
+    let any_node = || one_of(&[1, 2, 3, 4]) as u8;
     let drawn = Plan {
         timeout: Duration::from_millis(one_of(&[700, 10_000, 10_000])),
         is_forgetful: one_of(&[0, 0, 1]) == 1,
@@ -281,7 +293,10 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
     let db = Rc::new(evidence.open(env.clone(), node.number())?);
     let failure = Rc::new(RefCell::new(Ok(())));
     let client = |_| {
-        let (own, db, evidence, failure) = (env.clone(), db.clone(), evidence.clone(), failure.clone());
+        let own = env.clone();
+        let db = db.clone();
+        let evidence = evidence.clone();
+        let failure = failure.clone();
         env.spawn_local("client", move || {
             while evidence.nodes.borrow()[at].steps < STEPS && failure.borrow().is_ok() {
                 evidence.nodes.borrow_mut()[at].steps += 1;
@@ -298,7 +313,9 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
         forget(&env, &db, &addresses[usize::from(leaving) - 1])
             .unwrap_or_else(|error| *failure.borrow_mut() = Err(error));
     }
-    clients.into_iter().for_each(|client| _ = client.join());
+    for client in clients {
+        client.join();
+    }
     failure.replace(Ok(()))?;
     // A node is done when it serves.
     current_view(&db)?;
@@ -329,7 +346,10 @@ fn check(disks: &[SimEnv], evidence: &Rc<Evidence>) -> Result<()> {
         linear::check(&history)
             .map_err(|why| aidb::Error::conflict(format!("key {key} is not linearizable: {why}")))?;
     }
-    nodes.into_iter().try_for_each(Map::close)
+    for node in nodes {
+        node.close()?;
+    }
+    Ok(())
 }
 
 fn check_once(history: &[Operation], bursts: &[Range<u32>], text: &str) {

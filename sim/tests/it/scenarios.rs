@@ -70,7 +70,9 @@ fn assert_kept(content: &Content, known: &Known) {
 fn damaged_log(harness: &mut Harness, value: &'static [u8], offset: u64) -> PathBuf {
     process(harness, move |env| {
         let db = open(env)?;
-        (0..10).try_for_each(|number| db.put(format!("key {number}"), value))?;
+        for number in 0..10 {
+            db.put(format!("key {number}"), value)?;
+        }
         db.close()
     });
     let log = files(harness, "/db/wal", ".log").pop().expect("there is a log");
@@ -257,7 +259,9 @@ fn a_flipped_byte_in_a_table_is_an_error_and_the_end_of_the_iterator() {
     told(Vec::new(), |harness| {
         process(harness, |env| {
             let db = open(env)?;
-            (0..40).try_for_each(|number| db.put(format!("key {number:02}"), "value ".repeat(10)))?;
+            for number in 0..40 {
+                db.put(format!("key {number:02}"), "value ".repeat(10))?;
+            }
             db.flush()?;
             db.close()
         });
@@ -413,18 +417,25 @@ fn what_is_deleted_or_overwritten_does_not_come_back_through_compactions() {
 fn a_snapshot_sees_the_same_forwards_and_backwards_whatever_is_flushed_and_compacted() {
     calmly(|env| {
         let db = open(env)?;
-        (0..60).try_for_each(|number| db.put(format!("key {number:02}"), format!("first {number}")))?;
+        for number in 0..60 {
+            db.put(format!("key {number:02}"), format!("first {number}"))?;
+        }
         let snapshot = db.snapshot();
         let before = content(&db)?;
         for round in 0..4 {
-            (0..60).step_by(2).try_for_each(|number| db.delete(format!("key {number:02}")))?;
-            (1..60).step_by(2).try_for_each(|number| db.put(format!("key {number:02}"), "x".repeat(100)))?;
+            for number in (0..60).step_by(2) {
+                db.delete(format!("key {number:02}"))?;
+            }
+            for number in (1..60).step_by(2) {
+                db.put(format!("key {number:02}"), "x".repeat(100))?;
+            }
             if round % 2 == 0 {
                 db.flush()?
             } else {
                 db.force_compaction()?
             }
-            let (mut iterator, mut order) = (snapshot.iter().rev(), Vec::new());
+            let mut iterator = snapshot.iter().rev();
+            let mut order = Vec::new();
             let noted = iterator.by_ref().inspect(|entry| order.extend(entry.iter().map(|entry| entry.key.clone())));
             let backwards = collected(noted)?;
             assert!(order.is_sorted_by(|a, b| a > b), "round {round}: {order:?}");
@@ -520,7 +531,8 @@ fn a_keyspace_is_dropped_whole_or_not_at_all() {
             let keyspace = db.keyspace("gone", KeyspaceOptions::default())?;
             let keys: Vec<Vec<u8>> =
                 keyspace.iter().map(|entry| entry.map(|entry| entry.key)).collect::<Result<_>>()?;
-            let (old, new) = (keys.iter().filter(|key| key.starts_with(b"key")).count() as u32, keyspace.get("new")?);
+            let old = keys.iter().filter(|key| key.starts_with(b"key")).count() as u32;
+            let new = keyspace.get("new")?;
             let is_whole = was_there && old == DROPPED_KEYS && new.is_none();
             let right = match stage {
                 Stage::Filling(acknowledged) => old >= acknowledged && old <= acknowledged + 1 && new.is_none(),

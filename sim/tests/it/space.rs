@@ -45,7 +45,9 @@ fn tables(statistics: &Statistics) -> u64 {
 #[test]
 fn tables_go_unread_when_all_in_them_has_expired() {
     with_engine(options(), |env, db| {
-        (0..KEYS).try_for_each(|number| db.put_with_ttl(key(number), "x".repeat(100), HOUR))?;
+        for number in 0..KEYS {
+            db.put_with_ttl(key(number), "x".repeat(100), HOUR)?;
+        }
         db.force_compaction()?;
         let before = db.statistics();
         assert!(tables(&before) > 3, "{before}");
@@ -83,7 +85,9 @@ fn tables_are_rewritten_when_much_of_them_has_expired() {
 #[test]
 fn tables_go_unread_when_a_range_delete_covers_them() {
     with_engine(options(), |env, db| {
-        (0..KEYS).try_for_each(|number| db.put(key(number), "x".repeat(100)))?;
+        for number in 0..KEYS {
+            db.put(key(number), "x".repeat(100))?;
+        }
         db.force_compaction()?;
         let before = db.statistics();
         let held = db.snapshot();
@@ -191,7 +195,9 @@ fn flushes_and_compactions_keep_to_their_rate() {
     with_engine(options, move |env, db| {
         // Half of a memtable each time, so that no writer is ever stalled.
         for _ in 0..4 {
-            (0..256).try_for_each(|number| db.put(key(number), [number as u8 ^ 0x5a; 200]))?;
+            for number in 0..256 {
+                db.put(key(number), [number as u8 ^ 0x5a; 200])?;
+            }
             db.flush()?;
         }
         let begun = env.now();
@@ -220,7 +226,8 @@ fn flushing_four_times_as_many_keyspaces_takes_four_times_the_work() {
         });
         (outcome.events, outcome.mutating_ios)
     };
-    let (few, many) = (work(30), work(120));
+    let few = work(30);
+    let many = work(120);
     assert!(many.0 < 5 * few.0 && many.1 < 5 * few.1, "{few:?} for 30 keyspaces, {many:?} for 120");
 }
 
@@ -309,7 +316,9 @@ fn updates_are_compacted_after_a_long_pause_and_deletions_after_a_short_one() {
         db.force_compaction()?;
         put_all()?;
         assert_eq!([level_0_after(10), level_0_after(120)], [1, 0]);
-        (0..KEYS / 2).try_for_each(|number| db.delete(key(number)).map(drop))?;
+        for number in 0..KEYS / 2 {
+            db.delete(key(number))?;
+        }
         assert_eq!(level_0_after(10), 0);
         db.close()
     });

@@ -39,14 +39,19 @@ fn large(number: u32, round: u32) -> String {
 fn collecting_life(env: &SimEnv, known: &RefCell<Content>) -> Result<()> {
     let db = open(env)?;
     let put = |number: u32, round: u32| {
-        let (key, value) = (format!("key {number}"), large(number, round));
+        let key = format!("key {number}");
+        let value = large(number, round);
         db.put(&key, &value)?;
         known.borrow_mut().insert(key.into(), value.into());
         Ok::<(), aidb::Error>(())
     };
-    (0..8).try_for_each(|number| put(number, 0))?;
+    for number in 0..8 {
+        put(number, 0)?;
+    }
     db.force_compaction()?;
-    (0..6).try_for_each(|number| put(number, 1))?;
+    for number in 0..6 {
+        put(number, 1)?;
+    }
     db.force_compaction()?;
     let statistics = db.statistics();
     assert!(statistics.value_garbage_bytes <= statistics.value_bytes, "{statistics}");
@@ -86,7 +91,9 @@ fn a_damaged_value_is_named_and_a_repair_loses_that_key_alone() {
         told(Vec::new(), |harness| {
             process(harness, |env| {
                 let db = open(env)?;
-                (0..8).try_for_each(|number| db.put(format!("key {number}"), large(number, 0)))?;
+                for number in 0..8 {
+                    db.put(format!("key {number}"), large(number, 0))?;
+                }
                 db.flush()?;
                 db.close()
             });

@@ -98,7 +98,9 @@ impl<E: Env> BlockCache<E> {
     pub fn forget(&self, segment: u64) {
         let mut table = self.table.lock();
         let ids: Vec<Id> = table.blocks.range((segment, 0)..=(segment, u64::MAX)).map(|(id, _)| *id).collect();
-        ids.into_iter().for_each(|id| table.remove(id));
+        for id in ids {
+            table.remove(id);
+        }
     }
 
     /// Returns the counters.

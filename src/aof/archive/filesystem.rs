@@ -127,7 +127,8 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     }
 
     fn put(&self, path: &Path, source: &dyn ObjectSource) -> Result<PutOutcome, Failure> {
-        let (disk, dir) = (self.env.disk(), path.parent().unwrap_or(&self.root));
+        let disk = self.env.disk();
+        let dir = path.parent().unwrap_or(&self.root);
         // This fails if the root is missing, so that it is not made here.
         self.mark()?;
         disk.create_dir_all(dir)?;
@@ -151,7 +152,8 @@ impl<E: Env> FilesystemArchiveStorage<E> {
 
     /// Returns the identity of the archive. Makes it if it is missing or incomplete.
     fn mark(&self) -> io::Result<String> {
-        let (disk, path) = (self.env.disk(), self.root.join(MARK));
+        let disk = self.env.disk();
+        let path = self.root.join(MARK);
         self.clean(&self.root)?;
         let read = || match read_file(disk, &path) {
             Ok(bytes) => Ok(String::from_utf8(bytes).ok().filter(|mark| mark.len() == 33 && mark.ends_with('\n'))),
@@ -354,7 +356,8 @@ mod tests {
     #[test]
     fn while_its_disk_is_not_mounted_nothing_is_put_and_afterwards_it_is_the_same() {
         let dir = tempfile::tempdir().unwrap();
-        let (root, away) = (dir.path().join("archive"), dir.path().join("away"));
+        let root = dir.path().join("archive");
+        let away = dir.path().join("away");
         let archive = FilesystemArchiveStorage::new(StdEnv, &root).unwrap();
         let identity = archive.place().unwrap().unwrap();
         assert_eq!((identity.name.as_str(), identity.id.len()), (root.to_str().unwrap(), 32));

@@ -247,7 +247,8 @@ impl ObjectHeader {
     /// corrected header.
     pub fn repair(bytes: &[u8]) -> Option<(usize, ObjectHeader)> {
         let header: &[u8; OBJECT_HEADER_BYTES] = bytes.first_chunk()?;
-        let (stored, found) = (get_u32(header, 0)?, crc32c(&[], &[&header[4..]]));
+        let stored = get_u32(header, 0)?;
+        let found = crc32c(&[], &[&header[4..]]);
         let fields = flips(stored, found, OBJECT_HEADER_BYTES - 4, 0, 4);
         repaired(header, flips_of_checksum(stored, found, 0).into_iter().chain(fields), ObjectHeader::decode)
     }
@@ -323,7 +324,8 @@ pub fn decode_index(index: &[u8], header: &ObjectHeader, index_offset: u64) -> R
     let mut blocks = Vec::with_capacity(index.len() / INDEX_ENTRY_BYTES);
     for (number, entry) in index.chunks_exact(INDEX_ENTRY_BYTES).enumerate() {
         let word = get_u32(entry, 0).ok_or(Fault::Short)?;
-        let (stored_bytes, raw) = (word & !RAW, word & RAW != 0);
+        let stored_bytes = word & !RAW;
+        let raw = word & RAW != 0;
         let image_bytes = header.block_bytes(number as u64);
         let content = (stored_bytes as usize).checked_sub(tag_bytes).ok_or(Fault::Contradiction)?;
         let fits = if raw { content == image_bytes } else { 0 < content && content < image_bytes };
@@ -461,7 +463,8 @@ impl Trailer {
     /// corrected trailer.
     pub fn repair(bytes: &[u8], salt: &[u8; 16], object_bytes: u64) -> Option<(usize, Trailer)> {
         let trailer: &[u8; TRAILER_BYTES] = bytes.first_chunk()?;
-        let (stored, found) = (get_u32(trailer, 52)?, crc32c(&[], &[salt, &trailer[..52]]));
+        let stored = get_u32(trailer, 52)?;
+        let found = crc32c(&[], &[salt, &trailer[..52]]);
         let magic = trailer[56..].iter().zip(END_MAGIC).enumerate().map(|(at, (byte, good))| (56 + at, byte ^ good));
         let magic = magic.filter(|(_, mask)| *mask != 0).map(|(at, mask)| Flip { at, mask });
         let fields = flips(stored, found, salt.len() + 52, salt.len(), 0);
@@ -555,7 +558,9 @@ mod tests {
         let header = ObjectHeader { image_bytes: BLOCK_BYTES as u64 + 5000, ..example() };
         let index = |entries: &[(u32, bool)]| {
             let mut index = Vec::new();
-            entries.iter().for_each(|(bytes, raw)| put_entry(&mut index, *bytes, *raw, 0));
+            for (bytes, raw) in entries {
+                put_entry(&mut index, *bytes, *raw, 0);
+            }
             index
         };
         let decode = |entries: &[(u32, bool)], header: &ObjectHeader| {

@@ -46,7 +46,9 @@ impl<E: Env> Archiver<E> {
         })?;
         let progress = if numbers.is_empty() { Progress::Idle } else { Progress::Worked };
         planted!(self.env, "aof_archive_expired_goes_on" => return Ok(progress));
-        numbers.iter().for_each(|number| self.forget_upload(*number));
+        for number in &numbers {
+            self.forget_upload(*number);
+        }
         Ok(progress)
     }
 

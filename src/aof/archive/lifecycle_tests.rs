@@ -238,7 +238,9 @@ fn every_mishap_of_a_put_is_overcome_and_leaves_nothing_behind() {
             assert_eq!(store.local(), [4, 5], "{mishap:?} at {at}");
             assert_eq!(store.ids().unwrap(), Vec::from_iter(1..=22));
             // Objects that appear late are removed by the next open at the latest.
-            (0..40).for_each(|_| drop(storage.head("x")));
+            for _ in 0..40 {
+                let _ = storage.head("x");
+            }
             drop(store);
             let mut store = open(&env, &storage).unwrap();
             store.settle_whatever();
@@ -255,7 +257,8 @@ fn an_archive_that_is_away_is_asked_more_and_more_rarely_and_reported() {
     let mut store = open(&env, &storage).unwrap();
     store.append(12).unwrap();
     storage.script_all(1000, Mishap::Refused);
-    let (mut reported, mut waited) = (0, 0);
+    let mut reported = 0;
+    let mut waited = 0;
     let before = storage.operations();
     while storage.operations() < before + 24 {
         match store.archiver.step() {
@@ -319,7 +322,8 @@ fn every_crash_leaves_every_record_readable_once() {
     for power in [false, true] {
         for crash in (0..).step_by(crate::base::test_scale::scaled(7, 1) as usize) {
             let (env, storage) = new();
-            let (mut acknowledged, mut first) = (0, 1);
+            let mut acknowledged = 0;
+            let mut first = 1;
             // Every third run also loses a reply, so that the put must be abandoned.
             if crash % 3 == 0 {
                 storage.script(crash / 3 % 20, Mishap::Late(crash % 5));
@@ -670,7 +674,9 @@ fn planted_bugs_of_uploads_lose_records() {
         let mut store = open(env, storage).unwrap();
         store.append(42).unwrap();
         storage.script(0, Mishap::Forgotten);
-        (0..4).for_each(|_| drop(store.archiver.step()));
+        for _ in 0..4 {
+            let _ = store.archiver.step();
+        }
         drop(store);
         survives(env, storage)
     });
@@ -697,7 +703,9 @@ fn attempts_under_way_at_a_crash_are_given_up() {
     let mut store = open(&env, &storage).unwrap();
     store.append(12).unwrap();
     // Three steps: build, intent, put.
-    (0..3).for_each(|_| assert_eq!(store.archiver.step().unwrap(), Progress::Worked));
+    for _ in 0..3 {
+        assert_eq!(store.archiver.step().unwrap(), Progress::Worked);
+    }
     assert_eq!(storage.keys().len(), 1);
     drop(store);
     let mut store = open(&env, &storage).unwrap();

@@ -220,7 +220,8 @@ impl<E: Env> ObjectWriter<E> {
         self.store(&trailer.encode(&salt))?;
         self.flush()?;
         assert_eq!(self.written, trailer.object_bytes(), "the trailer knows the object's length");
-        let (header, crc64) = (self.header, self.stored_crc.value());
+        let header = self.header;
+        let crc64 = self.stored_crc.value();
         Ok(ObjectFile { file: self.file, path: self.path, bytes: self.written, crc64, image_crc64, header, summary })
     }
 }
@@ -374,7 +375,8 @@ impl ObjectReader {
         blocks: Vec<Block>,
         summary: ObjectSummary,
     ) -> ObjectReader {
-        let (key, bytes) = (entry.archived_key.clone(), entry.archived_bytes);
+        let key = entry.archived_key.clone();
+        let bytes = entry.archived_bytes;
         let path = PathBuf::from(&key);
         ObjectReader { storage, key, path, bytes, header, trailer, cipher, blocks, summary }
     }
@@ -474,7 +476,8 @@ impl ObjectReader {
     /// # Errors
     /// As [`block`](Self::block), for the first damaged block.
     pub fn verify(&self) -> Result<u64> {
-        let (mut stored_crc, mut image_crc) = (Crc64::new(), Crc64::new());
+        let mut stored_crc = Crc64::new();
+        let mut image_crc = Crc64::new();
         let header = self.header.encode();
         if fetch(&*self.storage, &self.key, 0..OBJECT_HEADER_BYTES as u64)? != header {
             return Err(Error::corruption(&self.path, 0, "the object's header has changed"));

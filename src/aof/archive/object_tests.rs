@@ -107,7 +107,8 @@ fn put(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRing>) 
 }
 
 fn open_bytes(bytes: Vec<u8>, keys: Option<&KeyRing>) -> Result<ObjectReader> {
-    let (storage, length) = (Memory::default(), bytes.len() as u64);
+    let storage = Memory::default();
+    let length = bytes.len() as u64;
     storage.0.lock().insert(KEY.to_string(), bytes);
     ObjectReader::open(Arc::new(storage), KEY, length, keys)
 }
@@ -181,7 +182,8 @@ fn spec() -> ObjectSpec<'static> {
 fn no_two_objects_share_a_key_and_none_shows_its_image() {
     let env = TestEnv::default();
     let image = image(BLOCK_BYTES);
-    let (first, second) = (put(&env, &image, None, Some(&ring())).1, put(&env, &image, None, Some(&ring())).1);
+    let first = put(&env, &image, None, Some(&ring())).1;
+    let second = put(&env, &image, None, Some(&ring())).1;
     let same = first[128..BLOCK_BYTES].iter().zip(&second[128..]).filter(|(a, b)| a == b).count();
     assert!(same < 1000, "{same} bytes are the same");
     let fox = b"quick brown";
@@ -271,7 +273,8 @@ fn an_object_that_was_made_up_fails_its_seal_or_its_tags() {
     // An attacker who changes a block and recomputes every checksum still cannot make the tag.
     let mended = |change: &dyn Fn(&mut ObjectSummary, &mut Vec<u8>)| {
         use super::format::{Trailer, index_crc, put_entry};
-        let (second, index_at) = (reader.blocks_at(1), reader.blocks_at(2));
+        let second = reader.blocks_at(1);
+        let index_at = reader.blocks_at(2);
         let mut summary = *reader.summary();
         let mut blocks = object[..index_at as usize].to_vec();
         change(&mut summary, &mut blocks);

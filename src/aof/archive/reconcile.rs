@@ -122,7 +122,8 @@ impl<E: Env> Prepared<E> {
         let state = self.manifest.state();
         let Some(hole) = numbers.windows(2).rposition(|pair| pair[1] != pair[0] + 1) else { return Ok(()) };
         let (before, after) = numbers.split_at(hole + 1);
-        let (first, last) = (before[0], after[0]);
+        let first = before[0];
+        let last = after[0];
         let is_archived = |number| {
             let entry: Option<&SegmentEntry> = state.entries.get(&number);
             entry.is_some_and(|entry| entry.status >= SegmentStatus::Archived)
@@ -218,7 +219,8 @@ impl<E: Env> Prepared<E> {
         for entry in state.kept().filter(is_lost) {
             let lost = |what: &str| self.lost(entry.number, &format!("the segment is missing, and {what}"));
             let Some(source) = source else { return Err(lost("no archive is configured")) };
-            let (mut checked, mut crc) = (0, Crc64::new());
+            let mut checked = 0;
+            let mut crc = Crc64::new();
             while checked < entry.archived_bytes {
                 let step = verify(&**source.storage, &entry.archived_key, entry, checked, crc);
                 (checked, crc) = step.map_err(|error| lost(&format!("the archive does not have it: {error}")))?;
@@ -287,7 +289,8 @@ fn rebuild(
     objects.sort_unstable();
     report.rebuilt |= !objects.is_empty();
     let mut found: Vec<SegmentEntry> = Vec::new();
-    let (mut number, mut end) = (oldest.number, (oldest.base_lsn, oldest.base_id));
+    let mut number = oldest.number;
+    let mut end = (oldest.base_lsn, oldest.base_id);
     while number > 1 {
         number -= 1;
         let candidates: Vec<&ObjectInfo> =

@@ -110,7 +110,8 @@ impl<E: Env> RemoteSegments<E> {
     }
 
     fn open_entry(&self, entry: SegmentEntry) -> Result<Image<E>> {
-        let (key, bytes) = (&entry.archived_key, entry.archived_bytes);
+        let key = &entry.archived_key;
+        let bytes = entry.archived_bytes;
         let opened = ObjectReader::open(self.storage.clone(), key, bytes, self.keys.as_ref());
         let object = opened.map_err(|error| missing(&entry, error))?;
         object.expect(&self.manifest.with(|state| state.log_id), entry.number)?;
@@ -212,7 +213,8 @@ fn missing(entry: &SegmentEntry, error: Error) -> Error {
     if *error.kind() != ErrorKind::NotFound {
         return error;
     }
-    let (number, ids) = (entry.number, entry.base_id..entry.next_id);
+    let number = entry.number;
+    let ids = entry.base_id..entry.next_id;
     let what = format_args!("the object is missing from the archive; it held segment {number} with records {ids:?}");
     Error::corruption(Path::new(&entry.archived_key), 0, what)
 }
@@ -256,7 +258,8 @@ impl<E: Env> Image<E> {
 
     /// Reads the first blocks of `wanted`, at least one.
     fn blocks(&self, wanted: Range<u64>) -> Result<Vec<Bytes>> {
-        let (cache, number) = (&self.cache, self.entry.number);
+        let cache = &self.cache;
+        let number = self.entry.number;
         if let Some(block) = cache.get(number, wanted.start) {
             return Ok(vec![block]);
         }

@@ -41,7 +41,8 @@ impl<E: Env> Retrying<E> {
     }
 
     fn retry<T>(&self, call: impl Fn() -> Result<T>) -> Result<T> {
-        let (began, mut has_warned) = (self.env.now(), false);
+        let began = self.env.now();
+        let mut has_warned = false;
         loop {
             let result = call();
             let Some(error @ LogError::RemoteStorage { retryable: true, what, .. }) =
@@ -105,7 +106,8 @@ mod tests {
     #[test]
     fn only_a_passing_failure_is_repeated_and_only_while_the_caller_waits() {
         for (retryable, gives_up, expected) in [(true, false, 2), (true, true, 1), (false, false, 1)] {
-            let (env, calls) = (TestEnv::default(), Cell::new(0));
+            let env = TestEnv::default();
+            let calls = Cell::new(0);
             let storage = Arc::new(FilesystemArchiveStorage::new(env.clone(), "archive").unwrap());
             let result = Retrying::new(env, storage, move || gives_up).retry(|| match calls.replace(calls.get() + 1) {
                 0 => {

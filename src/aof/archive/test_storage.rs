@@ -55,7 +55,9 @@ impl State {
         let (due, rest) = std::mem::take(&mut self.late).into_iter().partition(|(at, _)| *at <= now);
         self.late = rest;
         let due: Vec<(u64, Change)> = due;
-        due.into_iter().for_each(|(_, change)| self.apply(change));
+        for (_, change) in due {
+            self.apply(change);
+        }
         self.mishaps.remove(&now)
     }
 }
@@ -80,7 +82,9 @@ impl TestStorage {
 
     /// Injects `mishap` into the next `count` operations.
     pub(crate) fn script_all(&self, count: u64, mishap: Mishap) {
-        (0..count).for_each(|at| self.script(at, mishap));
+        for at in 0..count {
+            self.script(at, mishap);
+        }
     }
 
     /// Removes all scripted faults, except delayed effects.

@@ -216,7 +216,8 @@ impl<E: Env> Archiver<E> {
             again.map(|(key, _)| key.clone()).collect()
         });
         let stats = ArchiveStats::default();
-        let (uploads, removals) = (Backoff::default(), Backoff::default());
+        let uploads = Backoff::default();
+        let removals = Backoff::default();
         let mut known_archive = KnownArchive::new(&dir);
         // The first archive configured for a store becomes its known archive, before it has any segment.
         if let Err(error) = known_archive.begin(&env, &**remote.storage(), &manifest) {

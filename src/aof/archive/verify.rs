@@ -97,7 +97,8 @@ impl ObjectCheck<'_> {
 
     /// Reads all parts except the blocks. Returns `None` if damage hides their location.
     fn parts(&mut self, log_id: &[u8; 16], keys: Option<&KeyRing>) -> Result<Option<Parts>> {
-        let (key, bytes) = (&self.entry.archived_key, self.entry.archived_bytes);
+        let key = &self.entry.archived_key;
+        let bytes = self.entry.archived_bytes;
         let there =
             self.storage.head(key)?.ok_or_else(|| Error::not_found(format_args!("there is no object {key}")))?;
         if there != bytes || bytes < OBJECT_BYTES_MIN {
@@ -162,7 +163,8 @@ impl ObjectCheck<'_> {
         let Parts { header, trailer, cipher, blocks, summary, start, end, last } = parts;
         let entry = self.entry;
         let object = ObjectReader::assembled(self.storage.clone(), entry, header, trailer, cipher, blocks, summary);
-        let (mut stored_crc, mut image_crc) = (Crc64::new(), Crc64::new());
+        let mut stored_crc = Crc64::new();
+        let mut image_crc = Crc64::new();
         stored_crc.update(&start);
         // The one block whose damage several bytes would explain.
         let mut unclear = None;

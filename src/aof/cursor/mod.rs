@@ -214,7 +214,8 @@ impl<E: Env> Cursor<E> {
         self.wanted = SeekTarget::default();
         self.batch = Batch::default();
         self.next_id = None;
-        (self.ends.shown, self.ends.shown_bytes) = (0, 0);
+        self.ends.shown = 0;
+        self.ends.shown_bytes = 0;
     }
 
     /// Returns the next record, borrowed until the next call, without allocation or copy.

@@ -213,7 +213,8 @@ impl<E: Env> Cursor<E> {
         if header.count == 0 && !payload.is_empty() {
             return Err(frames.damage(lsn, "the frame counts no records"));
         }
-        let (mut decoder, mut id) = (Decoder::new(payload), header.first_id);
+        let mut decoder = Decoder::new(payload);
+        let mut id = header.first_id;
         while id < self.wanted.id || position_in(lsn, decoder.position()) < self.wanted.lsn {
             if id == end {
                 return Ok(());
@@ -226,7 +227,8 @@ impl<E: Env> Cursor<E> {
         self.wanted = SeekTarget::default();
         self.next_id = Some(id);
         let open_until = self.ends.open_until(id, header.ts, payload.len()).min(end.saturating_sub(1));
-        let (at, left) = (decoder.position(), (end - id) as u16);
+        let at = decoder.position();
+        let left = (end - id) as u16;
         self.batch = Batch { at, left, id, open_until, lsn, ts: header.ts, tag: header.tag };
         Ok(())
     }
@@ -252,7 +254,8 @@ impl<E: Env> Cursor<E> {
     /// none.
     pub(super) fn cross(&mut self) -> Result<Option<Next>> {
         let Stand::In(frames) = &mut self.stand else { unreachable!("only a segment has an end") };
-        let (lsn, number) = (frames.lsn(), frames.source().header().segment_no);
+        let lsn = frames.lsn();
+        let number = frames.source().header().segment_no;
         let visible = self.chain.visible(self.visibility)?;
         let end = match frames.source().end_lsn() {
             Some(end) => Some(end),

@@ -49,7 +49,8 @@ impl Model {
         let mut before = 0;
         for (at, bytes) in records.iter().enumerate() {
             let lsn = if shares { appended.lsn.0 + before as u64 } else { position_in(appended.lsn.0, before) };
-            let (id, bytes) = (appended.first_id + at as u64, bytes.clone().into());
+            let id = appended.first_id + at as u64;
+            let bytes = bytes.clone().into();
             self.records.push(Record { id, lsn: Lsn(lsn), ts: appended.ts, tag, bytes });
             before += lengths[at].as_slice().len() + records[at].len();
         }
@@ -69,13 +70,15 @@ impl Model {
 
     /// The records that are durable and kept.
     fn visible(&self) -> Vec<Record> {
-        let (durable, first) = (self.log.durable(), self.chain().first().unwrap());
+        let durable = self.log.durable();
+        let first = self.chain().first().unwrap();
         self.records.iter().filter(|record| record.lsn < durable && record.id >= first.id).cloned().collect()
     }
 
     /// The records that a cursor from `from` must return, or `None` if its start is truncated.
     fn expected(&self, from: CursorStart) -> Option<Vec<Record>> {
-        let (visible, first) = (self.visible(), self.chain().first().unwrap());
+        let visible = self.visible();
+        let first = self.chain().first().unwrap();
         let keep = |holds: &dyn Fn(&Record) -> bool| visible.iter().filter(|record| holds(record)).cloned().collect();
         match from {
             CursorStart::First => Some(visible),
@@ -416,7 +419,9 @@ fn a_cursor_that_waits_for_a_time_ignores_the_truncation_of_earlier_records() {
     model.sync();
     let mut cursor = model.cursor(CursorStart::Time(2000));
     assert!(cursor.next_ref().is_none());
-    (0..30).for_each(|round| model.append(0, &[vec![round; 1000]]));
+    for round in 0..30 {
+        model.append(0, &[vec![round; 1000]]);
+    }
     model.sync();
     model.log.truncate_before(model.log.durable()).unwrap();
     model.env.set_wall(2000);

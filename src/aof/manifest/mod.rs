@@ -154,7 +154,8 @@ pub trait ManifestSource: Send + Sync + 'static {
 impl dyn ManifestSource {
     /// Returns the result of `look` on the state. It runs under a lock, and must not call the manifest.
     pub fn with<R>(&self, look: impl FnOnce(&ManifestState) -> R) -> R {
-        let (mut look, mut found) = (Some(look), None);
+        let mut look = Some(look);
+        let mut found = None;
         self.show(&mut |state| found = look.take().map(|look| look(state)));
         found.unwrap_or_else(|| unreachable!("a state is shown once"))
     }

@@ -215,7 +215,9 @@ impl ManifestState {
                 }
             }
         }
-        undone.into_iter().rev().for_each(|undo| self.undo(undo));
+        for undo in undone.into_iter().rev() {
+            self.undo(undo);
+        }
         checked
     }
 

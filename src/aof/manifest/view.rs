@@ -69,7 +69,8 @@ impl<E: Env> ManifestView<E> {
     /// As [`refresh`](Self::refresh).
     pub fn open(env: E, dir: &Path) -> Result<ManifestView<E>> {
         let dir = env.disk().absolute(&dir.join(MANIFEST_DIR));
-        let (seen, state) = (Mutex::<E, _>::new(Seen::new(&dir)), Mutex::<E, _>::new(Arc::default()));
+        let seen = Mutex::<E, _>::new(Seen::new(&dir));
+        let state = Mutex::<E, _>::new(Arc::default());
         let view = ManifestView { env, dir, seen, state };
         view.refresh()?;
         Ok(view)

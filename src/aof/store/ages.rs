@@ -55,7 +55,8 @@ impl Ages {
         let mut back = due.saturating_sub(log);
         while let Some((_, ahead)) = self.leaps.last_mut().filter(|_| back > 0) {
             let part = back.min(*ahead);
-            (*ahead, back) = (*ahead - part, back - part);
+            *ahead -= part;
+            back -= part;
             self.leaps.pop_if(|(_, ahead)| *ahead == 0);
         }
         if self.leaps.len() > LEAPS_MAX {

@@ -52,7 +52,8 @@ fn local_segments(aof: &Aof) -> usize {
 #[ignore = "long: run with --ignored"]
 fn archived_segments_are_read_back_across_opens_and_expire() {
     let dir = tempfile::tempdir().unwrap();
-    let (at, archive) = (dir.path().join("log"), dir.path().join("archive"));
+    let at = dir.path().join("log");
+    let archive = dir.path().join("archive");
     let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
     let config = AofConfig { compression_level: Some(3), encryption: Some(keys), ..config(&archive) };
     let (aof, _) = Aof::open(StdEnv, &at, config.clone()).unwrap();
@@ -86,7 +87,8 @@ fn archived_segments_are_read_back_across_opens_and_expire() {
 #[test]
 fn a_failed_upload_fails_no_append() {
     let dir = tempfile::tempdir().unwrap();
-    let (archive, away) = (dir.path().join("archive"), dir.path().join("away"));
+    let archive = dir.path().join("archive");
+    let away = dir.path().join("away");
     // No segment is archived in the background.
     let config = AofConfig { background_interval: Duration::from_secs(3600), ..config(&archive) };
     let (aof, _) = Aof::open(StdEnv, dir.path().join("log"), config).unwrap();

@@ -173,7 +173,8 @@ impl<E: Env> Shared<E> {
     }
 
     fn mark_if_idle(&self, rounds: &mut Rounds) -> Result<()> {
-        let (end, now) = (self.log.end().0, self.env.now());
+        let end = self.log.end().0;
+        let now = self.env.now();
         rounds.is_settled =
             rounds.marked && rounds.idle.is_some_and(|(at, since)| at == end && now.since(since) >= SETTLED);
         match rounds.idle {
@@ -188,7 +189,10 @@ impl<E: Env> Shared<E> {
                     rounds.idle = Some((self.log.end().0, now));
                 }
             }
-            _ => (rounds.idle, rounds.marked) = (Some((end, now)), false),
+            _ => {
+                rounds.idle = Some((end, now));
+                rounds.marked = false;
+            }
         }
         Ok(())
     }

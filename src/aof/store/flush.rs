@@ -181,7 +181,8 @@ impl<E: Env> Shared<E> {
     /// The flusher's thread.
     pub(super) fn run_flusher(&self) {
         let limits = Limits::new(self.config.flush_strategy, self.config.pending_bytes_max);
-        let (mut seen, mut is_told) = (Seen::default(), false);
+        let mut seen = Seen::default();
+        let mut is_told = false;
         while !self.flusher.stopping() {
             let Err(error) = self.flush_when_due(&limits, &mut seen) else {
                 is_told = false;
@@ -226,7 +227,8 @@ impl<E: Env> Shared<E> {
 
     fn due(&self, limits: &Limits, seen: &mut Seen) -> Due {
         let (end, next_id) = self.log.position();
-        let (durable, durable_id) = (self.log.durable(), self.durable_id());
+        let durable = self.log.durable();
+        let durable_id = self.durable_id();
         if self.flusher.requested.load(Ordering::Acquire) > durable.0 {
             return Due::Sync(FlushCause::Forced);
         }

@@ -106,7 +106,9 @@ impl<E: Env> Aof<E> {
 
 impl<E: Env> Shared<E> {
     fn performance(&self) -> PerformanceMetrics {
-        let (log, archive, readers) = (self.log.stats(), self.archive.stats(), self.readers.stats());
+        let log = self.log.stats();
+        let archive = self.archive.stats();
+        let readers = self.readers.stats();
         let blocks = self.archive.cache_stats();
         let uptime = self.env.now().since(self.opened);
         let records_appended = self.log.next_id() - self.opened_id;

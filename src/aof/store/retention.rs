@@ -89,7 +89,8 @@ impl<E: Env> Aof<E> {
         if keeping.pins.len() >= PINS_MAX && !keeping.pins.contains_key(name) {
             return Err(Error::invalid_argument(format_args!("there are {PINS_MAX} pins, the limit; unpin one first")));
         }
-        let (first, next) = (shared.first_id.load(Ordering::Acquire), shared.log.next_id());
+        let first = shared.first_id.load(Ordering::Acquire);
+        let next = shared.log.next_id();
         if id < first {
             return Err(LogError::Truncated { id, first }.into());
         }
@@ -142,7 +143,8 @@ impl<E: Env> Shared<E> {
     fn advance_first_with(&self, keeping: &RetentionState, id: u64) -> Result<u64> {
         let bound = keeping.pins.values().copied().min().unwrap_or(u64::MAX);
         planted!(self.env, "aof_truncate_ignores_pins" => let bound = u64::MAX);
-        let (to, first) = (id.min(bound), self.first_id.load(Ordering::Acquire));
+        let to = id.min(bound);
+        let first = self.first_id.load(Ordering::Acquire);
         if to <= first {
             return Ok(first);
         }
@@ -174,7 +176,8 @@ impl<E: Env> Shared<E> {
     /// Applies the retention.
     pub(super) fn retain_once(&self) -> Result<()> {
         let mut keeping = self.keeping.lock();
-        let (wall, log) = (self.env.wall().0, self.log.time());
+        let wall = self.env.wall().0;
+        let log = self.log.time();
         keeping.ages.look(log, self.env.now());
         let Retention { age, bytes } = keeping.retention;
         if age.is_none() && bytes.is_none() {
@@ -185,7 +188,8 @@ impl<E: Env> Shared<E> {
         if let Some(age) = age {
             let age = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
             planted!(self.env, "aof_ttl_uses_wall_only" => let log = wall);
-            let (now, ages) = (Times { wall, log }, &keeping.ages);
+            let now = Times { wall, log };
+            let ages = &keeping.ages;
             let has_records = segments.last().is_some_and(|active| active.records > 0);
             if has_records && ages.is_past(self.log.last_ts(), age, now) {
                 segments = self.seal_expired(segments)?;

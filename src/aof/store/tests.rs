@@ -318,7 +318,8 @@ fn full_pipeline_refuses_or_waits_and_goes_on() {
     // late.
     let is_refused = Arc::new(AtomicBool::new(false));
     let waiter = {
-        let (aof, is_refused) = (aof.clone(), Arc::clone(&is_refused));
+        let aof = aof.clone();
+        let is_refused = Arc::clone(&is_refused);
         StdEnv.spawn("waiter", move || {
             let error = aof.append(&[1; 1000]).unwrap_err();
             is_refused.store(true, Ordering::Release);
@@ -370,7 +371,8 @@ fn who_waits_for_the_flusher_is_told_that_it_has_panicked() {
     let env = TestEnv::default();
     let (aof, _) = Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(1))).unwrap();
     env.during_sync(|| panic!("told to"));
-    let (mut watch, before) = (aof.watch_durable(), aof.durable());
+    let mut watch = aof.watch_durable();
+    let before = aof.durable();
     drop(aof.append(b"x").unwrap());
     let text = watch.wait_past(before, None).unwrap_err().to_string();
     assert!(text.contains("has panicked") && text.contains("told to"), "{text}");

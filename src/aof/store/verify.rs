@@ -113,7 +113,8 @@ impl<E: Env> Aof<E> {
     #[inline(never)]
     pub fn verify(&self) -> Result<VerifyReport> {
         let Shared { env, log, archive, manifest, .. } = &*self.shared;
-        let (mut report, mut local) = (VerifyReport::default(), BTreeSet::new());
+        let mut report = VerifyReport::default();
+        let mut local = BTreeSet::new();
         let written = log.written().0;
         for segment in log.segments() {
             if look_at_local(&self.shared, &segment, written, &mut report)? {
@@ -169,7 +170,9 @@ impl<E: Env> AofReader<E> {
     /// Errors of reading. Damage is not an error: it is in the report.
     #[inline(never)]
     pub fn verify(&self) -> Result<VerifyReport> {
-        let (env, manifest, dir) = (&self.view.env, &self.view.manifest, self.view.local.dir());
+        let env = &self.view.env;
+        let manifest = &self.view.manifest;
+        let dir = self.view.local.dir();
         let (mut report, local) = verify::look_at_store(env, dir)?;
         // If the refresh fails, frames of archived segments are not checked.
         let refreshed = manifest.refresh();

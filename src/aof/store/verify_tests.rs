@@ -50,7 +50,9 @@ fn open(env: &TestEnv, config: &AofConfig) -> Aof<TestEnv> {
 /// A record that becomes smaller by compression, but not by much.
 fn record(id: u64) -> Vec<u8> {
     let mut record = vec![id as u8; 180 + id as usize % 7];
-    (0..90).for_each(|at| put_u64(&mut record, crate::base::hash::hash64(b"record", id * 100 + at)));
+    for at in 0..90 {
+        put_u64(&mut record, crate::base::hash::hash64(b"record", id * 100 + at));
+    }
     record
 }
 
@@ -95,10 +97,9 @@ fn sample(len: u64) -> BTreeSet<u64> {
     let mut sample: BTreeSet<u64> = (0..len).step_by(len as usize / 13 + 1).collect();
     // Fields of headers; a frame; blocks.
     sample.extend((0..128).step_by(19));
-    [4, 11, 32, 64, 128, 256, HEADER_BYTES as u64, 4096 + 40, 64 << 10]
-        .map(around)
-        .into_iter()
-        .for_each(|at| sample.extend(at));
+    for at in [4, 11, 32, 64, 128, 256, HEADER_BYTES as u64, 4096 + 40, 64 << 10].map(around) {
+        sample.extend(at);
+    }
     sample.extend((4096..4200).step_by(23));
     // Footer; index, summary, seal and trailer.
     sample.extend((len.saturating_sub(160)..len).step_by(17));
@@ -111,7 +112,8 @@ fn sample(len: u64) -> BTreeSet<u64> {
 #[ignore = "long: run with --ignored"]
 fn each_changed_byte_is_named_exactly() {
     for (number, way) in ways().into_iter().enumerate() {
-        let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));
+        let env = TestEnv::default();
+        let storage = Arc::new(TestStorage::default());
         let segment_bytes = if number == 3 { 72 << 10 } else { 8 << 10 };
         let config = config(&storage, segment_bytes, &way);
         let aof = open(&env, &config);
@@ -164,7 +166,8 @@ fn each_changed_byte_is_named_exactly() {
 
 #[test]
 fn all_damage_of_an_object_is_named() {
-    let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));
+    let env = TestEnv::default();
+    let storage = Arc::new(TestStorage::default());
     let config = config(&storage, 200 << 10, &ways()[3]);
     let aof = open(&env, &config);
     fill(&aof, 1..600);
@@ -176,7 +179,9 @@ fn all_damage_of_an_object_is_named() {
     storage.change(|objects| {
         let object = objects.get_mut(&key).unwrap();
         len = object.len();
-        offsets(len).into_iter().for_each(|at| object[at] ^= 0x22);
+        for at in offsets(len) {
+            object[at] ^= 0x22;
+        }
     });
     let faults = aof.verify().unwrap().faults;
     let named: Vec<_> = faults.iter().map(|Damage { file, offset, .. }| (file.to_str().unwrap(), *offset)).collect();
@@ -189,12 +194,14 @@ fn all_damage_of_an_object_is_named() {
 
 #[test]
 fn looking_beside_commits_and_appends_finds_nothing() {
-    let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));
+    let env = TestEnv::default();
+    let storage = Arc::new(TestStorage::default());
     let config = config(&storage, 16 << 10, &ways()[3]);
     let aof = open(&env, &config);
     fill(&aof, 1..100);
     let reader = Aof::open_read_only(env.clone(), DIR, config).unwrap();
-    let (writer, done) = (aof.clone(), Arc::new(AtomicBool::new(false)));
+    let writer = aof.clone();
+    let done = Arc::new(AtomicBool::new(false));
     let is_done = done.clone();
     let thread = env.clone().spawn("writer", move || {
         let name = "n".repeat(256);
@@ -226,7 +233,8 @@ fn looking_beside_commits_and_appends_finds_nothing() {
 #[ignore = "long: run with --ignored"]
 fn everything_goes_together() {
     for way in ways() {
-        let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));
+        let env = TestEnv::default();
+        let storage = Arc::new(TestStorage::default());
         let config = AofConfig {
             retention: Retention { age: Some(Duration::from_secs(3600)), bytes: None },
             ..config(&storage, 16 << 10, &way)
@@ -293,7 +301,8 @@ fn everything_goes_together() {
 
 #[test]
 fn a_scan_of_the_archive_takes_few_requests_and_bounded_memory() {
-    let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));
+    let env = TestEnv::default();
+    let storage = Arc::new(TestStorage::default());
     let mut config = config(&storage, 2 << 20, &ways()[0]);
     let aof = open(&env, &config);
     fill(&aof, 1..8001);

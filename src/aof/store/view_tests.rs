@@ -70,7 +70,8 @@ fn a_reader_hides_what_the_writer_truncates() {
     let env = TestEnv::default();
     let aof = open(&env, None);
     fill(&aof, 1..301);
-    let (before, reader) = (env.operations(), reader(&env, None));
+    let before = env.operations();
+    let reader = reader(&env, None);
     assert_eq!(shown(&reader), (1..301).collect::<Vec<_>>());
     assert_eq!(env.operations(), before, "nothing was written");
     let mut cursor = reader.cursor(CursorStart::Id(20)).unwrap();

@@ -112,8 +112,11 @@ pub(crate) fn get(options: &Get) -> Result<(), String> {
 pub(crate) fn scan(options: &Scan) -> Result<(), String> {
     let view = look(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
     let key = |key: &Option<String>| key.as_deref().map(unescape).transpose();
-    let (from, to, prefix) = (key(&options.from)?, key(&options.to)?, key(&options.prefix)?);
-    let (mut out, limit) = (Output::new(), options.limit.unwrap_or(usize::MAX));
+    let from = key(&options.from)?;
+    let to = key(&options.to)?;
+    let prefix = key(&options.prefix)?;
+    let mut out = Output::new();
+    let limit = options.limit.unwrap_or(usize::MAX);
     if let Some(server) = ServerKeys::open(&view, &options.server)? {
         let wanted = |key: &[u8]| {
             key.starts_with(prefix.as_deref().unwrap_or_default())

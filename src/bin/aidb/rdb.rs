@@ -303,7 +303,8 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let of = if nodes.len() == 1 { "a node".to_owned() } else { format!("{} nodes", nodes.len()) };
     nodes.into_iter().try_for_each(cluster::Stopped::close).map_err(|error| error.to_string())?;
     let last = latest.last.iter().map(|last| last.map_or("-".to_owned(), |last| last.index.to_string()));
-    let (file, last) = (file.display(), last.collect::<Vec<_>>().join(" "));
+    let file = file.display();
+    let last = last.collect::<Vec<_>>().join(" ");
     say(&format!("{file}: exported {} keys of {of} of a cluster, {} bytes", saved.keys, saved.bytes))?;
     say(&format!("its groups of slots go up to these entries: {last}"))
 }

@@ -98,7 +98,8 @@ pub(crate) fn restore(
     let choose = || repository.choose()?.number("Choose one with --number N; `aidb backup list` shows all.");
     let number = if number.is_some() { number } else { choose().map_err(words)? };
     let backup = repository.backup(number).map_err(words)?;
-    let (manifest, mut settings) = (&backup.manifest, settings_of(&backup.manifest));
+    let manifest = &backup.manifest;
+    let mut settings = settings_of(&backup.manifest);
     let users = settings.remove("aclfile").unwrap_or(USERS_FILE.to_owned());
     let lines: String = settings.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
     let origin = format!("{:016x}\n", manifest.related_origin(StdEnv.rand_u64()));
@@ -119,7 +120,9 @@ pub(crate) fn restore(
     if expired > 0 {
         tell(format_args!("aidb: {expired} keys have expired since the backup"));
     }
-    plan.dump.iter().for_each(|name| keys.warn_of_plain(&dir.join(name)));
+    for name in &plan.dump {
+        keys.warn_of_plain(&dir.join(name));
+    }
     let is_open = |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
     if String::from_utf8_lossy(&backup.users).lines().any(is_open) {
         tell(format_args!("aidb: {users} lets the user default in without a password, whatever requirepass says"));
@@ -160,7 +163,8 @@ fn quoted(value: &str) -> String {
 
 /// Shows a bar on a terminal, and otherwise lines for a log.
 fn with_progress<R>(verb: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> R) -> R {
-    let (bar, mut shown) = (bar("{percent}%", 100), (StdEnv.now(), 0));
+    let bar = bar("{percent}%", 100);
+    let mut shown = (StdEnv.now(), 0);
     let result = work(&mut |done, all| {
         let percent = done * 100 / all.max(1);
         bar.set_position(percent);

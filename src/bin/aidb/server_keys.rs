@@ -105,7 +105,8 @@ impl ServerKeys {
 fn leaves(mut reply: &[u8]) -> Vec<&[u8]> {
     let mut leaves = Vec::new();
     while let Some(end) = reply.iter().position(|byte| *byte == b'\r') {
-        let (kind, line) = (reply[0], &reply[1..end]);
+        let kind = reply[0];
+        let line = &reply[1..end];
         reply = &reply[end + 2..];
         match (kind, String::from_utf8_lossy(line).parse::<usize>()) {
             (b'*', _) => {}

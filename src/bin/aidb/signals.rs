@@ -13,7 +13,8 @@ fn listen(scratch: Option<PathBuf>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let _entered = runtime.enter();
-        let (mut signals, scratch) = (signal(kind)?, scratch.clone());
+        let mut signals = signal(kind)?;
+        let scratch = scratch.clone();
         runtime.spawn(async move {
             signals.recv().await;
             // The command may still add files.

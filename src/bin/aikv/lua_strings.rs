@@ -77,7 +77,8 @@ unsafe extern "C-unwind" fn __wrap_luaS_newlstr(thread: *mut Thread, bytes: *con
         if len < LONG_BYTES {
             return __real_luaS_newlstr(thread, bytes, len);
         }
-        let (shared, wanted) = ((*thread).shared, slice::from_raw_parts(bytes, len));
+        let shared = (*thread).shared;
+        let wanted = slice::from_raw_parts(bytes, len);
         let hash = xxh3_64(wanted) as u32;
         let is_equal = |text: *mut Text| {
             (*text).hash == hash && slice::from_raw_parts(text.add(1).cast::<u8>(), (*text).len) == wanted
@@ -103,9 +104,8 @@ mod tests {
 
     #[test]
     fn similar_strings_keep_their_identity_and_get_their_own_hashes() {
-        let (lua, script) = (
-            mlua::Lua::new(),
-            "local kept = {}
+        let lua = mlua::Lua::new();
+        let script = "local kept = {}
             local function document(id) return string.format('%06d', id) .. string.rep('x', 400) end
             for round = 1, 6000 do
                 local id = round * 7919 % 1500
@@ -113,8 +113,7 @@ mod tests {
             end
             local all = {}
             for text, id in pairs(kept) do assert(text == document(id)) all[#all + 1] = text end
-            return all",
-        );
+            return all";
         let all: Vec<mlua::LuaString> = lua.load(script).eval().unwrap();
         assert_eq!(all.len(), 750);
         for text in all {

@@ -12,7 +12,8 @@ const START_FIELD: usize = 45;
 
 /// Replaces the arguments after the name of the program. The new ones must be no longer than the old ones.
 pub(crate) fn show_only(arguments: &[String]) -> io::Result<()> {
-    let (disk, mut stat) = (StdEnv.disk(), [0; 4096]);
+    let disk = StdEnv.disk();
+    let mut stat = [0; 4096];
     let read = disk.open(Path::new("/proc/self/stat"), OpenMode::Read)?.read_at(&mut stat, 0)?;
     let (start, end) = addresses(&String::from_utf8_lossy(&stat[..read])).ok_or(io::ErrorKind::Unsupported)?;
     let memory = disk.open(Path::new("/proc/self/mem"), OpenMode::ReadWrite)?;
@@ -27,6 +28,7 @@ pub(crate) fn show_only(arguments: &[String]) -> io::Result<()> {
 
 fn addresses(stat: &str) -> Option<(u64, u64)> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(START_FIELD);
-    let (start, end) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let start = fields.next()?.parse().ok()?;
+    let end = fields.next()?.parse().ok()?;
     (start < end).then_some((start, end))
 }

@@ -174,8 +174,13 @@ impl Hello {
     /// Reads the body. Later versions may add fields at its end.
     pub fn decode(body: &[u8]) -> Option<Hello> {
         let mut from = Decoder::new(body);
-        let (version, is_new, node) = (from.u32()?, from.u32()? == 1, from.u64()?);
-        let (list, identity, receiver, clock_ms) = (from.u64()?, from.u64()?, from.u64()?, from.u64()?);
+        let version = from.u32()?;
+        let is_new = from.u32()? == 1;
+        let node = from.u64()?;
+        let list = from.u64()?;
+        let identity = from.u64()?;
+        let receiver = from.u64()?;
+        let clock_ms = from.u64()?;
         Some(Hello { version, node: NodeId(node), list, identity, is_new, receiver, clock_ms })
     }
 }
@@ -240,14 +245,18 @@ impl Greeting {
         assert_eq!(hello.len(), HELLO_BYTES, "it stands behind a hello");
         put_u32(hello, self.speaks);
         put_u32(hello, self.purpose as u32);
-        [self.cluster, self.start.0, self.met.0].iter().for_each(|number| put_u64(hello, *number));
+        for number in &[self.cluster, self.start.0, self.met.0] {
+            put_u64(hello, *number);
+        }
     }
 
     /// Reads the fields after the [`Hello`] in `body`.
     pub fn decode(body: &[u8]) -> Greeting {
         let read = || {
             let mut from = Decoder::new(body.get(HELLO_BYTES..)?);
-            let (speaks, purpose, cluster) = (from.u32()?, from.u32()?, from.u64()?);
+            let speaks = from.u32()?;
+            let purpose = from.u32()?;
+            let cluster = from.u64()?;
             let purposes = [Purpose::Raft, Purpose::Request, Purpose::Client];
             let purpose = purposes.into_iter().find(|known| *known as u32 == purpose).unwrap_or_default();
             Some(Greeting { speaks, purpose, cluster, start: Start(from.u64()?), met: Start(from.u64()?) })
@@ -308,8 +317,12 @@ impl Status {
         let mut out = Vec::new();
         put_u64(&mut out, self.clock_ms);
         let ports = [self.port, self.tls_port, self.link_port, self.node_port];
-        ports.iter().for_each(|port| out.extend_from_slice(&port.to_le_bytes()));
-        [&self.ip, &self.hostname, &self.program].iter().for_each(|text| put_text(&mut out, text));
+        for port in &ports {
+            out.extend_from_slice(&port.to_le_bytes());
+        }
+        for text in &[&self.ip, &self.hostname, &self.program] {
+            put_text(&mut out, text);
+        }
         put_u64(&mut out, self.roster);
         put_u32(&mut out, self.leads.len() as u32);
         for led in &self.leads {
@@ -317,7 +330,9 @@ impl Status {
             put_u64(&mut out, led.term);
             out.extend_from_slice(&[led.is_settled.into(), led.copies]);
         }
-        [self.used_bytes, self.free_bytes].iter().for_each(|bytes| put_u64(&mut out, *bytes));
+        for bytes in &[self.used_bytes, self.free_bytes] {
+            put_u64(&mut out, *bytes);
+        }
         put_text(&mut out, &self.zone);
         let count = u8::try_from(self.settings.len()).unwrap_or(u8::MAX);
         out.push(count);
@@ -335,14 +350,21 @@ impl Status {
 
     pub(super) fn take(from: &mut Decoder<'_>) -> Option<Status> {
         let clock_ms = from.u64()?;
-        let (port, tls_port, link_port, node_port) = (from.u16()?, from.u16()?, from.u16()?, from.u16()?);
-        let (ip, hostname, program) = (take_text(from)?, take_text(from)?, take_text(from)?);
+        let port = from.u16()?;
+        let tls_port = from.u16()?;
+        let link_port = from.u16()?;
+        let node_port = from.u16()?;
+        let ip = take_text(from)?;
+        let hostname = take_text(from)?;
+        let program = take_text(from)?;
         let mut status =
             Status { clock_ms, port, tls_port, link_port, node_port, ip, hostname, program, ..Status::default() };
         if !from.is_empty() {
             status.roster = from.u64()?;
             for _ in 0..from.u32()? {
-                let (group, term, is_settled) = (GroupId(from.u32()?), from.u64()?, from.u8()? == 1);
+                let group = GroupId(from.u32()?);
+                let term = from.u64()?;
+                let is_settled = from.u8()? == 1;
                 status.leads.push(LedGroup { group, term, is_settled, copies: from.u8()? });
             }
             (status.used_bytes, status.free_bytes, status.zone) = (from.u64()?, from.u64()?, take_text(from)?);
@@ -371,7 +393,9 @@ impl PassedClient {
     /// Returns the body of the frame.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![u8::from(self.has_tls) | u8::from(self.may_detour) << 1];
-        [&self.peer, &self.local].iter().for_each(|text| put_text(&mut out, text));
+        for text in &[&self.peer, &self.local] {
+            put_text(&mut out, text);
+        }
         out
     }
 
@@ -379,7 +403,8 @@ impl PassedClient {
     pub fn decode(body: &[u8]) -> Option<PassedClient> {
         let mut from = Decoder::new(body);
         let flags = from.u8()?;
-        let (has_tls, may_detour) = (flags & 1 != 0, flags & 2 != 0);
+        let has_tls = flags & 1 != 0;
+        let may_detour = flags & 2 != 0;
         Some(PassedClient { has_tls, peer: take_text(&mut from)?, local: take_text(&mut from)?, may_detour })
     }
 }
@@ -431,7 +456,8 @@ pub fn encode_published(channel: &[u8], message: &[u8]) -> Vec<u8> {
 /// Reads PUBLISHED: channel and message. Returns `None` for an unknown kind.
 pub fn decode_published(body: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut from = Decoder::new(body);
-    let (kind, len) = (from.u8()?, from.u32()? as usize);
+    let kind = from.u8()?;
+    let len = from.u32()? as usize;
     let channel = from.take(len)?;
     (kind == 0).then_some((channel, from.rest()))
 }
@@ -460,7 +486,8 @@ mod tests {
             Hello { version: VERSION, node: NodeId(3), list: 9, identity: 7, is_new: false, receiver: 0, clock_ms: 1 };
         let mut body = hello.encode();
         assert_eq!(Greeting::decode(&body), Greeting::SILENT);
-        let (purpose, start) = (Purpose::Client, Start(7).next(u64::MAX));
+        let purpose = Purpose::Client;
+        let start = Start(7).next(u64::MAX);
         let greeting = Greeting { speaks: 2, purpose, cluster: 5, start, met: Start(9) };
         greeting.put(&mut body);
         // Released programs ignore the fields after the `Hello`.
@@ -474,11 +501,16 @@ mod tests {
 
     #[test]
     fn a_status_arrives_as_it_was_sent() {
-        let (ip, hostname, program) = ("10.0.0.1".to_owned(), "db1".to_owned(), "0.1.0".to_owned());
-        let (port, link_port, node_port) = (6379, 16_379, 26_379);
+        let ip = "10.0.0.1".to_owned();
+        let hostname = "db1".to_owned();
+        let program = "0.1.0".to_owned();
+        let port = 6379;
+        let link_port = 16_379;
+        let node_port = 26_379;
         let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true, copies: 3 }];
         let earlier = Status { clock_ms: 7, port, link_port, node_port, ip, hostname, program, ..Status::default() };
-        let (zone, settings) = ("a".to_owned(), [("b".to_owned(), 11)].into());
+        let zone = "a".to_owned();
+        let settings = [("b".to_owned(), 11)].into();
         let status = Status { roster: 8, leads, used_bytes: 9, free_bytes: 10, zone, settings, ..earlier.clone() };
         let body = status.encode();
         assert_eq!(Status::decode(&[&body[..], b"later"].concat()), Some(status.clone()));

@@ -65,7 +65,9 @@ pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
     put_u32(&mut head, metadata.version);
     put_u64(&mut head, metadata.cluster);
     put_u16(&mut head, metadata.next_node);
-    [metadata.revision, metadata.count_max, metadata.libraries].iter().for_each(|number| put_u64(&mut head, *number));
+    for number in &[metadata.revision, metadata.count_max, metadata.libraries] {
+        put_u64(&mut head, *number);
+    }
     let node = |(node, member): (&NodeId, &Member)| {
         let mut value = Vec::new();
         put_u64(&mut value, member.token);
@@ -84,11 +86,14 @@ pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
         put_u16(&mut value, number_of(placement.home));
         for replicas in [&placement.replicas, &placement.former] {
             value.push(u8::try_from(replicas.len()).expect("a few replicas"));
-            replicas.iter().for_each(|replica| put_u64(&mut value, replica.0));
+            for replica in replicas {
+                put_u64(&mut value, replica.0);
+            }
         }
         ([GROUP, &number.to_le_bytes()].concat(), value)
     };
-    let (nodes, groups) = (metadata.nodes.iter().map(node), (1..).zip(&metadata.groups).map(group));
+    let nodes = metadata.nodes.iter().map(node);
+    let groups = (1..).zip(&metadata.groups).map(group);
     let settings =
         metadata.settings.iter().map(|(name, value)| ([SETTING, name.as_bytes()].concat(), value.clone().into()));
     let users = metadata.users.as_ref().map(|users| (USERS.to_vec(), encode_users(users)));
@@ -108,7 +113,10 @@ pub fn decode_users(value: &[u8]) -> Option<SharedUsers> {
 
 /// Reads the metadata from its keys and values. Returns `None` if one of them is malformed or missing.
 pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option<ClusterMetadata> {
-    let (mut head, mut nodes, mut groups, mut settings) = (None, BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut head = None;
+    let mut nodes = BTreeMap::new();
+    let mut groups = BTreeMap::new();
+    let mut settings = BTreeMap::new();
     let mut users = None;
     for (key, value) in entries {
         let mut from = Decoder::new(value);

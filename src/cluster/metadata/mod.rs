@@ -300,7 +300,8 @@ impl ClusterMetadata {
 
     fn set_state(&mut self, node: NodeId, state: NodeState, now_ms: u64) {
         let member = self.nodes.get_mut(&node).expect("a known node");
-        (member.standing, member.since_ms) = (state, now_ms);
+        member.standing = state;
+        member.since_ms = now_ms;
         self.revision += 1;
     }
 
@@ -372,7 +373,8 @@ mod tests {
 
     #[test]
     fn a_replica_keeps_its_number_until_it_is_released() {
-        let (mut metadata, group) = (ClusterMetadata::bootstrap(4, 9, members(4), 32), GroupId(7));
+        let mut metadata = ClusterMetadata::bootstrap(4, 9, members(4), 32);
+        let group = GroupId(7);
         let target = |metadata: &mut ClusterMetadata, nodes: [u64; 3]| {
             metadata.change(&Change::Wish { group, home: NodeId(1), nodes: nodes.map(NodeId).into() });
             metadata.groups[group.index()].kept_by(NodeId(4))

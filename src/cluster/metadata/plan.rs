@@ -120,7 +120,9 @@ impl<'p> Planner<'p> {
         let ready = staying.iter().copied().filter(|node| seen.answering.contains_key(node)).collect();
         let mut counts: BTreeMap<NodeId, usize> = metadata.nodes.keys().map(|node| (*node, 0)).collect();
         let with_slots = &metadata.groups[..metadata.meta_group()];
-        with_slots.iter().flat_map(Placement::nodes).for_each(|node| *counts.entry(node).or_default() += 1);
+        for node in with_slots.iter().flat_map(Placement::nodes) {
+            *counts.entry(node).or_default() += 1;
+        }
         Planner { metadata, seen, staying, ready, counts }
     }
 

@@ -10,7 +10,8 @@ use crate::lsm::WriteBatch;
 /// # Errors
 /// The store fails, or a later version has written something that this one does not know.
 pub fn read(store: &dyn Store) -> Result<Option<ClusterMetadata>> {
-    let (mut walk, mut entries) = (store.walk(format::KEYS.0, format::KEYS.1, false)?, Vec::new());
+    let mut walk = store.walk(format::KEYS.0, format::KEYS.1, false)?;
+    let mut entries = Vec::new();
     while let Some(key) = walk.key() {
         entries.push((key.to_vec(), walk.value()?.to_vec()));
         walk.next()?;
@@ -40,10 +41,15 @@ pub fn write(
 
 /// Adds the changes from `before` to `after` to `writes`.
 pub(crate) fn put_changes(before: Option<&ClusterMetadata>, after: &ClusterMetadata, writes: &mut WriteBatch) {
-    let (known, entries) = (before.map(format::encode).unwrap_or_default(), format::encode(after));
+    let known = before.map(format::encode).unwrap_or_default();
+    let entries = format::encode(after);
     let changed = entries.iter().filter(|(key, value)| known.get(*key) != Some(value));
-    changed.for_each(|(key, value)| writes.put(key, value));
-    known.keys().filter(|key| !entries.contains_key(*key)).for_each(|key| writes.delete(key));
+    for (key, value) in changed {
+        writes.put(key, value);
+    }
+    for key in known.keys().filter(|key| !entries.contains_key(*key)) {
+        writes.delete(key);
+    }
 }
 
 #[cfg(test)]

@@ -23,7 +23,8 @@ const GROUPS: usize = 2;
 /// Starts a node with its data in `dir`. `initial` is 0 for one that joins, and `later` groups may begin later.
 fn start(net: &Running, dir: &TempDir, number: u64, initial: u64, later: usize) -> Served {
     let member = NodeConfig { nodes: initial, ..member(number) };
-    let (options, net) = (Options::default(), Arc::new(net.clone()));
+    let options = Options::default();
+    let net = Arc::new(net.clone());
     let node = Node::open_with_later(StdEnv, dir.path(), options, (GROUPS, later), member, net.clone()).unwrap();
     let open = |group| Arc::new(Databases::open(node.store(group).clone(), 1).unwrap());
     let databases: Vec<_> = (0..node.groups()).map(open).collect();
@@ -46,7 +47,11 @@ fn count(nodes: &[Served]) -> u64 {
 /// Waits until a leader of each group has the target members.
 fn change(nodes: &[Served], target: &[u64]) {
     let target: Vec<ReplicaId> = target.iter().copied().map(ReplicaId).collect();
-    nodes.iter().for_each(|(node, _)| (0..GROUPS).for_each(|group| node.set_target(group, target.clone())));
+    for (node, _) in nodes {
+        for group in 0..GROUPS {
+            node.set_target(group, target.clone());
+        }
+    }
     while !(0..GROUPS).all(|group| nodes.iter().any(|(node, _)| node.settled(group))) {
         StdEnv.sleep(Duration::from_millis(5));
     }
@@ -54,7 +59,8 @@ fn change(nodes: &[Served], target: &[u64]) {
 
 #[test]
 fn a_dead_node_is_replaced_while_a_majority_serves() {
-    let (dirs, net) = ([(); 5].map(|()| tempfile::tempdir().unwrap()), Running::default());
+    let dirs = [(); 5].map(|()| tempfile::tempdir().unwrap());
+    let net = Running::default();
     let mut nodes: Vec<Served> = (1..=3).map(|number| start(&net, &dirs[number as usize], number, 3, 0)).collect();
     let last = (0..50).fold(0, |last, _| count(&nodes).max(last + 1));
     stop(&net, &nodes.remove(2));
@@ -72,34 +78,47 @@ fn a_dead_node_is_replaced_while_a_majority_serves() {
     assert!(count(&nodes) > now);
     let voters: Vec<u64> = nodes[1].0.members(1).voters().map(|replica| replica.0).collect();
     assert_eq!(voters, [1, 2, 4]);
-    nodes.iter().for_each(|node| stop(&net, node));
+    for node in &nodes {
+        stop(&net, node);
+    }
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
 fn a_group_begins_later_than_the_others() {
-    let (dirs, net) = ([(); 4].map(|()| tempfile::tempdir().unwrap()), Running::default());
+    let dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
+    let net = Running::default();
     let all = |later| -> Vec<Served> {
         (1..=3).map(|number| start(&net, &dirs[number as usize], number, 3, later)).collect()
     };
     let nodes = all(0);
     let last = count(&nodes);
-    nodes.iter().for_each(|node| stop(&net, node));
+    for node in &nodes {
+        stop(&net, node);
+    }
     // A node that was only opened by this version can go back.
     for later in [1, 0, 1] {
         let nodes = all(later);
         assert!(count(&nodes) > last && (later == 0 || !nodes[0].0.has_begun(GROUPS)));
-        nodes.iter().for_each(|node| stop(&net, node));
+        for node in &nodes {
+            stop(&net, node);
+        }
     }
     let nodes = all(1);
-    nodes.iter().for_each(|(node, _)| node.begin(GROUPS));
+    for (node, _) in &nodes {
+        node.begin(GROUPS);
+    }
     while !nodes.iter().any(|(node, _)| node.lead(GROUPS).is_some()) {
         StdEnv.sleep(Duration::from_millis(5));
     }
-    nodes.iter().for_each(|node| stop(&net, node));
+    for node in &nodes {
+        stop(&net, node);
+    }
     let nodes = all(1);
     assert!(nodes.iter().all(|(node, _)| node.has_begun(GROUPS)) && count(&nodes) > last);
-    nodes.iter().for_each(|node| stop(&net, node));
+    for node in &nodes {
+        stop(&net, node);
+    }
     let before = Node::open(StdEnv, dirs[1].path(), Options::default(), GROUPS, member(1), Arc::new(net));
     assert!(before.unwrap_err().to_string().contains("group 3, and there are 2"));
 }

@@ -61,7 +61,9 @@ impl Layout {
         let mut out = vec![LAYOUT_VERSION];
         put_u32(&mut out, self.next_epoch);
         put_u32(&mut out, u32::try_from(self.epochs.len()).expect("databases are far fewer"));
-        self.epochs.iter().for_each(|&epoch| put_u32(&mut out, epoch));
+        for &epoch in &self.epochs {
+            put_u32(&mut out, epoch);
+        }
         out
     }
 

@@ -14,9 +14,14 @@ pub use crate::command::find_command;
 /// Runs `work`, and reports the changes of its batches after their locks are released.
 fn reporting<R>(report: &mut dyn FnMut(&Change<'_>), work: impl FnOnce(&mut dyn FnMut(&Plan)) -> R) -> R {
     let mut all = Changes::default();
-    let done =
-        work(&mut |plan| plan.changes().for_each(|one| all.note(one.db, one.key, one.class, one.event, one.modifies)));
-    all.iter().for_each(|change| report(&change));
+    let done = work(&mut |plan| {
+        for one in plan.changes() {
+            all.note(one.db, one.key, one.class, one.event, one.modifies);
+        }
+    });
+    for change in all.iter() {
+        report(&change);
+    }
     done
 }
 

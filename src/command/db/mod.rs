@@ -371,7 +371,9 @@ impl Plan {
 
     /// Adds the locks of watched keys, to check them.
     pub fn add_watched(&mut self, keys: &[WatchedKey]) {
-        keys.iter().for_each(|watched| self.add_key(&watched.key));
+        for watched in keys {
+            self.add_key(&watched.key);
+        }
     }
 
     /// Adds the locks of one request, which must have as many arguments as `spec` requires.
@@ -409,7 +411,8 @@ impl<E: Env> Databases<E> {
         slots: Range<u16>,
     ) -> Result<Databases<E>> {
         let stored = Stored::read(&*store, count, upkeep_of)?;
-        let (planted, (low, high)) = (store.clone(), format::copy_keys());
+        let planted = store.clone();
+        let (low, high) = format::copy_keys();
         let may_have_copy_marks = AtomicBool::new(store.walk(&low, &high, false)?.key().is_some());
         Ok(Databases {
             ids: Ids::open(&*store)?,
@@ -629,7 +632,8 @@ impl Stored {
         {
             return Err(error);
         }
-        let (mut dbs, mut counts) = (Vec::with_capacity(layout.epochs.len()), Vec::new());
+        let mut dbs = Vec::with_capacity(layout.epochs.len());
+        let mut counts = Vec::new();
         for &epoch in &layout.epochs {
             dbs.push(Arc::new(Db::new(epoch, read_counts(store, epoch, &mut counts)?)));
         }

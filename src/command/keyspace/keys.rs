@@ -143,7 +143,8 @@ fn database(ctx: &Ctx<'_>, text: &[u8]) -> Result<usize, Failure> {
 
 fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (from, to) = (args[1], args[2]);
-    let (mut to_db, mut replace) = (ctx.db(), false);
+    let mut to_db = ctx.db();
+    let mut replace = false;
     let mut rest = Arguments(&args[3..]);
     while let Some(name) = rest.word() {
         match name.to_ascii_lowercase().as_slice() {
@@ -180,7 +181,8 @@ fn in_db<R>(ctx: &mut Ctx<'_>, db: usize, work: impl FnOnce(&mut Ctx<'_>) -> R) 
 }
 
 fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, db) = (args[1], ctx.db());
+    let key = args[1];
+    let db = ctx.db();
     let to_db = database(ctx, args[2])?;
     if to_db == db {
         return Err(SAME_OBJECT);

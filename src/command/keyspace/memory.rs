@@ -70,7 +70,8 @@ mod tests {
         assert!((4..20).contains(&usage("MEMORY USAGE s")));
         assert!((100_000..100_100).contains(&usage("MEMORY USAGE long")));
         for key in ["t", "l"] {
-            let (some, all) = (usage(&format!("MEMORY USAGE {key}")), usage(&format!("MEMORY USAGE {key} SAMPLES 0")));
+            let some = usage(&format!("MEMORY USAGE {key}"));
+            let all = usage(&format!("MEMORY USAGE {key} SAMPLES 0"));
             assert!(all > 2000 * 10 && some.abs_diff(all) < all / 20, "{key}: {some} of {all}");
         }
         assert_eq!(client.words("MEMORY USAGE nothing").0, "$-1\r\n");

@@ -35,8 +35,10 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (pattern, mut found) = (args[1], Found::default());
-    let (collected, mut counted) = (ctx.collected().clone(), Ok(()));
+    let pattern = args[1];
+    let mut found = Found::default();
+    let collected = ctx.collected().clone();
+    let mut counted = Ok(());
     ctx.walk_keys(0, &mut |_, key, _| {
         if glob::matches(pattern, key) {
             found.push(key);
@@ -52,7 +54,9 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let cursor = parse_cursor(args[1]).ok_or(Failure::Text("ERR invalid cursor"))?;
-    let (mut count, mut pattern, mut kind) = (10, None, None);
+    let mut count = 10;
+    let mut pattern = None;
+    let mut kind = None;
     let mut rest = Arguments(&args[2..]);
     while let Some(name) = rest.word() {
         match name.to_ascii_lowercase().as_slice() {
@@ -63,8 +67,12 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
     }
     let end = ctx.scan_end(cursor, count)?;
-    let (mut found, mut examined, mut last, mut next) = (Found::default(), 0, cursor, end.unwrap_or(0));
-    let (bytes_max, now_ms) = (ctx.collected().scan_bytes_max(), ctx.now_ms);
+    let mut found = Found::default();
+    let mut examined = 0;
+    let mut last = cursor;
+    let mut next = end.unwrap_or(0);
+    let bytes_max = ctx.collected().scan_bytes_max();
+    let now_ms = ctx.now_ms;
     ctx.walk_records(cursor, end, &mut |position, key, header| {
         if (examined >= count || found.text_bytes() >= bytes_max) && position != last {
             next = position;

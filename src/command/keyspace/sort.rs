@@ -54,7 +54,8 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(args: &[&'a [u8]], stores: bool) -> Result<Options<'a>, Failure> {
-        let (mut options, mut rest) = (Options::default(), Arguments(args));
+        let mut options = Options::default();
+        let mut rest = Arguments(args);
         while let Some(name) = rest.word() {
             match name.to_ascii_lowercase().as_slice() {
                 b"asc" => options.descending = false,
@@ -94,7 +95,8 @@ fn keys(args: &[&[u8]], stores: bool, found: OnKey<'_>) {
     if args.len() > 1 {
         found(1, "RO access");
     }
-    let (mut at, mut target) = (2, None);
+    let mut at = 2;
+    let mut target = None;
     while let Some(name) = args.get(at).filter(|_| stores) {
         let skipped = match name.to_ascii_lowercase().as_slice() {
             b"limit" => 2,
@@ -128,7 +130,8 @@ impl<'a> Pattern<'a> {
         let Some(star) = text.iter().position(|&byte| byte == b'*') else {
             return if text == b"#" { Pattern::Element } else { Pattern::Constant };
         };
-        let (before, behind) = (&text[..star], &text[star + 1..]);
+        let before = &text[..star];
+        let behind = &text[star + 1..];
         match behind.windows(2).position(|pair| pair == b"->") {
             Some(arrow) if arrow + 2 < behind.len() => {
                 Pattern::Key { before, behind: &behind[..arrow], field: Some(&behind[arrow + 2..]) }
@@ -163,7 +166,8 @@ impl<'a> Pattern<'a> {
 
 /// Reads the elements of a key. If their order `stays`, it reads only the requested part of an ordered collection.
 fn read(ctx: &mut Ctx<'_>, key: &[u8], stays: bool, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Failure> {
-    let (mut found, backward) = (Vec::new(), stays && options.descending);
+    let mut found = Vec::new();
+    let backward = stays && options.descending;
     let window = |len: u64| if stays { options.window(len as usize) } else { (0, len as usize) };
     match ctx.header(key)?.map(|header| header.kind) {
         None => {}
@@ -243,7 +247,9 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
     let needs_order = (options.target.is_some() || ctx.is_called())
         && ctx.header(key)?.is_some_and(|header| header.kind == Kind::Set);
     if stays && needs_order {
-        (stays, options.by, options.alphabetic) = (false, None, true);
+        stays = false;
+        options.by = None;
+        options.alphabetic = true;
     }
     ctx.reads(true);
     let mut elements = read(ctx, key, stays, &options)?;
@@ -274,10 +280,12 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
         }
         None => {
             out.array(found.len());
-            found.iter().for_each(|found| match found {
-                Some(found) => out.bulk(found),
-                None => out.null(),
-            });
+            for found in &found {
+                match found {
+                    Some(found) => out.bulk(found),
+                    None => out.null(),
+                }
+            }
             Ok(())
         }
     }

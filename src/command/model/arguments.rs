@@ -29,7 +29,8 @@ impl<'r, 'a> Arguments<'r, 'a> {
 
     /// Takes the offset and the count after `LIMIT`.
     pub(in crate::command) fn limit(&mut self) -> Result<(i64, i64), Failure> {
-        let (offset, count) = (self.value()?, self.value()?);
+        let offset = self.value()?;
+        let count = self.value()?;
         Ok((integer(offset)?, integer(count)?))
     }
 }

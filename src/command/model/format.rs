@@ -199,7 +199,9 @@ impl Header {
         let fields = if self.fields.is_some() { FLAG_FIELDS } else { 0 };
         let split = if self.split.is_some() { FLAG_SPLIT } else { 0 };
         out.extend_from_slice(&[self.kind as u8, expiry | fields | split | (self.encoding as u8) << ENCODING_SHIFT]);
-        [self.expiry, self.fields].into_iter().flatten().for_each(|time| put_u64(out, time));
+        for time in [self.expiry, self.fields].into_iter().flatten() {
+            put_u64(out, time);
+        }
         if let Some((id, size)) = self.split {
             put_u64(out, id);
             put_u64(out, size);
@@ -341,7 +343,8 @@ pub fn id_of(raw: &[u8]) -> Option<u64> {
 
 /// Returns the first store key of a collection's elements, and their exclusive end.
 pub fn element_range(epoch: u32, id: u64) -> (Vec<u8>, Vec<u8>) {
-    let (mut from, mut to) = (Vec::with_capacity(ELEMENT_PREFIX_BYTES), Vec::with_capacity(ELEMENT_PREFIX_BYTES));
+    let mut from = Vec::with_capacity(ELEMENT_PREFIX_BYTES);
+    let mut to = Vec::with_capacity(ELEMENT_PREFIX_BYTES);
     put_element_prefix(&mut from, epoch, id);
     put_element_prefix(&mut to, epoch, id.checked_add(1).expect("slots end below 2^14"));
     (from, to)

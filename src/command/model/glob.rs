@@ -7,7 +7,8 @@
 
 /// Returns whether the whole of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     let mut star: Option<(usize, usize)> = None;
     loop {
         if pattern.get(p) == Some(&b'*') {
@@ -30,7 +31,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             }
             (None, Some((after, from))) if *from < text.len() => {
                 *from += 1;
-                (p, t) = (*after, *from);
+                p = *after;
+                t = *from;
             }
             (None, _) => return false,
         }

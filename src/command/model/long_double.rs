@@ -48,7 +48,9 @@ impl LongDouble {
         if drop > 127 {
             return LongDouble { negative, ..LongDouble::ZERO };
         }
-        let (kept, rest, half) = (high >> drop, high & ((1 << drop) - 1), 1 << (drop - 1));
+        let kept = high >> drop;
+        let rest = high & ((1 << drop) - 1);
+        let half = 1 << (drop - 1);
         let up = rest > half || rest == half && (sticky || kept & 1 == 1);
         let kept = kept + u128::from(up);
         match u64::try_from(kept) {
@@ -158,7 +160,9 @@ impl LongDouble {
             let rounded = if drop > 127 {
                 0
             } else {
-                let (kept, rest, half) = (scaled >> drop, scaled & ((1 << drop) - 1), 1 << (drop - 1));
+                let kept = scaled >> drop;
+                let rest = scaled & ((1 << drop) - 1);
+                let half = 1 << (drop - 1);
                 kept + u128::from(rest > half || rest == half && kept & 1 == 1)
             };
             let fraction = format!("{:017}", rounded % FRACTION_SCALE);
@@ -201,7 +205,9 @@ fn split(text: &[u8], letter: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>,
 
 fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     let (digits, after, exponent) = split(text, b'p', u8::is_ascii_hexdigit)?;
-    let (mut high, mut sticky, mut skipped) = (0u128, false, 0);
+    let mut high = 0u128;
+    let mut sticky = false;
+    let mut skipped = 0;
     for digit in digits {
         let value = u128::from((digit as char).to_digit(16).expect("a hexadecimal digit"));
         if high >> 120 == 0 {
@@ -223,7 +229,9 @@ fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
 fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     let (digits, after, exponent) = split(text, b'e', u8::is_ascii_digit)?;
     let mut number = Big::default();
-    digits.iter().for_each(|digit| number.multiply_add(10, u32::from(digit - b'0')));
+    for digit in &digits {
+        number.multiply_add(10, u32::from(digit - b'0'));
+    }
     if number.bits() == 0 {
         return Some(LongDouble { negative, ..LongDouble::ZERO });
     }
@@ -303,8 +311,12 @@ impl Big {
 
     /// Multiplies by ten `times` times.
     fn multiply_by_ten(&mut self, times: u64) {
-        (0..times / 9).for_each(|_| self.multiply_add(1_000_000_000, 0));
-        (0..times % 9).for_each(|_| self.multiply_add(10, 0));
+        for _ in 0..times / 9 {
+            self.multiply_add(1_000_000_000, 0);
+        }
+        for _ in 0..times % 9 {
+            self.multiply_add(10, 0);
+        }
     }
 
     fn shift_left(&mut self, bits: usize) {
@@ -326,7 +338,8 @@ impl Big {
 
     /// Returns the number without its lowest `drop` bits, at most 126 bits of it, and whether any dropped bit was set.
     fn top(&self, drop: usize) -> (u128, bool) {
-        let (mut high, mut sticky) = (0u128, false);
+        let mut high = 0u128;
+        let mut sticky = false;
         for at in (0..self.bits()).rev() {
             let bit = self.0[at / 32] >> (at % 32) & 1;
             if at >= drop {
@@ -376,7 +389,8 @@ mod tests {
     use super::*;
 
     fn sum(a: &str, b: &str) -> Option<String> {
-        let (a, b) = (LongDouble::parse(a.as_bytes())?, LongDouble::parse(b.as_bytes())?);
+        let a = LongDouble::parse(a.as_bytes())?;
+        let b = LongDouble::parse(b.as_bytes())?;
         a.checked_add(b).map(LongDouble::format)
     }
 

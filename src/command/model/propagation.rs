@@ -83,7 +83,8 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
         "setex" | "psetex" => {
             let when = if name == "setex" { When::InSeconds } else { When::InMillis };
             let [_, key, text, value] = args else { return None };
-            let (key, value) = (Cow::Borrowed(*key), Cow::Borrowed(*value));
+            let key = Cow::Borrowed(*key);
+            let value = Cow::Borrowed(*value);
             return Some(vec![word("SET"), key, value, word("PXAT"), time(when, text)?]);
         }
         "restore" => {
@@ -111,7 +112,8 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
 /// Replaces all options that give a time by one `PXAT`, if the last of them is relative.
 fn with_last_option<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
     let data = data_positions(name, args)?;
-    let (mut positions, mut options) = ((2..args.len()).filter(|at| !data.contains(at)), Vec::new());
+    let mut positions = (2..args.len()).filter(|at| !data.contains(at));
+    let mut options = Vec::new();
     while let Some(at) = positions.next() {
         let when = When::from_option(args[at]);
         // The operand of `IFEQ` and its like may look like an option too.
@@ -126,7 +128,9 @@ fn with_last_option<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Wo
     let expiry = when.resolve(parse_integer(args[last + 1])?, logged.map_or(now_ms, |logged| logged.min(now_ms)))?;
     let mut words = same(args);
     (words[last], words[last + 1]) = (word("PXAT"), Cow::Owned(expiry.to_string().into_bytes()));
-    earlier.iter().rev().for_each(|(at, _)| drop(words.drain(*at..at + 2)));
+    for (at, _) in earlier.iter().rev() {
+        words.drain(*at..at + 2);
+    }
     Some(words)
 }
 

@@ -63,13 +63,19 @@ impl Keys {
                     found(at, number.min(specs.saturating_sub(1)));
                 }
             }
-            Keys::Counted(count) => counted(args, count).for_each(|at| found(at, 0)),
+            Keys::Counted(count) => {
+                for at in counted(args, count) {
+                    found(at, 0);
+                }
+            }
             Keys::FirstAndCounted(count) => {
                 let keys = counted(args, count);
                 if !keys.is_empty() {
                     found(1, 0);
                 }
-                keys.for_each(|at| found(at, 1));
+                for at in keys {
+                    found(at, 1);
+                }
             }
         }
     }

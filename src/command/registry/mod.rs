@@ -92,7 +92,9 @@ impl<F: Copy> Registry<F> {
             }
         }
         let mut id = 0;
-        self.commands.iter_mut().for_each(|command| command.number(&mut id));
+        for command in &mut self.commands {
+            command.number(&mut id);
+        }
         self.index = vec![NOTHING; (self.commands.len() * 2).next_power_of_two()];
         for (number, command) in self.commands.iter().enumerate() {
             let name = command.name.as_bytes();
@@ -163,7 +165,9 @@ impl<F> Registered<F> {
     fn number(&mut self, next: &mut u16) {
         self.spec.id = *next;
         *next += 1;
-        self.subcommands.iter_mut().for_each(|sub| sub.number(next));
+        for sub in &mut self.subcommands {
+            sub.number(next);
+        }
     }
 
     /// Finds a subcommand by its own name, in any case.

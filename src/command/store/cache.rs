@@ -123,7 +123,9 @@ impl<E: Env> RecordCache<E> {
     /// Applies the changes of records in `writes`.
     pub(super) fn apply(&self, writes: &WriteBatch) {
         for operation in writes.iter() {
-            let (partition, key, record) = (Partition::of(operation.key), operation.key, operation.value);
+            let partition = Partition::of(operation.key);
+            let key = operation.key;
+            let record = operation.value;
             match operation.kind {
                 ValueKind::RangeDelete => self.remove_range(key, Some(record).filter(|end| !end.is_empty())),
                 _ if !partition.has_records() => {}
@@ -169,8 +171,9 @@ impl<E: Env> RecordCache<E> {
             return;
         }
         let mut removed = Garbage::default();
-        (0..SHARDS)
-            .for_each(|shard| self.change(shard, |records| records.remove_range(from, to, &mut removed.records)));
+        for shard in 0..SHARDS {
+            self.change(shard, |records| records.remove_range(from, to, &mut removed.records));
+        }
         self.garbage.dispose(removed);
     }
 
@@ -191,7 +194,8 @@ impl<E: Env> RecordCache<E> {
                 if self.change(*shard, |records| records.sweep(hand, UNUSED)) {
                     sweeps += 1;
                 } else {
-                    (*shard, *hand) = ((*shard + 1) % SHARDS, Hand::default());
+                    *shard = (*shard + 1) % SHARDS;
+                    *hand = Hand::default();
                     sweeps += usize::from(*shard == 0);
                 }
             }
@@ -202,7 +206,8 @@ impl<E: Env> RecordCache<E> {
     #[inline]
     fn change<R>(&self, shard: usize, change: impl FnOnce(&mut RecordTable) -> R) -> R {
         let mut records = self.shards[shard].write();
-        let (before, result) = (records.held_bytes(), change(&mut records));
+        let before = records.held_bytes();
+        let result = change(&mut records);
         if records.held_bytes() != before {
             // In two's complement, adding a wrapped difference also subtracts.
             self.held.fetch_add(records.held_bytes().wrapping_sub(before), Ordering::Relaxed);
@@ -221,7 +226,8 @@ mod tests {
     const BYTES_MAX: usize = 256 << 10;
 
     fn key(number: usize) -> Vec<u8> {
-        let (name, mut raw) = (number.to_string().into_bytes(), Vec::new());
+        let name = number.to_string().into_bytes();
+        let mut raw = Vec::new();
         put_record_key(&mut raw, 0, position(&name, key_hash(&name)), &name);
         raw
     }
@@ -247,7 +253,8 @@ mod tests {
 
     #[test]
     fn hot_records_enter_a_full_cache_and_outlast_cold_ones() {
-        let (cache, misses) = (cache(), Cell::new(0));
+        let cache = cache();
+        let misses = Cell::new(0);
         let read = |number| {
             let stored = || {
                 misses.set(misses.get() + usize::from(number < 50));
@@ -255,7 +262,9 @@ mod tests {
             };
             cache.get_or(&key(number), stored).unwrap();
         };
-        (100..5000).for_each(|number| admit(&cache, number, 100));
+        for number in 100..5000 {
+            admit(&cache, number, 100);
+        }
         for round in 0..600 {
             (0..50).chain((0..51).map(|at| 5000 + round * 51 + at)).for_each(read);
             assert!(cache.held_bytes() < BYTES_MAX + BYTES_MAX / 16);
@@ -267,12 +276,20 @@ mod tests {
     #[test]
     fn growing_records_stay_within_the_limit() {
         let cache = cache();
-        (0..2000).for_each(|number| write(&cache, number, 10));
+        for number in 0..2000 {
+            write(&cache, number, 10);
+        }
         assert_eq!(cache.held_bytes(), 0, "a write adds no record");
-        (0..2000).for_each(|number| admit(&cache, number, 10));
-        (0..2000).for_each(|number| write(&cache, number, RECORD_BYTES_MAX));
+        for number in 0..2000 {
+            admit(&cache, number, 10);
+        }
+        for number in 0..2000 {
+            write(&cache, number, RECORD_BYTES_MAX);
+        }
         assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&cache.held_bytes()));
-        (0..2000).for_each(|number| write(&cache, number, RECORD_BYTES_MAX + 1));
+        for number in 0..2000 {
+            write(&cache, number, RECORD_BYTES_MAX + 1);
+        }
         assert_eq!(cache.held_bytes(), 0);
     }
 }

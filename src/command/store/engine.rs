@@ -78,8 +78,10 @@ impl<E: Env> EngineStore<E> {
     /// Shrinks or grows the block cache when the records have left the step that it has lent to them.
     #[inline]
     fn lend(&self, cache: &RecordCache<E>) {
-        let (bytes_max, lent) = (cache.bytes_max(), self.lent.load(Ordering::Relaxed));
-        let (held, step) = (cache.held_bytes().min(bytes_max), bytes_max.div_ceil(LOAN_STEPS));
+        let bytes_max = cache.bytes_max();
+        let lent = self.lent.load(Ordering::Relaxed);
+        let held = cache.held_bytes().min(bytes_max);
+        let step = bytes_max.div_ceil(LOAN_STEPS);
         if held > lent || held + 2 * step < lent {
             self.set_lent((held + step).min(bytes_max));
         }
@@ -135,7 +137,9 @@ impl<E: Env> Store for EngineStore<E> {
     }
 
     fn warm(&self, keys: &[&[u8]]) {
-        self.cache.iter().for_each(|cache| cache.warm(keys));
+        for cache in &self.cache {
+            cache.warm(keys);
+        }
         self.engine.warm(keys.iter().copied());
     }
 

@@ -122,8 +122,11 @@ impl<E: Env> MemoryStore<E> {
     #[inline(never)]
     fn apply(&self, writes: &WriteBatch, logs: &[LogId]) -> Result<()> {
         writes.accepted()?;
-        let (mut touched, mut operations) = (ShardSet::default(), Vec::with_capacity(writes.len()));
-        logs.iter().for_each(|log| touched.insert(log.shard()));
+        let mut touched = ShardSet::default();
+        let mut operations = Vec::with_capacity(writes.len());
+        for log in logs {
+            touched.insert(log.shard());
+        }
         for operation in writes.iter() {
             operations.extend(shards_of(&operation)?.map(|shard| (operation, shard)));
         }
@@ -135,14 +138,17 @@ impl<E: Env> MemoryStore<E> {
         }
         let gate = touched.has_several().then(|| self.gate.read());
         planted!(self, "cmd_shards_without_gate" => let gate = gate.filter(|_| false));
-        let (mut garbage, touch) = (Garbage::default(), self.touch.load(Ordering::Relaxed));
-        let (mut before, mut after) = (0, 0);
+        let mut garbage = Garbage::default();
+        let touch = self.touch.load(Ordering::Relaxed);
+        let mut before = 0;
+        let mut after = 0;
         for number in touched.iter() {
-            let (mut shard, mut at) = (self.shards[number].write(), firsts[number]);
+            let mut shard = self.shards[number].write();
+            let mut at = firsts[number];
             before += shard.held_bytes();
-            logs.iter()
-                .filter(|log| log.shard() == number)
-                .for_each(|log| shard.undo.commit(*log, &mut garbage.others));
+            for log in logs.iter().filter(|log| log.shard() == number) {
+                shard.undo.commit(*log, &mut garbage.others);
+            }
             while let Some((operation, next)) = operations.get(at) {
                 shard.apply(operation, touch, &mut garbage);
                 at = *next;
@@ -177,8 +183,11 @@ fn shards_of(operation: &Operation<'_>) -> Result<RangeInclusive<usize>> {
 
 /// As [`Store::warm`], for the tables that `records_of` finds in `shards`.
 pub(super) fn warm<E: Env, S>(shards: &[RwLock<E, S>], keys: &[&[u8]], records_of: impl Fn(&S) -> &RecordTable) {
-    let (shard_of, mut used) = (|key| Partition::of(key).shard(), ShardSet::default());
-    keys.iter().for_each(|key| used.insert(shard_of(key)));
+    let shard_of = |key| Partition::of(key).shard();
+    let mut used = ShardSet::default();
+    for key in keys {
+        used.insert(shard_of(key));
+    }
     // This is a hint, so it waits for no writer.
     let locked: Vec<_> = used.iter().map(|shard| shards[shard].try_read()).collect();
     let table_of = |key| locked[used.index_of(shard_of(key))].as_deref().map(&records_of);

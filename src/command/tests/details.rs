@@ -51,7 +51,8 @@ fn reads_at_a_replica_do_not_pay_for_expired_data() {
 fn a_snapshot_keeps_the_use_of_keys() {
     let dir = tempfile::tempdir().unwrap();
     for (by, figure, expected) in [(By::LastUse, "IDLETIME", ":30\n"), (By::Frequency, "FREQ", ":15\n")] {
-        let (mut client, path) = (memory(), dir.path().join("dump.rdb"));
+        let mut client = memory();
+        let path = dir.path().join("dump.rdb");
         client.databases.set_max_memory(MaxMemory {
             policy: Policy { by, volatile: false },
             frequency: Frequency { log_factor: 0, decay_minutes: 0 },

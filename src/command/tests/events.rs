@@ -11,7 +11,8 @@ fn told(client: &mut Client, request: &str) -> String {
     let (batch, came) = client.begin(request);
     assert_ne!(came, Executed::Unlocked, "{request}");
     batch.commit().expect("memory works");
-    let (mut text, mut modified) = (String::new(), BTreeSet::new());
+    let mut text = String::new();
+    let mut modified = BTreeSet::new();
     for change in client.plan.changes() {
         let key = String::from_utf8_lossy(change.key);
         let db = if change.db == 0 { String::new() } else { format!("db{}:", change.db) };

@@ -12,7 +12,9 @@ fn ask(client: &mut Client, line: &str) -> String {
 /// Adds 3 MB by requests in which `#` is a number and `@` a value that ends with it.
 fn fill(client: &mut Client, request: &str) {
     let value = "v".repeat(10_000) + "#";
-    (0..FIELDS).for_each(|at| drop(ask(client, &request.replace('@', &value).replace('#', &at.to_string()))));
+    for at in 0..FIELDS {
+        ask(client, &request.replace('@', &value).replace('#', &at.to_string()));
+    }
 }
 
 fn count_elements(client: &Client) -> usize {
@@ -109,7 +111,8 @@ fn a_scan_returns_a_large_value_in_parts_whatever_its_count_is() {
         [("SET @ 1", "SCAN"), ("HSET h # @", "HSCAN h"), ("SADD s @", "SSCAN s"), ("ZADD z # @", "ZSCAN z")]
     {
         fill(client, add);
-        let (mut cursor, mut found) = (None, 0);
+        let mut cursor = None;
+        let mut found = 0;
         while cursor.as_deref() != Some("0") {
             let reply = ask(client, &format!("{scan} {} COUNT 1000000", cursor.as_deref().unwrap_or("0")));
             assert!(reply.len() < 1 << 19, "{scan} returns {} bytes", reply.len());
@@ -133,7 +136,9 @@ fn a_scan_passes_few_tombstones_in_one_call() {
         let dir = tempfile::tempdir().unwrap();
         let client = &mut Client::new(plain_engine(&dir));
         let names: Vec<String> = (0..ADDED).map(|at| format!("name:{at}")).collect();
-        names.iter().for_each(|name| drop(ask(client, &add.replace('#', name))));
+        for name in &names {
+            ask(client, &add.replace('#', name));
+        }
         ask(client, &format!("{remove} {}", names[3..].join(" ")));
         let pages = client.scan(scan, "", |_, _| ());
         let all = pages.concat().into_iter().map(|item| String::from_utf8(item.into_bulk()).unwrap());

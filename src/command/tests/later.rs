@@ -66,7 +66,8 @@ fn idle_entries_are_claimed_before_new_ones() {
     client.context.now_ms += 5;
     let reply = client.run_all("XREADGROUP GROUP g d CLAIM 15 COUNT 3 STREAMS x >");
     let facts: Vec<&str> = reply.lines().map(str::trim).filter(|line| line.contains([':', '-'])).collect();
-    let (unowned, most) = (format!(":{}", client.context.now_ms), format!(":{}", i64::MAX));
+    let unowned = format!(":{}", client.context.now_ms);
+    let most = format!(":{}", i64::MAX);
     assert_eq!(facts, ["\"3-0\"", &unowned, &most, "\"2-0\"", ":15", ":1", "\"4-0\"", ":0", ":0"]);
     client.check();
 }
@@ -74,7 +75,10 @@ fn idle_entries_are_claimed_before_new_ones() {
 /// Replays requests as a log, up to the first that is refused.
 fn replay_log(client: &Client, requests: &str) -> Result<(), String> {
     let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);
-    requests.split(';').try_for_each(|request| replayer.command(&split(request)))
+    for request in requests.split(';') {
+        replayer.command(&split(request))?;
+    }
+    Ok(())
 }
 
 #[test]

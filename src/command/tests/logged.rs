@@ -17,7 +17,8 @@ fn paths(dir: &tempfile::TempDir) -> LogPaths {
 
 /// Loads the log in `dir` into databases in memory, which then continue it.
 pub(super) fn logged(dir: &tempfile::TempDir, now_ms: u64) -> Client {
-    let (mut client, paths) = (memory(), paths(dir));
+    let mut client = memory();
+    let paths = paths(dir);
     client.context.now_ms = now_ms;
     let files = Files::find(&StdEnv, &paths).expect("a manifest");
     let mut replayer = Replayer::new(StdEnv, &client.databases, now_ms);
@@ -64,7 +65,8 @@ impl Client {
             _ => ask("DUMP", ""),
         };
         // The log does not have the times when consumers were active.
-        let (mut shown, mut is_time) = (String::new(), false);
+        let mut shown = String::new();
+        let mut is_time = false;
         for line in value.render(0).lines() {
             shown.push_str(if is_time { "" } else { line });
             is_time = kind == "+stream" && ["\"seen-time\"", "\"active-time\""].contains(&line.trim());
@@ -87,7 +89,8 @@ pub(super) fn assert_reloads(mut before: Client, dir: &tempfile::TempDir) {
 
 /// Rewrites the log with the current data: as an RDB file, or as commands.
 pub(super) fn write_anew(client: &Client, has_snapshot: bool) {
-    let (databases, now_ms) = (&client.databases, client.context.now_ms);
+    let databases = &client.databases;
+    let now_ms = client.context.now_ms;
     let log = databases.command_log().expect("there is one");
     let prepared = log.prepare().expect("room");
     let frozen = databases.freeze_with_log(now_ms, |_| log.switch(prepared));
@@ -123,7 +126,9 @@ fn a_result_outlasts_the_expired_key_that_it_replaces() {
     {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut client = logged(&dir, START_MS);
-        ["ZADD zset 1 a", "SET text a", "SET to old PX 1"].into_iter().for_each(|line| _ = client.reply(line));
+        for line in ["ZADD zset 1 a", "SET text a", "SET to old PX 1"] {
+            client.reply(line);
+        }
         client.context.now_ms += 5;
         client.reply(request);
         assert_eq!(client.content().len(), 3, "{request}");

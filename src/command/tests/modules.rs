@@ -91,8 +91,10 @@ fn writes_change_all_matches_or_none() {
 
 #[test]
 fn documents_and_paths_beyond_the_limits_are_refused() {
-    let (deep, zeros) = ("[".repeat(128) + &"]".repeat(128), vec!["0"; 3000].join(","));
-    let (filters, long) = ("[?@".repeat(5) + &"]".repeat(5), "x".repeat(1000));
+    let deep = "[".repeat(128) + &"]".repeat(128);
+    let zeros = vec!["0"; 3000].join(",");
+    let filters = "[?@".repeat(5) + &"]".repeat(5);
+    let long = "x".repeat(1000);
     memory().expect(&format!(
         r#"JSON.SET k $ [{deep}] => -ERR recursion limit
         JSON.SET k $ {deep} => +OK
@@ -216,7 +218,9 @@ fn both_types_come_back_from_a_log_and_its_rewrites() {
         let dir = tempfile::tempdir().unwrap();
         let mut client = logged(&dir, START_MS);
         fill(&mut client);
-        has_snapshot.into_iter().for_each(|has_snapshot| write_anew(&client, has_snapshot));
+        if let Some(has_snapshot) = has_snapshot {
+            write_anew(&client, has_snapshot);
+        }
         assert_reloads(client, &dir);
     }
 }
@@ -224,7 +228,8 @@ fn both_types_come_back_from_a_log_and_its_rewrites() {
 #[test]
 fn both_types_move_to_other_databases() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut source, mut target) = (memory(), engine(&dir));
+    let mut source = memory();
+    let mut target = engine(&dir);
     fill(&mut source);
     let snapshot = source.databases.freeze(START_MS).unwrap();
     let from = dump::Source::Databases(&snapshot);
@@ -243,9 +248,12 @@ fn other_forms_are_refused_by_name() {
     for (name, version, named) in
         [(b"ReJSON-RL", 5, "ReJSON-RL (version 5)"), (b"bloomfltr", 1, "bloomfltr"), (b"MBbloom--", 4, "options 4")]
     {
-        let (mut client, mut payload) = (memory(), Vec::new());
+        let mut client = memory();
+        let mut payload = Vec::new();
         let fields = [Field::Begin(ModuleId::new(name, version))].into_iter().chain(early).chain([Field::End]);
-        fields.for_each(|field| field.put(&mut payload, None, false));
+        for field in fields {
+            field.put(&mut payload, None, false);
+        }
         end_payload(&mut payload);
         assert!(flat(&client.reply_to(&[&b"RESTORE"[..], b"k", b"0", &payload])).contains(named));
         client.expect("DBSIZE => :0");

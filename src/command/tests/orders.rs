@@ -72,7 +72,9 @@ fn ranges_by_member_follow_scores_that_rise_with_them() {
 fn an_approximate_trim_removes_nodes_of_the_size_that_was_set() {
     let mut client = Counted::new();
     client.databases.limits().set(Limit::StreamNode, 10);
-    (1..=100).for_each(|id| drop(client.words(&format!("XADD log {id}-0 n 1"))));
+    for id in 1..=100 {
+        client.words(&format!("XADD log {id}-0 n 1"));
+    }
     assert_eq!(client.words("XTRIM log MAXLEN ~ 55").0, ":40\r\n");
     client.words("XADD log MAXLEN ~ 35 LIMIT 20 * n 1");
     assert_eq!(client.words("XLEN log").0, ":41\r\n");
@@ -102,7 +104,9 @@ fn collections_have_the_order_of_redis_up_to_its_limits() {
         let mut client = Counted::new();
         client.databases.limits().set(limit, len);
         let mut numbers: Vec<_> = (0..len).map(|at| at * 7 % len).collect();
-        numbers.iter().for_each(|number| drop(client.words(&add.replace('#', &number.to_string()))));
+        for number in &numbers {
+            client.words(&add.replace('#', &number.to_string()));
+        }
         if matches!(limit, Limit::SetIntegers | Limit::ZsetMembers) {
             numbers.sort_unstable();
         }

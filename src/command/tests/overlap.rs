@@ -13,12 +13,13 @@ use std::task::{self, Waker};
 const CALL: &[Command] = &[Command::new("call", call, "(request)+", Keys::NONE, REACHES)];
 
 fn call(ctx: &mut Ctx<'_>, requests: &[&[u8]], out: &mut Encoder) -> Outcome {
-    requests[1..].iter().try_for_each(|request| {
+    for request in &requests[1..] {
         let args: Vec<&[u8]> = request.split(|byte| *byte == b'_').collect();
         let (run, spec) = find_command(&args).ok_or(Failure::SYNTAX)?;
         ctx.compact_undo();
-        ctx.call(run, spec, &args, out)
-    })
+        ctx.call(run, spec, &args, out)?;
+    }
+    Ok(())
 }
 
 /// A request of a session, with its plan.
@@ -28,7 +29,8 @@ struct Session {
 }
 
 fn session(request: &'static str) -> Session {
-    let (args, mut plan) = (split(request), Plan::new());
+    let args = split(request);
+    let mut plan = Plan::new();
     plan.clear_for_shared_reads();
     plan.add(command(&args).1, &args);
     Session { args, plan }
@@ -80,7 +82,8 @@ fn readers_share_a_key_until_one_has_to_remove_it() {
 #[test]
 fn later_requests_do_not_overtake_one_that_waits() {
     for (bug, request) in [("", "MGET a b"), ("", "FLUSHDB"), ("cmd_lock_jumps_queue", "MGET a b")] {
-        let (client, mut slow) = (with_bug(bug), session("SET a 1"));
+        let client = with_bug(bug);
+        let mut slow = session("SET a 1");
         let holder = slow.begin(&client);
         let [mut first, mut second] =
             [request, "SET b 1"].map(|request| client.databases.ticket(&mut session(request).plan));
@@ -95,7 +98,9 @@ fn later_requests_do_not_overtake_one_that_waits() {
 #[test]
 fn a_script_that_lists_keys_runs_alone() {
     for request in ["CALL KEYS_*", "CALL SCAN_0", "CALL DBSIZE", "CALL RANDOMKEY"] {
-        let (client, mut script, mut other) = (with_bug(""), session(request), session("SET a 1"));
+        let client = with_bug("");
+        let mut script = session(request);
+        let mut other = session("SET a 1");
         assert!(other.begin(&client).is_some_and(|_running| !runs(&client, request) && runs(&client, "KEYS *")));
         assert!(script.begin(&client).is_some_and(|_running| !runs(&client, "SET a 1")));
     }
@@ -103,7 +108,8 @@ fn a_script_that_lists_keys_runs_alone() {
 
 #[test]
 fn a_script_reaches_no_key_that_was_used_at_a_later_time() {
-    let (client, mut script) = (with_bug(""), session("CALL GET_k"));
+    let client = with_bug("");
+    let mut script = session("CALL GET_k");
     for outcome in [Executed::Unlocked, Executed::Done] {
         let mut batch = client.databases.begin(&mut script.plan, client.context);
         batch.read_clock(true, &|| START_MS * 1000);
@@ -149,8 +155,8 @@ fn an_undo_keeps_each_changed_value_once() {
 fn eviction_gives_up_neither_for_locked_keys_nor_the_cache_for_one_value() {
     let mut client = Client::new(Arc::new(MemoryStore::<StdEnv>::new()));
     client.run(&["SET", "k", &"x".repeat(90_000)]);
-    let (bytes, policy) =
-        (client.databases.counted_bytes(), eviction::Policy { by: eviction::By::LastUse, volatile: false });
+    let bytes = client.databases.counted_bytes();
+    let policy = eviction::Policy { by: eviction::By::LastUse, volatile: false };
     client.databases.set_max_memory(eviction::MaxMemory { bytes, policy, samples: 5, ..Default::default() });
     let evict = |coming| client.databases.try_evict(client.context, coming, coming, &mut |_| ()).unwrap();
     assert_eq!((evict(bytes + 1), client.databases.size(0).0), (Some(db::Eviction::Nothing), 1));

@@ -45,7 +45,9 @@ fn keys_of_other_slots_are_refused() {
 #[test]
 fn the_keys_of_a_slot_are_found() {
     let mut client = memory();
-    ["bar", "{bar}2", "foo", "{bar}3"].iter().for_each(|key| drop(client.run(&["SET", key, "1"])));
+    for key in &["bar", "{bar}2", "foo", "{bar}3"] {
+        client.run(&["SET", key, "1"]);
+    }
     let mut found = BTreeSet::new();
     let visit = &mut |key: &[u8]| {
         found.insert(String::from_utf8_lossy(key).into_owned());

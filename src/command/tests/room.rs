@@ -63,7 +63,8 @@ impl Limited {
 
 /// Returns a write of one of six kinds, with a value of so many `bytes`.
 fn write_request((kind, key, bytes, expires): (u8, u16, usize, bool)) -> String {
-    let (key, value) = (format!("k{kind}:{key}"), "v".repeat(bytes));
+    let key = format!("k{kind}:{key}");
+    let value = "v".repeat(bytes);
     match kind {
         0 | 1 if expires => format!("SET {key} {value} PX 100000000"),
         0 | 1 => format!("SET {key} {value}"),
@@ -107,7 +108,9 @@ fn evicted_of(policy: &str) -> (Vec<String>, Limited) {
     }
     for round in 0..6 {
         limited.client.context.now_ms += 60_000;
-        (0..2000).for_each(|number| drop(limited.run(&format!("GET key:{number:05}"))));
+        for number in 0..2000 {
+            limited.run(&format!("GET key:{number:05}"));
+        }
         assert!(limited.evicted.is_empty(), "{round}: there is room");
     }
     limited.client.context.now_ms += 60_000;
@@ -168,7 +171,9 @@ fn keys_tell_of_their_use() {
     assert_eq!(limited.run("OBJECT FREQ restored"), ":100\n");
     limited.run("SET new v");
     assert_eq!(limited.run("OBJECT FREQ new"), ":5\n");
-    (0..200).for_each(|_| drop(limited.run("GET new")));
+    for _ in 0..200 {
+        limited.run("GET new");
+    }
     let count = limited.run("OBJECT FREQ new");
     assert!(count[1..].trim().parse::<u32>().expect("a number") > 8, "{count}");
     assert!(limited.run("OBJECT IDLETIME new").contains("An LFU maxmemory policy is selected"));

@@ -254,13 +254,16 @@ fn every_member_is_as_likely() {
                 member => vec![member],
             };
             drawn += members.len();
-            members.into_iter().for_each(|member| *times.entry(member).or_insert(0) += 1);
+            for member in members {
+                *times.entry(member).or_insert(0) += 1;
+            }
             client.context = client.context.next();
             if request == "SPOP s" && drawn.is_multiple_of(usize::from(MEMBERS) / 2) {
                 client.batch(&[Act::Add(Of::Set, 0..MEMBERS, false).request()]);
             }
         }
-        let (least, most) = (times.values().min().expect("some"), times.values().max().expect("some"));
+        let least = times.values().min().expect("some");
+        let most = times.values().max().expect("some");
         assert!(times.len() == usize::from(MEMBERS) && *least >= 3 && *most <= 50, "{request}: {least} to {most}");
     }
 }

@@ -124,7 +124,8 @@ fn ask(client: &mut Client, model: &Model, (a, b): (i32, i32), member: u16) {
     let some = |entries: &[(i32, String)]| entries.iter().skip(7).take(9).cloned().collect::<Vec<_>>();
     is(&format!("ZRANGEBYSCORE z {low} {high} WITHSCORES LIMIT 7 9"), with_scores(&some(&between)));
     is(&format!("ZREVRANGEBYSCORE z {high} {low} WITHSCORES LIMIT 7 9"), with_scores(&some(&backward)));
-    let (first, last) = (usize::from(member), usize::from(member) + 20);
+    let first = usize::from(member);
+    let last = usize::from(member) + 20;
     let ranks = all.iter().skip(first).take(21).cloned().collect::<Vec<_>>();
     is(&format!("ZRANGE z {first} {last} WITHSCORES"), with_scores(&ranks));
     let ranks = all.iter().rev().skip(first).take(21).cloned().collect::<Vec<_>>();

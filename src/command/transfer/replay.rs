@@ -45,7 +45,8 @@ impl<'d, E: Env> Replayer<'d, E> {
     pub fn new(env: E, databases: &'d Databases<E>, now_ms: u64) -> Replayer<'d, E> {
         // Loaded keys count as used at this time.
         databases.begin_uses(now_ms);
-        let (commands, replies) = (Registry::new(COMMANDS), Encoder::new(Protocol::Resp2));
+        let commands = Registry::new(COMMANDS);
+        let replies = Encoder::new(Protocol::Resp2);
         let annotated = AnnotatedPosition::default();
         Replayer {
             env,

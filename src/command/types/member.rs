@@ -49,7 +49,8 @@ mod tests {
             put(&mut raw, member);
             raw
         };
-        let (short, long) = (vec![b'a'; LONG_BYTES_MIN - 1], vec![b'a'; 5000]);
+        let short = vec![b'a'; LONG_BYTES_MIN - 1];
+        let long = vec![b'a'; 5000];
         assert_eq!(key(&short), short);
         assert_eq!(key(&long).len(), LONG_BYTES_MIN);
         assert_ne!(key(&long), key(&[&long[..4999], b"b"].concat()));

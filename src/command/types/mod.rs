@@ -101,7 +101,9 @@ fn collection_bytes(ctx: &mut Ctx<'_>, query: SizeQuery<'_>) -> Result<u64, Fail
 fn sampled_bytes(ctx: &mut Ctx<'_>, SizeQuery { id, len, samples, .. }: SizeQuery<'_>) -> Result<u64, Failure> {
     let low = ctx.element_key(id);
     let high = [&low[..], &[0xff]].concat();
-    let (mut walk, mut seen, mut bytes) = (ctx.elements(&low, &high, false)?, 0, 0);
+    let mut walk = ctx.elements(&low, &high, false)?;
+    let mut seen = 0;
+    let mut bytes = 0;
     while seen < samples {
         let Some((raw, value)) = walk.next()? else { return Ok(bytes) };
         bytes += (raw.len() + value.len()) as u64;

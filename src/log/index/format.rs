@@ -107,15 +107,18 @@ impl Footer {
         let [frames, records, payload_bytes, first_id, next_id] =
             [number()?, number()?, number()?, number()?, number()?];
         let [first_ts, last_ts, crc64] = [number()?, number()?, number()?];
-        let (count, len) = (fixed.u32().ok_or(Fault::Short)?, fixed.u32().ok_or(Fault::Short)?);
+        let count = fixed.u32().ok_or(Fault::Short)?;
+        let len = fixed.u32().ok_or(Fault::Short)?;
         if len as usize != payload.len() || (count as usize).checked_mul(ENTRY_BYTES) != Some(entries.len()) {
             return Err(Fault::Contradiction);
         }
         let mut decoded: Vec<IndexEntry> = Vec::with_capacity(entries.len() / ENTRY_BYTES);
         let mut entries = Decoder::new(entries);
         while !entries.is_empty() {
-            let (id, ts) = (entries.u64().ok_or(Fault::Short)?, entries.u64().ok_or(Fault::Short)?);
-            let (offset, zero) = (entries.u32().ok_or(Fault::Short)?, entries.u32().ok_or(Fault::Short)?);
+            let id = entries.u64().ok_or(Fault::Short)?;
+            let ts = entries.u64().ok_or(Fault::Short)?;
+            let offset = entries.u32().ok_or(Fault::Short)?;
+            let zero = entries.u32().ok_or(Fault::Short)?;
             let lsn = base_lsn.checked_add(u64::from(offset)).ok_or(Fault::Contradiction)?;
             if zero != 0 {
                 return Err(Fault::Reserved);

@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn only_the_key_opens_a_file() {
-        let (keys, path) = (KeyRing::new(1, [(1, [7; 32])]).unwrap(), Path::new("USERS"));
+        let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
+        let path = Path::new("USERS");
         let sealed = seal(&StdEnv, Some(&keys), b"user bookkeeper".to_vec());
         assert!(!sealed.windows(4).any(|window| window == b"book"));
         assert_eq!(unseal(Some(&keys), path, &sealed).unwrap(), b"user bookkeeper");

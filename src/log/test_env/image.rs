@@ -220,7 +220,8 @@ impl DiskFile for ImageFile {
         self.disk.operate()?;
         let mut state = self.disk.0.lock();
         let image = &mut *self.node.lock();
-        let (before, len) = (image.cache.len(), bytes as usize);
+        let before = image.cache.len();
+        let len = bytes as usize;
         image.cache.truncate(len);
         image.durable.truncate(len);
         image.dirty.retain_mut(|range| {

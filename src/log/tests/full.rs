@@ -13,7 +13,8 @@ enum How {
 
 /// Appends records of all sizes. Returns the accepted ones and the refused ones.
 fn workload(log: &Log<TestEnv>, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-    let (mut taken, mut refused) = (Vec::new(), Vec::new());
+    let mut taken = Vec::new();
+    let mut refused = Vec::new();
     for number in 1..=40u8 {
         let len = if number == 20 { 300_000 } else { 300 * (1 + usize::from(number % 5)) };
         let how = match number % 3 {
@@ -45,7 +46,8 @@ fn workload(log: &Log<TestEnv>, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>)
 
 #[test]
 fn no_write_that_finds_no_space_over_old_blocks_poisons_or_is_lost() {
-    let (mut held_up, mut taken_back) = (false, false);
+    let mut held_up = false;
+    let mut taken_back = false;
     for (index, buffer_bytes) in [(false, 0), (false, 4000), (true, 4000)] {
         let options = LogOptions { index, buffer_bytes, ..options() };
         'all: for first in (0..).step_by(crate::base::test_scale::scaled(5, 1) as usize) {
@@ -137,7 +139,8 @@ fn a_forked_child_is_told_to_open_and_the_parent_goes_on() {
 #[test]
 fn a_disk_that_stays_full_opens_any_number_of_times() {
     for (free_bytes, closes) in [(0, true), (0, false), (9000, true), (20_000, false)] {
-        let (env, options) = (TestEnv::default(), LogOptions { segment_bytes: 1 << 20, ..options() });
+        let env = TestEnv::default();
+        let options = LogOptions { segment_bytes: 1 << 20, ..options() };
         let (log, ..) = open_with(&env, options.clone()).unwrap();
         let mut taken = payloads(3, 40_000);
         append_synced(&log, &taken);
@@ -162,7 +165,8 @@ fn a_disk_that_stays_full_opens_any_number_of_times() {
 
 #[test]
 fn short_runs_share_their_segments() {
-    let (env, options) = (TestEnv::default(), LogOptions { segment_bytes: 1 << 20, ..options() });
+    let env = TestEnv::default();
+    let options = LogOptions { segment_bytes: 1 << 20, ..options() };
     let all = payloads(100, 100);
     for payload in &all {
         let (log, ..) = open_with(&env, options.clone()).unwrap();

@@ -92,7 +92,8 @@ impl<E: Env> Core<E> {
     /// Waits for full memtables to flush; `None` ends the thread.
     fn next_flush(&self) -> Option<NextFlush<E>> {
         let mut state = self.state.lock();
-        let (mut seen, mut rounds) = (self.visible(), 0);
+        let mut seen = self.visible();
+        let mut rounds = 0;
         loop {
             if self.stopping() {
                 return None;
@@ -214,13 +215,15 @@ impl<E: Env> Core<E> {
     /// Waits for a compaction and marks its inputs; `None` ends the thread.
     fn next_compaction(&self) -> Option<Compaction<E>> {
         let mut state = self.state.lock();
-        let (mut idle, mut rested) = (false, Duration::ZERO);
+        let mut idle = false;
+        let mut rested = Duration::ZERO;
         loop {
             if self.stopping() {
                 return None;
             }
             // Without a due time the thread sleeps until it is woken.
-            let (mut due, mut wait) = (None, None);
+            let mut due = None;
+            let mut wait = None;
             if !state.manual && (!state.ingesting || state.stopped > 0) {
                 wait = Some(IDLE);
                 let oldest = self.oldest_reader();
@@ -277,7 +280,8 @@ impl<E: Env> Core<E> {
 
     /// Picks a compaction that a read debt pays for. Shortens `wait` to the time at which a price falls.
     fn pick_for_readers(&self, state: &mut State<E>, wait: &mut Option<Duration>) -> Option<Compaction<E>> {
-        let (State { trees, index, busy, .. }, mut due) = (state, None);
+        let State { trees, index, busy, .. } = state;
+        let mut due = None;
         index.indebted.retain(|id| {
             let Some(of) = trees.get(id).filter(|of| of.damage.is_none()) else { return false };
             let pick = || picker::pick_for_readers(&picker::PickerInput::new(&self.env, &of.tree, &of.version), busy);

@@ -137,7 +137,9 @@ struct Group<E: Env>(Vec<Arc<Waiter<E>>>);
 impl<E: Env> Drop for Group<E> {
     fn drop(&mut self) {
         let untold = self.0.iter().filter(|waiter| !waiter.told.load(Ordering::Acquire));
-        untold.for_each(|waiter| waiter.set(Turn::Done(Err(Error::panicked(LEADER, "see there")))));
+        for waiter in untold {
+            waiter.set(Turn::Done(Err(Error::panicked(LEADER, "see there"))));
+        }
     }
 }
 
@@ -237,7 +239,10 @@ impl<E: Env> Leader<E> {
         if !batch.keyspaces().iter().all(|keyspace| self.trees.contains_key(keyspace)) {
             return Err(Error::invalid_argument("the batch writes to a keyspace that was dropped"));
         }
-        self.merged(batch).try_for_each(|tree| tree.check_merges())
+        for tree in self.merged(batch) {
+            tree.check_merges()?;
+        }
+        Ok(())
     }
 
     /// Returns the keyspaces in which `batch` merges.
@@ -266,7 +271,8 @@ impl<E: Env> Core<E> {
         commit: PendingCommit<E>,
         ordered: Option<&mut dyn FnMut()>,
     ) -> Result<VisibleCommit> {
-        let (durability, begun) = (commit.durability, self.timings.begin_commit(&self.env));
+        let durability = commit.durability;
+        let begun = self.timings.begin_commit(&self.env);
         Ok(VisibleCommit { info: self.make_visible(commit, ordered)?, durability, begun })
     }
 
@@ -408,7 +414,9 @@ impl<E: Env> Core<E> {
     ) -> Result<CommitInfo> {
         let (group, appended) = self.leading(|| self.lead_group(own, is_contended));
         let Appended { before, lsn, ticket } = appended.inspect_err(|error| {
-            group.0.iter().for_each(|waiter| waiter.set(Turn::Done(Err(error.clone()))));
+            for waiter in &group.0 {
+                waiter.set(Turn::Done(Err(error.clone())));
+            }
         })?;
         let seq = last_of(&own.batch, before);
         let others = group.0.iter().scan(seq, |seq, waiter| {
@@ -544,7 +552,8 @@ impl<E: Env> Core<E> {
         let operations: u64 = batches().map(|batch| batch.len() as u64).sum();
         let bytes: u64 = batches().map(|batch| batch.bytes() as u64).sum();
         let before = leader.last_seq;
-        let (first, last) = (SeqNum(before.0 + 1), SeqNum(before.0 + operations));
+        let first = SeqNum(before.0 + 1);
+        let last = SeqNum(before.0 + operations);
         if last >= SeqNum::MAX {
             return Err(Error::invalid_argument("sequence numbers are used up"));
         }
@@ -703,7 +712,8 @@ impl<E: Env> Core<E> {
             let appended = if through { self.log.append_through(&append) } else { self.log.append(&append) };
             appended.map(|appended| (appended.lsn, appended.end))
         };
-        let (alone, mut all): ([&[u8]; 2], Vec<&[u8]>) = ([&header, own.encoded()], Vec::new());
+        let alone: [&[u8]; 2] = [&header, own.encoded()];
+        let mut all: Vec<&[u8]> = Vec::new();
         if !group.is_empty() {
             all.extend(alone);
             all.extend(group.iter().filter_map(|waiter| waiter.batch()).map(WriteBatch::encoded));
@@ -889,7 +899,8 @@ fn deletes_ranges(batch: &WriteBatch) -> bool {
 }
 
 fn enqueue<E: Env>(queue: &mut CommitQueue<E>, commit: Option<PendingCommit<E>>) -> Arc<Waiter<E>> {
-    let (turn, wake) = (Mutex::<E, _>::new(Turn::Waiting), Condvar::<E>::default());
+    let turn = Mutex::<E, _>::new(Turn::Waiting);
+    let wake = Condvar::<E>::default();
     let waiter = Arc::new(Waiter { commit, turn, wake, told: AtomicBool::new(false) });
     queue.waiting.push_back(Arc::clone(&waiter));
     waiter

@@ -74,11 +74,14 @@ impl<E: Env> Core<E> {
     /// Flushes `full`, the oldest full memtables of `tree`, to one table.
     pub(super) fn flush_memtables(&self, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>]) -> Result<()> {
         assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
-        let (begun, job, entries) = (self.env.now(), self.events.next_job(), count_entries(full));
+        let begun = self.env.now();
+        let job = self.events.next_job();
+        let entries = count_entries(full);
         self.events.tell(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
         let flushed = self.flush_to_table(tree, full, begun);
         self.events.tell(|| {
-            let (bytes_written, duration) = (flushed.as_ref().copied().unwrap_or(0), self.env.now().since(begun));
+            let bytes_written = flushed.as_ref().copied().unwrap_or(0);
+            let duration = self.env.now().since(begun);
             Event::FlushEnded { job, bytes_written, duration, error: flushed.as_ref().err().cloned() }
         });
         flushed.map(|_| ())
@@ -86,7 +89,8 @@ impl<E: Env> Core<E> {
 
     /// Returns the length of the table, or 0 if the keyspace was dropped meanwhile.
     fn flush_to_table(&self, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>], begun: Mono) -> Result<u64> {
-        let (entries, end) = (count_entries(full), full.last().expect("a flush is of something").end);
+        let entries = count_entries(full);
+        let end = full.last().expect("a flush is of something").end;
         let _span =
             tracing::debug_span!("flush", keyspace = tree.name, entries, table = tracing::field::Empty).entered();
         planted!(self.env, "wal_deleted_before_flush_installed" => {

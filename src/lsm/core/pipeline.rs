@@ -143,9 +143,13 @@ impl<E: Env> Core<E> {
         ordered: Option<&mut dyn FnMut()>,
     ) -> Result<()> {
         let insert = || {
-            ordered.into_iter().for_each(|ordered| ordered());
+            if let Some(ordered) = ordered {
+                ordered();
+            }
             self.env.race_point();
-            batches.for_each(|(before, batch)| self.insert_batch(ticket, before, batch));
+            for (before, batch) in batches {
+                self.insert_batch(ticket, before, batch);
+            }
         };
         report_panic(insert, |panic| {
             self.poison_after_panic("a writer", panic);
@@ -163,7 +167,8 @@ impl<E: Env> Core<E> {
         let mut operations = batch.iter().peekable();
         let mut lot = [(&[][..], Tag::seek(seq), &[][..]); EXPECTED_TOGETHER_MAX];
         while let Some(keyspace) = operations.peek().map(|next| next.keyspace) {
-            let (tree, mut len) = (ticket.others.get(&keyspace).unwrap_or(&self.tree), 0);
+            let tree = ticket.others.get(&keyspace).unwrap_or(&self.tree);
+            let mut len = 0;
             while let Some(operation) = operations.next_if(|next| len < lot.len() && next.keyspace == keyspace) {
                 seq.0 += 1;
                 lot[len] = (operation.key, Tag::new(seq, operation.kind), operation.value);
@@ -171,7 +176,9 @@ impl<E: Env> Core<E> {
             }
             tree.load(&self.env).memtable.insert_shared(&lot[..len], &|| self.env.relax());
             if tree.dead.is_watched() {
-                lot[..len].iter().for_each(|(key, tag, _)| tree.dead.remove_key(key, tag.kind()));
+                for (key, tag, _) in &lot[..len] {
+                    tree.dead.remove_key(key, tag.kind());
+                }
             }
             self.env.yield_point();
         }

@@ -319,7 +319,8 @@ impl<'a> Found<'a> {
             )));
         }
         let trees = BTreeMap::from([(DEFAULT_KEYSPACE, ReplayedTree::default())]);
-        let (next_keyspace, position) = (DEFAULT_KEYSPACE + 1, CommitPosition::default());
+        let next_keyspace = DEFAULT_KEYSPACE + 1;
+        let position = CommitPosition::default();
         Ok(ManifestContents {
             trees,
             next_file: 1,
@@ -491,7 +492,8 @@ fn replay_log<E: Env>(
     durable: &ManifestContents,
 ) -> Result<(Log<E>, Replayed)> {
     let wal_dir = dir.join(WAL_DIR);
-    let (segment_bytes, keys) = (options.wal_segment_bytes, options.encryption.clone());
+    let segment_bytes = options.wal_segment_bytes;
+    let keys = options.encryption.clone();
     // A flush drops a memtable's worth of segments at once, and new segments are needed soon.
     let spare_segments = (options.memtable_bytes as u64 / segment_bytes).clamp(1, SPARE_SEGMENTS_MAX) as usize;
     let buffer_bytes = env.limit("aof.buffer", LogOptions::default().buffer_bytes as u64) as usize;
@@ -600,7 +602,8 @@ impl Replayed {
             self.last_seq.0 += 1;
             let Some(tree) = self.trees.get_mut(&operation.keyspace) else {
                 if operation.keyspace == NOWHERE {
-                    (self.ingested, self.before_ingest) = (Some(self.last_seq), begin.seq);
+                    self.ingested = Some(self.last_seq);
+                    self.before_ingest = begin.seq;
                     continue;
                 }
                 if operation.keyspace < self.next_keyspace {
@@ -709,7 +712,9 @@ impl<E: Env> Parts<'_, E> {
         let recent = RecentCommits::new(last_seq, self.env.limit("lsm.recent", RECENT_BYTES_MAX));
         let told = self.log.end();
         // The edit that settles ingests replaces an inherited MANIFEST before the log goes on.
-        let (full, pace, is_settled) = (Vec::new(), WriteThrottle::default(), self.manifest.orphans().is_none());
+        let full = Vec::new();
+        let pace = WriteThrottle::default();
+        let is_settled = self.manifest.orphans().is_none();
         let leader = Leader {
             trees: writing,
             full,

@@ -85,7 +85,9 @@ impl<E: Env> Default for Scrub<E> {
 
 impl<E: Env> Scrub<E> {
     pub(in crate::lsm) fn wake(&self) {
-        self.changed.get().iter().for_each(|changed| changed.notify_all());
+        for changed in &self.changed.get() {
+            changed.notify_all();
+        }
     }
 }
 
@@ -162,7 +164,8 @@ impl<E: Env> DataFile<E> {
         // The index and the footer are read first.
         file.evict(bytes.saturating_sub(EVICTED_BYTES.max(bytes / 8)), bytes + EVICTED_BYTES);
         file.evict(0, EVICTED_BYTES);
-        let (mut read, mut evicted) = (0, EVICTED_BYTES);
+        let mut read = 0;
+        let mut evicted = EVICTED_BYTES;
         let mut reach = |end: u64| {
             while evicted < end {
                 file.evict(evicted, evicted + EVICTED_BYTES);
@@ -231,7 +234,8 @@ impl<E: Env> Core<E> {
     }
 
     fn run_scrub(&self) {
-        let (path, opened) = (self.dir.join(SCRUB), self.env.now());
+        let path = self.dir.join(SCRUB);
+        let opened = self.env.now();
         let mut stored =
             read_file(self.env.disk(), &path).ok().and_then(|bytes| Progress::parse(&bytes)).unwrap_or_default();
         let mut progress = stored.clone();
@@ -241,11 +245,13 @@ impl<E: Env> Core<E> {
         let mut looks =
             Looks { recheck_at: opened, recheck_pause: LOOK, probed_at: opened, probed_seq: self.visible() };
         while !self.stopping() {
-            let (every, now_ms) = (Duration::from_millis(self.scrub.every_ms.load(Relaxed)), self.env.wall().0 / 1000);
+            let every = Duration::from_millis(self.scrub.every_ms.load(Relaxed));
+            let now_ms = self.env.wall().0 / 1000;
             let is_due = Duration::from_millis(now_ms.abs_diff(progress.began_ms)) >= every
                 && self.env.now().since(opened) >= WARM_UP.min(every / 2);
             if progress.left.is_empty() && is_due && !every.is_zero() {
-                (progress.began_ms, progress.left) = (now_ms, 0..self.next_file.load(Relaxed) + 1);
+                progress.began_ms = now_ms;
+                progress.left = 0..self.next_file.load(Relaxed) + 1;
             }
             let is_running = !progress.left.is_empty() && !every.is_zero();
             self.scrub.is_running.store(is_running, Relaxed);
@@ -310,7 +316,8 @@ impl<E: Env> Core<E> {
     fn continue_pass(&self, progress: &mut Progress, every: Duration) {
         let bytes: u64 = self.data_files().iter().map(|file| file.path_and_bytes().1).sum();
         let rate = (2 * bytes / every.as_secs().max(1)).clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
-        let (pace, until) = (|bytes| self.pace_scrub(bytes, rate), self.env.now().after(LOOK));
+        let pace = |bytes| self.pace_scrub(bytes, rate);
+        let until = self.env.now().after(LOOK);
         let next = |left: &std::ops::Range<u64>| {
             self.data_files()
                 .into_iter()
@@ -329,19 +336,22 @@ impl<E: Env> Core<E> {
         }
         let repaired = self.scrub_manifest();
         for log in [&self.log].into_iter().chain(self.scrub.other_log.get()) {
-            log.segments().iter().for_each(|segment| log.scrub_segment(segment, &pace));
+            for segment in &log.segments() {
+                log.scrub_segment(segment, &pace);
+            }
         }
         let repaired = repaired.and(self.log.damage().map_or(Ok(()), |_| self.flush_and_wait(None)));
         if !self.stopping() {
             repaired.unwrap_or_else(|error| tracing::warn!("the next scrub tries again: {error}"));
-            (progress.ended_ms, progress.left) = (self.env.wall().0 / 1000, 0..0);
+            progress.ended_ms = self.env.wall().0 / 1000;
+            progress.left = 0..0;
         }
     }
 
     pub(in crate::lsm) fn check_again(&self, files: Vec<DataFile<E>>) {
-        files
-            .into_iter()
-            .for_each(|file| self.check_file(&file, &|bytes| self.pace_scrub(bytes, BYTES_PER_SECOND_MAX)));
+        for file in files {
+            self.check_file(&file, &|bytes| self.pace_scrub(bytes, BYTES_PER_SECOND_MAX));
+        }
     }
 
     /// Sets or clears the mark of a file.
@@ -360,7 +370,9 @@ impl<E: Env> Core<E> {
     fn scrub_manifest(&self) -> Result<()> {
         let mut manifest = self.manifest.lock();
         self.check_running()?;
-        self.env.disk().open(manifest.path(), OpenMode::Read).iter().for_each(|file| file.evict(0, manifest.bytes()));
+        for file in &self.env.disk().open(manifest.path(), OpenMode::Read) {
+            file.evict(0, manifest.bytes());
+        }
         let read = insist(|| {
             let number = read_current(&self.env, &self.dir)?;
             let (_, end) = read_manifest(&self.env, &self.dir, number, self.options.encryption.as_ref())?;

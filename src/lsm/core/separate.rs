@@ -48,7 +48,11 @@ impl<'a, E: Env> Separator<'a, E> {
         sources: Arc<ValueFiles<E>>,
         collected: BTreeSet<u64>,
     ) -> Separator<'a, E> {
-        let (writer, done, numbers, stored, last) = (None, Vec::new(), Vec::new(), Vec::new(), None);
+        let writer = None;
+        let done = Vec::new();
+        let numbers = Vec::new();
+        let stored = Vec::new();
+        let last = None;
         let file_bytes_max = options.table_bytes.saturating_mul(FILE_TABLES).min(core.room().file_bytes_max);
         Separator {
             core,
@@ -128,7 +132,8 @@ impl<'a, E: Env> Separator<'a, E> {
             let number = core.new_file_number();
             self.numbers.push(number);
             let path = value_path(&core.dir, number);
-            let (compression, keys) = (self.options.compression, core.options.encryption.as_ref());
+            let compression = self.options.compression;
+            let keys = core.options.encryption.as_ref();
             self.writer = Some(ValueFileWriter::create(&core.env, &path, number, compression, keys)?);
         }
         Ok(self.writer.as_mut().expect("created above"))

@@ -41,7 +41,8 @@ type Kept<E> = (u32, Arc<SuperVersion<E>>);
 
 impl<E: Env> Held<E> {
     fn new(time: u64) -> Arc<Held<E>> {
-        let (holders, has_kept) = (AtomicU64::new(0), AtomicBool::new(false));
+        let holders = AtomicU64::new(0);
+        let has_kept = AtomicBool::new(false);
         Arc::new(Held { time, holders, kept: Mutex::<E, _>::new(Vec::new()), has_kept })
     }
 

@@ -251,7 +251,8 @@ impl<E: Env> Core<E> {
 
     /// Returns the read points of all present and future readers, oldest first, as a flush or compaction has to assume them.
     pub(in crate::lsm) fn readers(&self) -> Vec<ReadPoint> {
-        let (readers, leap) = (self.snapshots.readers(|| self.at()), self.clock.leap());
+        let readers = self.snapshots.readers(|| self.at());
+        let leap = self.clock.leap();
         readers.into_iter().map(|at| ReadPoint { time: at.time.saturating_sub(leap), ..at }).collect()
     }
 
@@ -394,7 +395,9 @@ impl<E: Env> Core<E> {
     /// Releases numbers whose files are gone.
     fn release_numbers(&self, numbers: &[u64]) {
         let mut state = self.state.lock();
-        numbers.iter().for_each(|number| _ = state.pending.remove(number));
+        for number in numbers.iter() {
+            state.pending.remove(number);
+        }
     }
 
     /// Removes tables and value files that were never in a version. If a removal fails, the next open repeats it.
@@ -493,7 +496,8 @@ impl<E: Env> Core<E> {
             state.pending.remove(&number);
         }
         for (level, table) in added.iter().filter(|(_, table)| new.contains(&table.info().file_no)) {
-            let (number, bytes) = (table.info().file_no, table.info().file_bytes);
+            let number = table.info().file_no;
+            let bytes = table.info().file_bytes;
             self.events.tell(|| Event::TableCreated { number, level: *level, bytes });
         }
         planted!(self.env, "filter_under_snapshot" => return self.publish(state, tree.id));
@@ -562,7 +566,8 @@ impl<E: Env> Core<E> {
         apply: impl FnOnce(&mut State<E>),
     ) -> Result<()> {
         if let Some(lsn) = edit.wal_lsn {
-            let (durable, before) = (self.log.durable(), manifest.position().1);
+            let durable = self.log.durable();
+            let before = manifest.position().1;
             assert!(lsn <= durable, "the MANIFEST points to {lsn}, the log is durable up to {durable}");
             assert!(before <= lsn, "the MANIFEST points to {before}, and then back to {lsn}");
         }
@@ -656,7 +661,9 @@ impl<E: Env> Core<E> {
         **manifest = self.or_poison(next.put_in_force())?;
         self.env.reached("lsm.manifest_roll");
         // If this fails, the next open removes them.
-        old.iter().for_each(|path| drop(self.env.disk().remove(path)));
+        for path in &old {
+            let _ = self.env.disk().remove(path);
+        }
         Ok(())
     }
 
@@ -692,7 +699,9 @@ impl<E: Env> Core<E> {
             self.space.reserve.fill();
         }
         removed.retain(|number| tables.contains(number));
-        removed.into_iter().for_each(|number| self.events.tell(|| Event::TableDeleted { number }));
+        for number in removed {
+            self.events.tell(|| Event::TableDeleted { number });
+        }
 
         self.fit_cache();
         self.measure_room();

@@ -42,8 +42,12 @@ impl KeyStatistics {
         let mut of = |key, count: fn(&mut KeyStatistics)| {
             count(keys.entry(key).or_insert(KeyStatistics { key, ..KeyStatistics::default() }));
         };
-        tables.into_iter().for_each(|key| of(key, |of| of.tables += 1));
-        segments.into_iter().for_each(|key| of(key, |of| of.log_segments += 1));
+        for key in tables {
+            of(key, |of| of.tables += 1);
+        }
+        for key in segments {
+            of(key, |of| of.log_segments += 1);
+        }
         keys.into_values().collect()
     }
 }

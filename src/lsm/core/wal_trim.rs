@@ -35,7 +35,8 @@ impl<E: Env> Core<E> {
     /// Returns the keyspaces whose memtables hold back more of the log than [`wal_bytes_max`](crate::lsm::Options::wal_bytes_max), or more than
     /// justifies the cost of a flush.
     pub(super) fn laggards(&self, leader: &Leader<E>) -> Vec<u32> {
-        let (end, flush_bytes) = (self.log.end().0, self.env.limit("lsm.flush_cost", FLUSH_BYTES));
+        let end = self.log.end().0;
+        let flush_bytes = self.env.limit("lsm.flush_cost", FLUSH_BYTES);
         let memtables = leader.trees.iter().filter_map(|(keyspace, writing)| {
             let held = end.saturating_sub(writing.memtable.begin()?.lsn.0);
             Some((held, flush_bytes + writing.memtable.entries.bytes() as u64, *keyspace))
@@ -43,7 +44,8 @@ impl<E: Env> Core<E> {
         let mut memtables: Vec<_> = memtables.collect();
         memtables.sort_unstable_by(|a, b| b.cmp(a));
         let oldest = memtables.first().map_or(0, |(held, ..)| *held);
-        let (mut cost, mut count) = (0, 0);
+        let mut cost = 0;
+        let mut count = 0;
         for (at, (held, bytes, _)) in memtables.iter().enumerate() {
             cost += bytes;
             let next = memtables.get(at + 1).map_or(0, |(held, ..)| *held);

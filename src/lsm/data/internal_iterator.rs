@@ -299,7 +299,8 @@ pub(crate) mod testing {
             step.take(model).unwrap();
             assert_eq!(cursor.valid(), model.valid(), "after {step:?}");
             if model.valid() {
-                let (found, wanted) = ((cursor.key(), cursor.tag()), (model.key(), model.tag()));
+                let found = (cursor.key(), cursor.tag());
+                let wanted = (model.key(), model.tag());
                 assert_eq!((found, cursor.value()), (wanted, model.value()), "after {step:?}");
                 assert_eq!(&cursor.value_owned()[..], model.value());
             }

@@ -143,7 +143,8 @@ impl<E: Env> Engine<E> {
     /// # Durability
     /// Determined by [`Options::durability`].
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        let (key, value) = (key.as_ref(), value.as_ref());
+        let key = key.as_ref();
+        let value = value.as_ref();
         let mut batch =
             WriteBatch::with_capacity(key.len().saturating_add(value.len()).saturating_add(16).min(1 << 20));
         batch.put(key, value);
@@ -521,7 +522,9 @@ impl<E: Env> Engine<E> {
         let core = self.core();
         if core.check_open().is_ok() {
             let current = core.tree.load(&core.env);
-            keys.for_each(|key| current.warm(key));
+            for key in keys {
+                current.warm(key);
+            }
         }
     }
 }

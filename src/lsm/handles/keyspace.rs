@@ -377,7 +377,8 @@ impl<E: Env> Core<E> {
 impl WriteBatch {
     /// Sets `key` to `value` in `keyspace`.
     pub fn put_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        let (key, value) = (key.as_ref(), value.as_ref());
+        let key = key.as_ref();
+        let value = value.as_ref();
         self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Put, key, value });
     }
 
@@ -396,20 +397,23 @@ impl WriteBatch {
         ttl: Duration,
     ) {
         let value = ttl::format::encode(ttl, value.as_ref());
-        let (key, kind) = (key.as_ref(), ValueKind::PutTtl);
+        let key = key.as_ref();
+        let kind = ValueKind::PutTtl;
         self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind, key, value: &value });
     }
 
     /// Merges `operand` onto the value of `key` in `keyspace`.
     pub fn merge_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) {
-        let (key, value) = (key.as_ref(), operand.as_ref());
+        let key = key.as_ref();
+        let value = operand.as_ref();
         self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Merge, key, value });
     }
 
     /// Removes every key of `keyspace` in `range` with one operation; see [`delete_range`](WriteBatch::delete_range).
     pub fn delete_range_in<E: Env, K: AsRef<[u8]>>(&mut self, keyspace: &Keyspace<E>, range: impl RangeBounds<K>) {
         if let Some((key, value)) = span_of(&range) {
-            let (key, value) = (&key[..], &value[..]);
+            let key = &key[..];
+            let value = &value[..];
             self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::RangeDelete, key, value });
         }
     }

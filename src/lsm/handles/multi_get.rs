@@ -49,7 +49,9 @@ impl<'k> Many<'k> {
     fn ask<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
         let Many { open, found } = self;
         let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
-        open[keys.0..keys.1].iter().for_each(|sought| table.warm_filter(sought.hash));
+        for sought in &open[keys.0..keys.1] {
+            table.warm_filter(sought.hash);
+        }
         let mut entries = 0;
         let passed = table.get_many(&mut covered(), seq, |index, entry| {
             found[index] = Some(entry);

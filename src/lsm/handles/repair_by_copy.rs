@@ -165,7 +165,8 @@ impl<E: Env> Engine<E> {
     pub(crate) fn stored_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
         let current = self.core().tree.current();
         let bytes = current.version.tables().map(|(_, table)| {
-            let (info, own) = (table.info(), table.bytes_between(from, to));
+            let info = table.info();
+            let own = table.bytes_between(from, to);
             own + info.values.iter().map(|used| used.bytes).sum::<u64>() / info.file_bytes * own
         });
         bytes.sum()

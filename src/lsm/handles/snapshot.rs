@@ -126,7 +126,8 @@ impl<E: Env> Snapshot<E> {
 impl<E: Env> Clone for Snapshot<E> {
     fn clone(&self) -> Snapshot<E> {
         self.held.hold();
-        let (tree, held) = (Arc::clone(&self.tree), Arc::clone(&self.held));
+        let tree = Arc::clone(&self.tree);
+        let held = Arc::clone(&self.held);
         Snapshot { engine: self.engine.clone(), tree, at: self.at, held }
     }
 }

@@ -352,7 +352,9 @@ mod tests {
         assert!(cache.bytes() <= cache.capacity_bytes());
         cache.set_capacity(1 << 16);
         assert!(cache.bytes() > 0 && cache.bytes() <= 1 << 16 && cache.capacity_bytes() == 1 << 16);
-        (0..4096u64).for_each(|at| cache.forget(2, at * 4096));
+        for at in 0..4096u64 {
+            cache.forget(2, at * 4096);
+        }
         assert!((0..4096u64).all(|at| cache.peek(2, at * 4096).is_none()));
     }
 

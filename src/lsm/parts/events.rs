@@ -257,7 +257,8 @@ impl<E: Env> Events<E> {
     /// The operating system cannot start another thread.
     pub(in crate::lsm) fn start(env: &E, listener: Option<Arc<dyn Listener>>) -> std::io::Result<Events<E>> {
         let start = |listener: Arc<dyn Listener>| {
-            let (queue, more) = (Mutex::<E, _>::new(Queue::default()), Condvar::<E>::default());
+            let queue = Mutex::<E, _>::new(Queue::default());
+            let more = Condvar::<E>::default();
             let waiting = Arc::new(Waiting { queue, more });
             let told = Arc::clone(&waiting);
             // No join: the thread ends after the last event.
@@ -349,7 +350,9 @@ mod tests {
     #[test]
     fn a_listener_that_panics_is_told_what_comes_next() {
         let (events, told) = panicking();
-        (0..6).for_each(|number| events.tell(|| Event::TableDeleted { number }));
+        for number in 0..6 {
+            events.tell(|| Event::TableDeleted { number });
+        }
         events.close();
         events.tell(|| Event::StallBegun);
         let told: Vec<_> = told.iter().map(number).collect();
@@ -372,7 +375,9 @@ mod tests {
     fn what_a_slow_listener_misses_is_counted_where_it_is_missing() {
         let mut queue = Queue::default();
         let too_many = WAITING_MAX as u64 + 3;
-        (0..too_many).for_each(|number| queue.push(Event::TableDeleted { number }));
+        for number in 0..too_many {
+            queue.push(Event::TableDeleted { number });
+        }
         assert_eq!(queue.pop().and_then(number), Some(0));
         queue.push(Event::StallBegun);
         let rest: Vec<Event> = std::iter::from_fn(|| queue.pop()).collect();

@@ -123,7 +123,10 @@ impl Merger {
             let (tag, newer, _) = parts.pop().expect("there are two");
             let last = parts.last_mut().expect("there are two");
             match self.partial(key, &last.1, &newer) {
-                Some(both) => (last.0, last.1) = (tag, both.into()),
+                Some(both) => {
+                    last.0 = tag;
+                    last.1 = both.into();
+                }
                 None => parts.push((tag, newer, false)),
             }
         };

@@ -82,7 +82,8 @@ impl<E: Env> SetAside<E> {
     }
 
     fn move_entries(&self, from: &Path, to: &Path, moves: &dyn Fn(&DirEntry) -> bool) -> io::Result<()> {
-        let (disk, entries): (_, Vec<_>) = (self.env.disk(), self.list(from)?.into_iter().filter(moves).collect());
+        let disk = self.env.disk();
+        let entries: Vec<_> = self.list(from)?.into_iter().filter(moves).collect();
         if entries.is_empty() {
             return Ok(());
         }

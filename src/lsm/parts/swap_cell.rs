@@ -160,7 +160,8 @@ mod tests {
         let alive = Arc::default();
         let current = SwapCell::<StdEnv, _>::new(Counted::new(0, &alive));
         drop(current.load(&StdEnv));
-        let (lent, second) = (current.load(&StdEnv), current.load(&StdEnv));
+        let lent = current.load(&StdEnv);
+        let second = current.load(&StdEnv);
         assert!(
             matches!((&lent, &second), (SwapGuard::Slot(..), SwapGuard::Counted(_))),
             "the second finds the slot taken"
@@ -179,7 +180,8 @@ mod tests {
     /// readers.
     #[test]
     fn readers_of_all_shards_see_what_a_lock_would_show() {
-        let (alive, published) = (Arc::default(), AtomicU64::new(0));
+        let alive = Arc::default();
+        let published = AtomicU64::new(0);
         let current = SwapCell::<StdEnv, _>::new(Counted::new(0, &alive));
         let rounds = crate::base::test_scale::scaled(1_000, 20_000);
         std::thread::scope(|scope| {

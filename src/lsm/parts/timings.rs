@@ -199,7 +199,9 @@ mod tests {
     #[test]
     fn latencies_are_shown_as_a_table_and_as_summaries() {
         let timings = Timings::<StdEnv>::new();
-        (1..=100).for_each(|millis| timings.note(Timed::Flush, Duration::from_millis(millis)));
+        for millis in 1..=100 {
+            timings.note(Timed::Flush, Duration::from_millis(millis));
+        }
         let latencies = timings.latencies(Distribution::default());
         assert_eq!((latencies.flush.count(), latencies.flush.sum(), latencies.get.count()), (100, 5_050_000_000, 0));
         let median = latencies.flush.percentile(50.0) as f64;

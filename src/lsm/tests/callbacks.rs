@@ -59,13 +59,16 @@ fn check(said: &Mutex<Vec<String>>) {
 #[test]
 fn a_filter_or_operator_that_would_wait_for_itself_is_refused() {
     let dir = TempDir::new().unwrap();
-    let (filter, operator) = (Arc::new(Meddles::default()), Arc::new(Meddles::default()));
+    let filter = Arc::new(Meddles::default());
+    let operator = Arc::new(Meddles::default());
     let compaction_filter = Some(Arc::clone(&filter) as Arc<dyn CompactionFilter>);
     let merge_operator = Some(Arc::clone(&operator) as Arc<dyn MergeOperator>);
     let db = DB::open(dir.path(), Options { compaction_filter, merge_operator, ..tiny() }).unwrap();
     filter.db.set(db.clone()).unwrap();
     operator.db.set(db.clone()).unwrap();
-    (0..300).for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in 0..300 {
+        db.put(key(number), value(number)).unwrap();
+    }
     db.put("merged", "1").unwrap();
     db.merge("merged", "2").unwrap();
     db.force_compaction().unwrap();
@@ -79,7 +82,8 @@ fn a_filter_or_operator_that_would_wait_for_itself_is_refused() {
 
 #[test]
 fn a_filter_may_write_to_another_engine() {
-    let (dir, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let other = TempDir::new().unwrap();
     let keeps = DB::open(other.path(), tiny()).unwrap();
     struct Moves(DB);
     impl CompactionFilter for Moves {
@@ -93,7 +97,9 @@ fn a_filter_may_write_to_another_engine() {
     }
     let compaction_filter = Some(Arc::new(Moves(keeps.clone())) as Arc<dyn CompactionFilter>);
     let db = DB::open(dir.path(), Options { compaction_filter, ..tiny() }).unwrap();
-    (0..300).for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in 0..300 {
+        db.put(key(number), value(number)).unwrap();
+    }
     db.force_compaction().unwrap();
     assert_eq!((db.iter().count(), keeps.iter().count()), (0, 300));
 }
@@ -101,8 +107,10 @@ fn a_filter_may_write_to_another_engine() {
 #[test]
 fn a_listener_writes_as_others_do() {
     let dir = TempDir::new().unwrap();
-    let (cell, written) = (Arc::new(OnceLock::<DB>::new()), Arc::new(AtomicU64::new(0)));
-    let (db_of, count) = (Arc::clone(&cell), Arc::clone(&written));
+    let cell = Arc::new(OnceLock::<DB>::new());
+    let written = Arc::new(AtomicU64::new(0));
+    let db_of = Arc::clone(&cell);
+    let count = Arc::clone(&written);
     let listener = move |event: &Event| {
         if let (Event::FlushEnded { .. }, Some(db)) = (event, db_of.get()) {
             let number = count.load(Ordering::Relaxed);
@@ -113,7 +121,9 @@ fn a_listener_writes_as_others_do() {
     };
     let db = DB::open(dir.path(), Options { listener: Some(Arc::new(listener)), ..tiny() }).unwrap();
     cell.set(db.clone()).unwrap();
-    (0..3000).for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in 0..3000 {
+        db.put(key(number), value(number)).unwrap();
+    }
     db.flush().unwrap();
     while written.load(Ordering::Relaxed) == 0 {
         std::thread::yield_now();

@@ -18,7 +18,8 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let root = TempDir::new().unwrap();
-        let (hot, cold) = (root.path().join("hot"), root.path().join("cold"));
+        let hot = root.path().join("hot");
+        let cold = root.path().join("cold");
         Fixture { root, hot, cold }
     }
 
@@ -123,7 +124,9 @@ fn a_table_missing_in_the_cold_directory_is_named() {
     let fixture = Fixture::new();
     fixture.fill();
     let lost = tables(&fixture.cold);
-    lost.iter().for_each(|table| fs::remove_file(table).unwrap());
+    for table in &lost {
+        fs::remove_file(table).unwrap();
+    }
     for error in [
         DB::open(&fixture.hot, fixture.with(1)).unwrap_err(),
         DB::open_read_only(&fixture.hot, fixture.with(1)).unwrap_err(),
@@ -169,10 +172,12 @@ fn two_engines_never_share_one() {
 fn both_directories_may_move() {
     let mut fixture = Fixture::new();
     fixture.fill();
-    let (hot, cold) = (fixture.root.path().join("hot 2"), fixture.root.path().join("cold 2"));
+    let hot = fixture.root.path().join("hot 2");
+    let cold = fixture.root.path().join("cold 2");
     fs::rename(&fixture.hot, &hot).unwrap();
     fs::rename(&fixture.cold, &cold).unwrap();
-    (fixture.hot, fixture.cold) = (hot, cold);
+    fixture.hot = hot;
+    fixture.cold = cold;
     fixture.open(1).close().unwrap();
     assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.with(1).cold);
     // A damaged file `COLD` is rewritten.
@@ -207,8 +212,9 @@ fn a_damaged_mark_does_not_make_orphans_foreign() {
 fn checkpoints_and_backups_are_one_directory() {
     let fixture = Fixture::new();
     let (hot, cold) = fixture.fill();
-    let (copy, backups, again) =
-        (fixture.root.path().join("copy"), fixture.root.path().join("backups"), fixture.root.path().join("again"));
+    let copy = fixture.root.path().join("copy");
+    let backups = fixture.root.path().join("backups");
+    let again = fixture.root.path().join("again");
     let db = fixture.open(1);
     assert_eq!(db.checkpoint(&copy).unwrap().tables as usize, hot + cold);
     db.backup(&backups).unwrap();
@@ -304,9 +310,12 @@ fn bad_directories_are_refused() {
 fn an_orphan_goes_although_the_other_directory_has_its_number() {
     let fixture = Fixture::new();
     fixture.fill();
-    let (hot, cold) = (tables(&fixture.hot), tables(&fixture.cold));
+    let hot = tables(&fixture.hot);
+    let cold = tables(&fixture.cold);
     let orphans = [fixture.cold.join(hot[0].file_name().unwrap()), fixture.hot.join(cold[0].file_name().unwrap())];
-    orphans.iter().for_each(|orphan| fs::write(orphan, "unfinished").unwrap());
+    for orphan in &orphans {
+        fs::write(orphan, "unfinished").unwrap();
+    }
     check(&fixture.open(1));
     assert!(orphans.iter().all(|orphan| !orphan.exists()), "{orphans:?}");
 }

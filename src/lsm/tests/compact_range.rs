@@ -80,13 +80,25 @@ fn writers_and_background_compactions_go_on_beside_it() {
     std::thread::scope(|scope| {
         for writer in 0..2u64 {
             let db = &db;
-            scope.spawn(move || (0..2000).for_each(|at| db.put(key(at * 2 + writer), value(at)).unwrap()));
+            scope.spawn(move || {
+                for at in 0..2000 {
+                    db.put(key(at * 2 + writer), value(at)).unwrap();
+                }
+            });
         }
         for begin in [0u64, 1500] {
             let db = &db;
-            scope.spawn(move || (0..20).for_each(|_| db.compact_range(key(begin)..key(begin + 2000)).unwrap()));
+            scope.spawn(move || {
+                for _ in 0..20 {
+                    db.compact_range(key(begin)..key(begin + 2000)).unwrap();
+                }
+            });
         }
-        scope.spawn(|| (0..3).for_each(|_| db.force_compaction().unwrap()));
+        scope.spawn(|| {
+            for _ in 0..3 {
+                db.force_compaction().unwrap();
+            }
+        });
     });
     assert_eq!(keys(&db, ..), 4000);
     assert!(db.validate_integrity().unwrap().is_sound());

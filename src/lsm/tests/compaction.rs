@@ -30,7 +30,9 @@ fn a_snapshot_made_during_a_compaction_keeps_what_the_filter_takes() {
     let spy = Arc::new(Spy::default());
     let compaction_filter = Some(Arc::clone(&spy) as Arc<dyn CompactionFilter>);
     let db = DB::open(dir.path(), Options { compaction_filter, memtable_bytes: 1 << 20, ..tiny() }).unwrap();
-    (0..100).for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in 0..100 {
+        db.put(key(number), value(number)).unwrap();
+    }
     let before = db.snapshot();
     spy.db.set(db.clone()).unwrap();
     db.force_compaction().unwrap();
@@ -55,7 +57,9 @@ fn runs(db: &DB) -> Vec<usize> {
 }
 
 fn flush_keys(db: &DB, keys: std::ops::Range<u64>, round: u64) {
-    keys.for_each(|number| db.put(key(number), value(round)).unwrap());
+    for number in keys {
+        db.put(key(number), value(round)).unwrap();
+    }
     db.flush().unwrap();
 }
 
@@ -96,7 +100,9 @@ fn a_table_that_goes_down_is_compressed_as_is_wanted_there() {
         let dir = TempDir::new().unwrap();
         let large = Options { memtable_bytes: 1 << 20, table_bytes: 1 << 20, l0_compaction_files: 1, ..tiny() };
         let db = DB::open(dir.path(), Options { compression_per_level, ..large }).unwrap();
-        (0..500).for_each(|number| db.put(key(number), value(number)).unwrap());
+        for number in 0..500 {
+            db.put(key(number), value(number)).unwrap();
+        }
         db.flush().unwrap();
         // No table lies below, so this table would only be moved if the compression were the same.
         while db.statistics().levels[0].files > 0 {
@@ -126,11 +132,15 @@ fn reads_of_each_kind_get_level_0_compacted_beside_writes() {
             db.put(key(0), "").unwrap();
             flush_keys(&db, 20..30, round);
         }
-        (0..100).for_each(|_| read(&db));
+        for _ in 0..100 {
+            read(&db);
+        }
         assert_eq!(runs(&db).len(), 7, "a few reads pay for nothing");
         let is_compacted = (0..2000).any(|_| {
             db.put("heartbeat", "").unwrap();
-            (0..500).for_each(|_| read(&db));
+            for _ in 0..500 {
+                read(&db);
+            }
             runs(&db).is_empty()
         });
         assert!(is_compacted);

@@ -175,7 +175,9 @@ fn a_changed_byte_of_a_table_is_named_and_repair_saves_the_rest() {
     let dir = TempDir::new().unwrap();
     let keys = ring(1, &[1]);
     let db = DB::open(dir.path(), with(keys.clone())).unwrap();
-    (0..300).for_each(|number| db.put(key(number), "secret").unwrap());
+    for number in 0..300 {
+        db.put(key(number), "secret").unwrap();
+    }
     db.force_compaction().unwrap();
     db.close().unwrap();
     let table = tables(dir.path()).remove(0);

@@ -10,7 +10,8 @@ use tempfile::TempDir;
 fn it_does_what_a_database_on_a_disk_does() {
     let dir = TempDir::new().unwrap();
     let options = Options { separated_value_bytes_min: Some(64), durability: crate::Durability::Sync, ..tiny() };
-    let (db, twin) = (DB::open_in_memory(options.clone()).unwrap(), DB::open_in_memory(options.clone()).unwrap());
+    let db = DB::open_in_memory(options.clone()).unwrap();
+    let twin = DB::open_in_memory(options.clone()).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     for number in 0..2000 {
         db.put(key(number % 700), value(number)).unwrap();
@@ -29,7 +30,8 @@ fn it_does_what_a_database_on_a_disk_does() {
     let same = db.iter().zip(copy.iter()).all(|(one, other)| one.unwrap() == other.unwrap());
     assert!(same && db.iter().count() == 600 && copy.iter().count() == 600);
 
-    let (path, late) = (db.path().to_path_buf(), db.iter());
+    let path = db.path().to_path_buf();
+    let late = db.iter();
     db.close().unwrap();
     assert!(StdDisk.list(&path).is_err(), "what was closed is gone");
     assert_eq!(late.map(Result::unwrap).count(), 600, "an iterator stays good");

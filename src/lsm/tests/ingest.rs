@@ -135,12 +135,16 @@ fn a_map_is_matched_through_reopening_and_copies() {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % below
         };
-        let (dir, copies) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        let (mut db, mut map, mut held) = (open(&dir), Map::new(), None::<(Snapshot, Map)>);
+        let dir = TempDir::new().unwrap();
+        let copies = TempDir::new().unwrap();
+        let mut db = open(&dir);
+        let mut map = Map::new();
+        let mut held = None::<(Snapshot, Map)>;
         for step in 0..250u64 {
             match random(20) {
                 0..10 => {
-                    let (key, value) = (key(random(150)), value(step));
+                    let key = key(random(150));
+                    let value = value(step);
                     db.put(&key, &value).unwrap();
                     map.insert(key, value);
                 }
@@ -150,7 +154,8 @@ fn a_map_is_matched_through_reopening_and_copies() {
                     map.remove(&key);
                 }
                 12..15 => {
-                    let (from, every) = (random(150), 1 + random(4));
+                    let from = random(150);
+                    let every = 1 + random(4);
                     let keys = (from..(from + random(60)).min(150)).filter(|number| number % every == 0);
                     let entries: Map = keys.map(|number| (key(number), value(step + number))).collect();
                     db.ingest(&entries).unwrap();

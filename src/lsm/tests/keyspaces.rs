@@ -18,7 +18,8 @@ fn maps_are_apart_and_survive_reopening() {
     let dir = TempDir::new().unwrap();
     {
         let db = open(&dir);
-        let (users, events) = (keyspace(&db, "users"), keyspace(&db, "events"));
+        let users = keyspace(&db, "users");
+        let events = keyspace(&db, "events");
         let mut batch = WriteBatch::new();
         batch.put("key", "default");
         batch.put_in(&users, "key", "users");
@@ -32,7 +33,8 @@ fn maps_are_apart_and_survive_reopening() {
     }
     let db = open(&dir);
     assert_eq!(db.keyspaces(), ["users", "events"]);
-    let (users, events) = (keyspace(&db, "users"), keyspace(&db, "events"));
+    let users = keyspace(&db, "users");
+    let events = keyspace(&db, "events");
     assert_eq!(db.get("key").unwrap().unwrap(), b"default");
     assert_eq!(users.get("key").unwrap().unwrap(), b"users");
     assert_eq!(events.get("key").unwrap().unwrap(), b"events");
@@ -123,7 +125,8 @@ fn a_dropped_keyspace_is_gone_and_a_new_one_of_its_name_is_empty() {
 
 #[test]
 fn one_snapshot_sees_all_keyspaces_at_one_moment() {
-    let (dir, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let elsewhere = TempDir::new().unwrap();
     let db = open(&dir);
     let (left, right) = (keyspace(&db, "left"), keyspace(&db, "right"));
     for number in 0..50 {
@@ -133,7 +136,8 @@ fn one_snapshot_sees_all_keyspaces_at_one_moment() {
         db.write(batch).unwrap();
     }
     let snapshot = db.snapshot();
-    let (left_then, right_then) = (snapshot.of(&left).unwrap(), snapshot.of(&right).unwrap());
+    let left_then = snapshot.of(&left).unwrap();
+    let right_then = snapshot.of(&right).unwrap();
     left.delete("key").unwrap();
     db.force_compaction().unwrap();
     assert_eq!(left_then.get("key").unwrap(), right_then.get("key").unwrap());
@@ -145,9 +149,12 @@ fn one_snapshot_sees_all_keyspaces_at_one_moment() {
 
 #[test]
 fn what_does_not_belong_together_is_refused() {
-    let (dir, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let (db, other) = (open(&dir), open(&elsewhere));
-    let (own, foreign) = (keyspace(&db, "name"), keyspace(&other, "name"));
+    let dir = TempDir::new().unwrap();
+    let elsewhere = TempDir::new().unwrap();
+    let db = open(&dir);
+    let other = open(&elsewhere);
+    let own = keyspace(&db, "name");
+    let foreign = keyspace(&other, "name");
     let mut batch = WriteBatch::new();
     batch.put_in(&foreign, "key", "value");
     assert!(db.write(batch.clone()).unwrap_err().to_string().contains("another engine"));
@@ -166,7 +173,8 @@ fn a_keyspace_has_its_own_memtable_size() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let options = KeyspaceOptions { memtable_bytes: Some(1 << 20), ..KeyspaceOptions::default() };
-    let (large, small) = (db.keyspace("large", options).unwrap(), keyspace(&db, "small"));
+    let large = db.keyspace("large", options).unwrap();
+    let small = keyspace(&db, "small");
     for number in 0..500 {
         let mut batch = WriteBatch::new();
         batch.put_in(&large, key(number), value(number));
@@ -182,7 +190,11 @@ fn memory_is_resized_while_the_engine_runs() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20, ..tiny() };
     let db = DB::open(dir.path(), options).unwrap();
-    let fill = || (0..200_u32).for_each(|key| db.put(format!("{key:04}"), [0; 100]).unwrap());
+    let fill = || {
+        for key in 0..200_u32 {
+            db.put(format!("{key:04}"), [0; 100]).unwrap();
+        }
+    };
     fill();
     assert_eq!(db.statistics().memtable_bytes >> 20, 0);
     db.flush().unwrap();
@@ -199,7 +211,8 @@ fn memory_is_resized_while_the_engine_runs() {
 fn damage_stops_the_writes_of_its_keyspace_only() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { block_cache_bytes: 0, ..tiny() }).unwrap();
-    let (cache, orders) = (keyspace(&db, "cache"), keyspace(&db, "orders"));
+    let cache = keyspace(&db, "cache");
+    let orders = keyspace(&db, "orders");
     // Each table spans all keys, so it overlaps the former ones.
     let add_table = |keyspace: &Keyspace| {
         keyspace.put(key(0), value(0))?;
@@ -215,7 +228,9 @@ fn damage_stops_the_writes_of_its_keyspace_only() {
 
     let error = (0..200).find_map(|_| add_table(&cache).err()).expect("level 0 fills up");
     assert!(error.is_corruption(), "{error}");
-    (0..200).for_each(|_| add_table(&orders).unwrap());
+    for _ in 0..200 {
+        add_table(&orders).unwrap();
+    }
     assert!(db.statistics().background_error.is_some());
 
     assert!(db.drop_keyspace("cache").unwrap());

@@ -8,9 +8,13 @@ use tempfile::TempDir;
 /// Returns a batch that puts the keys from 0 up to `count`, the last one twice, and deletes every tenth.
 fn large(count: u64) -> WriteBatch {
     let mut batch = WriteBatch::new();
-    (0..count).rev().for_each(|number| batch.put(key(number), value(number)));
+    for number in (0..count).rev() {
+        batch.put(key(number), value(number));
+    }
     batch.put(key(count - 1), "again");
-    (0..count).step_by(10).for_each(|number| batch.delete(key(number)));
+    for number in (0..count).step_by(10) {
+        batch.delete(key(number));
+    }
     batch
 }
 
@@ -68,7 +72,8 @@ fn large_and_small_batches_of_many_threads_are_all_there() {
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     let start = |thread: u64| {
-        let (db, other) = (db.clone(), other.clone());
+        let db = db.clone();
+        let other = other.clone();
         let work = move || {
             for round in 0..20 {
                 let mut batch = WriteBatch::new();

@@ -91,7 +91,9 @@ fn neighbours_share_lookups_and_reads() {
     let options = Options { memtable_bytes: 64 << 20, block_cache_bytes: 8 << 20, ..Options::default() };
     let db = DB::open(dir.path(), options.clone()).unwrap();
     let mut batch = WriteBatch::new();
-    (0..20_000).for_each(|number| batch.put(key(number), value(number)));
+    for number in 0..20_000 {
+        batch.put(key(number), value(number));
+    }
     db.write(batch).unwrap();
     db.flush().unwrap();
     db.close().unwrap();
@@ -102,8 +104,11 @@ fn neighbours_share_lookups_and_reads() {
         (all.table_reads, all.cache_hits + all.cache_misses)
     };
     let keys: Vec<_> = (0..100).rev().map(|number| key(7000 + number)).collect();
-    let (single_reads, single_lookups) =
-        cost(&|db| keys.iter().for_each(|key| assert!(db.get(key).unwrap().is_some())));
+    let (single_reads, single_lookups) = cost(&|db| {
+        for key in &keys {
+            assert!(db.get(key).unwrap().is_some());
+        }
+    });
     let (reads, lookups) = cost(&|db| assert!(db.multi_get(&keys).unwrap().iter().all(Option::is_some)));
     assert_eq!((reads, single_lookups), (1, 100));
     assert!((2..=4).contains(&lookups) && single_reads == lookups, "{lookups} lookups, {single_reads} single reads");

@@ -199,7 +199,8 @@ fn a_transaction_merges_without_reading() {
     let db = open(&dir, commas()).unwrap();
     db.put("a", "0").unwrap();
     let begin = |pessimistic| db.transaction(TransactionOptions { pessimistic, ..TransactionOptions::default() });
-    let (mut first, mut second) = (begin(false), begin(false));
+    let mut first = begin(false);
+    let mut second = begin(false);
     first.merge("a", "1").unwrap();
     second.merge("a", "2").unwrap();
     first.commit().unwrap();

@@ -201,7 +201,8 @@ struct Run {
 
 impl Run {
     fn new(options: Options) -> Run {
-        let (dir, env) = (tempfile::tempdir().unwrap(), by_hand());
+        let dir = tempfile::tempdir().unwrap();
+        let env = by_hand();
         let db = Engine::open_in(env.clone(), dir.path(), options.clone()).unwrap();
         Run { dir, env, options, db, model: Model::new(), snapshots: Vec::new() }
     }
@@ -278,7 +279,9 @@ impl Run {
             Operation::Ingest { from, count, every, salt } => {
                 let numbers = (*from..(from + count).min(KEYS)).step_by(*every as usize);
                 self.db.ingest(numbers.clone().map(|number| (key(number), value(number + salt)))).unwrap();
-                numbers.for_each(|number| self.set(number, value(number + salt), FOREVER));
+                for number in numbers {
+                    self.set(number, value(number + salt), FOREVER);
+                }
             }
             read => panic!("{read:?} writes nothing"),
         }
@@ -363,7 +366,9 @@ impl Run {
 
     fn check(&self) {
         walk(self.db.iter(), &self.range(0, KEYS), &[], self.skips());
-        (0..KEYS).for_each(|number| self.get(&key(number)));
+        for number in 0..KEYS {
+            self.get(&key(number));
+        }
         let report = self.db.validate_integrity().unwrap();
         assert!(report.is_sound(), "{report}");
     }

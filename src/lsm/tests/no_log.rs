@@ -31,7 +31,8 @@ fn prefix(db: &Engine<TestEnv>) -> u64 {
 fn a_crash_leaves_a_prefix_of_the_commits() {
     let env = TestEnv::below();
     let db = open(&env, without_log());
-    let (mut last, mut partial) = (0, 0);
+    let mut last = 0;
+    let mut partial = 0;
     for number in 0..600 {
         db.put(key(number), value(number)).unwrap();
         if number % 50 == 49 {
@@ -42,7 +43,8 @@ fn a_crash_leaves_a_prefix_of_the_commits() {
             assert!((sure..=number + 1).contains(&there), "{there} of {}, of which {sure} are sure", number + 1);
             assert!(there >= last, "tables are there for good");
             assert_eq!((found.visible_seq().0, found.flushed_seq().0), (there, there));
-            (last, partial) = (there, partial + u64::from(there < number + 1));
+            last = there;
+            partial += u64::from(there < number + 1);
             // The engine continues from this state, also with a log from then on.
             found.put(key(there), value(there)).unwrap();
             found.close().unwrap();
@@ -111,9 +113,13 @@ fn a_large_batch_on_a_full_disk_joins_the_memtable() {
     let env = TestEnv::below();
     let db = open(&env, without_log());
     env.set_room(Some(0));
-    (0..1000).for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in 0..1000 {
+        db.put(key(number), value(number)).unwrap();
+    }
     let mut large = WriteBatch::new();
-    (1000..2000).for_each(|number| large.put(key(number), value(number)));
+    for number in 1000..2000 {
+        large.put(key(number), value(number));
+    }
     assert!(large.bytes() > without_log().memtable_bytes);
     db.write(large).unwrap();
     assert_eq!(prefix(&db), 2000);
@@ -124,7 +130,9 @@ fn copies_have_what_was_committed() {
     let scratch = TempDir::new().unwrap();
     let path = |name: &str| scratch.path().join(name);
     let db = DB::open(path("db"), without_log()).unwrap();
-    (0..100).for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in 0..100 {
+        db.put(key(number), value(number)).unwrap();
+    }
     assert_eq!(db.checkpoint(path("then")).unwrap().records, 0);
     db.put("later", "").unwrap();
     db.backup(path("backups")).unwrap();
@@ -137,7 +145,9 @@ fn copies_have_what_was_committed() {
 fn what_a_log_had_is_in_tables_from_the_open_on() {
     let env = TestEnv::below();
     let db = open(&env, Options { durability: Durability::Sync, ..tiny() });
-    (0..20).for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in 0..20 {
+        db.put(key(number), value(number)).unwrap();
+    }
     let crashed = env.fork_durable();
     let without = open(&crashed, without_log());
     assert_eq!((prefix(&without), without.flushed_seq().0), (20, 20));

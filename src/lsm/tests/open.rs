@@ -50,7 +50,8 @@ fn a_forked_child_is_told_to_open_and_the_parent_goes_on() {
     let db = open(&dir);
     db.put("before", "1").unwrap();
     let told = crate::env::in_child(|| {
-        let (put, got) = (db.put("child", "2"), db.flush());
+        let put = db.put("child", "2");
+        let got = db.flush();
         let is_told = |done: crate::Result<()>| done.is_err_and(|error| error.to_string().contains("after the fork"));
         (is_told(put) && is_told(got)).into()
     });
@@ -83,7 +84,8 @@ fn a_service_that_becomes_a_daemon_goes_on() {
             let old = keyspace.put("key", "").is_err_and(|error| error.to_string().contains("after the fork"));
             let new = db.put("after", db.get("before").unwrap().unwrap());
             let again = db.keyspace("old", Default::default()).and_then(|keyspace| keyspace.put("key", ""));
-            let (snapshot, closed) = (db.snapshot().get("after").unwrap().unwrap(), db.close());
+            let snapshot = db.snapshot().get("after").unwrap().unwrap();
+            let closed = db.close();
             let _ = write!(tell, "{old} {new:?} {again:?} {} {closed:?}", snapshot == b"1"[..]);
             0
         });
@@ -248,7 +250,9 @@ fn batch_larger_than_a_memtable_commits_whole() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let mut batch = WriteBatch::new();
-    (0..5_000).for_each(|number| batch.put(key(number), value(number)));
+    for number in 0..5_000 {
+        batch.put(key(number), value(number));
+    }
     db.write(batch).unwrap();
     db.put("last", vec![1; 100_000]).unwrap();
     drop(db);
@@ -263,7 +267,8 @@ fn batch_larger_than_a_memtable_commits_whole() {
 fn writers_and_readers_together_keep_batches_whole() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
-    let (writers, rounds) = (4u64, 200u64);
+    let writers = 4u64;
+    let rounds = 200u64;
     std::thread::scope(|scope| {
         for writer in 0..writers {
             let db = db.clone();

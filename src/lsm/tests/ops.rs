@@ -55,7 +55,8 @@ pub(super) fn names(dir: &Path) -> Vec<String> {
 
 #[test]
 fn checkpoint_is_an_engine_of_its_own_and_stays_as_it_was() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let target = scratch.path().join("a/b");
     let db = open(&dir);
     fill(&db, 0..900);
@@ -94,7 +95,8 @@ fn checkpoint_is_an_engine_of_its_own_and_stays_as_it_was() {
 
 #[test]
 fn checkpoint_of_a_flushed_engine_needs_no_log() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..300);
     db.flush().unwrap();
@@ -106,7 +108,8 @@ fn checkpoint_of_a_flushed_engine_needs_no_log() {
 
 #[test]
 fn checkpoint_of_nothing_opens_as_nothing() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let target = scratch.path().join("copy");
     assert_eq!(open(&dir).checkpoint(&target).unwrap().tables, 0);
     let copy = DB::open(&target, existing()).unwrap();
@@ -115,12 +118,15 @@ fn checkpoint_of_nothing_opens_as_nothing() {
 
 #[test]
 fn checkpoint_of_dropped_keyspaces_leaves_them_out() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let names = ["a", "b", "c"];
     for name in names {
         let keyspace = db.keyspace(name, KeyspaceOptions::default()).unwrap();
-        (0..40).for_each(|number| keyspace.put(key(number), value(number)).unwrap());
+        for number in 0..40 {
+            keyspace.put(key(number), value(number)).unwrap();
+        }
     }
     db.drop_keyspace("b").unwrap();
     db.put("last", "one").unwrap();
@@ -132,7 +138,8 @@ fn checkpoint_of_dropped_keyspaces_leaves_them_out() {
 
 #[test]
 fn checkpoint_into_a_directory_in_use_is_refused_and_changes_nothing() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..50);
     fs::write(scratch.path().join("letter"), "dear").unwrap();
@@ -152,7 +159,8 @@ fn checkpoint_into_a_directory_in_use_is_refused_and_changes_nothing() {
 
 #[test]
 fn checkpoint_without_current_is_refused() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..500);
     db.checkpoint(scratch.path()).unwrap();
@@ -164,7 +172,8 @@ fn checkpoint_without_current_is_refused() {
 
 #[test]
 fn checkpoint_that_did_not_finish_is_refused_and_not_filled_again() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..500);
     db.checkpoint(scratch.path()).unwrap();
@@ -184,7 +193,8 @@ fn checkpoint_that_did_not_finish_is_refused_and_not_filled_again() {
 
 #[test]
 fn checkpoints_beside_writers_hold_a_prefix() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     let done = AtomicBool::new(false);

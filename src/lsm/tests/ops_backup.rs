@@ -38,14 +38,17 @@ fn damage(error: &Error) -> (PathBuf, u64) {
 
 #[test]
 fn each_backup_restores_its_own_moment() {
-    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (_scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let mut then = Vec::new();
     for round in 0..5u64 {
         fill(&db, 100 * round..100 * round + 300);
         let name = format!("keyspace {round}");
         let keyspace = db.keyspace(&name, KeyspaceOptions::default()).unwrap();
-        (0..round * 40).for_each(|number| keyspace.put(key(number), value(round)).unwrap());
+        for number in 0..round * 40 {
+            keyspace.put(key(number), value(round)).unwrap();
+        }
         db.delete(key(round)).unwrap();
         if round == 3 {
             db.drop_keyspace("keyspace 1").unwrap();
@@ -75,7 +78,8 @@ fn each_backup_restores_its_own_moment() {
 
 #[test]
 fn tables_are_kept_once_and_told_apart_by_content() {
-    let ((scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..600);
     db.flush().unwrap();
@@ -88,7 +92,9 @@ fn tables_are_kept_once_and_told_apart_by_content() {
         let path = scratch.path().join(side);
         restore(&backups, None, &path).unwrap();
         let db = DB::open(&path, existing()).unwrap();
-        (0..200).for_each(|number| db.put(key(number), side).unwrap());
+        for number in 0..200 {
+            db.put(key(number), side).unwrap();
+        }
         db.flush().unwrap();
         db
     });
@@ -101,7 +107,8 @@ fn tables_are_kept_once_and_told_apart_by_content() {
 
 #[test]
 fn backup_of_nothing_restores_nothing() {
-    let ((scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     assert_eq!(open(&dir).backup(&backups).unwrap().tables, 0);
     assert!(content(&restored(&backups, 1).1)[""].is_empty());
     let none = scratch.path().join("none");
@@ -116,7 +123,8 @@ fn backup_of_nothing_restores_nothing() {
 
 #[test]
 fn restore_goes_into_nothing_else() {
-    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (_scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..50);
     db.backup(&backups).unwrap();
@@ -187,7 +195,8 @@ fn damage_is_named_and_takes_only_the_backups_that_have_it() {
 
 #[test]
 fn a_table_cut_short_is_made_whole_by_the_next_backup() {
-    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (_scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..200);
     db.force_compaction().unwrap();
@@ -201,7 +210,8 @@ fn a_table_cut_short_is_made_whole_by_the_next_backup() {
 
 #[test]
 fn a_damaged_engine_is_not_backed_up() {
-    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (_scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..200);
     db.force_compaction().unwrap();
@@ -220,7 +230,8 @@ fn a_damaged_engine_is_not_backed_up() {
 
 #[test]
 fn what_an_interrupted_backup_left_is_used_or_removed() {
-    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (_scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..300);
     db.backup(&backups).unwrap();
@@ -247,7 +258,8 @@ fn what_an_interrupted_backup_left_is_used_or_removed() {
 
 #[test]
 fn purge_keeps_the_newest_and_what_they_need() {
-    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (_scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let mut then = Vec::new();
     for round in 0..6u64 {
@@ -276,7 +288,8 @@ fn purge_keeps_the_newest_and_what_they_need() {
 
 #[test]
 fn backups_beside_writers_hold_a_prefix() {
-    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
+    let (_scratch, backups) = scratch();
+    let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     let done = AtomicBool::new(false);

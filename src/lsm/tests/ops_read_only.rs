@@ -69,7 +69,8 @@ fn read_only_view_of_a_database_that_was_not_closed_changes_nothing() {
 
 #[test]
 fn read_only_view_of_a_checkpoint_needs_no_log() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..300);
     db.flush().unwrap();

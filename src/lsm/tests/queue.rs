@@ -15,7 +15,8 @@ fn a_queue_that_is_filled_everywhere_meanwhile_is_emptied() {
     let written = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (db, written) = (&db, &written);
+            let db = &db;
+            let written = &written;
             scope.spawn(move || {
                 for number in 0..EACH {
                     // Write every key once, in scattered order.
@@ -45,8 +46,12 @@ fn a_queue_that_is_filled_everywhere_meanwhile_is_emptied() {
 fn an_ingest_and_a_large_batch_come_into_what_was_dead() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
-    (0..200).for_each(|number| db.put(key(number), "").unwrap());
-    (0..199).for_each(|number| db.delete(key(number)).unwrap());
+    for number in 0..200 {
+        db.put(key(number), "").unwrap();
+    }
+    for number in 0..199 {
+        db.delete(key(number)).unwrap();
+    }
     let first = || db.iter().next().unwrap().unwrap().key;
     for _ in 0..3 {
         assert_eq!(first(), key(199));
@@ -54,9 +59,13 @@ fn an_ingest_and_a_large_batch_come_into_what_was_dead() {
     db.ingest([(key(100), "")]).unwrap();
     assert_eq!(first(), key(100));
     db.delete(key(100)).unwrap();
-    (0..3).for_each(|_| assert_eq!(first(), key(199)));
+    for _ in 0..3 {
+        assert_eq!(first(), key(199));
+    }
     let mut batch = crate::WriteBatch::new();
-    (50..90).for_each(|number| batch.put(key(number), [7; 1000]));
+    for number in 50..90 {
+        batch.put(key(number), [7; 1000]);
+    }
     db.write(batch).unwrap();
     assert_eq!(first(), key(50));
     let mut own = db.transaction(TransactionOptions::default());

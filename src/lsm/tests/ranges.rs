@@ -10,7 +10,9 @@ use tempfile::TempDir;
 
 fn fill(db: &DB, numbers: std::ops::Range<u64>) {
     let mut batch = WriteBatch::new();
-    numbers.for_each(|number| batch.put(key(number), value(number)));
+    for number in numbers {
+        batch.put(key(number), value(number));
+    }
     db.write(batch).unwrap();
 }
 
@@ -147,8 +149,9 @@ fn a_copy_and_a_read_only_view_have_the_range_tombstones() {
             db.flush().unwrap();
         }
         let copies = TempDir::new().unwrap();
-        let (checkpoint, backup, restored) =
-            (copies.path().join("checkpoint"), copies.path().join("backup"), copies.path().join("restored"));
+        let checkpoint = copies.path().join("checkpoint");
+        let backup = copies.path().join("backup");
+        let restored = copies.path().join("restored");
         db.checkpoint(&checkpoint).unwrap();
         let wanted: Vec<u64> = (10..20).collect();
         check(&DB::open(&checkpoint, tiny()).unwrap(), &wanted, 20);

@@ -175,7 +175,8 @@ fn random_life(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> Past {
     let mut db = DB::open(dir, tiny()).unwrap();
     let mut seq = 0;
     for _ in 0..100 + random(700) {
-        let (of, choice) = (key(random(120)), random(100));
+        let of = key(random(120));
+        let choice = random(100);
         let new = (choice < 80).then(|| value(seq));
         match &new {
             Some(new) => db.put(&of, new).unwrap(),
@@ -209,7 +210,11 @@ fn damage(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> String {
     match how {
         0 => fs::remove_file(&path).unwrap(),
         1 => bytes.truncate(at),
-        2 => bytes[at..].iter_mut().take(200).for_each(|byte| *byte = 0),
+        2 => {
+            for byte in bytes[at..].iter_mut().take(200) {
+                *byte = 0;
+            }
+        }
         _ => bytes[at] ^= 1 << random(8),
     }
     if how > 0 {
@@ -272,7 +277,9 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
     };
     let lose_manifest = |dir: &Path| {
         fs::remove_file(dir.join("CURRENT")).unwrap();
-        find(dir, "MANIFEST-").into_iter().for_each(|manifest| fs::remove_file(manifest).unwrap());
+        for manifest in find(dir, "MANIFEST-") {
+            fs::remove_file(manifest).unwrap();
+        }
     };
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
@@ -288,7 +295,9 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
     let other = TempDir::new().unwrap();
     let other = other.path();
     let db = DB::open(other, tiny()).unwrap();
-    (0..5).for_each(|number| db.put(key(10 + number), "here").unwrap());
+    for number in 0..5 {
+        db.put(key(10 + number), "here").unwrap();
+    }
     drop(db);
     lose_manifest(other);
     fs::write(other.join(table.file_name().unwrap()), bytes).unwrap();
@@ -342,12 +351,17 @@ fn an_operand_in_the_log_and_in_a_compacted_table_counts_once() {
     db.put("list", "a").unwrap();
     db.merge("list", "b").unwrap();
     db.persist(Durability::Sync).unwrap();
-    let (wal, log) = (dir.path().join("wal"), files(&dir.path().join("wal")));
+    let wal = dir.path().join("wal");
+    let log = files(&dir.path().join("wal"));
     db.force_compaction().unwrap();
     drop(db);
     // The log is as a crash would have left it.
-    files(&wal).keys().for_each(|path| fs::remove_file(path).unwrap());
-    log.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    for path in files(&wal).keys() {
+        fs::remove_file(path).unwrap();
+    }
+    for (path, bytes) in &log {
+        fs::write(path, bytes).unwrap();
+    }
     fs::remove_file(find(dir.path(), "MANIFEST-").remove(0)).unwrap();
     let report = repair(dir.path(), RepairOptions { options: options(), ..RepairOptions::default() }).unwrap();
     assert!(report.log_records > 0, "the log still has the operand: {report}");

@@ -19,7 +19,9 @@ fn bytes(dir: &Path) -> u64 {
 fn fill(db: &DB) {
     for keys in 0..100 {
         let mut batch = WriteBatch::new();
-        (1000 * keys..1000 * (keys + 1)).for_each(|number| batch.put(key(number), value(number)));
+        for number in 1000 * keys..1000 * (keys + 1) {
+            batch.put(key(number), value(number));
+        }
         db.write(batch).unwrap();
     }
 }
@@ -36,7 +38,8 @@ fn a_flushed_engine_that_is_closed_takes_little_more_than_its_tables() {
     db.flush().unwrap();
     let tables = db.statistics().table_bytes();
     db.close().unwrap();
-    let (all, log) = (bytes(dir.path()), bytes(&dir.path().join("wal")));
+    let all = bytes(dir.path());
+    let log = bytes(&dir.path().join("wal"));
     assert!(log <= REST_BYTES, "the log takes {log} bytes");
     assert!((all + log) as f64 <= 1.2 * tables as f64, "{all} and {log} bytes for tables of {tables}");
     let db = DB::open(dir.path(), options()).unwrap();
@@ -93,7 +96,11 @@ fn noise(number: u64, bytes: usize) -> Vec<u8> {
 
 #[test]
 fn deletes_give_their_space_back_beside_a_writer() {
-    let delete_keys = |db: &DB| (0..100).for_each(|number| db.delete(key(number)).unwrap());
+    let delete_keys = |db: &DB| {
+        for number in 0..100 {
+            db.delete(key(number)).unwrap();
+        }
+    };
     let delete_range = |db: &DB| db.delete_range(key(0)..key(100)).unwrap();
     let cases = [None, Some(1000)].map(|values| [(values, delete_keys as fn(&DB)), (values, delete_range)]);
     std::thread::scope(|scope| {
@@ -101,7 +108,9 @@ fn deletes_give_their_space_back_beside_a_writer() {
             scope.spawn(move || {
                 let dir = TempDir::new().unwrap();
                 let db = DB::open(dir.path(), Options { separated_value_bytes_min, ..options() }).unwrap();
-                (0..100).for_each(|number| db.put(key(number), noise(number, 40_000)).unwrap());
+                for number in 0..100 {
+                    db.put(key(number), noise(number, 40_000)).unwrap();
+                }
                 db.flush().unwrap();
                 assert!(bytes(dir.path()) > 3 << 20);
 
@@ -121,13 +130,21 @@ fn deletes_give_their_space_back_beside_a_writer() {
 fn few_deletes_of_large_values_give_their_space_back_at_rest() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
-    (0..20).for_each(|number| db.put(key(number), noise(number, 320_000)).unwrap());
-    (20..2000).for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in 0..20 {
+        db.put(key(number), noise(number, 320_000)).unwrap();
+    }
+    for number in 20..2000 {
+        db.put(key(number), value(number)).unwrap();
+    }
     db.flush().unwrap();
     assert!(all_bytes(dir.path()) > 6 << 20);
     // Both deleted and overwritten values become garbage.
-    (0..10).for_each(|number| db.delete(key(number)).unwrap());
-    (10..20).for_each(|number| db.put(key(number), "small").unwrap());
+    for number in 0..10 {
+        db.delete(key(number)).unwrap();
+    }
+    for number in 10..20 {
+        db.put(key(number), "small").unwrap();
+    }
     let rests = (0..600).any(|_| {
         std::thread::sleep(Duration::from_millis(50));
         all_bytes(dir.path()) < 1 << 20

@@ -19,7 +19,9 @@ fn filled() -> TempDir {
     let db = DB::open(dir.path(), options()).unwrap();
     for keys in 0..KEYS / 1000 {
         let mut batch = WriteBatch::new();
-        (1000 * keys..1000 * (keys + 1)).for_each(|number| batch.put(key(number), value(number)));
+        for number in 1000 * keys..1000 * (keys + 1) {
+            batch.put(key(number), value(number));
+        }
         db.write(batch).unwrap();
     }
     db.flush().unwrap();
@@ -66,13 +68,19 @@ fn compactions_read_large_stretches_from_the_first_on() {
 
 #[test]
 fn flushes_and_compactions_fill_the_free_room_of_the_cache() {
-    let (dir, options) = (
-        TempDir::new().unwrap(),
-        Options { block_cache_bytes: 1 << 20, durability: Durability::Buffered, ..options() },
-    );
+    let dir = TempDir::new().unwrap();
+    let options = Options { block_cache_bytes: 1 << 20, durability: Durability::Buffered, ..options() };
     let db = DB::open(dir.path(), options).unwrap();
-    let fill = |keys: u64| (0..keys).for_each(|number| db.put(key(number), value(number)).unwrap());
-    let read = || (0..1000).for_each(|number| assert!(db.get(key(number)).unwrap().is_some()));
+    let fill = |keys: u64| {
+        for number in 0..keys {
+            db.put(key(number), value(number)).unwrap();
+        }
+    };
+    let read = || {
+        for number in 0..1000 {
+            assert!(db.get(key(number)).unwrap().is_some());
+        }
+    };
     fill(1000);
     db.flush().unwrap();
     read();
@@ -90,8 +98,14 @@ fn a_scan_of_more_than_the_cache_leaves_what_is_read_often() {
     let dir = filled();
     let db = DB::open(dir.path(), Options { block_cache_bytes: 1 << 20, ..options() }).unwrap();
     let hot: Vec<_> = (0..100).map(|number| key(number * 600)).collect();
-    let read_hot = || hot.iter().for_each(|key| assert!(db.get(key).unwrap().is_some()));
-    (0..5).for_each(|_| read_hot());
+    let read_hot = || {
+        for key in &hot {
+            assert!(db.get(key).unwrap().is_some());
+        }
+    };
+    for _ in 0..5 {
+        read_hot();
+    }
     assert_eq!(count(db.iter()) as u64, KEYS);
     let before = db.statistics();
     assert!(before.table_read_bytes > 3 << 20, "the scan was longer than the cache");

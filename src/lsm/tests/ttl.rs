@@ -29,7 +29,8 @@ fn entries<E: crate::env::Env>(db: &Engine<E>) -> u64 {
 
 #[test]
 fn a_value_is_there_until_it_expires() {
-    let (dir, env) = (TempDir::new().unwrap(), clock());
+    let dir = TempDir::new().unwrap();
+    let env = clock();
     let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     db.put("a", "old").unwrap();
@@ -39,7 +40,8 @@ fn a_value_is_there_until_it_expires() {
     batch.put_with_ttl("b", "stays", LATER);
     batch.put_with_ttl_in(&other, "a", "other", SOON);
     db.write(batch).unwrap();
-    let (snapshot, held) = (db.snapshot(), db.iter());
+    let snapshot = db.snapshot();
+    let held = db.iter();
     let all = |iter: crate::lsm::DbIterator| iter.map(|entry| entry.unwrap().value.to_vec()).collect::<Vec<_>>();
     let both = [b"new".to_vec(), b"stays".to_vec()];
     assert_eq!(all(db.iter()), both);
@@ -68,7 +70,8 @@ fn a_value_is_there_until_it_expires() {
 
 #[test]
 fn the_log_and_read_only_views_know_what_expires() {
-    let (dir, env) = (TempDir::new().unwrap(), clock());
+    let dir = TempDir::new().unwrap();
+    let env = clock();
     let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
     db.put_with_ttl("a", "1", SOON).unwrap();
     db.persist(crate::lsm::Durability::Os).unwrap();
@@ -128,7 +131,8 @@ fn what_is_merged_onto_a_value_expires_with_it() {
 #[test]
 fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
     const YEAR: u64 = 365 * 86_400_000_000;
-    let (dir, env) = (TempDir::new().unwrap(), by_hand());
+    let dir = TempDir::new().unwrap();
+    let env = by_hand();
     let open = || Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
     let has = |db: &Engine<TestEnv>| ["soon", "later"].map(|key| db.contains_key(key).unwrap());
     let db = open();
@@ -156,7 +160,8 @@ fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
 #[test]
 fn a_leap_of_years_hides_values_and_removes_them_once_it_is_trusted() {
     const YEAR: u64 = 365 * 86_400_000_000;
-    let (dir, env) = (TempDir::new().unwrap(), by_hand());
+    let dir = TempDir::new().unwrap();
+    let env = by_hand();
     let open_in_year = |year: u64| {
         env.set_wall(year * YEAR);
         Engine::open_in(env.clone(), dir.path(), tiny()).unwrap()
@@ -239,7 +244,8 @@ fn a_merge_keeps_the_remaining_time() {
 
 #[test]
 fn a_transaction_sees_its_own_until_it_commits() {
-    let (dir, env) = (TempDir::new().unwrap(), clock());
+    let dir = TempDir::new().unwrap();
+    let env = clock();
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
     let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
     let mut transaction = db.transaction(TransactionOptions::default());

@@ -57,7 +57,8 @@ fn own_writes_are_read_and_nobody_else_sees_them() {
 fn an_update_is_not_lost() {
     let (_dir, db) = database();
     db.put("counter", "1").unwrap();
-    let (mut first, mut second) = (begin(&db), begin(&db));
+    let mut first = begin(&db);
+    let mut second = begin(&db);
     for transaction in [&mut first, &mut second] {
         assert_eq!(transaction.get("counter").unwrap().unwrap(), b"1");
         transaction.put("counter", "2").unwrap();
@@ -74,7 +75,8 @@ fn writes_are_not_skewed() {
     for doctor in ["ann", "bob"] {
         db.put(doctor, "on call").unwrap();
     }
-    let (mut first, mut second) = (begin(&db), begin(&db));
+    let mut first = begin(&db);
+    let mut second = begin(&db);
     for (transaction, own) in [(&mut first, "ann"), (&mut second, "bob")] {
         assert!(["ann", "bob"].iter().all(|doctor| transaction.contains_key(doctor).unwrap()));
         transaction.delete(own).unwrap();
@@ -96,7 +98,8 @@ fn a_missing_key_that_appears_conflicts() {
 #[test]
 fn blind_writes_and_pure_reads_do_not_conflict() {
     let (_dir, db) = database();
-    let (mut blind, reader) = (begin(&db), begin(&db));
+    let mut blind = begin(&db);
+    let reader = begin(&db);
     blind.put("key", "blind").unwrap();
     assert_eq!(blind.get("key").unwrap().unwrap(), b"blind", "its own write is not a read of others");
     assert!(reader.get("key").unwrap().is_none());
@@ -241,7 +244,8 @@ fn a_key_that_was_written_and_deleted_again_conflicts() {
 #[test]
 fn keyspaces_are_read_and_written_apart() {
     let (_dir, db) = database();
-    let (users, mails) = ("users", "mails");
+    let users = "users";
+    let mails = "mails";
     let [users, mails] = [users, mails].map(|name| db.keyspace(name, KeyspaceOptions::default()).unwrap());
     users.put("1", "ann").unwrap();
     let mut transaction = begin(&db);
@@ -354,7 +358,8 @@ fn compare_views(random: &mut Random, transaction: &Transaction, model: &Model) 
     let back: Vec<_> = wanted.iter().rev().cloned().collect();
     assert_eq!(pairs(transaction.scan(&low, &high).rev()), back);
     let mut both = transaction.range(low.as_slice()..high.as_slice());
-    let (mut front, mut rest) = (Vec::new(), Vec::new());
+    let mut front = Vec::new();
+    let mut rest = Vec::new();
     loop {
         let entry = if random.below(2) == 0 {
             both.next().map(|entry| (true, entry))
@@ -395,10 +400,12 @@ fn compare_views(random: &mut Random, transaction: &Transaction, model: &Model) 
 fn merged_view_matches_a_map() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), tiny()).unwrap();
-    let (mut random, mut committed) = (Random(7), Model::new());
+    let mut random = Random(7);
+    let mut committed = Model::new();
     for round in 0..60 {
         for _ in 0..random.below(40) {
-            let (key, value) = (key(random.below(60)), value(random.below(100)));
+            let key = key(random.below(60));
+            let value = value(random.below(100));
             db.put(&key, &value).unwrap();
             committed.insert(key, value);
         }
@@ -406,7 +413,8 @@ fn merged_view_matches_a_map() {
         let mut model = committed.clone();
         let mut savepoints = Vec::new();
         for step in 0..40 {
-            let (key, value) = (key(random.below(60)), value(random.below(100)));
+            let key = key(random.below(60));
+            let value = value(random.below(100));
             match random.below(8) {
                 0 => savepoints.push((transaction.savepoint(), model.clone())),
                 1 if !savepoints.is_empty() => {
@@ -433,7 +441,8 @@ fn merged_view_matches_a_map() {
         if interferes {
             // Read all keys, so that every write conflicts.
             take(transaction.iter(), 100, 0);
-            let (key, value) = (key(random.below(60)), value(random.below(100)));
+            let key = key(random.below(60));
+            let value = value(random.below(100));
             db.put(&key, &value).unwrap();
             committed.insert(key, value);
             compare_views(&mut random, &transaction, &model);

@@ -69,7 +69,8 @@ fn waiting<'scope, T: Send + 'scope>(
 #[test]
 fn locks_go_together_or_not() {
     let (_dir, db) = database();
-    let (mut first, mut second) = (impatient(&db), impatient(&db));
+    let mut first = impatient(&db);
+    let mut second = impatient(&db);
     assert_eq!(first.get_for_share("a").unwrap().unwrap(), b"0");
     assert_eq!(second.get_for_share("a").unwrap().unwrap(), b"0");
     assert_kind(second.get_for_update("a"), &ErrorKind::TimedOut);
@@ -92,7 +93,8 @@ fn locks_go_together_or_not() {
 fn a_lock_is_of_one_keyspace() {
     let (_dir, db) = database();
     let keyspace = db.keyspace("other", KeyspaceOptions::default()).unwrap();
-    let (mut first, mut second) = (impatient(&db), impatient(&db));
+    let mut first = impatient(&db);
+    let mut second = impatient(&db);
     first.put("key", "").unwrap();
     second.put_in(&keyspace, "key", "").unwrap();
     assert!(first.get_for_share_in(&keyspace, "other").unwrap().is_none());
@@ -123,7 +125,8 @@ fn who_waits_reads_what_was_committed_meanwhile() {
 fn a_deadlock_of_two_is_found_at_once() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
-        let (mut first, mut second) = (begin(&db), begin(&db));
+        let mut first = begin(&db);
+        let mut second = begin(&db);
         first.put("a", "first").unwrap();
         second.put("b", "second").unwrap();
         let first = waiting(scope, &db, first, |transaction| transaction.put("b", "first"));
@@ -161,7 +164,8 @@ fn a_deadlock_of_three_takes_one_victim() {
 fn two_that_share_and_both_want_to_write_are_a_deadlock() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
-        let (mut first, mut second) = (begin(&db), begin(&db));
+        let mut first = begin(&db);
+        let mut second = begin(&db);
         first.get_for_share("a").unwrap();
         second.get_for_share("a").unwrap();
         let first = waiting(scope, &db, first, |transaction| transaction.put("a", "1"));
@@ -241,7 +245,8 @@ fn waiting_ends_with_the_time_and_frees_those_behind() {
 #[test]
 fn a_savepoint_gives_back_the_locks_taken_since() {
     let (_dir, db) = database();
-    let (mut first, mut second) = (impatient(&db), impatient(&db));
+    let mut first = impatient(&db);
+    let mut second = impatient(&db);
     first.get_for_share("a").unwrap();
     first.put("b", "1").unwrap();
     let savepoint = first.savepoint();
@@ -313,7 +318,8 @@ fn transfers_keep_the_total_and_never_conflict() {
             let db = &db;
             scope.spawn(move || {
                 for round in 0..150u64 {
-                    let (from, to) = ((thread + round) % ACCOUNTS, (thread * 3 + round * 7 + 1) % ACCOUNTS);
+                    let from = (thread + round) % ACCOUNTS;
+                    let to = (thread * 3 + round * 7 + 1) % ACCOUNTS;
                     loop {
                         let mut transaction = begin(db);
                         let mut transfer = || {

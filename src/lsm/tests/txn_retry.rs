@@ -96,8 +96,16 @@ fn no_update_is_lost_beside_other_writers() {
     let add_one = |value: Option<&[u8]>| Some((number(value) + 1).to_string());
     std::thread::scope(|scope| {
         for _ in 0..3 {
-            scope.spawn(|| (0..200).for_each(|_| drop(db.fetch_update("counter", add_one).unwrap())));
-            scope.spawn(|| (0..100).for_each(|_| drop(other.fetch_update("counter", add_one).unwrap())));
+            scope.spawn(|| {
+                for _ in 0..200 {
+                    db.fetch_update("counter", add_one).unwrap();
+                }
+            });
+            scope.spawn(|| {
+                for _ in 0..100 {
+                    other.fetch_update("counter", add_one).unwrap();
+                }
+            });
         }
     });
     assert_eq!((counter(&db), number(other.get("counter").unwrap().as_deref())), (600, 300));

@@ -84,7 +84,9 @@ fn compactions_leave_values_where_they_are() {
     let db = DB::open(dir.path(), Options { memtable_bytes: 1 << 20, l0_compaction_files: 4, ..options() }).unwrap();
     // The keys of the two tables interleave, so neither table can simply be moved.
     for first in [0, 1] {
-        (first..100).step_by(2).for_each(|number| db.put(key(number), large(number, 0)).unwrap());
+        for number in (first..100).step_by(2) {
+            db.put(key(number), large(number, 0)).unwrap();
+        }
         db.flush().unwrap();
     }
     let before = db.statistics();
@@ -138,7 +140,9 @@ fn garbage_is_counted_collected_and_given_back() {
 fn a_cursor_over_keys_reads_no_values() {
     let dir = tempfile::tempdir().unwrap();
     let db = DB::open(dir.path(), Options { block_cache_bytes: 0, ..options() }).unwrap();
-    (0..40).for_each(|number| db.put(key(number), large(number, 0)).unwrap());
+    for number in 0..40 {
+        db.put(key(number), large(number, 0)).unwrap();
+    }
     db.flush().unwrap();
     let file = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
     for path in file.filter(|path| path.extension().is_some_and(|end| end == "val")) {
@@ -180,7 +184,9 @@ fn a_filter_sees_the_value() {
     let dir = tempfile::tempdir().unwrap();
     let compaction_filter = Some(Arc::new(Rounds) as Arc<dyn CompactionFilter>);
     let db = DB::open(dir.path(), Options { compaction_filter, ..options() }).unwrap();
-    (0..9).for_each(|number| db.put(key(number), large(number, number % 3)).unwrap());
+    for number in 0..9 {
+        db.put(key(number), large(number, number % 3)).unwrap();
+    }
     db.put_with_ttl("ttl", large(9, 2), Duration::from_secs(3600)).unwrap();
     db.flush().unwrap();
     let before = db.statistics().value_bytes;
@@ -216,7 +222,9 @@ fn ingests_keyspaces_and_checkpoints_have_them_too() {
     assert_sound(&db);
     let copy = DB::open(dir.path().join("copy"), tiny()).unwrap();
     let blobs = copy.keyspace("blobs", KeyspaceOptions::default()).unwrap();
-    (0..30).for_each(|number| assert_eq!(blobs.get(key(number)).unwrap().unwrap(), large(number, 0)));
+    for number in 0..30 {
+        assert_eq!(blobs.get(key(number)).unwrap().unwrap(), large(number, 0));
+    }
     assert_sound(&copy);
     let view = DB::open_read_only(dir.path().join("copy"), tiny()).unwrap();
     assert_eq!(view.keyspace("blobs").unwrap().get(key(7)).unwrap().unwrap(), large(7, 0));
@@ -260,7 +268,8 @@ fn overwritten(value_bytes: usize, separated_value_bytes_min: Option<usize>) -> 
 #[ignore = "long: run with --ignored"]
 fn overwriting_large_values_writes_less() {
     for value_bytes in [1 << 10, 16 << 10] {
-        let (within, apart) = (overwritten(value_bytes, None), overwritten(value_bytes, Some(512)));
+        let within = overwritten(value_bytes, None);
+        let apart = overwritten(value_bytes, Some(512));
         println!(
             "{value_bytes} bytes: in tables {within:.2?}, in files of their own {apart:.2?} (written, on the disk)"
         );

@@ -181,7 +181,8 @@ pub struct DbIterator {
 
 impl DbIterator {
     pub(in crate::lsm) fn new(source: Box<dyn Source>, view: ReadView, bounds: Bounds) -> DbIterator {
-        let (front, back) = (End::default(), End::default());
+        let front = End::default();
+        let back = End::default();
         DbIterator { source, view, bounds, front, back, ended: false, failed: false }
     }
 
@@ -209,7 +210,8 @@ impl DbIterator {
         use crate::base::key::ValueKind;
         use crate::lsm::data::internal_iterator::InternalIterator;
 
-        let (mut entries, mut key) = (self.source.open(self.view.seq, &self.bounds)?, Vec::new());
+        let mut entries = self.source.open(self.view.seq, &self.bounds)?;
+        let mut key = Vec::new();
         entries.seek(&self.bounds.low, self.view.newest())?;
         while live_max > 0 && entries.valid() && self.bounds.contains_below_high(entries.key()) {
             key.clear();

@@ -117,10 +117,13 @@ mod tests {
 
     #[test]
     fn few_reads_are_enough_for_a_version_that_lasts() {
-        let (debt, later) = (ReadDebt::new(100 * SEEK_BYTES), Mono(0).after(LASTING));
+        let debt = ReadDebt::new(100 * SEEK_BYTES);
+        let later = Mono(0).after(LASTING);
         debt.charge_seeks(1);
         assert_eq!((debt.balance(Mono(0)), debt.balance(later)), (Balance::CheaperIn(LASTING), Balance::Low));
-        (0..200).for_each(|before| debt.charge_probes(before, 1));
+        for before in 0..200 {
+            debt.charge_probes(before, 1);
+        }
         assert!(debt.take_alarm());
         assert_eq!(debt.balance(later), Balance::Due);
     }

@@ -236,7 +236,9 @@ pub(super) struct TombstoneRun {
 impl TombstoneRun {
     /// Begins a row at `key`, where the cursor starts to look for the next entry.
     pub(in crate::lsm) fn begin(&mut self, key: &[u8]) {
-        (self.is_row, self.count, self.leaps) = (true, 0, 0);
+        self.is_row = true;
+        self.count = 0;
+        self.leaps = 0;
         self.first.clear();
         self.first.extend_from_slice(key);
     }
@@ -374,9 +376,13 @@ mod tests {
     fn stretches_follow_scans_and_not_writes() {
         let dead = SkipRanges::<StdEnv>::new();
         let lows: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
-        lows.iter().for_each(|low| dead.passed(span(low, &format!("{low}x")), at(5, 0), SeqNum(5)));
+        for low in &lows {
+            dead.passed(span(low, &format!("{low}x")), at(5, 0), SeqNum(5));
+        }
         assert!(lows.iter().all(|low| around(&dead, low, 5).is_some()));
-        (0..10_000).for_each(|number| write(&dead, &format!("007/{number:05}"), 6, ValueKind::Put));
+        for number in 0..10_000 {
+            write(&dead, &format!("007/{number:05}"), 6, ValueKind::Put);
+        }
         assert_eq!(dead.all.read().known.0.len(), 100 + 100 * SPLITS_PER_NOTE);
     }
 

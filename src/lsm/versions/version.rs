@@ -69,7 +69,8 @@ impl<E: Env> Version<E> {
         for (level, table) in added {
             levels[*level].push(Arc::clone(table));
         }
-        let (old, new) = (gone.iter().map(|table| table.info()), added.iter().map(|(_, table)| table.info()));
+        let old = gone.iter().map(|table| table.info());
+        let new = added.iter().map(|(_, table)| table.info());
         let values = self.values.apply(env, old, new, values);
         let values = values.unwrap_or_else(|(file_no, what)| panic!("file of values {file_no}: {what}"));
         let version = Version { values: Arc::new(values), ..Version::sorted(env, levels) };
@@ -370,13 +371,18 @@ impl Edits {
             scalars.wal_lsn = edit.wal_lsn.or(scalars.wal_lsn);
             scalars.next_keyspace = edit.next_keyspace.or(scalars.next_keyspace);
             if edit.clock >= scalars.clock {
-                (scalars.clock, scalars.wall) = (edit.clock, edit.wall);
+                scalars.clock = edit.clock;
+                scalars.wall = edit.wall;
             }
             scalars.settled = edit.settled.or(scalars.settled);
             scalars.mark = edit.mark.clone().or(scalars.mark.take());
-            edit.trees.iter().try_for_each(|tree| replayed.apply(tree, &mut names))?;
+            for tree in &edit.trees {
+                replayed.apply(tree, &mut names)?;
+            }
         }
-        replayed.trees.values_mut().try_for_each(ReplayedTree::keep_used)?;
+        for tree in replayed.trees.values_mut() {
+            tree.keep_used()?;
+        }
         let next = replayed.scalars.next_keyspace.unwrap_or(DEFAULT_KEYSPACE + 1);
         if replayed.trees.keys().any(|keyspace| *keyspace >= next) {
             return Err("a keyspace has a number that is yet to be given");
@@ -478,7 +484,9 @@ impl<E: Env> SuperVersion<E> {
     /// Starts to load the parts of all filters for `key` into the processor's cache.
     #[cfg(feature = "command")]
     pub(in crate::lsm) fn warm(&self, key: &[u8]) {
-        self.memtables().for_each(|memtable| memtable.expect(key));
+        for memtable in self.memtables() {
+            memtable.expect(key);
+        }
         let hash = hash64(key, 0);
         for sorted in &self.version.sorted {
             // The last table needs no comparison, and most runs have only one.
@@ -589,7 +597,8 @@ impl<E: Env> SuperVersion<E> {
     /// The sources `first` come before them, each with its own range tombstones.
     fn cursors(&self, seq: SeqNum, first: Vec<Covering>, limits: Limits) -> Vec<Box<dyn InternalIterator>> {
         let SuperVersion { memtable, immutables, version } = self;
-        let (mut sources, limits) = (first, Arc::new(limits));
+        let mut sources = first;
+        let limits = Arc::new(limits);
         // An empty memtable can be omitted, because later entries have sequence numbers that the reader does not see.
         let memtables = std::iter::once(memtable).chain(immutables.iter().map(|full| &full.memtable));
         for memtable in memtables.filter(|memtable| !memtable.is_empty()) {

@@ -138,7 +138,9 @@ impl<P: Platform> Clocks<P> {
         let others = reports.offsets.values().filter_map(|of| of.iter().max().copied());
         let mut offsets: Vec<i64> = others.chain([own.own_offset()]).collect();
         offsets.sort_unstable();
-        let (low, high, current) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2], self.offset());
+        let low = offsets[(offsets.len() - 1) / 2];
+        let high = offsets[offsets.len() / 2];
+        let current = self.offset();
         let nearer = if low.abs_diff(current) <= high.abs_diff(current) { low } else { high };
         let agree = low.abs_diff(high) < AGREED_WITHIN;
         reports.is_agreed |= agree;
@@ -168,7 +170,8 @@ impl Reports {
             return None;
         }
         self.has_warned = is_off;
-        let (way, seconds) = (if correction < 0 { "ahead of" } else { "behind" }, distance as f64 / 1000.0);
+        let way = if correction < 0 { "ahead of" } else { "behind" };
+        let seconds = distance as f64 / 1000.0;
         is_off.then(|| {
             format!(
                 "this node's clock is {seconds:.1} s {way} those of the other nodes: keys expire by theirs, and times in logs differ; set \
@@ -198,9 +201,12 @@ mod tests {
 
     #[test]
     fn one_wrong_clock_of_three_is_outvoted() {
-        let (wrong, own) = (Clocks::new(at(RIGHT - 60_000)), at(RIGHT - 60_000));
+        let wrong = Clocks::new(at(RIGHT - 60_000));
+        let own = at(RIGHT - 60_000);
         assert_eq!(wrong.note(NodeId(1), RIGHT, 0, own), None, "two clocks cannot say which one is wrong");
-        (1..SETTLED).for_each(|_| assert_eq!(wrong.note(NodeId(2), RIGHT + 50, 0, own), None, "they may be old"));
+        for _ in 1..SETTLED {
+            assert_eq!(wrong.note(NodeId(2), RIGHT + 50, 0, own), None, "they may be old");
+        }
         let warning = wrong.note(NodeId(2), RIGHT + 50, 0, own).unwrap();
         assert!(warning.contains("60.0 s behind"), "{warning}");
         assert_eq!(wrong.note(NodeId(2), RIGHT, 0, own), None, "it is told once");
@@ -214,7 +220,9 @@ mod tests {
         {
             for steps_here in [true, false] {
                 let clocks = Clocks::new(at(RIGHT));
-                (0..others).for_each(|node| drop(clocks.note(NodeId(node), RIGHT, 0, at(RIGHT))));
+                for node in 0..others {
+                    clocks.note(NodeId(node), RIGHT, 0, at(RIGHT));
+                }
                 let (own, other) = if steps_here { (step, RIGHT) } else { (RIGHT, step) };
                 for _ in 0..2 * KEPT {
                     clocks.note(NodeId(0), other, 0, at(own));
@@ -245,7 +253,9 @@ mod tests {
     #[test]
     fn the_time_follows_a_majority_of_the_clocks() {
         let clocks = Clocks::new(at(RIGHT));
-        (2..4).for_each(|node| drop(clocks.note(NodeId(node), RIGHT, 0, at(RIGHT))));
+        for node in 2..4 {
+            clocks.note(NodeId(node), RIGHT, 0, at(RIGHT));
+        }
         clocks.note(NodeId(2), RIGHT + HOUR, 0, at(RIGHT + HOUR));
         assert_eq!(time(&clocks), RIGHT + HOUR);
     }
@@ -254,7 +264,9 @@ mod tests {
     fn a_slow_message_does_not_move_the_time() {
         let clocks = Clocks::new(at(RIGHT));
         for delay in [0, 900, 1500, 30, 700] {
-            (2..4).for_each(|node| drop(clocks.note(NodeId(node), RIGHT - delay, 0, at(RIGHT))));
+            for node in 2..4 {
+                clocks.note(NodeId(node), RIGHT - delay, 0, at(RIGHT));
+            }
         }
         assert_eq!(time(&clocks), RIGHT);
     }

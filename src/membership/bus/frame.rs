@@ -52,7 +52,8 @@ impl Outbox {
 
     /// Returns some published messages, if no Raft messages wait.
     pub(super) fn take_published<P: Platform>(&mut self) -> Vec<Bytes> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         let is_free = self.messages.is_empty();
         planted!(P::current(), "cluster_news_first" => let is_free = true);
         while is_free
@@ -176,7 +177,8 @@ mod tests {
     fn a_node_that_does_not_read_costs_bounded_memory() {
         for (bug, kept) in [("", 16), ("link_outbox_unbounded", 100)] {
             crate::env::plant(bug);
-            let (mut outbox, message) = (Outbox::default(), Bytes::from(vec![0; 1 << 20]));
+            let mut outbox = Outbox::default();
+            let message = Bytes::from(vec![0; 1 << 20]);
             let taken = (0..100).filter(|_| outbox.push::<crate::env::StdEnv>(FrameKind::Raft, message.clone()));
             assert_eq!((taken.count(), outbox.messages.len()), (kept, kept));
         }

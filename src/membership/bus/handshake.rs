@@ -36,9 +36,13 @@ const WITHHELD: u32 = 0;
 impl<P: Platform> Links<P> {
     /// Returns the first frame to a node.
     pub(super) fn handshake(&self, to: NodeId, purpose: Purpose) -> Handshake {
-        let (identities, members) = (self.identities(), self.members());
-        let (node, receiver, list) = (members.own, identities.of(to), members.hash());
-        let (identity, is_new) = (identities.own, identities.is_new());
+        let identities = self.identities();
+        let members = self.members();
+        let node = members.own;
+        let receiver = identities.of(to);
+        let list = members.hash();
+        let identity = identities.own;
+        let is_new = identities.is_new();
         let hello = Hello {
             version: members.program.protocol(),
             node,
@@ -159,7 +163,9 @@ impl<P: Platform> Links<P> {
             return Err(broken("it has met a later state of this node's directory, which is an older copy"));
         }
         run_blocking::<P, _>(|| identities.meet(node, greeting)).map_err(broken)?;
-        address.into_iter().for_each(|address| self.relocate(node, address));
+        if let Some(address) = address {
+            self.relocate(node, address);
+        }
         self.note_greeted(node);
         // Later versions report their clocks all the time.
         if greeting.speaks < VERSION_WITH_REQUESTS
@@ -206,8 +212,10 @@ impl<P: Platform> Links<P> {
 
     /// Checks that a peer has the number of another node. Adds a node that has joined while this one was away.
     fn check_number(&self, other: &Handshake, address: Option<&ListedNode>) -> io::Result<NodeId> {
-        let (Handshake { hello, greeting, .. }, members) = (other, self.members());
-        let (node, protocol) = (hello.node, members.program.protocol());
+        let Handshake { hello, greeting, .. } = other;
+        let members = self.members();
+        let node = hello.node;
+        let protocol = members.program.protocol();
         let is_unknown = hello.version == protocol && !members.has(node);
         if is_unknown && (greeting.cluster != 0 || members.farewell(node).is_some()) {
             // Without an address, a later attempt finds the node in this node's copy of the metadata.
@@ -222,7 +230,9 @@ impl<P: Platform> Links<P> {
 
     /// Records that the node at `address` has metadata.
     pub(super) fn has_met_cluster(&self, address: &ListedNode) {
-        self.owner().iter().for_each(|owner| owner.has_met_cluster(address));
+        for owner in &self.owner() {
+            owner.has_met_cluster(address);
+        }
     }
 
     /// Returns whether a peer has an empty directory in place of one that the metadata names.

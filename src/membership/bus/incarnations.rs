@@ -52,7 +52,8 @@ impl<P: Platform> Incarnations<P> {
         let lines = dir.read(NodeFile::Incarnations, parse)?.unwrap_or_default();
         let (own, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == OWN);
         let own = own.into_iter().map(|(_, start)| start).collect();
-        let (met, superseded) = (others.into_iter().collect(), BTreeMap::new());
+        let met = others.into_iter().collect();
+        let superseded = BTreeMap::new();
         let mut starts = Incarnations { dir: dir.clone(), own, met, superseded };
         starts.renew(&[]);
         Ok(starts)
@@ -129,7 +130,8 @@ mod tests {
 
     #[test]
     fn an_older_copy_lacks_the_start_that_others_have_met() {
-        let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let own = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         let node = NodeId(2);
         let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
         let first = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
@@ -150,11 +152,14 @@ mod tests {
 
     #[test]
     fn a_copy_of_a_running_node_lacks_its_renewed_start() {
-        let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (node, file) = (NodeId(2), own.path().join(NodeFile::Incarnations.name()));
+        let own = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
+        let node = NodeId(2);
+        let file = own.path().join(NodeFile::Incarnations.name());
         let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
         let mut running = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
-        let (first, copy) = (running.last(), std::fs::read(&file).unwrap());
+        let first = running.last();
+        let copy = std::fs::read(&file).unwrap();
         assert!(others.meet(node, first));
         running.renew(&[]);
         others.renew(&[(node, running.last())]);
@@ -170,7 +175,9 @@ mod tests {
     fn a_node_may_have_been_away_for_long() {
         let own = tempfile::tempdir().unwrap();
         let met = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap().last();
-        (0..2 * KEPT).for_each(|_| drop(Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap()));
+        for _ in 0..2 * KEPT {
+            Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        }
         let starts = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
         assert!(starts.has(met) && starts.has(Start::default()));
         assert!(!starts.has(starts.last().next(7)), "it never came to that");

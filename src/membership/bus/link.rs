@@ -291,7 +291,9 @@ impl<P: Platform> Links<P> {
         let mut members = self.members.write();
         *members = Arc::new(change(&members));
         let mut peers = self.peers.write();
-        peers.extract_if(.., |node, _| !members.has(*node)).for_each(|(_, peer)| peer.is_gone.notify_one());
+        for (_, peer) in peers.extract_if(.., |node, _| !members.has(*node)) {
+            peer.is_gone.notify_one();
+        }
         for node in members.others() {
             peers.entry(node).or_default();
         }
@@ -312,7 +314,9 @@ impl<P: Platform> Links<P> {
 
     /// Connects to a node without further pause, unless there is a connection.
     fn retry(&self, node: NodeId) {
-        self.peer(node).filter(|_| !self.is_up(node)).iter().for_each(|peer| peer.retry.notify_one());
+        for peer in &self.peer(node).filter(|_| !self.is_up(node)) {
+            peer.retry.notify_one();
+        }
     }
 
     /// Sets the node that the links belong to. Call it before [`start`](Self::start).
@@ -335,7 +339,9 @@ impl<P: Platform> Links<P> {
     /// Ends all tasks and connections. A task that outlived the runtime would panic at its next timer.
     pub async fn close(&self) {
         let (tasks, until) = (self.tasks.lock().take().unwrap_or_default(), Instant::<P>::now() + CLOSE_TIME);
-        tasks.iter().for_each(Task::abort);
+        for task in &tasks {
+            task.abort();
+        }
         while !tasks.iter().all(Task::is_finished) && Instant::<P>::now() < until {
             sleep::<P>(Duration::from_millis(1)).await;
         }
@@ -563,7 +569,9 @@ impl<P: Platform> Links<P> {
                 *peer.lost_at.lock() = Some(Instant::<P>::now());
                 peer.connected.store(false, Ordering::Release);
                 *peer.outbox.lock() = Outbox::default();
-                peer.status.lock().iter_mut().for_each(|status| status.leads.clear());
+                for status in peer.status.lock().iter_mut() {
+                    status.leads.clear();
+                }
                 *peer.gossip.lock() = None;
                 *peer.vitals.lock() = None;
                 self.clocks.forget(node);
@@ -572,7 +580,9 @@ impl<P: Platform> Links<P> {
                 changed();
             }
             if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
-                self.owner().iter().for_each(|owner| owner.node_ended(node));
+                for owner in &self.owner() {
+                    owner.node_ended(node);
+                }
             }
             let members = self.members();
             if members.has(node) {
@@ -627,13 +637,16 @@ impl<P: Platform> Links<P> {
         planted!(P::current(), "link_not_renewed" => if peer.lost_at.lock().is_some() { return Ok(()) });
         let (wire, ip) = self.connect(network, node).await?;
         let (reader, writer) = split(wire);
-        let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::with_capacity(64 << 10, writer));
+        let mut reader = BufReader::new(reader);
+        let mut writer = BufWriter::with_capacity(64 << 10, writer);
         write_frame(&mut writer, FrameKind::Hello, &self.handshake(node, Purpose::Raft).encode()).await?;
         writer.flush().await?;
         let answer = read_hello::<P>(&mut reader).await?;
         if answer.greeting.cluster != 0 {
             // The list of this node may differ from that of the first nodes.
-            self.members().address(node).iter().for_each(|address| self.has_met_cluster(address));
+            for address in &self.members().address(node) {
+                self.has_met_cluster(address);
+            }
         }
         if self.check(&answer, ip)? != node {
             return Err(broken("another node listens there"));
@@ -658,7 +671,8 @@ impl<P: Platform> Links<P> {
         reader: &mut BufReader<ReadHalf<Wire>>,
         changed: &impl Fn(),
     ) -> io::Result<()> {
-        let (mut body, mut has_reported) = (Vec::new(), false);
+        let mut body = Vec::new();
+        let mut has_reported = false;
         loop {
             self.check_version(node, peer.version.load(Ordering::Relaxed))?;
             body.clear();
@@ -673,7 +687,9 @@ impl<P: Platform> Links<P> {
                     }
                 }
                 FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
-                    self.members().address(node).iter().for_each(|address| self.has_met_cluster(address));
+                    for address in &self.members().address(node) {
+                        self.has_met_cluster(address);
+                    }
                     let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
                     changed();
                 }
@@ -689,15 +705,20 @@ impl<P: Platform> Links<P> {
         }
         let members = self.members();
         if status.roster != 0 {
-            members.address(node).iter().for_each(|address| self.has_met_cluster(address));
+            for address in &members.address(node) {
+                self.has_met_cluster(address);
+            }
         }
         for (other, address) in
             gossip.addresses.iter().filter(|(other, _)| **other != members.own && !self.is_up(**other))
         {
-            members.program.address(address).into_iter().for_each(|address| self.relocate(*other, address));
+            if let Ok(address) = members.program.address(address) {
+                self.relocate(*other, address);
+            }
         }
         let terms = |leads: &[LedGroup]| leads.iter().map(|led| (led.group, led.term)).collect::<Vec<_>>();
-        let (now, groups) = (terms(&status.leads), gossip.groups.clone());
+        let now = terms(&status.leads);
+        let groups = gossip.groups.clone();
         let before = peer.status.lock().replace(status).map(|before| terms(&before.leads));
         let heard = peer.gossip.lock().replace((gossip, Instant::<P>::now())).map(|(before, _)| before.groups);
         before.unwrap_or_default() != now || heard.unwrap_or_default() != groups
@@ -727,7 +748,8 @@ impl<P: Platform> Links<P> {
         let (reader, mut writer) = split(wire);
         let mut reader = BufReader::with_capacity(64 << 10, reader);
         let other = read_hello::<P>(&mut reader).await?;
-        let (greeting, is_trusted) = (other.greeting, self.trusts(&other));
+        let greeting = other.greeting;
+        let is_trusted = self.trusts(&other);
         // This reply tells the connecting node why it is refused.
         write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
         let is_too_old = is_trusted && self.unmet_need(greeting.speaks).is_some();
@@ -894,7 +916,9 @@ impl<P: Platform> Links<P> {
                     self.owner().is_some_and(|owner| owner.receive_question(node, kind, &body))
                 }
                 FrameKind::Published => decode_published(&body).is_some_and(|(channel, message)| {
-                    self.owner().iter().for_each(|owner| owner.receive_published(channel, message));
+                    for owner in &self.owner() {
+                        owner.receive_published(channel, message);
+                    }
                     true
                 }),
             };

@@ -26,7 +26,9 @@ pub struct Passwords(pub Option<Vec<[u8; 32]>>);
 
 fn proof(hash: &[u8; 32], sender: &Hello) -> Proof {
     let mut text = [&b"aidb node 1"[..], hash].concat();
-    [sender.node.0, sender.identity].iter().for_each(|number| put_u64(&mut text, *number));
+    for number in &[sender.node.0, sender.identity] {
+        put_u64(&mut text, *number);
+    }
     *Sha256::digest(text).first_chunk().expect("a digest has 32 bytes")
 }
 

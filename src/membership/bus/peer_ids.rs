@@ -49,7 +49,8 @@ impl<P: Platform> PeerIdentities<P> {
         let dir = NodeDir::new(dir);
         let others = dir.read(NodeFile::Identities, parse)?.unwrap_or_default();
         let starts = Incarnations::open(&dir)?;
-        let (others, starts) = (Mutex::<P, _>::new(others), Mutex::<P, _>::new(starts));
+        let others = Mutex::<P, _>::new(others);
+        let starts = Mutex::<P, _>::new(starts);
         Ok(PeerIdentities { dir, own, is_new: Box::new(is_new), others, starts })
     }
 

@@ -50,7 +50,8 @@ pub(super) async fn serve_requests<P: Platform>(
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
     loop {
-        let ((kind, data), (sender, mut replies)) = (read_request::<P>(reader).await?, mpsc::channel(1));
+        let (kind, data) = read_request::<P>(reader).await?;
+        let (sender, mut replies) = mpsc::channel(1);
         owner.clone().receive_request(from(), kind, data, sender);
         loop {
             tokio::select! {

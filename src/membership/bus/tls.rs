@@ -262,8 +262,8 @@ mod tests {
     /// Runs the handshake of a node that connects with the secrets of one file to a node with those of another.
     fn handshake(connecting: &str, listening: &str) -> Result<(), Error> {
         let config = |text| ClusterSecrets::parse(text).unwrap();
-        let (client, server) =
-            (config(connecting).client_config().unwrap(), config(listening).server_config().unwrap());
+        let client = config(connecting).client_config().unwrap();
+        let server = config(listening).server_config().unwrap();
         let mut client = ClientConnection::new(client, ClusterSecrets::server_name()).unwrap();
         let mut server = ServerConnection::new(server).unwrap();
         let mut wire = Vec::new();
@@ -295,7 +295,8 @@ mod tests {
 
     #[test]
     fn a_secret_changes_without_a_moment_of_refusal() {
-        let (below, above) = (format!("{OLD}\n{NEW}\n"), format!("{NEW}\n{OLD}\n"));
+        let below = format!("{OLD}\n{NEW}\n");
+        let above = format!("{NEW}\n{OLD}\n");
         for step in [[OLD, &below], [&below, &above], [&above, NEW]] {
             for (connecting, listening) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
                 handshake(step[connecting], step[listening]).unwrap();

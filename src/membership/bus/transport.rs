@@ -48,7 +48,8 @@ impl<P: Platform> Sockets<P> {
     pub fn bind(addresses: &[String], port: u16) -> Result<Sockets<P>, Failure> {
         let mut sockets = Vec::new();
         for name in addresses {
-            let (address, is_optional) = (SocketAddr::new(bind_ip(name)?, port), name.starts_with('-'));
+            let address = SocketAddr::new(bind_ip(name)?, port);
+            let is_optional = name.starts_with('-');
             // The IPv4 addresses have sockets of their own.
             match P::Runtime::listen(address, ListenOptions { backlog: BACKLOG, only_v6: address.is_ipv6() }) {
                 Ok(socket) => sockets.push(socket),
@@ -162,7 +163,8 @@ impl<P: Platform> Guard<P> {
     /// Checks the proof of a node that has connected from `from`, and proves the secret to it.
     pub async fn accept(&self, mut stream: Wire, from: IpAddr) -> io::Result<Wire> {
         let Some(secrets) = self.secrets() else { return Ok(stream) };
-        let (mut head, file) = ([0; TLS_HEAD.len()], self.program.names().secret);
+        let mut head = [0; TLS_HEAD.len()];
+        let file = self.program.names().secret;
         timeout::<P, _>(HANDSHAKE_TIME, stream.read_exact(&mut head)).await??;
         let stream = Replayed::new(head.to_vec(), stream);
         match secrets.server_config() {
@@ -240,7 +242,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_secret_changes_while_the_nodes_run() {
-        let (one, other) = (Node::new(OLD), Node::new(OLD));
+        let one = Node::new(OLD);
+        let other = Node::new(OLD);
         for secrets in [&format!("{OLD}\n{NEW}"), &format!("{NEW}\n{OLD}"), NEW] {
             for node in [&one, &other] {
                 node.change(secrets);
@@ -255,7 +258,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_cluster_begins_with_a_secret_while_it_runs() {
-        let (one, other) = (Node::new("none"), Node::new("none"));
+        let one = Node::new("none");
+        let other = Node::new("none");
         for secrets in [&format!("none\n{NEW}"), &format!("{NEW}\nnone"), NEW] {
             for node in [&one, &other] {
                 node.change(secrets);

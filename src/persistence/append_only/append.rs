@@ -29,7 +29,8 @@ impl<E: Env> AppendFile<E> {
     /// Opens the file at `path`, which must be absolute, to append at `bytes`. The rest of the file is cut off. If there is no file, it is
     /// created durably.
     pub(super) fn open(env: &E, path: &Path, bytes: u64) -> Result<AppendFile<E>> {
-        let (disk, failed) = (env.disk(), |error| Error::io("open", path, error));
+        let disk = env.disk();
+        let failed = |error| Error::io("open", path, error);
         let file = match disk.open(path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && bytes == 0 => {
                 let file = disk.open(path, OpenMode::CreateNew).map_err(failed)?;
@@ -53,7 +54,9 @@ impl<E: Env> AppendFile<E> {
 
     fn at(env: &E, file: <E::Disk as Disk>::File, path: &Path, bytes: u64) -> AppendFile<E> {
         let failed = Arc::new(Mutex::<E, _>::new(None));
-        let (env, file, path) = (env.clone(), Arc::new(file), path.to_path_buf());
+        let env = env.clone();
+        let file = Arc::new(file);
+        let path = path.to_path_buf();
         AppendFile { env, file, path, bytes, broken: None, failed }
     }
 
@@ -98,8 +101,10 @@ impl<E: Env> AppendFile<E> {
     /// Returns a function that syncs everything appended so far, without a lock on this file. The caller passes its error to
     /// [`broke`](Self::broke).
     pub(super) fn sync(&self) -> impl Fn() -> Result<()> + Send + 'static + use<E> {
-        let (file, path) = (self.file.clone(), self.path.clone());
-        let (broken, failed) = (self.broken.clone(), self.failed.clone());
+        let file = self.file.clone();
+        let path = self.path.clone();
+        let broken = self.broken.clone();
+        let failed = self.failed.clone();
         move || {
             let mut failed = failed.lock();
             if let Some(error) = broken.as_ref().or(failed.as_ref()) {

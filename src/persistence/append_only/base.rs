@@ -90,7 +90,9 @@ impl<E: Env> CommandFile<E> {
     pub fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, shape: Shape) {
         self.key.clear();
         self.key.extend_from_slice(key);
-        (self.expiry, self.kind, self.is_begun) = (expiry, Some(shape.kind), false);
+        self.expiry = expiry;
+        self.kind = Some(shape.kind);
+        self.is_begun = false;
     }
 
     /// Adds the next piece of its value.
@@ -118,8 +120,10 @@ impl<E: Env> CommandFile<E> {
             }
             Piece::Stream(state) => self.stream(state),
             Piece::Group { name, last, read } => {
-                (self.group, self.consumer) = (name.to_vec(), None);
-                let (last, read) = (id(last), read.map_or("-1".to_owned(), |read| read.to_string()));
+                self.group = name.to_vec();
+                self.consumer = None;
+                let last = id(last);
+                let read = read.map_or("-1".to_owned(), |read| read.to_string());
                 let key = &self.key;
                 put(&mut self.out, &[b"XGROUP", b"CREATE", key, name, &last, b"ENTRIESREAD", read.as_bytes()]);
                 self.spill(CHUNK_BYTES)
@@ -130,9 +134,13 @@ impl<E: Env> CommandFile<E> {
                 self.spill(CHUNK_BYTES)
             }
             Piece::Pending { id: at, delivered_ms, count } => {
-                let (time, count) = (delivered_ms.to_string(), count.to_string());
-                let (time, count) = (time.as_bytes(), count.as_bytes());
-                let (key, group, at) = (&self.key, &self.group, id(at));
+                let time = delivered_ms.to_string();
+                let count = count.to_string();
+                let time = time.as_bytes();
+                let count = count.as_bytes();
+                let key = &self.key;
+                let group = &self.group;
+                let at = id(at);
                 let front: &[&[u8]] = match &self.consumer {
                     Some(consumer) => &[b"XCLAIM", key, group, consumer, b"0", &at, b"TIME", time, b"JUSTID"],
                     None => &[b"XNACK", key, group, b"FAIL", b"IDS", b"1", &at],
@@ -190,8 +198,11 @@ impl<E: Env> CommandFile<E> {
     }
 
     fn element(&mut self, args: &[&[u8]]) -> Result<()> {
-        args.iter().for_each(|arg| put_argument(&mut self.arguments, arg));
-        (self.count, self.pieces) = (self.count + args.len(), self.pieces + 1);
+        for arg in args {
+            put_argument(&mut self.arguments, arg);
+        }
+        self.count += args.len();
+        self.pieces += 1;
         if self.pieces < ELEMENTS_MAX && self.arguments.len() < ELEMENTS_BYTES_MAX {
             Ok(())
         } else {
@@ -215,7 +226,8 @@ impl<E: Env> CommandFile<E> {
         put_argument(&mut self.out, &self.key);
         self.out.extend_from_slice(&self.arguments);
         self.arguments.clear();
-        (self.count, self.pieces) = (0, 0);
+        self.count = 0;
+        self.pieces = 0;
         for (expiry, field) in std::mem::take(&mut self.times) {
             let expiry = expiry.to_string();
             put(&mut self.out, &[b"HPEXPIREAT", &self.key, expiry.as_bytes(), b"FIELDS", b"1", &field]);
@@ -230,7 +242,8 @@ impl<E: Env> CommandFile<E> {
             let first = id(state.last.max(StreamId { ms: 0, seq: 1 }));
             put(&mut self.out, &[b"XADD", &self.key, b"MAXLEN", b"0", &first, b"x", b"y"]);
         }
-        let (added, deleted) = (state.added.to_string(), id(state.max_deleted));
+        let added = state.added.to_string();
+        let deleted = id(state.max_deleted);
         let key = &self.key;
         put(&mut self.out, &[b"XSETID", key, &last, b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", &deleted]);
         self.spill(CHUNK_BYTES)

@@ -24,7 +24,9 @@ const ANNOTATION_BYTES_MAX: usize = 1024;
 /// Appends a command.
 pub fn put_command<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
     put_count(out, args.len());
-    args.iter().for_each(|arg| put_argument(out, arg.as_ref()));
+    for arg in args {
+        put_argument(out, arg.as_ref());
+    }
 }
 
 /// Adds an annotation that the commands behind it were written in this second since 1970.

@@ -101,7 +101,8 @@ impl Files {
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence): the manifest is malformed, or a file in it is missing.
     pub fn find<E: Env>(env: &E, paths: &LogPaths) -> Result<Files> {
-        let (disk, path) = (env.disk(), paths.manifest());
+        let disk = env.disk();
+        let path = paths.manifest();
         let old = len(disk, &paths.old_file())?;
         let as_base = Part { name: paths.file_name.clone(), number: 1 };
         let upgraded = Manifest { base: Some(as_base), ..Manifest::default() };

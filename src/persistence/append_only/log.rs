@@ -119,7 +119,8 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// The disk fails.
     pub fn open(env: E, paths: LogPaths, files: Files, loaded: &Loaded) -> Result<CommandLog<E>> {
-        let (disk, dir) = (env.disk(), paths.dir());
+        let disk = env.disk();
+        let dir = paths.dir();
         let lock = take_dir(&env, &dir)?;
         let base = files.paths(&paths).into_iter().next().filter(|_| files.manifest.base.is_some());
         let Files { mut manifest, is_old } = files;
@@ -168,7 +169,8 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// The disk fails, or the existing manifest is malformed.
     pub fn begin(env: E, paths: LogPaths) -> Result<(CommandLog<E>, Switched)> {
-        let (dir, manifest) = (paths.dir(), paths.manifest());
+        let dir = paths.dir();
+        let manifest = paths.manifest();
         let lock = take_dir(&env, &dir)?;
         let mut manifest = match crate::env::read_file(env.disk(), &manifest) {
             Ok(bytes) => Manifest::decode(&manifest, &bytes)?,
@@ -407,7 +409,8 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// The disk fails. The log is in its state before or after the call.
     pub fn finish(&self, switched: Switched, is_snapshot: bool) -> Result<()> {
-        let (disk, dir) = (self.env.disk(), self.paths.dir());
+        let disk = self.env.disk();
+        let dir = self.paths.dir();
         // The new increment repeats the annotations of the earlier files, which must stay until it has them durably.
         if self.writing.lock().has_deferred {
             self.sync_last().inspect_err(|_| self.give_up(&switched))?;
@@ -432,7 +435,8 @@ impl<E: Env> CommandLog<E> {
         }
         for part in &next.increments {
             // The log has just started, and its file still has the temporary name.
-            let (from, to) = (dir.join(format!("{}{TEMPORARY}", part.name)), dir.join(&part.name));
+            let from = dir.join(format!("{}{TEMPORARY}", part.name));
+            let to = dir.join(&part.name);
             if len(disk, &from)?.is_some() {
                 disk.rename(&from, &to).map_err(|error| Error::io("name", &to, error))?;
                 self.writing.lock().file.renamed(&to);
@@ -533,7 +537,9 @@ fn take_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::DirLock> {
     settle_names(env, dir)?;
     let entries = disk.list(dir).map_err(|error| Error::io("list", dir, error))?;
     let left = entries.iter().filter(|entry| entry.name.to_string_lossy().ends_with(TEMPORARY));
-    left.map(|entry| dir.join(&entry.name)).try_for_each(|path| remove(env, &path))?;
+    for path in left.map(|entry| dir.join(&entry.name)) {
+        remove(env, &path)?;
+    }
     Ok(lock)
 }
 
@@ -558,7 +564,8 @@ fn renew_last<E: Env>(env: &E, dir: &Path, manifest: &Manifest, whole: &dyn Fn(&
         planted!(env, "cmdlog_tail_not_renewed" => return Ok(()));
         let temporary = dir.join(format!("{}{TEMPORARY}", part.name));
         let copy = || {
-            let (from, to) = (disk.open(&path, OpenMode::Read)?, disk.open(&temporary, OpenMode::CreateNew)?);
+            let from = disk.open(&path, OpenMode::Read)?;
+            let to = disk.open(&temporary, OpenMode::CreateNew)?;
             let mut room = vec![0; CHUNK_BYTES.min(bytes.max(1)) as usize];
             for at in (0..bytes).step_by(room.len()) {
                 let part = &mut room[..CHUNK_BYTES.min(bytes - at) as usize];
@@ -591,7 +598,9 @@ fn name_first_parts<E: Env>(env: &E, paths: &LogPaths) -> Result<()> {
 }
 
 fn write_manifest<E: Env>(env: &E, paths: &LogPaths, manifest: &Manifest) -> Result<()> {
-    let (disk, path, bytes) = (env.disk(), paths.manifest(), manifest.encode());
+    let disk = env.disk();
+    let path = paths.manifest();
+    let bytes = manifest.encode();
     let failed = |error| Error::io("write", &path, error);
     planted!(env, "cmdlog_names_unsettled" => {
         let temporary = write_beside(disk, &path, &bytes, |_| Ok(())).map_err(failed)?;

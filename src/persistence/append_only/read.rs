@@ -53,7 +53,8 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     pub fn open<D: Disk<File = F>>(disk: &D, path: &'p Path, offset: u64) -> Result<Reader<'p, F>> {
         let opened = disk.open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
         let (file_bytes, file) = opened.map_err(|error| Error::io("open", path, error))?;
-        let (buffer, args) = (Vec::new(), Vec::new());
+        let buffer = Vec::new();
+        let args = Vec::new();
         Ok(Reader { file, path, file_bytes, base: offset, buffer, next: 0, last: 0, args })
     }
 
@@ -109,7 +110,8 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     fn fill(&mut self, bytes: usize) -> Result<()> {
         self.buffer.drain(..self.next);
         self.base += self.next as u64;
-        (self.next, self.last) = (0, 0);
+        self.next = 0;
+        self.last = 0;
         let have = self.buffer.len();
         // Double the buffer, since a command with many arguments is parsed again after each read.
         let wanted = bytes.max(have * 2).max(CHUNK_BYTES) as u64;
@@ -134,7 +136,9 @@ impl<'p, F: DiskFile> Reader<'p, F> {
             return Err(Error::persistence(self.path, torn, what));
         }
         // Restore the position of the torn command, with an empty buffer.
-        (self.base, self.next, self.last) = (torn, 0, 0);
+        self.base = torn;
+        self.next = 0;
+        self.last = 0;
         self.buffer.clear();
         Ok(Step::Torn)
     }

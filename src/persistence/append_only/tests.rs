@@ -41,9 +41,9 @@ fn paths(dir: &Path) -> LogPaths {
 
 fn bytes_of(commands: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
-    commands.split(';').for_each(|command| {
+    for command in commands.split(';') {
         format::put_command(&mut bytes, &command.split_whitespace().collect::<Vec<_>>());
-    });
+    }
     bytes
 }
 
@@ -66,7 +66,8 @@ fn dir_of(increments: &[&str], cut: usize) -> TempDir {
 }
 
 fn load(dir: &Path, takes_torn: bool) -> Result<(Data, Files, Loaded)> {
-    let (paths, mut data) = (paths(dir), Data::default());
+    let paths = paths(dir);
+    let mut data = Data::default();
     let files = Files::find(&StdEnv, &paths)?;
     let loaded = files.load(&StdEnv, &paths, takes_torn, &mut data)?;
     Ok((data, files, loaded))
@@ -194,7 +195,8 @@ fn batches_are_whole_and_find_their_databases() {
     let dir = tempfile::tempdir().unwrap();
     let (_, log) = open(dir.path());
     append(&log, 3, "SET a 1");
-    let (first, second) = (bytes_of("SET a 2"), bytes_of("SET b 2"));
+    let first = bytes_of("SET a 2");
+    let second = bytes_of("SET b 2");
     log.append([(3, &first[..]), (0, &second[..])].into_iter()).unwrap();
     append(&log, 0, "SET c 3");
     log.append(std::iter::empty()).unwrap();
@@ -303,7 +305,8 @@ fn a_first_log_that_was_cut_short_is_begun_again() {
 
 #[test]
 fn after_a_failed_write_appends_go_on_when_there_is_room() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), TestEnv::system());
+    let dir = tempfile::tempdir().unwrap();
+    let env = TestEnv::system();
     let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
     set("a").unwrap();
@@ -322,7 +325,8 @@ fn after_a_failed_write_appends_go_on_when_there_is_room() {
 /// The log loads with any part of an increment whose sync failed, and continues once the data is in new files.
 #[test]
 fn a_failed_sync_stops_the_log_until_it_was_written_anew() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), TestEnv::system());
+    let dir = tempfile::tempdir().unwrap();
+    let env = TestEnv::system();
     let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
     let keys =
@@ -411,7 +415,8 @@ fn a_key_that_never_begins_is_not_in_the_base() {
 /// The disk refused the position of a replica during a rewrite. The old files went all the same, and no later sync wrote the position.
 #[test]
 fn annotations_survive_a_rewrite_on_a_failing_disk() {
-    let (dir, env) = (dir_of(&["SET a 1"], 0), TestEnv::system());
+    let dir = dir_of(&["SET a 1"], 0);
+    let env = TestEnv::system();
     let (_, files, loaded) = load(dir.path(), false).unwrap();
     let log = CommandLog::open(env.clone(), paths(dir.path()), files, &loaded).unwrap();
     let switched = log.switch(log.prepare().unwrap()).unwrap();

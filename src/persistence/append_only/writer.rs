@@ -216,7 +216,8 @@ fn walk<E: Env>(env: &E, path: &Path, visit: Visit<'_>) -> Result<u64> {
     let mut reader = Reader::open(env.disk(), path, 0)?;
     let mut open = None;
     while reader.step()? == Step::Command {
-        let (offset, args) = (reader.offset(), reader.args().collect::<Vec<_>>());
+        let offset = reader.offset();
+        let args = reader.args().collect::<Vec<_>>();
         if args[0].eq_ignore_ascii_case(b"multi") {
             open = Some(offset);
         } else if args[0].eq_ignore_ascii_case(b"exec") {

@@ -72,7 +72,8 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
 /// Reads a field with the given expiry.
 fn field(input: &mut Input<'_>, expiry: Option<u64>, give: &mut Give<'_>) -> Result<()> {
     let offset = input.offset();
-    let (name, value) = (input.string()?, input.string()?);
+    let name = input.string()?;
+    let value = input.string()?;
     input.explain(offset, give(Piece::Field { name: &name, value: &value, expiry }))
 }
 
@@ -96,7 +97,8 @@ fn timed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
 fn timed_behind(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
     for _ in 0..input.count()? {
         let offset = input.offset();
-        let (name, value) = (input.string()?, input.string()?);
+        let name = input.string()?;
+        let value = input.string()?;
         let expiry = match input.u64()? as i64 {
             -1 => None,
             time => Some(u64::try_from(time).map_err(|_| input.wrong(offset, "a field expires at no time"))?),

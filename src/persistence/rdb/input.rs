@@ -95,7 +95,8 @@ impl<'i> Input<'i> {
         self.need(1)?;
         self.checksum();
         self.start = self.offset();
-        (self.at, self.summed) = (0, 0);
+        self.at = 0;
+        self.summed = 0;
         self.buffer.resize(BUFFER_BYTES.min(self.end - self.start) as usize, 0);
         let count = loop {
             match (self.read_at)(&mut self.buffer, self.start) {
@@ -179,21 +180,24 @@ impl<'i> Input<'i> {
 
     /// Reads a string.
     pub(super) fn string(&mut self) -> Result<Vec<u8>> {
-        let (offset, first) = (self.offset(), self.first()?);
+        let offset = self.offset();
+        let first = self.first()?;
         self.string_after(offset, first)
     }
 
     /// Reads a string in parts, unless it is compressed. `give` gets its length, and each part with its offset.
     pub(super) fn string_in_parts(&mut self, give: &mut dyn FnMut(u64, u64, &[u8]) -> PieceResult) -> Result<()> {
-        let (offset, first) = (self.offset(), self.first()?);
+        let offset = self.offset();
+        let first = self.first()?;
         let First::Len(len @ 1..) = first else {
             let whole = self.string_after(offset, first)?;
             return self.explain(offset, give(whole.len() as u64, 0, &whole));
         };
-        (0..len).step_by(BUFFER_BYTES as usize).try_for_each(|at| {
+        for at in (0..len).step_by(BUFFER_BYTES as usize) {
             let part = self.bytes(BUFFER_BYTES.min(len - at))?;
-            self.explain(offset, give(len, at, &part))
-        })
+            self.explain(offset, give(len, at, &part))?;
+        }
+        Ok(())
     }
 
     fn string_after(&mut self, offset: u64, first: First) -> Result<Vec<u8>> {
@@ -207,7 +211,8 @@ impl<'i> Input<'i> {
             INT_16 => i64::from(Decoder::new(&self.array::<2>()?).u16().expect("two bytes") as i16),
             INT_32 => i64::from(Decoder::new(&self.array::<4>()?).u32().expect("four bytes") as i32),
             COMPRESSED => {
-                let (stored, real) = (self.len()?, self.len()?);
+                let stored = self.len()?;
+                let real = self.len()?;
                 let stored = self.bytes(stored)?;
                 let expanded = usize::try_from(real).ok().and_then(|real| lzf::expand(&stored, real));
                 return expanded.ok_or_else(|| self.wrong(offset, "a compressed string is damaged"));

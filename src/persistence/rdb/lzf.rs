@@ -41,7 +41,9 @@ pub(super) fn expand(input: &[u8], len: usize) -> Option<Vec<u8>> {
             let distance = (usize::from(control & 31) << 8 | usize::from(low)) + 1;
             let from = out.len().checked_sub(distance)?;
             // Copy byte by byte, since the copy may read its own output.
-            (from..from + count).for_each(|at| out.push(out[at]));
+            for at in from..from + count {
+                out.push(out[at]);
+            }
         }
         if out.len() > len {
             return None;
@@ -55,7 +57,8 @@ pub(super) fn compress(input: &[u8]) -> Option<Vec<u8>> {
     let bits = (usize::BITS - input.len().leading_zeros()).clamp(TABLE_BITS_MIN, TABLE_BITS_MAX);
     let mut table = vec![0u32; 1 << bits];
     let mut out = Vec::with_capacity(input.len() / 2);
-    let (mut at, mut literal) = (0, 0);
+    let mut at = 0;
+    let mut literal = 0;
     while at + 3 <= input.len() {
         let head = u32::from(input[at]) << 16 | u32::from(input[at + 1]) << 8 | u32::from(input[at + 2]);
         let slot = (head.wrapping_mul(0x9e37_79b1) >> (32 - bits)) as usize;

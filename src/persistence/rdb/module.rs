@@ -32,13 +32,15 @@ impl ModuleId {
 
     /// Returns the id of a type. It panics unless the name has only letters, digits, `-` and `_`.
     pub const fn new(name: &[u8; 9], version: u64) -> ModuleId {
-        let (mut id, mut at) = (0, 0);
+        let mut id = 0;
+        let mut at = 0;
         while at < name.len() {
             let mut letter = 0;
             while LETTERS[letter] != name[at] {
                 letter += 1;
             }
-            (id, at) = (id << 6 | letter as u64, at + 1);
+            id = id << 6 | letter as u64;
+            at = at + 1;
         }
         ModuleId(id << VERSION_BITS | version)
     }
@@ -106,10 +108,16 @@ impl Field<'_> {
         match self {
             Field::Begin(id) => {
                 out.push(format::types::MODULE);
-                key.into_iter().for_each(|key| put_string_as(out, key, compresses));
+                if let Some(key) = key {
+                    put_string_as(out, key, compresses);
+                }
                 format::put_len(out, id.0);
             }
-            Field::Integer(number) => [UNSIGNED, number].into_iter().for_each(|len| format::put_len(out, len)),
+            Field::Integer(number) => {
+                for len in [UNSIGNED, number] {
+                    format::put_len(out, len);
+                }
+            }
             Field::Double(number) => {
                 format::put_len(out, DOUBLE);
                 put_u64(out, number.to_bits());

@@ -67,7 +67,8 @@ impl<'a> Items<'a> {
     /// Creates an iterator; `None` if the header is malformed.
     pub(super) fn new(form: Form, bytes: &'a [u8]) -> Option<Items<'a>> {
         let mut decoder = Decoder::new(bytes);
-        let (mut width, mut many) = (0, MANY);
+        let mut width = 0;
+        let mut many = MANY;
         let expected = match form {
             Form::Listpack | Form::Ziplist => {
                 if decoder.u32()? as usize != bytes.len() {
@@ -206,7 +207,9 @@ impl<'a> Items<'a> {
 /// Appends the length of an item in a listpack, in the form that is read backwards.
 fn put_backwards(out: &mut Vec<u8>, len: usize) {
     let bytes = (usize::BITS - (len | 1).leading_zeros()).div_ceil(7);
-    (0..bytes).rev().for_each(|at| out.push((len >> (7 * at)) as u8 & 0x7f | if at + 1 == bytes { 0 } else { 0x80 }));
+    for at in (0..bytes).rev() {
+        out.push((len >> (7 * at)) as u8 & 0x7f | if at + 1 == bytes { 0 } else { 0x80 });
+    }
 }
 
 /// Appends a text to the items of a listpack.
@@ -250,7 +253,9 @@ pub(super) fn put_listpack(out: &mut Vec<u8>, count: usize, parts: &[&[u8]]) {
     put_u32(out, bytes as u32);
     let count = count.min(MANY);
     out.extend_from_slice(&[count as u8, (count >> 8) as u8]);
-    parts.iter().for_each(|part| out.extend_from_slice(part));
+    for part in parts {
+        out.extend_from_slice(part);
+    }
     out.push(END);
 }
 
@@ -260,7 +265,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn read(form: Form, bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
-        let (mut items, mut found) = (Items::new(form, bytes)?, Vec::new());
+        let mut items = Items::new(form, bytes)?;
+        let mut found = Vec::new();
         while let Some(item) = items.next().ok()? {
             found.push(item.text().into_owned());
         }

@@ -88,7 +88,8 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
     const PROGRESS_KEYS: u64 = 1024;
     let end = input.offset() + input.left();
     let version = read_version(input)?;
-    let (mut next, mut keys) = (Next::default(), 0u64);
+    let mut next = Next::default();
+    let mut keys = 0u64;
     loop {
         let offset = input.offset();
         match input.byte()? {
@@ -112,7 +113,8 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
             }
             format::SLOT => skip_lens(input, 3)?,
             format::ABOUT => {
-                let (name, value) = (input.string()?, input.string()?);
+                let name = input.string()?;
+                let value = input.string()?;
                 input.explain(offset, content.about(&name, &value))?;
             }
             format::IDLE => content
@@ -142,7 +144,10 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
 }
 
 fn skip_lens(input: &mut Input<'_>, count: usize) -> Result<()> {
-    (0..count).try_for_each(|_| input.len().map(drop))
+    for _ in 0..count {
+        input.len()?;
+    }
+    Ok(())
 }
 
 fn skip_bytes(input: &mut Input<'_>, count: u64) -> Result<()> {
@@ -170,7 +175,8 @@ fn read_version(input: &mut Input<'_>) -> Result<u16> {
 }
 
 fn read_checksum(input: &mut Input<'_>) -> Result<()> {
-    let (sum, offset) = (input.checksum(), input.offset());
+    let sum = input.checksum();
+    let offset = input.offset();
     let stored = input.u64()?;
     if stored == 0 || stored == sum {
         return Ok(());
@@ -181,7 +187,8 @@ fn read_checksum(input: &mut Input<'_>) -> Result<()> {
 fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn Content) -> Result<()> {
     let offset = input.offset() - 1;
     if form == format::types::MODULE {
-        let (key, id) = (input.string()?, ModuleId(input.len()?));
+        let key = input.string()?;
+        let id = ModuleId(input.len()?);
         content.offset(offset);
         input.explain(
             offset,
@@ -246,7 +253,10 @@ fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
 
 /// Skips the data that modules have attached to the next key.
 fn skip_key_data(input: &mut Input<'_>) -> Result<()> {
-    (0..input.count()?).try_for_each(|_| skip_bytes(input, 4).and_then(|()| skip_module_values(input)))
+    for _ in 0..input.count()? {
+        skip_bytes(input, 4).and_then(|()| skip_module_values(input))?;
+    }
+    Ok(())
 }
 
 /// Skips an array of Redis 8: the number of its elements, a flag with an optional cursor, and each element as index, tag and value.

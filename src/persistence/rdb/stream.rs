@@ -36,7 +36,8 @@ const SAME_NAMES: i64 = 2;
 
 /// Reads a stream with the encoding `form`.
 pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
-    let (mut oldest, mut newest) = (StreamId::default(), StreamId::default());
+    let mut oldest = StreamId::default();
+    let mut newest = StreamId::default();
     let mut entries = 0;
     for _ in 0..input.count()? {
         let offset = input.offset();
@@ -51,7 +52,8 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
             if entries == 0 {
                 oldest = id;
             }
-            (newest, entries) = (id, entries + 1);
+            newest = id;
+            entries += 1;
             let fields: Vec<&[u8]> = fields.iter().map(|field| &field[..]).collect();
             input.explain(offset, give(Piece::Entry(id, &fields)))?;
         }
@@ -82,7 +84,9 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
 
 /// Skips the latest requests of idempotent producers, by which Redis recognises repeated ones.
 fn skip_producers(input: &mut Input<'_>) -> Result<()> {
-    let (_seconds, _ids_max, producers) = (input.len()?, input.len()?, input.count()?);
+    let _seconds = input.len()?;
+    let _ids_max = input.len()?;
+    let producers = input.count()?;
     for _ in 0..producers {
         input.string()?;
         for _ in 0..input.count()? {
@@ -95,7 +99,10 @@ fn skip_producers(input: &mut Input<'_>) -> Result<()> {
             "a stream has {producers} idempotent producers: its entries are loaded, but this server refuses IDMP from clients"
         );
     }
-    (0..2).try_for_each(|_| input.len().map(drop))
+    for _ in 0..2 {
+        input.len()?;
+    }
+    Ok(())
 }
 
 const DAMAGED: &str = "entries of a stream are damaged";
@@ -117,7 +124,8 @@ fn group(
 ) -> Result<()> {
     const UNKNOWN: u64 = u64::MAX;
     let offset = input.offset();
-    let (name, last) = (input.string()?, id(input)?);
+    let name = input.string()?;
+    let last = id(input)?;
     let read = match form {
         types::STREAM_5 => count_to(last),
         _ => Some(input.len()?).filter(|read| *read != UNKNOWN),
@@ -132,9 +140,11 @@ fn group(
             return Err(input.wrong(offset, "an entry is pending twice"));
         }
     }
-    let (mut consumers, mut unowned) = (Vec::new(), Vec::new());
+    let mut consumers = Vec::new();
+    let mut unowned = Vec::new();
     for _ in 0..input.count()? {
-        let (name, seen_ms) = (input.string()?, input.u64()?);
+        let name = input.string()?;
+        let seen_ms = input.u64()?;
         // Before Redis 7.2, there is only one time.
         let active = if form >= types::STREAM_72 { input.u64()? } else { seen_ms };
         let mut owned = take_pending(input, &mut pending)?;
@@ -190,7 +200,9 @@ type Entry<'p> = (StreamId, Vec<Cow<'p, [u8]>>);
 impl<'p> Pack<'p> {
     fn new(bytes: &'p [u8], first: StreamId) -> Option<Pack<'p>> {
         let mut pack = Pack { items: Items::new(Form::Listpack, bytes)?, first, names: Vec::new(), left: 0 };
-        let (entries, deleted, names) = (pack.number()?, pack.number()?, pack.number()?);
+        let entries = pack.number()?;
+        let deleted = pack.number()?;
+        let names = pack.number()?;
         pack.left = u64::try_from(entries).ok()?.checked_add(u64::try_from(deleted).ok()?)?;
         for _ in 0..names {
             let name = pack.item()?.text();
@@ -221,7 +233,8 @@ impl<'p> Pack<'p> {
 
     fn entry(&mut self) -> Option<(i64, Entry<'p>)> {
         let flags = self.number()?;
-        let (ms, seq) = (self.number()?, self.number()?);
+        let ms = self.number()?;
+        let seq = self.number()?;
         let id = StreamId { ms: self.first.ms.wrapping_add(ms as u64), seq: self.first.seq.wrapping_add(seq as u64) };
         let mut fields = Vec::new();
         if flags & SAME_NAMES != 0 {
@@ -278,7 +291,8 @@ impl Packer {
             Piece::Entry(id, fields) => self.entry(out, id, fields),
             Piece::Stream(state) => self.state = Some(state),
             Piece::Group { name, last, read } => {
-                let (name, pending) = (name.to_vec(), BTreeMap::new());
+                let name = name.to_vec();
+                let pending = BTreeMap::new();
                 self.groups.push(Group { name, last, read, pending, consumers: Vec::new() });
             }
             Piece::Consumer { name, seen_ms, .. } => {
@@ -309,12 +323,17 @@ impl Packer {
         }
         let numbers = [0, id.ms.wrapping_sub(self.first.ms) as i64, id.seq.wrapping_sub(self.first.seq) as i64];
         let items = numbers.len() + 1 + fields.len();
-        numbers.iter().for_each(|number| packed::put_number(&mut self.items, *number));
+        for number in &numbers {
+            packed::put_number(&mut self.items, *number);
+        }
         packed::put_number(&mut self.items, fields.len() as i64 / 2);
-        fields.iter().for_each(|field| packed::put_text(&mut self.items, field));
+        for field in fields {
+            packed::put_text(&mut self.items, field);
+        }
         packed::put_number(&mut self.items, items as i64);
         self.items_len += items + 1;
-        (self.packed, self.entries) = (self.packed + 1, self.entries + 1);
+        self.packed += 1;
+        self.entries += 1;
         if self.packed == PACK_ENTRIES {
             self.end_pack(out);
         }
@@ -330,10 +349,13 @@ impl Packer {
         out.extend_from_slice(&id);
         // Each entry has its own names, so the pack has no common ones.
         let mut front = Vec::new();
-        [self.packed as i64, 0, 0, 0].iter().for_each(|number| packed::put_number(&mut front, *number));
+        for number in &[self.packed as i64, 0, 0, 0] {
+            packed::put_number(&mut front, *number);
+        }
         packed::put_listpack(out, self.items_len + 4, &[&front, &self.items]);
         self.items.clear();
-        (self.items_len, self.packed) = (0, 0);
+        self.items_len = 0;
+        self.packed = 0;
     }
 
     /// Writes the data after the entries. Returns whether their number matches `len`, and the stream was complete.
@@ -363,7 +385,9 @@ impl Packer {
                 write::put_string(out, name);
                 put_u64(out, *seen_ms);
                 put_len(out, pending.len() as u64);
-                pending.iter().for_each(|id| put_id(out, id.ms, id.seq));
+                for id in pending {
+                    put_id(out, id.ms, id.seq);
+                }
             }
         }
         self.entries == len

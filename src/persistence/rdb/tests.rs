@@ -62,7 +62,9 @@ impl Content for Notes {
 
 /// Reads a file from memory, here and on another thread.
 fn read(bytes: &[u8]) -> Result<Vec<String>> {
-    let (mut notes, mut others, copy) = (Notes::default(), Notes::default(), bytes.to_vec());
+    let mut notes = Notes::default();
+    let mut others = Notes::default();
+    let copy = bytes.to_vec();
     let result = read_into(bytes, &mut notes);
     let read = move |content: &mut dyn Content| read_into(&copy, content);
     let other = read_beside(&StdEnv, Path::new("memory"), read, &mut others, &mut || ());
@@ -232,7 +234,9 @@ fn no_damage_goes_unnoticed() {
 fn through_a_payload(shape: Shape, pieces: &[Piece<'_>]) -> Vec<String> {
     let mut payload = Vec::new();
     let mut body = Body::of_payload(&mut payload, shape);
-    pieces.iter().for_each(|piece| body.piece(&mut payload, *piece));
+    for piece in pieces {
+        body.piece(&mut payload, *piece);
+    }
     assert!(body.end(&mut payload));
     end_payload(&mut payload);
     assert!(is_whole(&payload));

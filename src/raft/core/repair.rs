@@ -198,7 +198,8 @@ impl<E: Env> RaftCore<E> {
             MessageKind::PreVoteReply if self.lacks_data() && message.refuses => {
                 // The candidate commits and applies up to the base, so that this log can confirm its members.
                 let base = self.node.store().log.entries().base();
-                (message.commit, message.commit_term) = (base.index, base.term);
+                message.commit = base.index;
+                message.commit_term = base.term;
             }
             _ => {}
         }
@@ -206,7 +207,9 @@ impl<E: Env> RaftCore<E> {
 
     /// Records the data for repairs in a message.
     pub(super) fn hear_condition(&mut self, message: &Message) {
-        let (from, term, now) = (message.sender(), message.term, self.ticks);
+        let from = message.sender();
+        let term = message.term;
+        let now = self.ticks;
         match message.kind {
             _ if term < self.node.raft.term => {}
             MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply => match Condition::decode(&message.data) {
@@ -326,12 +329,14 @@ impl<E: Env> RaftCore<E> {
         if is_led || !self.lacks_data() || self.newcomer.is_some() || !self.has_entry(applied) {
             return Ok(());
         }
-        let (log, mut index) = (&self.node.store().log, applied.index);
+        let log = &self.node.store().log;
+        let mut index = applied.index;
         let committed = self.node.raft.raft_log.committed.max(index);
         while let Some(next) = log.entries().next_change(index).filter(|next| *next <= committed) {
             let change = MemberChange::decode(&log.read(next, next + 1, 0)?[0].data);
             let Some(change) = change.filter(|change| members.allow(change)) else { return Ok(()) };
-            (members, index) = (members.after(&change, next), next);
+            members = members.after(&change, next);
+            index = next;
         }
         if members.voters().chain(members.former_voters()).any(|voter| voter == self.own()) {
             self.restart(committed, members, true)?;
@@ -347,10 +352,12 @@ impl<E: Env> RaftCore<E> {
     fn restart(&mut self, applied: u64, members: Members, lacks_data: bool) -> Result<()> {
         assert!(!self.node.has_ready(), "all state is durable");
         let leader = if self.is_leader() { ::raft::INVALID_ID } else { self.node.raft.leader_id };
-        let (committed, elapsed) = (self.node.raft.raft_log.committed, self.node.raft.election_elapsed);
+        let committed = self.node.raft.raft_log.committed;
+        let elapsed = self.node.raft.election_elapsed;
         self.node = Stored { log: self.log().take(), members, applied, lacks_data, failure: Default::default() }
             .start(self.own())?;
-        (self.node.raft.leader_id, self.node.raft.election_elapsed) = (leader, elapsed);
+        self.node.raft.leader_id = leader;
+        self.node.raft.election_elapsed = elapsed;
         self.node.raft.raft_log.commit_to(committed);
         self.node.skip_bcast_commit(!self.is_prompt);
         self.committed.clear();

@@ -42,7 +42,8 @@ fn log_in(env: &TestEnv, entries: u64) -> (NodeLog<TestEnv>, GroupLog<TestEnv>) 
     let log_config = LogConfig { replica: ReplicaId(1), joins: false, groups: 1, later: 0, workers: 1, bytes_max: 0 };
     let (log, mut groups) = NodeLog::open(env, Path::new("raft"), log_config).unwrap();
     let entry = |index| Entry { mark: EntryId { index, term: 1 }, data: Bytes::new() };
-    let (mut group, mut frame) = (groups.remove(0), Vec::new());
+    let mut group = groups.remove(0);
+    let mut frame = Vec::new();
     group.join();
     let hard = group.hard_state();
     group.stage(&mut frame, Some(hard), (2..2 + entries).map(entry).collect());
@@ -60,7 +61,8 @@ fn message(kind: MessageKind, term: u64) -> Message {
 }
 
 fn settle(alone: &mut Alone) -> (Vec<Message>, Committed) {
-    let (mut sent, mut all) = (Vec::new(), Committed::default());
+    let mut sent = Vec::new();
+    let mut all = Committed::default();
     let Alone { log, core } = alone;
     while core.has_work() {
         let mut frame = Vec::new();
@@ -138,7 +140,8 @@ fn a_node_that_takes_a_snapshot_of_what_it_has_confirmed_gets_entries_again() {
     let mut node = elected();
     confirm(&mut node);
     // The node has lost some of its data, but none of its log.
-    let (index, confirms) = (node.last(), message(MessageKind::AppendEntriesReply, 2));
+    let index = node.last();
+    let confirms = message(MessageKind::AppendEntriesReply, 2);
     node.step(Message { index, refuses: true, snapshot_min: index, ..confirms.clone() }).unwrap();
     let (sent, _) = settle(&mut node);
     assert!(
@@ -220,9 +223,13 @@ fn who_writes_a_large_entry_is_not_missed() {
     assert!(is_elected_after(message(MessageKind::Heartbeat, 2), 30));
     // The leader does not step down either while followers write the entry.
     leader.be_patient(70);
-    (0..70).for_each(|_| leader.tick());
+    for _ in 0..70 {
+        leader.tick();
+    }
     assert!(leader.is_leader());
-    (0..30).for_each(|_| leader.tick());
+    for _ in 0..30 {
+        leader.tick();
+    }
     assert!(!leader.is_leader());
 }
 
@@ -244,7 +251,8 @@ fn a_change_counts_once_the_log_knows_that_it_is_committed() {
     node.change(&learner);
     let index = node.last();
     let Alone { log, core } = &mut node;
-    let (mut frame, mut none) = (Vec::new(), |_| ());
+    let mut frame = Vec::new();
+    let mut none = |_| ();
     let begun = core.begin(&mut frame, &mut none);
     let lsn = log.write(&frame).unwrap();
     assert!(core.end(begun, lsn, &mut none).committed.is_empty());
@@ -268,7 +276,9 @@ fn a_change_counts_once_the_log_knows_that_it_is_committed() {
 fn a_follower_logs_that_a_change_is_committed() {
     let logged_commit = |bug: Option<&'static str>| {
         let env = TestEnv::below();
-        bug.into_iter().for_each(|bug| env.plant(bug));
+        if let Some(bug) = bug {
+            env.plant(bug);
+        }
         let (log, group) = log_in(&env, 0);
         let mut node = Alone { log, core: RaftCore::new(group, replica(), 0, 7).unwrap() };
         let change =
@@ -287,7 +297,9 @@ fn a_follower_logs_that_a_change_is_committed() {
 fn the_next_change_waits_until_a_majority_knows_the_last_one() {
     let may_change = |bug: Option<&'static str>| {
         let env = TestEnv::below();
-        bug.into_iter().for_each(|bug| env.plant(bug));
+        if let Some(bug) = bug {
+            env.plant(bug);
+        }
         let members = Members::initial(3).after(&MemberChange::learner(ReplicaId(4)), 4);
         RaftCore::new(log_in(&env, 3).1, ReplicaConfig { members, ..replica() }, 4, 7).unwrap().is_change_known()
     };
@@ -332,7 +344,9 @@ fn a_change_that_no_leader_appends_is_an_error() {
 /// Returns a replica that joins a group.
 fn joiner(bug: Option<&'static str>) -> Alone {
     let env = TestEnv::below();
-    bug.into_iter().for_each(|bug| env.plant(bug));
+    if let Some(bug) = bug {
+        env.plant(bug);
+    }
     let log_config = LogConfig { replica: ReplicaId(4), joins: true, groups: 1, later: 0, workers: 1, bytes_max: 0 };
     let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), log_config).unwrap();
     let replica = ReplicaConfig { replica: ReplicaId(4), nodes: 0, members: Members::default(), preferred: NodeId(0) };
@@ -367,11 +381,16 @@ fn a_joining_replica_takes_a_snapshot_that_names_it() {
 #[test]
 fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
     for (bug, votes) in [(None, true), (Some("raft_restored_replica_abstains"), false)] {
-        let (env, replica) = (TestEnv::below(), ReplicaId(4));
-        bug.into_iter().for_each(|bug| env.plant(bug));
+        let env = TestEnv::below();
+        let replica = ReplicaId(4);
+        if let Some(bug) = bug {
+            env.plant(bug);
+        }
         let log_config = LogConfig { replica, joins: true, groups: 1, later: 0, workers: 1, bytes_max: 0 };
         let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), log_config).unwrap();
-        let (mut group, mut frame, base) = (groups.remove(0), Vec::new(), EntryId { index: 9, term: 2 });
+        let mut group = groups.remove(0);
+        let mut frame = Vec::new();
+        let base = EntryId { index: 9, term: 2 };
         group.stage_restored(&mut frame, HardState { term: 2, vote: 0, commit: 9 }, (Generation(5), base), Vec::new());
         group.written(log.write(&frame).unwrap());
         assert!(group.is_new(), "the next frame would have ended the recovery");
@@ -411,7 +430,8 @@ fn the_only_voter_is_no_leader_for_others_before_its_vote_is_durable() {
     while !node.has_work() {
         node.tick();
     }
-    let (mut frame, mut sent) = (Vec::new(), Vec::new());
+    let mut frame = Vec::new();
+    let mut sent = Vec::new();
     let begun = node.begin(&mut frame, &mut |message| sent.push(message));
     assert!(node.is_leader() && sent.is_empty());
     let lsn = node.log.write(&frame).unwrap();

@@ -45,7 +45,8 @@ impl<E: Env> GroupDriver<E> {
     /// # Errors
     /// The device fails.
     pub(in crate::raft) fn repair(&mut self) -> Result<()> {
-        let (group, core) = (&self.group, &mut self.core);
+        let group = &self.group;
+        let core = &mut self.core;
         let is_damaged = group.repair.damaged.load(Relaxed) == core.log().generation().0;
         let is_unreadable = group.snapshots.is_unreadable.fetch_and(is_damaged, Relaxed);
         core.set_fitness(match is_damaged {
@@ -58,7 +59,8 @@ impl<E: Env> GroupDriver<E> {
         if !core.has_begun() || core.has_work() {
             return Ok(());
         }
-        let (needs_copy, order) = (core.fitness() >= Fitness::Damaged, group.repair.order.load(Relaxed));
+        let needs_copy = core.fitness() >= Fitness::Damaged;
+        let order = group.repair.order.load(Relaxed);
         let completed = needs_copy.then(|| group.snapshots.completed()).flatten();
         if let Some((offer, generation)) = completed.filter(|(offer, _)| core.is_repaired_by(offer)) {
             let members = group.machine.members(generation)?.unwrap_or_else(|| core.members().clone());
@@ -83,7 +85,8 @@ impl<E: Env> GroupDriver<E> {
 
     /// Offers a snapshot to each follower that asks for one.
     pub(super) fn offer_repairs(&self) {
-        let (core, snapshots) = (&self.core, &self.group.snapshots);
+        let core = &self.core;
+        let snapshots = &self.group.snapshots;
         if core.lead().is_none() || self.leaving.is_some() || core.fitness() > Fitness::Damaged {
             return;
         }

@@ -18,7 +18,9 @@ impl<E: Env> Node<E> {
     /// rounds apply the entries up to it without a leader.
     pub(crate) fn serve_readers(&self, group: GroupId, history_bytes: u64) -> u64 {
         self.group(group).has_readers.store(true, Ordering::Relaxed);
-        self.groups.iter().for_each(|group| group.has_thrift.store(true, Ordering::Relaxed));
+        for group in &self.groups {
+            group.has_thrift.store(true, Ordering::Relaxed);
+        }
         self.group(group).history_bytes.store(history_bytes, Ordering::Relaxed);
         self.with_core(group, |core| core.durable_commit())
     }
@@ -26,7 +28,8 @@ impl<E: Env> Node<E> {
     /// Reads about `bytes` of applied entries, from the index `from` on. Returns `None` if the log has dropped that entry. Blocks.
     pub(crate) fn applied_entries(&self, group: GroupId, from: u64, bytes: u64) -> Result<Option<Vec<Entry>>> {
         self.with_core(group, |core| {
-            let (applied, log) = (core.applied_to(), core.log());
+            let applied = core.applied_to();
+            let log = core.log();
             if from <= log.entries().base().index {
                 return Ok(None);
             }

@@ -51,7 +51,9 @@ impl Cluster {
     /// Describes the state of all nodes.
     pub(super) fn described(&self) -> String {
         let group = |node: &Node<TestEnv>, group| {
-            let (lead, term, at) = (node.lead(group), node.term(group), node.progress(group));
+            let lead = node.lead(group);
+            let term = node.term(group);
+            let at = node.progress(group);
             format!("{lead:?} {term} {at:?} {:?} {}", node.members(group), node.settled(group))
         };
         let node = |(node, _): &(Node<TestEnv>, _)| {
@@ -69,8 +71,9 @@ impl Cluster {
     pub(super) fn send_target(&self, at: usize) {
         if let Some(changes) = self.changes.as_ref().filter(|_| self.has_changed()) {
             let node = &self.nodes[at].0;
-            (0..GROUPS)
-                .for_each(|index| node.set_target(GroupId::at(index), TargetMembership::from(changes.target.clone())));
+            for index in 0..GROUPS {
+                node.set_target(GroupId::at(index), TargetMembership::from(changes.target.clone()));
+            }
         }
     }
 
@@ -97,15 +100,20 @@ impl Cluster {
             }
         }
         let changes = self.changes.as_mut().unwrap();
-        (changes.target, changes.count) = (target, changes.count + 1);
-        (0..self.nodes.len()).for_each(|at| self.send_target(at));
+        changes.target = target;
+        changes.count += 1;
+        for at in 0..self.nodes.len() {
+            self.send_target(at);
+        }
         !self.is_dead(NodeId(at as u64 + 1))
     }
 
     /// Opens a node with an empty disk, and returns its number.
     fn join(&mut self) -> u64 {
         self.envs.push(TestEnv::below());
-        self.bug.iter().for_each(|bug| self.envs.last().unwrap().plant(bug));
+        for bug in &self.bug {
+            self.envs.last().unwrap().plant(bug);
+        }
         self.disks.push(Default::default());
         self.faulty.push(false);
         let number = self.envs.len() as u64;
@@ -120,7 +128,9 @@ fn members_change_and_nothing_is_lost() {
     let mut changes = 0;
     for seed in 0..12 {
         let mut cluster = Cluster::with_changes(seed, None);
-        (0..STEPS).for_each(|_| cluster.step(false));
+        for _ in 0..STEPS {
+            cluster.step(false);
+        }
         changes += cluster.changes.as_ref().unwrap().count;
         cluster.run();
     }
@@ -133,7 +143,9 @@ pub(super) const BUGS: [&str; 1] = ["raft_learner_promoted_early"];
 /// Returns a cluster whose third node has just dropped its replica of the first group.
 fn with_dropped_replica(bug: Option<&'static str>) -> Cluster {
     let mut cluster = Cluster::with_changes(7, bug);
-    (0..30_000).for_each(|_| cluster.step(true));
+    for _ in 0..30_000 {
+        cluster.step(true);
+    }
     cluster.set_voters(&[ReplicaId(1), ReplicaId(2)]);
     let node = &cluster.nodes[2].0;
     node.renew(GroupId(1), ReplicaId::new(NodeId(3), 1));
@@ -145,7 +157,9 @@ fn with_dropped_replica(bug: Option<&'static str>) -> Cluster {
 impl Cluster {
     /// Runs until the first group has these voters.
     fn set_voters(&mut self, voters: &[ReplicaId]) {
-        self.nodes.iter().for_each(|(node, _)| node.set_target(GroupId(1), voters.to_vec()));
+        for (node, _) in &self.nodes {
+            node.set_target(GroupId(1), voters.to_vec());
+        }
         let is_settled = |cluster: &Cluster| cluster.nodes.iter().any(|(node, _)| node.settled(GroupId(1)));
         let steps = (0..100_000).find(|_| {
             self.step(true);
@@ -158,7 +172,8 @@ impl Cluster {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn a_replica_goes_and_comes_back_under_a_new_number() {
-    let (mut cluster, next) = (with_dropped_replica(None), ReplicaId::new(NodeId(3), 1));
+    let mut cluster = with_dropped_replica(None);
+    let next = ReplicaId::new(NodeId(3), 1);
     cluster.lose_power(2);
     assert_eq!(cluster.nodes[2].0.replica(GroupId(1)), next);
     assert!(cluster.disks[2][0].lock().values().all(|data| data.numbers.is_empty()), "its data is gone");
@@ -169,7 +184,9 @@ fn a_replica_goes_and_comes_back_under_a_new_number() {
     cluster.alone = Some(NodeId(1));
     let confirmed = |cluster: &Cluster| cluster.confirmed[0].lock().len();
     let before = confirmed(&cluster);
-    (0..40_000).for_each(|_| cluster.step(true));
+    for _ in 0..40_000 {
+        cluster.step(true);
+    }
     assert!(confirmed(&cluster) > before + 20, "the new replica completes the majority");
 }
 
@@ -178,7 +195,8 @@ fn a_leader_from_before_does_not_reach_the_next_replica() {
     for (bug, goes_on) in [(None, true), (Some("raft_replica_number_reused"), false)] {
         let cluster = with_dropped_replica(bug);
         let late = Message { commit: 5, ..Message::new(MessageKind::Heartbeat, NodeId(1), NodeId(3), 99) };
-        let (node, mut bytes) = (&cluster.nodes[2].0, Vec::new());
+        let node = &cluster.nodes[2].0;
+        let mut bytes = Vec::new();
         put_message(&mut bytes, GroupId(1), &late);
         assert!(node.receive(&bytes));
         assert_eq!(node.round(0).is_ok(), goes_on, "under its old number it finds that it has lost entries");

@@ -207,7 +207,9 @@ impl Condition {
 /// Encodes the members as of the entry `applied`, for a pre-vote.
 pub(crate) fn encode_members(applied: EntryId, members: &Members) -> Bytes {
     let mut out = Vec::new();
-    [applied.index, applied.term, members.changed_at()].into_iter().for_each(|number| put_u64(&mut out, number));
+    for number in [applied.index, applied.term, members.changed_at()] {
+        put_u64(&mut out, number);
+    }
     for (replica, roles) in members.roles() {
         put_u64(&mut out, replica.0);
         out.push(roles);
@@ -217,7 +219,9 @@ pub(crate) fn encode_members(applied: EntryId, members: &Members) -> Bytes {
 
 pub(crate) fn decode_members(data: &[u8]) -> Option<(EntryId, Members)> {
     let mut from = Decoder::new(data);
-    let (applied, changed_at, mut roles) = (EntryId { index: from.u64()?, term: from.u64()? }, from.u64()?, Vec::new());
+    let applied = EntryId { index: from.u64()?, term: from.u64()? };
+    let changed_at = from.u64()?;
+    let mut roles = Vec::new();
     while !from.is_empty() {
         roles.push((ReplicaId(from.u64().filter(|replica| *replica != 0)?), from.u8()?));
     }
@@ -304,8 +308,12 @@ pub fn put_message(out: &mut Vec<u8>, group: GroupId, message: &Message) {
     fields |= if message.data.is_empty() { 0 } else { DATA };
     put_u32(out, group.0);
     out.extend_from_slice(&[message.kind as u8, u8::from(message.refuses), fields as u8, (fields >> 8) as u8]);
-    [message.from.0, message.to.0, message.term].iter().for_each(|number| put_u64(out, *number));
-    numbers.iter().filter(|number| **number != 0).for_each(|number| put_u64(out, *number));
+    for number in &[message.from.0, message.to.0, message.term] {
+        put_u64(out, *number);
+    }
+    for number in numbers.iter().filter(|number| **number != 0) {
+        put_u64(out, *number);
+    }
     if fields & CONTEXT != 0 {
         put_bytes(out, &message.context);
     }
@@ -342,12 +350,17 @@ pub fn decode_messages(body: &[u8]) -> Option<Vec<(GroupId, Message)>> {
 }
 
 fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message)> {
-    let (group, kind, refuses, fields) = (from.u32()?, from.u8()?, from.u8()?, from.u16()?);
+    let group = from.u32()?;
+    let kind = from.u8()?;
+    let refuses = from.u8()?;
+    let fields = from.u16()?;
     let kind = MessageKind::ALL.into_iter().find(|known| *known as u8 == kind)?;
     if group == 0 || refuses > 1 || fields >= DATA << 1 {
         return None;
     }
-    let (sender, receiver, term) = (from.u64()?, from.u64()?, from.u64()?);
+    let sender = from.u64()?;
+    let receiver = from.u64()?;
+    let term = from.u64()?;
     let mut numbers = [0; NUMBERS];
     for (bit, number) in numbers.iter_mut().enumerate() {
         if fields & (1 << bit) != 0 {
@@ -432,7 +445,8 @@ mod tests {
             snapshot_min: 9,
             ..vote()
         };
-        let (context, data) = (Bytes::from_static(b"from"), Bytes::from_static(b"data"));
+        let context = Bytes::from_static(b"from");
+        let data = Bytes::from_static(b"data");
         let chunk = Message { kind: MessageKind::SnapshotChunk, index: 5, context, data, ..vote() };
         let mut out = Vec::new();
         put_message(&mut out, GroupId(1), &append);

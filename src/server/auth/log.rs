@@ -85,7 +85,9 @@ impl AclLog {
 
     /// Sets the counters back to zero, for `CONFIG RESETSTAT`.
     pub(crate) fn reset_counts(&self) {
-        self.counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
+        for count in &self.counts {
+            count.store(0, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn note(&self, event: Event, now_ms: u64) {
@@ -127,7 +129,8 @@ mod tests {
     fn equal_events_of_a_minute_share_an_entry() {
         let log = AclLog::default();
         let note = |object: &str, now_ms| {
-            let (object, user) = (object.as_bytes().to_vec(), b"reader".to_vec());
+            let object = object.as_bytes().to_vec();
+            let user = b"reader".to_vec();
             log.note(Event { reason: Reason::Key, context: "toplevel", object, user, client: String::new() }, now_ms);
         };
         for (object, now_ms) in [("a", 1000), ("b", 2000), ("a", 60_000), ("a", 130_000)] {

@@ -147,7 +147,9 @@ impl Principal {
     }
 
     fn note_event(&self, reason: Reason, context: Context, object: &[u8], user: &[u8]) {
-        let (object, user, client) = (object.to_vec(), user.to_vec(), self.client.describe(HostEnv.now()));
+        let object = object.to_vec();
+        let user = user.to_vec();
+        let client = self.client.describe(HostEnv.now());
         self.users.log.note(Event { reason, context, object, user, client }, HostEnv.wall().millis());
     }
 }

@@ -58,7 +58,8 @@ impl Origin {
         let line = match last {
             Some(last) if self.has_begun(&last) => vec![self.number, last.created_ms, now_ms],
             Some(last) => {
-                let (number, dir) = (last.number, self.dir.display());
+                let number = last.number;
+                let dir = self.dir.display();
                 tracing::warn!(
                     "a copy of {dir} has written backup {number}: this server leaves the backups up to it alone"
                 );

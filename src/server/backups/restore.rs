@@ -99,7 +99,9 @@ fn restore_if_empty(
 }
 
 fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
-    let (repository, target, dir) = (open(config)?, config.value(setting::BACKUP_TARGET), config.data_dir.display());
+    let repository = open(config)?;
+    let target = config.value(setting::BACKUP_TARGET);
+    let dir = config.data_dir.display();
     if let Some(last) = LastBackup::read(config, None)?
         && !last.is_in(&repository)?
     {

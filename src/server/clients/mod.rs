@@ -519,7 +519,9 @@ pub struct Clients {
 impl Clients {
     /// Makes sessions check again whether their clients may wait for keys and listen to channels.
     pub(crate) fn recheck_rights(&self) {
-        self.all().iter().for_each(|client| client.call(call::ACCESS));
+        for client in &self.all() {
+            client.call(call::ACCESS);
+        }
     }
 
     /// Returns whether a request of a killed client still takes effect.

@@ -48,10 +48,14 @@ impl Monitors {
     /// Sends a command of the client at `peer` to all monitoring clients.
     pub(crate) fn show(&self, at: Wall, db: usize, peer: &str, args: &[&[u8]]) {
         let mut line = format!("+{}.{:06} [{db} {peer}]", at.0 / 1_000_000, at.0 % 1_000_000);
-        args.iter().for_each(|arg| quote(&mut line, arg));
+        for arg in args {
+            quote(&mut line, arg);
+        }
         line.push_str("\r\n");
         let frame = Bytes::from(line);
-        self.clients.lock().iter().for_each(|client| client.post(frame.clone()));
+        for client in self.clients.lock().iter() {
+            client.post(frame.clone());
+        }
     }
 }
 

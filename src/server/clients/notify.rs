@@ -22,7 +22,9 @@ impl Notifier {
     /// Announces the keys that a batch has evicted, under its locks. Only a single server evicts keys.
     pub(crate) fn evicted(&self, plan: &Plan) {
         let mut publish = |channel: &[u8], text: &[u8]| _ = self.pubsub.publish(ChannelKind::Channel, channel, text);
-        plan.changes().for_each(|change| self.events_of(&change, &mut publish));
+        for change in plan.changes() {
+            self.events_of(&change, &mut publish);
+        }
         if self.tracking.is_on() {
             self.tracking.changed(None, plan.changes().map(|change| change.key));
         }
@@ -34,7 +36,8 @@ impl Notifier {
         if wanted.is_empty() || change.event.is_empty() || !wanted.has(change.class as u8) {
             return;
         }
-        let (db, event) = (change.db, change.event);
+        let db = change.db;
+        let event = change.event;
         if wanted.has(b'K') {
             let channel = [format!("__keyspace@{db}__:").as_bytes(), change.key].concat();
             put(&channel, event.as_bytes());

@@ -142,7 +142,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_later_end_and_the_larger_circle_hold() {
-        let (env, pause) = (HostEnv, Pause::default());
+        let env = HostEnv;
+        let pause = Pause::default();
         let in_secs = |secs: u64| Mono(env.now().0 + secs * 1_000_000_000);
         assert!(!pause.is_on() && !pause.holds(&env, || true));
         pause.begin(PauseCause::Client, Whom::All, in_secs(1000));

@@ -67,7 +67,9 @@ impl Frames<'_> {
             let frame = self.encoded[usize::from(notes.protocol == Protocol::Resp3)].get_or_insert_with(|| {
                 let mut out = Encoder::new(notes.protocol);
                 out.push(self.parts.len());
-                self.parts.iter().for_each(|part| out.bulk(part));
+                for part in self.parts {
+                    out.bulk(part);
+                }
                 Bytes::copy_from_slice(out.bytes())
             });
             Some(frame.clone())
@@ -100,7 +102,9 @@ impl PubSub {
     /// Sends messages to their subscribers, with no others between them.
     pub(crate) fn publish_all<'m>(&self, messages: impl Iterator<Item = &'m Message>) {
         let by_kind = self.by_kind.lock();
-        messages.for_each(|Message { kind, channel, text }| _ = Self::deliver(&by_kind, *kind, channel, text));
+        for Message { kind, channel, text } in messages {
+            Self::deliver(&by_kind, *kind, channel, text);
+        }
     }
 
     fn deliver(by_kind: &[Listeners; 3], kind: ChannelKind, channel: &[u8], message: &[u8]) -> usize {
@@ -108,14 +112,18 @@ impl PubSub {
         if let Some(clients) = by_kind[kind as usize].get(channel) {
             let word: &[u8] = if kind == ChannelKind::Shard { b"smessage" } else { b"message" };
             let mut frames = Frames { parts: &[word, channel, message], encoded: [None, None] };
-            clients.iter().for_each(|client| frames.post(client));
+            for client in clients {
+                frames.post(client);
+            }
             receivers += clients.len();
         }
         if kind == ChannelKind::Channel {
-            for (pattern, clients) in by_kind[ChannelKind::Pattern as usize].iter() {
+            for (pattern, clients) in &by_kind[ChannelKind::Pattern as usize] {
                 if glob::matches(pattern, channel) {
                     let mut frames = Frames { parts: &[b"pmessage", pattern, channel, message], encoded: [None, None] };
-                    clients.iter().for_each(|client| frames.post(client));
+                    for client in clients {
+                        frames.post(client);
+                    }
                     receivers += clients.len();
                 }
             }

@@ -192,7 +192,9 @@ impl Tracking {
         keys.sort_unstable();
         keys.dedup();
         let mut table = self.table.lock();
-        keys.iter().for_each(|key| table.notify_readers(&self.clients, key, author));
+        for key in &keys {
+            table.notify_readers(&self.clients, key, author);
+        }
         if table.prefixes.is_empty() {
             return;
         }
@@ -216,7 +218,9 @@ impl Tracking {
         let mut table = self.table.lock();
         table.readers.clear();
         let ids: Vec<u64> = table.trackers.keys().copied().collect();
-        ids.iter().for_each(|id| table.notify(&self.clients, *id, None, None));
+        for id in &ids {
+            table.notify(&self.clients, *id, None, None);
+        }
     }
 
     pub(crate) fn sizes(&self) -> Sizes {
@@ -296,7 +300,9 @@ fn post(target: &Client, keys: Option<&[&[u8]]>, for_others: bool) {
             None => out.null(),
             Some(keys) => {
                 out.array(keys.len());
-                keys.iter().for_each(|key| out.bulk(key));
+                for key in keys {
+                    out.bulk(key);
+                }
             }
         }
         Some(Bytes::copy_from_slice(out.bytes()))

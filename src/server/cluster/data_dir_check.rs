@@ -53,8 +53,8 @@ fn is_node(dir: &Path) -> bool {
 /// # Errors
 /// The start would hide existing data. The text names that data, and the way out.
 pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
-    let (dir, has_node) =
-        (config.data_dir.display(), exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine)));
+    let dir = config.data_dir.display();
+    let has_node = exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine));
     if HostEnv.disk().open(&config.data_dir.join(INCOMPLETE), OpenMode::Read).is_ok() {
         return Err(failure!(
             "a restore into {dir} did not finish (it holds {INCOMPLETE}): restore again, or empty it"
@@ -64,7 +64,8 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
         return Err(failure!("{dir} is a part of the directory of a node of a cluster: --dir names the one above it"));
     }
     if config.is_in_cluster() {
-        let (keys, files) = (has_keys(config).then(|| config.data_dir.clone()), files(config));
+        let keys = has_keys(config).then(|| config.data_dir.clone());
+        let files = files(config);
         return match keys.clone().or(files) {
             Some(data) if !has_node && config.value(setting::CLUSTER_LOAD).is_empty() => {
                 let data = data.display();

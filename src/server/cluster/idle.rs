@@ -62,7 +62,9 @@ impl Idle {
             ("backup-every", "0"),
             ("backup-restore-if-empty", "no"),
         ];
-        changes.into_iter().try_for_each(|(name, value)| idle.set(name, value))?;
+        for (name, value) in changes {
+            idle.set(name, value)?;
+        }
         Ok(idle)
     }
 

@@ -178,20 +178,24 @@ impl Cluster {
     /// # Errors
     /// The list is wrong, the address for other nodes is taken, or the data cannot be opened. The text says which, and the way out.
     pub(crate) fn open(parts: Parts) -> Result<Option<Arc<Cluster>>, ServerError> {
-        let (env, config) = (HostEnv, &*parts.settings.get());
+        let env = HostEnv;
+        let config = &*parts.settings.get();
         if !config.is_in_cluster() {
             return Ok(None);
         }
         let dir = NodeDir::within(&config.data_dir);
-        let (secret_file, guard) = (config.value(setting::CLUSTER_SECRET_FILE), guard_of(config)?);
-        let (passwords, founders) = (|| passwords_at_start(parts.users.commands, config), || founders_in(&dir, config));
+        let secret_file = config.value(setting::CLUSTER_SECRET_FILE);
+        let guard = guard_of(config)?;
+        let passwords = || passwords_at_start(parts.users.commands, config);
+        let founders = || founders_in(&dir, config);
         let options = engine_options(&env, config)?;
         let place =
             Place::find(Arc::new(config.clone()), (&dir, &options, &guard), passwords, founders, &parts.stopping)?;
         if !place.has_joined {
             groups_in(&dir, config)?;
         }
-        let (members, has_one_group) = (&place.members, place.members.groups == 1);
+        let members = &place.members;
+        let has_one_group = place.members.groups == 1;
         parts.settings.update(|config| {
             config.appendfsync = AppendFsync::Always;
             if !has_one_group {
@@ -260,7 +264,8 @@ impl Cluster {
         databases: Vec<Arc<Databases<HostEnv>>>,
     ) -> Result<(), ServerError> {
         let _ = self.events.set(events);
-        let (scripts, served) = (self.parts.scripts.clone(), self.has_one_group().then(|| databases[0].clone()));
+        let scripts = self.parts.scripts.clone();
+        let served = self.has_one_group().then(|| databases[0].clone());
         self.node.before_serving(move |databases| {
             databases.resume_following()?;
             let has_libraries = served.as_ref().is_some_and(|served| std::ptr::eq(databases, &**served));
@@ -307,7 +312,8 @@ impl Cluster {
 
     /// As [`confirm_writes`](Self::confirm_writes), for a thread that may block.
     pub(crate) fn confirm_blocking(self: &Arc<Self>, leads: Vec<(usize, LeaderTerm)>) -> Vec<usize> {
-        let (cluster, all) = (self.clone(), leads.iter().map(|(group, _)| *group).collect());
+        let cluster = self.clone();
+        let all = leads.iter().map(|(group, _)| *group).collect();
         let confirm = async move {
             let lost = cluster.confirm_writes(&leads).await;
             // Such a thread writes on as soon as this returns.
@@ -354,7 +360,9 @@ impl Cluster {
             notifier.tracking.flushed();
             // Another node may lead the keys that blocked clients wait for, so each session checks that.
             let blocked = clients.all().into_iter().filter(|client| client.notes(|notes| notes.blocked));
-            blocked.for_each(|client| client.call(call::LEAD));
+            for client in blocked {
+                client.call(call::LEAD);
+            }
         }
         if self.has_one_group() {
             if let Some(leader) = self.leader(0) {
@@ -369,7 +377,9 @@ impl Cluster {
         }
         // Sessions check whether the slots of their sharded channels have moved.
         let listeners = clients.all().into_iter().filter(|client| client.notes(|notes| notes.subscriptions[2] > 0));
-        listeners.for_each(|client| client.call(call::SHARD));
+        for client in listeners {
+            client.call(call::SHARD);
+        }
     }
 
     /// Tells clients of Sentinel that another node leads. Both are indexes of the [report](Self::report).
@@ -383,7 +393,8 @@ impl Cluster {
 
     /// Logs the leaders, or the nodes that this one waits for, and settings that differ.
     async fn log_changes(self: Arc<Self>) {
-        let (mut status, mut disagreement) = (Steady::default(), Steady::default());
+        let mut status = Steady::default();
+        let mut disagreement = Steady::default();
         while !self.node.has_ended() {
             self.check_end();
             let members = self.links.members();
@@ -454,7 +465,8 @@ impl Cluster {
 
     /// Waits until each of `groups` has a leader. Returns false after a timeout, or once this node has lost its majority.
     pub(crate) async fn wait_for_leaders(&self, groups: &[usize]) -> bool {
-        let (had_majority, are_led) = (self.has_majority(), || groups.iter().all(|group| self.is_led(*group)));
+        let had_majority = self.has_majority();
+        let are_led = || groups.iter().all(|group| self.is_led(*group));
         // Ignore the result: a leader behind a broken link counts after some time, without a change.
         let _ = timeout(ELECTION_TIME, self.changes.until(|| are_led() || had_majority && !self.has_majority())).await;
         are_led()

@@ -39,7 +39,9 @@ impl Cluster {
         let mut sum = Vec::new();
         for sizes in run_blocking(|| (0..self.groups()).map(of_group).collect::<Vec<_>>()) {
             sum.resize(sum.len().max(sizes.len()), (0, 0));
-            sum.iter_mut().zip(sizes).for_each(|(sum, (keys, expires))| *sum = (sum.0 + keys, sum.1 + expires));
+            for (sum, (keys, expires)) in sum.iter_mut().zip(sizes) {
+                *sum = (sum.0 + keys, sum.1 + expires);
+            }
         }
         sum
     }
@@ -51,7 +53,9 @@ impl Cluster {
 
     /// Returns the figures and words that only `CLUSTER INFO` shows.
     pub(crate) fn health(&self) -> Health {
-        let (members, metadata, reports) = (self.links.members(), self.metadata(), self.reports());
+        let members = self.links.members();
+        let metadata = self.metadata();
+        let reports = self.reports();
         let copies = metadata.as_ref().map_or(members.len(), |metadata| metadata.copies());
         let answering = |group: usize| match &metadata {
             Some(metadata) => metadata.groups[group].nodes().filter(|node| self.answers(*node)).count(),
@@ -78,7 +82,8 @@ impl Cluster {
 
     /// Returns a node as clients see it: with the addresses that it announces, or those of the list while they are not known.
     pub(super) fn peer(&self, members: &NodeList, node: NodeId) -> Peer {
-        let (is_own, listed) = (node == self.number, members.node(node));
+        let is_own = node == self.number;
+        let listed = members.node(node);
         let config = self.parts.settings.get();
         let status = if is_own { Some(self.announced(&config)) } else { self.links.status(node) };
         let Status { port, tls_port, link_port, node_port, ip, hostname, .. } =
@@ -202,7 +207,8 @@ impl Cluster {
         let leaders: Vec<Option<NodeId>> = (0..self.groups()).map(|group| self.leader(group)).collect();
         let led_by = |node: Option<NodeId>| leaders.iter().filter(|leader| **leader == node).count();
         let absent = self.missing_in_words(members, name);
-        let (absent_names, leaderless) = (absent.join(" and "), led_by(None));
+        let absent_names = absent.join(" and ");
+        let leaderless = led_by(None);
         let missing = if absent.is_empty() { String::new() } else { format!("; missing: {absent_names}") };
         let missing = missing + &self.troubles_in_words(members, name);
         let named = |node| format!("{}{}", name(node), if node == self.number { " (this node)" } else { "" });

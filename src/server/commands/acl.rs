@@ -76,7 +76,9 @@ fn cat(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         _ => return refuse_arguments(state, args),
     };
     state.out.array(names.len());
-    names.iter().for_each(|name| state.out.bulk(name.as_bytes()));
+    for name in &names {
+        state.out.bulk(name.as_bytes());
+    }
     Flow::Continue
 }
 
@@ -107,7 +109,8 @@ fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
 }
 
 fn dry_run(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let (name, request) = (args[2], &args[3..]);
+    let name = args[2];
+    let request = &args[3..];
     let Some(user) = server.users.get(name) else {
         return state.refuse([b"ERR User '", name, b"' not found"].concat());
     };
@@ -157,10 +160,14 @@ fn get_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     out.map(6);
     out.bulk(b"flags");
     out.set(flags.len());
-    flags.iter().for_each(|flag| out.bulk(flag.as_bytes()));
+    for flag in &flags {
+        out.bulk(flag.as_bytes());
+    }
     out.bulk(b"passwords");
     out.array(user.passwords.len());
-    user.passwords.iter().for_each(|hash| out.bulk(hex(hash).as_bytes()));
+    for hash in &user.passwords {
+        out.bulk(hex(hash).as_bytes());
+    }
     put_selector(out, &user.selectors[0]);
     out.bulk(b"selectors");
     out.array(user.selectors.len() - 1);
@@ -187,14 +194,18 @@ fn list(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let users = server.users.all();
     state.out.array(users.len());
     let line = |user: &Arc<User>| [b"user ", &user.name[..], b" ", &user.describe()].concat();
-    users.values().for_each(|user| state.out.bulk(&line(user)));
+    for user in users.values() {
+        state.out.bulk(&line(user));
+    }
     Flow::Continue
 }
 
 fn users(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let users = server.users.all();
     state.out.array(users.len());
-    users.keys().for_each(|name| state.out.bulk(name));
+    for name in users.keys() {
+        state.out.bulk(name);
+    }
     Flow::Continue
 }
 
@@ -216,9 +227,12 @@ fn log(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         },
         _ => return refuse_arguments(state, args),
     };
-    let (entries, now_ms) = (server.users.log.newest(count), server.env.wall().millis());
+    let entries = server.users.log.newest(count);
+    let now_ms = server.env.wall().millis();
     state.out.array(entries.len());
-    entries.iter().for_each(|entry| put_entry(&mut state.out, entry, now_ms));
+    for entry in &entries {
+        put_entry(&mut state.out, entry, now_ms);
+    }
     Flow::Continue
 }
 

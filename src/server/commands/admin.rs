@@ -87,9 +87,13 @@ pub(super) fn list_modules(out: &mut Encoder) {
     out.array(crate::command::modules().count());
     for (name, release) in crate::command::modules() {
         out.map(4);
-        ["name", name, "ver"].iter().for_each(|word| out.bulk(word.as_bytes()));
+        for word in &["name", name, "ver"] {
+            out.bulk(word.as_bytes());
+        }
         out.integer(release.into());
-        ["path", "", "args"].iter().for_each(|word| out.bulk(word.as_bytes()));
+        for word in &["path", "", "args"] {
+            out.bulk(word.as_bytes());
+        }
         out.array(0);
     }
 }

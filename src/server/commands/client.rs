@@ -80,8 +80,10 @@ fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 /// Updates the notes of this connection before `CLIENT LIST` reads them. Otherwise they are updated after each batch.
 fn note(server: &Server, state: &mut SessionState, command: &'static str) {
     state.client.notes(|notes| {
-        (notes.db, notes.protocol, notes.command, notes.active) =
-            (state.db, state.out.protocol, command, server.env.now());
+        notes.db = state.db;
+        notes.protocol = state.out.protocol;
+        notes.command = command;
+        notes.active = server.env.now();
     });
 }
 
@@ -113,7 +115,9 @@ fn unblock(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let waits =
         |client: &&Arc<Client>| Some(client.id) == u64::try_from(id).ok() && client.notes(|notes| notes.blocked);
     let client = server.clients.all().iter().find(waits).cloned();
-    client.iter().for_each(|client| client.call(how));
+    for client in &client {
+        client.call(how);
+    }
     state.out.integer(i64::from(client.is_some()));
     Flow::Continue
 }

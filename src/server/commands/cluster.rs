@@ -134,7 +134,8 @@ fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Re
 
 fn meet(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     change(server, state, || {
-        let (host, port) = (String::from_utf8_lossy(args[2]), |at: usize| u64::try_from(integer(args.get(at)?)?).ok());
+        let host = String::from_utf8_lossy(args[2]);
+        let port = |at: usize| u64::try_from(integer(args.get(at)?)?).ok();
         let ports = port(3).filter(|_| args.len() == 4 || args.len() == 5 && port(4).is_some());
         let address = ports.and_then(|first| ListedNode::at(&host, first, port(4)).ok());
         let invalid = || format!("ERR Invalid node address specified: {host}:{}", String::from_utf8_lossy(args[3]));
@@ -307,8 +308,11 @@ fn nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         };
         let link = if node.connected { "connected" } else { "disconnected" };
         let slots: String = report.ranges_of(at).map(|range| format!(" {}-{}", range.start(), range.end())).collect();
-        let (name, address, term) = (&node.name, node.address(), report.term);
-        let (port, link_port) = (node.port_for(state.client.has_tls()), node.link_port);
+        let name = &node.name;
+        let address = node.address();
+        let term = report.term;
+        let port = node.port_for(state.client.has_tls());
+        let link_port = node.link_port;
         let hostname = if node.hostname.is_empty() { String::new() } else { format!(",{}", node.hostname) };
         let _ = writeln!(text, "{name} {address}:{port}@{link_port}{hostname} {flags} - 0 0 {term} {link}{slots}");
     }
@@ -318,7 +322,9 @@ fn nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 fn slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let Some(report) = of(server, state) else { return Flow::Continue };
-    let (has_tls, out, ranges) = (state.client.has_tls(), &mut state.out, report.routes());
+    let has_tls = state.client.has_tls();
+    let out = &mut state.out;
+    let ranges = report.routes();
     out.array(ranges.len());
     for (range, node) in ranges {
         let node = &report.nodes[node];
@@ -337,7 +343,9 @@ fn slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         let others = others.into_iter().filter(|(_, name)| !name.is_empty() && node.host.as_ref() != Some(name));
         let others: Vec<_> = others.flat_map(|(kind, name)| [kind, &**name]).collect();
         out.array(others.len());
-        others.iter().for_each(|text| out.bulk(text.as_bytes()));
+        for text in &others {
+            out.bulk(text.as_bytes());
+        }
     }
     Flow::Continue
 }
@@ -351,7 +359,9 @@ fn shards(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         out.map(2);
         out.bulk(b"slots");
         out.array(2 * ranges.len());
-        ranges.iter().flat_map(|range| [*range.start(), *range.end()]).for_each(|slot| out.integer(slot.into()));
+        for slot in ranges.iter().flat_map(|range| [*range.start(), *range.end()]) {
+            out.integer(slot.into());
+        }
         out.bulk(b"nodes");
         out.array(1);
         let endpoint = node.host.as_deref().unwrap_or("?");
@@ -388,7 +398,9 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
     let Some((slot, count)) = slot.zip(count) else {
         return state.refuse(if lists { "ERR Invalid slot or number of keys" } else { "ERR Invalid slot" });
     };
-    let (context, mut found, mut keys) = (state.context(server), 0, Vec::new());
+    let context = state.context(server);
+    let mut found = 0;
+    let mut keys = Vec::new();
     let databases = &server.backend.groups()[part_of(slot, server.backend.groups().len())];
     let walked = databases.walk_slot(context, 0, slot, &mut |key| {
         if found == count {
@@ -404,7 +416,9 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
         Err(failure) => state.out.error(failure.text().as_bytes()),
         Ok(()) if lists => {
             state.out.array(keys.len());
-            keys.iter().for_each(|key| state.out.bulk(key));
+            for key in &keys {
+                state.out.bulk(key);
+            }
         }
         Ok(()) => state.out.integer(found as i64),
     }

@@ -75,7 +75,8 @@ fn set(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let changes: Vec<(String, String)> = args[2..].chunks(2).map(|pair| (text(pair[0]), text(pair[1]))).collect();
     let changes: Vec<(&str, &str)> = changes.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    let (config, is_local) = (server.config(), state.client.is_local());
+    let config = server.config();
+    let is_local = state.client.is_local();
     match changes.iter().find(|(name, _)| config.protects(name, is_local)) {
         Some((name, _)) => state.refuse(refusal(name, "can't set protected config")),
         None => state.reply(change(server, &changes)),
@@ -129,7 +130,9 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
         }
         Ok::<_, ReplyError>(next)
     })?;
-    tls.into_iter().for_each(|tls| server.tls.adopt(tls));
+    if let Some(tls) = tls {
+        server.tls.adopt(tls);
+    }
     Ok(())
 }
 

@@ -123,7 +123,8 @@ fn on_data(server: &Server, state: &mut SessionState, name: &[u8], args: &[&[u8]
         (b"digest-value", keys) => {
             state.out.array(keys.len());
             for key in keys {
-                let (context, db) = (state.context(server), state.db);
+                let context = state.context(server);
+                let db = state.db;
                 let databases = &server.backend.groups()[server.backend.group_of(key)];
                 reply_digest(state, run_blocking(|| dump::digest_value(databases, context, db, key)));
             }
@@ -169,7 +170,9 @@ fn protocol(state: &mut SessionState, kind: &[u8]) -> Flow {
             } else {
                 out.array(3)
             }
-            (0..3).for_each(|number| out.integer(number));
+            for number in 0..3 {
+                out.integer(number);
+            }
         }
         b"map" => {
             out.map(3);
@@ -220,7 +223,9 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             }
         })
         .collect();
-    let (mut out, mut plan, mut done) = (Encoder::new(Protocol::Resp2), crate::command::Plan::new(), 0);
+    let mut out = Encoder::new(Protocol::Resp2);
+    let mut plan = crate::command::Plan::new();
+    let mut done = 0;
     while done < requests.len() {
         let context = state.context(server);
         let client = state.client.id;

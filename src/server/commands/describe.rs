@@ -56,7 +56,9 @@ fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 fn every(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     state.out.array(ALL.all().len());
-    ALL.all().iter().for_each(|command| describe(&mut state.out, command));
+    for command in ALL.all() {
+        describe(&mut state.out, command);
+    }
     Flow::Continue
 }
 
@@ -87,19 +89,27 @@ fn describe(out: &mut Encoder, command: &Registered) {
     out.integer(command.arity.into());
     words(out, command.flag_names());
     let (first, last, step) = command.key_range();
-    [first, last, step].into_iter().for_each(|position| out.integer(position));
+    for position in [first, last, step] {
+        out.integer(position);
+    }
     let categories: Vec<String> = category_names(command.categories()).map(|name| format!("@{name}")).collect();
     words(out, categories.iter().map(String::as_str));
     out.set(command.tips.len());
-    command.tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
+    for tip in command.tips {
+        out.bulk(tip.as_bytes());
+    }
     let key_specs = command.key_specs();
     out.set(key_specs.len());
-    key_specs.iter().for_each(|keys| describe_keys(out, keys));
+    for keys in &key_specs {
+        describe_keys(out, keys);
+    }
     if command.subcommands.is_empty() {
         out.set(0);
     } else {
         out.array(command.subcommands.len());
-        command.subcommands.iter().for_each(|sub| describe(out, sub));
+        for sub in &command.subcommands {
+            describe(out, sub);
+        }
     }
 }
 
@@ -107,7 +117,9 @@ fn describe(out: &mut Encoder, command: &Registered) {
 fn words<'w>(out: &mut Encoder, words: impl Iterator<Item = &'w str>) {
     let words: Vec<&str> = words.collect();
     out.set(words.len());
-    words.iter().for_each(|word| out.simple(word));
+    for word in &words {
+        out.simple(word);
+    }
 }
 
 fn describe_keys(out: &mut Encoder, keys: &KeySpec) {
@@ -145,7 +157,9 @@ fn search(out: &mut Encoder, kind: &str, numbers: &[(&str, i64)]) {
     pair(out, "type", kind);
     out.bulk(b"spec");
     out.map(numbers.len());
-    numbers.iter().for_each(|&(key, value)| number(out, key, value));
+    for &(key, value) in numbers {
+        number(out, key, value);
+    }
 }
 
 fn docs(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
@@ -154,7 +168,9 @@ fn docs(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         names => names.iter().filter_map(|name| ALL.find(name)).collect(),
     };
     state.out.map(chosen.len());
-    chosen.iter().for_each(|command| document(&mut state.out, command));
+    for command in &chosen {
+        document(&mut state.out, command);
+    }
     Flow::Continue
 }
 
@@ -181,7 +197,9 @@ fn document(out: &mut Encoder, command: &Registered) {
     let lists = [!doc_flags.is_empty(), !arguments.is_empty(), !command.subcommands.is_empty()];
     out.bulk(command.name.as_bytes());
     out.map(texts.clone().count() + lists.iter().filter(|there| **there).count());
-    texts.for_each(|(key, text)| pair(out, key, text));
+    for (key, text) in texts {
+        pair(out, key, text);
+    }
     if !doc_flags.is_empty() {
         out.bulk(b"doc_flags");
         words(out, doc_flags.into_iter());
@@ -193,7 +211,9 @@ fn document(out: &mut Encoder, command: &Registered) {
     if !command.subcommands.is_empty() {
         out.bulk(b"subcommands");
         out.map(command.subcommands.len());
-        command.subcommands.iter().for_each(|sub| document(out, sub));
+        for sub in &command.subcommands {
+            document(out, sub);
+        }
     }
 }
 
@@ -252,7 +272,9 @@ fn list(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         _ => return state.refuse(SYNTAX),
     };
     state.out.set(chosen.len());
-    chosen.iter().for_each(|command| state.out.bulk(command.name.as_bytes()));
+    for command in &chosen {
+        state.out.bulk(command.name.as_bytes());
+    }
     Flow::Continue
 }
 
@@ -260,7 +282,9 @@ fn get_keys(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     match keys_of(&args[2..]) {
         Ok(keys) => {
             state.out.array(keys.len());
-            keys.iter().for_each(|(key, _)| state.out.bulk(key));
+            for (key, _) in &keys {
+                state.out.bulk(key);
+            }
             Flow::Continue
         }
         Err(text) => state.refuse(text),

@@ -12,11 +12,13 @@ impl SessionCommands for Server {
     fn call(&self, call: &mut GuestCall<'_>) {
         let mut state =
             SessionState::new(call.client.clone(), Principal::unlimited(&self.users, call.client.clone()), 0);
-        (state.db, state.messages) = (call.db, call.messages.take());
+        state.db = call.db;
+        state.messages = call.messages.take();
         std::mem::swap(&mut state.out, call.out);
         COMMANDS.run(call.handler, self, &mut state, call.args);
         std::mem::swap(&mut state.out, call.out);
-        (call.db, call.messages) = (state.db, state.messages);
+        call.db = state.db;
+        call.messages = state.messages;
     }
 
     fn is_observed(&self, command: &Registered, took: Duration) -> bool {

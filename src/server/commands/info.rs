@@ -89,7 +89,9 @@ fn text(server: &Server, wanted: &[&[u8]]) -> String {
 /// Returns the figures of all sections, but for those of single commands.
 pub(crate) fn figures(server: &Server) -> FigureList {
     let mut list = FigureList::default();
-    SECTIONS.iter().filter(|(name, _)| !OF_COMMANDS.contains(name)).for_each(|(_, add)| add(server, &mut list));
+    for (_, add) in SECTIONS.iter().filter(|(name, _)| !OF_COMMANDS.contains(name)) {
+        add(server, &mut list);
+    }
     list
 }
 
@@ -169,7 +171,8 @@ fn persistence_section(server: &Server, list: &mut FigureList) {
         let left = server.uptime().as_secs_f64() * all.saturating_sub(read) as f64 / read.max(1) as f64;
         list.field("loading_eta_seconds", Decimal(left, 0));
     }
-    let (saves, now) = (server.saves.progress(), server.env.now());
+    let saves = server.saves.progress();
+let now = server.env.now();
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
     list.gauge("rdb_changes_since_last_save", server.saves.unsaved_changes(), "Changes of keys since the last snapshot.");
     list.gauge("rdb_bgsave_in_progress", saves.began.is_some(), "1 while a snapshot is being written.");

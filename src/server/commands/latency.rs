@@ -83,7 +83,8 @@ fn reset(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let (threshold, events) = (server.latency.threshold(), server.latency.events());
+    let threshold = server.latency.threshold();
+    let events = server.latency.events();
     let mut text = match threshold {
         0 => {
             "Nothing is watched: CONFIG SET latency-monitor-threshold 100 notes what takes 100 milliseconds and more.\n"

@@ -46,7 +46,8 @@ fn malloc_stats(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let (used, peak) = (server.memory.note_memory_peak(), server.stats.memory_peak.get());
+    let used = server.memory.note_memory_peak();
+    let peak = server.stats.memory_peak.get();
     let mut text = String::new();
     if peak > used.total() + used.total() / 2 && peak > 64 << 20 {
         text +=
@@ -68,7 +69,8 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let (used, peak) = (server.memory.note_memory_peak(), server.stats.memory_peak.get());
+    let used = server.memory.note_memory_peak();
+    let peak = server.stats.memory_peak.get();
     let resident = resident_bytes(server).unwrap_or(used.total());
     let keys: u64 = server.backend.keyspace().iter().map(|(keys, _)| keys).sum();
     let pages = || Figures { allocated: used.total(), active: resident, resident, retained: 0 };

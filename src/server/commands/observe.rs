@@ -111,7 +111,9 @@ fn reply_newest(log: &SlowLog, state: &mut SessionState, count: Option<&[u8]>) -
         out.integer(at as i64);
         out.integer(amount as i64);
         out.array(args.len());
-        args.iter().for_each(|arg| out.bulk(arg));
+        for arg in &args {
+            out.bulk(arg);
+        }
         out.bulk(peer.as_bytes());
         out.bulk(name.as_bytes());
     }
@@ -184,7 +186,8 @@ pub(crate) fn executed(server: &Server, state: &mut SessionState, execution: &Ex
 fn record(server: &Server, state: &mut SessionState, execution: &Execution<'_>) {
     let Execution { command, args, took, reply_bytes, called, waits } = execution;
     let sizes = [(&server.large_requests, request_bytes(args)), (&server.large_replies, *reply_bytes as u64)];
-    let (at, args) = (server.env.wall(), without_secrets(command.name, args));
+    let at = server.env.wall();
+    let args = without_secrets(command.name, args);
     if is_shown(server, command) {
         server.monitors.show(at, state.db, &state.client.peer, &args);
     }

@@ -71,7 +71,9 @@ const FUNCTION: &[Command] = &[
 fn exists(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     state.out.array(args.len() - 2);
     let mut bodies = server.scripts.bodies.lock();
-    args[2..].iter().for_each(|digest| state.out.integer(bodies.get(digest).is_some().into()));
+    for digest in &args[2..] {
+        state.out.integer(bodies.get(digest).is_some().into());
+    }
     Flow::Continue
 }
 
@@ -183,7 +185,9 @@ fn kill_function(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow
 
 fn dump(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let mut payload = Vec::new();
-    server.scripts.libraries().by_name.values().for_each(|library| rdb::put_library(&mut payload, &library.text));
+    for library in server.scripts.libraries().by_name.values() {
+        rdb::put_library(&mut payload, &library.text);
+    }
     rdb::end_payload(&mut payload);
     state.out.bulk(&payload);
     Flow::Continue
@@ -191,7 +195,8 @@ fn dump(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 fn restore(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let is = |word: &[u8]| args.get(3).is_some_and(|policy| policy.eq_ignore_ascii_case(word));
-    let (flush, replace) = (is(b"flush"), is(b"replace"));
+    let flush = is(b"flush");
+    let replace = is(b"replace");
     if args.len() > 4 || args.len() == 4 && !(flush || replace || is(b"append")) {
         return state.refuse("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.");
     }
@@ -219,7 +224,8 @@ fn restore(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let (mut pattern, mut with_code) = (None, false);
+    let mut pattern = None;
+    let mut with_code = false;
     let mut rest = &args[2..];
     while let [option, tail @ ..] = rest {
         rest = tail;
@@ -227,7 +233,8 @@ fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             with_code = true;
         } else if pattern.is_none() && option.eq_ignore_ascii_case(b"libraryname") {
             let [given, tail @ ..] = tail else { return state.refuse("ERR library name argument was not given") };
-            (pattern, rest) = (Some(given.to_ascii_lowercase()), tail);
+            pattern = Some(given.to_ascii_lowercase());
+            rest = tail;
         } else {
             return state.refuse([b"ERR Unknown argument ", *option].concat());
         }
@@ -239,7 +246,9 @@ fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     };
     let shown: Vec<&Arc<Library>> = libraries.by_name.values().filter(wanted).collect();
     state.out.array(shown.len());
-    shown.iter().for_each(|library| describe(state, library, with_code));
+    for library in &shown {
+        describe(state, library, with_code);
+    }
     Flow::Continue
 }
 
@@ -263,7 +272,9 @@ fn describe(state: &mut SessionState, library: &Library, with_code: bool) {
         }
         out.bulk(b"flags");
         out.set(function.flags.len());
-        function.flags.iter().for_each(|flag| out.simple(flag));
+        for flag in &function.flags {
+            out.simple(flag);
+        }
     }
     if with_code {
         out.bulk(b"library_code");
@@ -283,7 +294,9 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             out.bulk(run.name.as_bytes());
             out.bulk(b"command");
             out.array(run.request.len());
-            run.request.iter().for_each(|arg| out.bulk(arg));
+            for arg in &run.request {
+                out.bulk(arg);
+            }
             out.bulk(b"duration_ms");
             out.integer(HostEnv.now().since(run.since).as_millis() as i64);
         }

@@ -187,7 +187,8 @@ impl SessionState {
 
     /// Writes a message in front of the reply to the running command, even if the client wants no replies.
     pub(crate) fn push_message(&mut self, write: impl FnOnce(&mut Encoder)) {
-        let (at, len) = (self.reply_at, self.out.len());
+        let at = self.reply_at;
+        let len = self.out.len();
         self.out.before(at, write);
         self.reply_at += self.out.len() - len;
     }

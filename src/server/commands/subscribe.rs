@@ -127,7 +127,10 @@ fn leave(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &st
 fn note(state: &SessionState) {
     let counts = state.subscriptions.counts();
     let protocol = state.out.protocol;
-    state.client.notes(|notes| (notes.subscriptions, notes.protocol) = (counts, protocol));
+    state.client.notes(|notes| {
+        notes.subscriptions = counts;
+        notes.protocol = protocol;
+    });
 }
 
 /// Returns true if the client still has the right to all its subscriptions.
@@ -243,7 +246,9 @@ fn list(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[
     }
     let names = server.pubsub.names(kind, args.get(2).copied());
     state.out.array(names.len());
-    names.iter().for_each(|name| state.out.bulk(name));
+    for name in &names {
+        state.out.bulk(name);
+    }
     Flow::Continue
 }
 

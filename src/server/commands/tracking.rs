@@ -75,7 +75,9 @@ fn note(state: &SessionState) {
 
 /// Parses the options of `CLIENT TRACKING`. The error is the reply.
 fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice), &'static str> {
-    let (mut targets, mut opt_in, mut opt_out) = (TrackingOptions::default(), false, false);
+    let mut targets = TrackingOptions::default();
+    let mut opt_in = false;
+    let mut opt_out = false;
     let mut rest = args;
     while let [option, tail @ ..] = rest {
         rest = match (option.to_ascii_lowercase().as_slice(), tail) {
@@ -227,12 +229,16 @@ pub(super) fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Fl
     out.map(3);
     out.bulk(b"flags");
     out.set(flags.len());
-    flags.iter().for_each(|flag| out.bulk(flag.as_bytes()));
+    for flag in &flags {
+        out.bulk(flag.as_bytes());
+    }
     out.bulk(b"redirect");
     out.integer(tracks.on.as_ref().map_or(-1, |(targets, _)| targets.redirect as i64));
     out.bulk(b"prefixes");
     let prefixes = tracks.on.as_ref().map_or(&[][..], |(targets, _)| &targets.prefixes);
     out.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| out.bulk(prefix));
+    for prefix in prefixes {
+        out.bulk(prefix);
+    }
     Flow::Continue
 }

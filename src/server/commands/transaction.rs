@@ -153,8 +153,11 @@ fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if state.queue.is_some() {
         return state.refuse("ERR WATCH inside MULTI is not allowed");
     }
-    let (databases, mut plan) = (&server.backend.groups()[state.group], Plan::new());
-    args[1..].iter().for_each(|key| plan.add_key(key));
+    let databases = &server.backend.groups()[state.group];
+    let mut plan = Plan::new();
+    for key in &args[1..] {
+        plan.add_key(key);
+    }
     let mut batch = match state.turn.hold(databases, &mut plan) {
         Ok(held) => databases.begin_with(held, &mut plan, state.context(server)),
         Err(why) => return state.locked_out(why),
@@ -235,7 +238,8 @@ fn add_locks(plan: &mut Plan, state: &SessionState, requests: &[(&'static Regist
 }
 
 fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
-    let (requests, mut plan): (Vec<_>, _) = (queue.requests().collect(), Plan::new());
+    let requests: Vec<_> = queue.requests().collect();
+    let mut plan = Plan::new();
     plan.note_reads(state.tracks.notes_reads());
     plan.set_no_touch(state.no_touch);
     plan.guard(state.principal.clone());
@@ -298,13 +302,15 @@ fn attempt(
         return Some(Flow::Continue);
     }
     batch.warm(state.db);
-    let (db, mut flow) = (state.db, Flow::Continue);
+    let db = state.db;
+    let mut flow = Flow::Continue;
     state.out.array(requests.len());
     state.messages = Some(Vec::new());
     let mut calls = Vec::new();
     let mut traces = Vec::new();
     for (command, args) in requests {
-        let (errors, began) = (state.out.errors(), server.env.now());
+        let errors = state.out.errors();
+        let began = server.env.now();
         let start = state.out.len();
         match command.run {
             _ if is_refused(state, command, args) => {}
@@ -312,7 +318,8 @@ fn attempt(
                 if batch.execute(state.db, run, command, args, &mut state.out) == Executed::Unlocked {
                     state.out.truncate(state.reply_at);
                     HostEnv.reached("server.transaction_repeated");
-                    (state.db, state.messages) = (db, None);
+                    state.db = db;
+                    state.messages = None;
                     return None;
                 }
             }
@@ -322,7 +329,9 @@ fn attempt(
                 other => flow = other,
             },
         }
-        state.messages.iter_mut().flat_map(std::mem::take).for_each(|message| batch.publish(message.into()));
+        for message in state.messages.iter_mut().flat_map(std::mem::take) {
+            batch.publish(message.into());
+        }
         let mut one = Calls::default();
         one.count(state.out.errors() > errors, server.env.now().since(began), server.stats.histograms());
         calls.push((command.name, one));

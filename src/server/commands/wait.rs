@@ -106,7 +106,8 @@ fn last_write(server: &Server, state: &SessionState) -> u64 {
 
 /// Replies with the number of copies once there are enough. Within transactions and scripts it replies at once.
 fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Flow {
-    let (databases, may_wait) = (server.backend.databases(), state.messages.is_none());
+    let databases = server.backend.databases();
+    let may_wait = state.messages.is_none();
     let copies = match &server.cluster {
         Some(_) if may_wait => return Flow::Copy(wanted),
         #[cfg_attr(not(target_os = "linux"), expect(unreachable_code, reason = "there are no clusters"))]

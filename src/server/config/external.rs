@@ -35,7 +35,8 @@ impl Config {
         let dir_of_file = self.has(setting::DIR.parameter).then(|| self.data_dir.clone());
         self.read_prefixed(PREFIX, variables, |_, parameter| has_flag(parameter))?;
         if let Some(dir) = dir_of_file.filter(|dir| *dir != self.data_dir) {
-            let (used, dir) = (self.data_dir.display(), dir.display());
+            let used = self.data_dir.display();
+            let dir = dir.display();
             self.sources.warnings.push(format!("dir is {used} by a variable, and not {dir} as the file says"));
         }
         Ok(())

@@ -46,7 +46,8 @@ impl Config {
     /// # Errors
     /// The settings would hide the restored data, or the disk fails.
     pub(crate) fn adopt_restored(&mut self) -> Result<(), ServerError> {
-        let (disk, path) = (HostEnv.disk(), self.data_dir.join(SETTINGS_FILE));
+        let disk = HostEnv.disk();
+        let path = self.data_dir.join(SETTINGS_FILE);
         if self.is_in_cluster() || disk.open(&path, OpenMode::Read).is_err() || self.has_file(INCOMPLETE) {
             return Ok(());
         }
@@ -94,7 +95,8 @@ impl Config {
             (false, has_data) => Ok(!has_data || self.engine == EngineKind::Memory),
             (true, true) => Ok(false),
             (true, false) => {
-                let (dir, engine) = (self.data_dir.display(), restored.engine_name());
+                let dir = self.data_dir.display();
+                let engine = restored.engine_name();
                 let tool = if self.engine == EngineKind::Aidb { "import" } else { "export" };
                 Err(failure!(
                     "{dir} has restored data for --engine {engine}: choose that one, or convert it with `aidb {tool}`"
@@ -105,7 +107,8 @@ impl Config {
 
     /// Returns whether the directory has files that this engine loads.
     pub(crate) fn has_data(&self) -> bool {
-        let (log_dir, log) = (self.value(setting::APPENDDIRNAME), self.value(setting::APPENDFILENAME));
+        let log_dir = self.value(setting::APPENDDIRNAME);
+        let log = self.value(setting::APPENDFILENAME);
         match self.engine {
             EngineKind::Aidb => self.has_file("CURRENT"),
             EngineKind::Memory => {

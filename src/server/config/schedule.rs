@@ -161,7 +161,8 @@ mod tests {
         let mut config = Config::default();
         config.set("backup-every", "24H").and_then(|()| config.set("backup-at", "3:00")).unwrap();
         assert_eq!(config.get(setting::BACKUP_EVERY.parameter), "1d");
-        let (schedule, at) = (Schedule::of(&config).unwrap(), |day: u64, hour: u64| (day * 24 + hour) * 3_600_000);
+        let schedule = Schedule::of(&config).unwrap();
+        let at = |day: u64, hour: u64| (day * 24 + hour) * 3_600_000;
         let is_due = |last, now| schedule.is_due(Some(last), now);
         assert!(!is_due(at(9, 3), at(10, 2)) && is_due(at(10, 2), at(10, 3)) && is_due(at(99, 3), at(10, 3)));
         assert!(!schedule.is_late(at(9, 3), at(10, 15)) && schedule.is_late(at(9, 3), at(10, 16)));

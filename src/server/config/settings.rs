@@ -62,7 +62,9 @@ impl Settings {
         let before = self.get();
         let next = change(&before)?;
         self.copy(&next);
-        self.apply.get().iter().for_each(|apply| apply(&before, &next));
+        for apply in &self.apply.get() {
+            apply(&before, &next);
+        }
         *self.current.lock() = Arc::new(next);
         Ok(())
     }

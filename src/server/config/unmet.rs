@@ -18,7 +18,8 @@ pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
         Parameter::find(name).is_some_and(|found| config.has(found) && config.get(found).eq_ignore_ascii_case(word))
     };
     let password = config.requirepass.reveal();
-    let (is_on_disk, is_node) = (config.engine == EngineKind::Aidb, config.is_in_cluster());
+    let is_on_disk = config.engine == EngineKind::Aidb;
+    let is_node = config.is_in_cluster();
     let user_field = config.value(setting::TLS_AUTH_CLIENTS_USER).to_ascii_uppercase();
     let names_users = ["CN", "URI"].contains(&&*user_field);
     let rules = [
@@ -81,7 +82,8 @@ pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
 
 /// Lists the kinds of servers that restore no backup at their start.
 fn restore_rules(config: &Config) -> [(&'static str, bool, &'static str); 2] {
-    let (name, restores) = (setting::BACKUP_RESTORE_IF_EMPTY.name(), config.value(setting::BACKUP_RESTORE_IF_EMPTY));
+    let name = setting::BACKUP_RESTORE_IF_EMPTY.name();
+    let restores = config.value(setting::BACKUP_RESTORE_IF_EMPTY);
     let is_unlisted = config.is_in_cluster() && config.value(setting::CLUSTER_NODES).is_empty();
     [
         (name, restores && config.value(setting::REPLICAOF).is_some(), "a replica gets its data from its master"),
@@ -119,7 +121,9 @@ mod tests {
 
     fn names(settings: &[(&str, &str)]) -> Vec<&'static str> {
         let mut config = Config::default();
-        settings.iter().for_each(|(name, value)| config.set(name, value).unwrap());
+        for (name, value) in settings {
+            config.set(name, value).unwrap();
+        }
         unmet(&config, &default_alone("")).into_iter().map(|(name, _)| name).collect()
     }
 

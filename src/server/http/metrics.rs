@@ -17,7 +17,8 @@ const COUNTER: &str = "counter";
 const EMPTY_DATABASES_MAX: usize = 16;
 
 pub(super) fn text(server: &Server, fields: &FigureList) -> String {
-    let (mut redis, mut own) = (Exposition::new("redis"), Exposition::new("aidb"));
+    let mut redis = Exposition::new("redis");
+    let mut own = Exposition::new("aidb");
     for figure in fields.iter() {
         match figure.name.strip_prefix("aidb_") {
             Some(name) => show(&mut own, name, figure),
@@ -72,7 +73,9 @@ fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
         text.head(name, help, GAUGE);
         let empty = (0..server.backend.databases().count().min(EMPTY_DATABASES_MAX)).map(|db| (db, 0));
         let counts: BTreeMap<_, _> = empty.chain(fields.numbered("db").map(|(db, of)| (db, of.count(part)))).collect();
-        counts.iter().for_each(|(db, count)| text.series(name, &[("db", &format!("db{db}"))], count));
+        for (db, count) in &counts {
+            text.series(name, &[("db", &format!("db{db}"))], count);
+        }
     }
     text.head("errors_total", "Error replies with a code.", COUNTER);
     // A script may begin its error with any data.
@@ -87,7 +90,9 @@ fn show_commands(text: &mut Exposition, server: &Server) {
     let commands = server.stats.calls();
     let mut counter = |name, help, figure: fn(&Calls) -> f64| {
         text.head(name, help, COUNTER);
-        commands.iter().for_each(|(command, calls)| text.series(name, &[("cmd", command)], figure(calls)));
+        for (command, calls) in &commands {
+            text.series(name, &[("cmd", command)], figure(calls));
+        }
     };
     counter("commands_total", "Calls of a command.", |of| of.calls as f64);
     counter("commands_duration_seconds_total", "Seconds spent on a command.", |of| of.time.as_secs_f64());

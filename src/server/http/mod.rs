@@ -161,9 +161,13 @@ async fn documents(server: Arc<Server>) -> Result<Arc<Documents>, &'static str> 
     }
     // The thread has the lock, since it may outlive this connection.
     let made = unblock("figures", move || {
-        let (mut fields, report) = (info::figures(&server), server.cluster.as_ref().map(|cluster| cluster.report()));
-        report.iter().for_each(|report| cluster::add_figures(&server, report, &mut fields));
-        let (metrics, page) = (metrics::text(&server, &fields), page::html(&server, &fields, report.as_ref()));
+        let mut fields = info::figures(&server);
+        let report = server.cluster.as_ref().map(|cluster| cluster.report());
+        for report in &report {
+            cluster::add_figures(&server, report, &mut fields);
+        }
+        let metrics = metrics::text(&server, &fields);
+        let page = page::html(&server, &fields, report.as_ref());
         last.insert(Arc::new(Documents { made: Instant::now(), metrics, page })).clone()
     });
     made.await.map_err(|_| health::STOPPING)

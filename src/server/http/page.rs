@@ -34,8 +34,9 @@ pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>
         (_, "slave") => format!("replica of {}:{}", fields.text("master_host"), fields.text("master_port")),
         _ => "server".to_owned(),
     };
-    let (port, version, uptime) =
-        (fields.text("tcp_port"), fields.text("aidb_version"), time(server.uptime().as_secs()));
+    let port = fields.text("tcp_port");
+    let version = fields.text("aidb_version");
+    let uptime = time(server.uptime().as_secs());
     let about = escaped(&format!("aikv {version} · {role} · up for {uptime}"));
     let nodes = report.map(|report| nodes(report, server.now_ms())).unwrap_or_default();
     let (class, state) = match server.health().state {
@@ -43,7 +44,8 @@ pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>
         HealthState::Healthy => ("bad", "needs attention".to_owned()),
         state => ("bad", state.to_string()),
     };
-    let (name, plots) = (escaped(&format!("{}:{port}", machine(server))), server.http.trends.html());
+    let name = escaped(&format!("{}:{port}", machine(server)));
+    let plots = server.http.trends.html();
     format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
          <meta http-equiv=refresh content=5><title>{name} · {state} · aikv</title><style>{STYLE}</style>\
@@ -133,10 +135,8 @@ fn nodes(report: &Report, now_ms: u64) -> String {
     let rows = report.nodes.iter().enumerate().map(|(at, node)| {
         let (state, behind) = match &node.health {
             Some((health, behind)) => {
-                let (since, disk) = (
-                    time(now_ms.saturating_sub(health.since_ms) / 1000),
-                    if health.is_failing { ", failing disk" } else { "" },
-                );
+                let since = time(now_ms.saturating_sub(health.since_ms) / 1000);
+                let disk = if health.is_failing { ", failing disk" } else { "" };
                 (format!("{} for {since}{disk}", health.state), count(*behind as f64))
             }
             None => (trouble(node).unwrap_or("connected".to_owned()), String::new()),

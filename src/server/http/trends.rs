@@ -36,8 +36,12 @@ impl Trends {
         if server.settings.value(setting::HTTP_PORT) == 0 {
             return;
         }
-        let (now, mut calls, syncs) = (server.env.now(), Calls::default(), syncs(server));
-        server.stats.calls().into_values().for_each(|of| calls.add(of));
+        let now = server.env.now();
+        let mut calls = Calls::default();
+        let syncs = syncs(server);
+        for of in server.stats.calls().into_values() {
+            calls.add(of);
+        }
         let mut samples = self.0.lock();
         let Some((then, earlier, synced)) = samples.totals.replace((now, calls, syncs)) else { return };
         let timed = calls.histogram.since(&earlier.histogram);
@@ -57,12 +61,15 @@ impl Trends {
         let seconds = samples.len().next_multiple_of(60).max(60);
         let plot = |(at, (title, show)): (usize, Plot)| {
             let values = || samples.iter().map(|sample| sample[at]);
-            let (peak, first) = (values().fold(0.0, f64::max), seconds + 1 - samples.len());
+            let peak = values().fold(0.0, f64::max);
+            let first = seconds + 1 - samples.len();
             let points: String = (first..)
                 .zip(values())
                 .map(|(x, value)| format!("{x},{:.0} ", 100.0 - 100.0 * value / peak.max(1.0)))
                 .collect();
-            let (last, peak, span) = (show(values().next_back().unwrap_or(0.0)), show(peak), time(seconds as u64));
+            let last = show(values().next_back().unwrap_or(0.0));
+            let peak = show(peak);
+            let span = time(seconds as u64);
             format!(
                 "<section class=plot><h2>{title}<b>{last}</b></h2>\
                  <svg viewBox='1 0 {seconds} 100' preserveAspectRatio=none role=img aria-label='{title}'>\

@@ -115,7 +115,9 @@ impl FigureList {
 
     /// Adds 0 for features that this server lacks; monitoring tools read them by name.
     pub(crate) fn zeros(&mut self, names: &[&'static str]) {
-        names.iter().for_each(|name| self.field(*name, 0));
+        for name in names {
+            self.field(*name, 0);
+        }
     }
 
     /// Adds a number that rises and falls.
@@ -174,7 +176,9 @@ impl FigureList {
     /// Returns the lines of `INFO`.
     pub(crate) fn lines(&self) -> String {
         let mut text = String::new();
-        self.iter().for_each(|figure| _ = write!(text, "{}:{}\r\n", figure.name, figure.value));
+        for figure in self.iter() {
+            write!(text, "{}:{}\r\n", figure.name, figure.value);
+        }
         text
     }
 }

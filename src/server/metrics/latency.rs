@@ -154,7 +154,9 @@ impl Histogram {
 
     /// Adds the counts of another histogram.
     pub(super) fn add(&mut self, other: &Histogram) {
-        self.0.iter_mut().zip(other.0).for_each(|(count, more)| *count = count.saturating_add(more));
+        for (count, more) in self.0.iter_mut().zip(other.0) {
+            *count = count.saturating_add(more);
+        }
     }
 
     /// Returns the number of calls.

@@ -134,15 +134,21 @@ impl Stats {
     /// Adds the calls of a batch of client `id`, and the codes of its error replies.
     pub fn count(&self, id: u64, calls: &[(&'static str, Calls)], errors: Vec<(String, u64)>) {
         let mut by_name = self.by_name[id as usize % SHARDS].lock();
-        calls.iter().for_each(|(name, calls)| by_name.calls.entry(name).or_default().add(*calls));
-        errors.into_iter().for_each(|(code, count)| *by_name.errors.entry(code).or_default() += count);
+        for (name, calls) in calls {
+            by_name.calls.entry(name).or_default().add(*calls);
+        }
+        for (code, count) in errors {
+            *by_name.errors.entry(code).or_default() += count;
+        }
     }
 
     /// Returns the calls since the last reset, by command.
     pub fn calls(&self) -> BTreeMap<&'static str, Calls> {
         let mut sum: BTreeMap<&'static str, Calls> = BTreeMap::new();
         for by_name in &self.by_name {
-            by_name.lock().calls.iter().for_each(|(name, calls)| sum.entry(name).or_default().add(*calls));
+            for (name, calls) in &by_name.lock().calls {
+                sum.entry(name).or_default().add(*calls);
+            }
         }
         sum
     }
@@ -151,7 +157,9 @@ impl Stats {
     pub fn error_codes(&self) -> BTreeMap<String, u64> {
         let mut sum = BTreeMap::new();
         for by_name in &self.by_name {
-            by_name.lock().errors.iter().for_each(|(code, count)| *sum.entry(code.clone()).or_default() += count);
+            for (code, count) in &by_name.lock().errors {
+                *sum.entry(code.clone()).or_default() += count;
+            }
         }
         sum
     }
@@ -179,6 +187,8 @@ impl Stats {
         for counter in all {
             counter.set(0);
         }
-        self.by_name.iter().for_each(|by_name| *by_name.lock() = ByName::default());
+        for by_name in &self.by_name {
+            *by_name.lock() = ByName::default();
+        }
     }
 }

@@ -91,7 +91,8 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
         let claims_v4 = names.iter().any(|name| ["*", "0.0.0.0"].contains(&name.trim_start_matches('-')));
         for name in names {
             let address = SocketAddr::new(bind_ip(name)?, config.value(kind.setting()));
-            let (only_v6, is_optional) = (address.is_ipv6() && claims_v4, name.starts_with('-'));
+            let only_v6 = address.is_ipv6() && claims_v4;
+            let is_optional = name.starts_with('-');
             if address.port() != 0 || kind == PortKind::Plain && has_plain {
                 all.push(Endpoint { address, kind, only_v6, is_optional });
             }
@@ -223,7 +224,9 @@ impl Endpoints {
     /// Stops accepting connections, and frees the addresses.
     pub(crate) fn close(&self) {
         let open = self.0.lock().take();
-        open.into_iter().for_each(|mut open| close(&mut open.serving));
+        if let Some(mut open) = open {
+            close(&mut open.serving);
+        }
     }
 
     /// Returns the first address, if the server has bound one, and whether it speaks TLS.
@@ -302,8 +305,14 @@ impl Endpoints {
 /// Ends the tasks, and waits until another thread has closed their sockets.
 fn close(old: &mut Vec<Serving>) {
     const PAUSE: Duration = Duration::from_millis(1);
-    old.iter().for_each(|known| known.accepting.abort());
+    for known in old.iter() {
+        known.accepting.abort();
+    }
     let is_open = || old.iter().any(|known| !known.accepting.is_finished());
-    run_blocking(|| (0..PAUSES_MAX).take_while(|_| is_open()).for_each(|_| HostEnv.sleep(PAUSE)));
+    run_blocking(|| {
+        for _ in (0..PAUSES_MAX).take_while(|_| is_open()) {
+            HostEnv.sleep(PAUSE);
+        }
+    });
     old.clear();
 }

@@ -105,7 +105,9 @@ pub(super) fn begin<IO>(
         None => refused(stream, TOO_MANY),
         Some(_) if server.stopping.is_set() => {}
         Some(registration) => {
-            user.into_iter().for_each(|user| registration.client.set_certified_user(user));
+            if let Some(user) = user {
+                registration.client.set_certified_user(user);
+            }
             Host::spawn("session", serve_client(server.clone(), registration, stream));
         }
     }

@@ -26,7 +26,8 @@ impl Passed {
     /// # Errors
     /// One of them does not listen for connections.
     pub(crate) fn take() -> Result<Passed, ServerError> {
-        let (mut sockets, mut passed) = (ListenFd::from_env(), Passed::default());
+        let mut sockets = ListenFd::from_env();
+        let mut passed = Passed::default();
         for index in 0..sockets.len() {
             passed.add(&mut sockets, index).map_err(|error| {
                 failure!("LISTEN_FDS: socket {index} cannot be used: {error}; a socket unit needs ListenStream= and Accept=no")

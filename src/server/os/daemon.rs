@@ -117,7 +117,8 @@ fn begin_on_stderr(level: &str, syslog: Option<Syslog>) {
 /// The file cannot be written.
 pub fn begin_log(config: &Config) -> Result<(), String> {
     log_format::set(config.value(setting::LOG_FORMAT));
-    let (name, syslog) = (config.value(setting::LOGFILE), Syslog::of(config)?);
+    let name = config.value(setting::LOGFILE);
+    let syslog = Syslog::of(config)?;
     if name.is_empty() {
         begin_on_stderr(&config.loglevel, syslog);
         return Ok(());

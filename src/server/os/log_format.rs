@@ -29,7 +29,9 @@ pub fn log_line(level: Level, message: &str) -> String {
     if is(LogFormat::Legacy) {
         return message.to_owned();
     }
-    let (mut time, pid, message) = (String::new(), std::process::id(), serde_json::Value::from(message));
+    let mut time = String::new();
+    let pid = std::process::id();
+    let message = serde_json::Value::from(message);
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
     let level = match level {
         Level::ERROR => "error",

@@ -36,7 +36,8 @@ pub(crate) fn allowed_bytes(env: &HostEnv) -> Option<u64> {
 /// Returns the lowest memory limit of a group and those above it. `group` is a line with a number, the controllers and the name.
 fn limit_of(env: &HostEnv, group: &str) -> Option<u64> {
     let mut parts = group.splitn(3, ':').skip(1);
-    let (about, name) = (parts.next()?, parts.next()?);
+    let about = parts.next()?;
+    let name = parts.next()?;
     let (root, file) = match about {
         "" => ("/sys/fs/cgroup", "memory.max"),
         _ if about.split(',').any(|one| one == "memory") => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),

@@ -55,7 +55,9 @@ impl Outbox {
     /// Records that the entries of the `confirmed` sources up to number `last` are committed, and takes all that may leave. It drops the
     /// unconfirmed entries of leaderships that are over: the outcome of their writes is unknown.
     pub(super) fn take(&mut self, confirmed: &[Source], last: u64, is_over: impl Fn(Source) -> bool) -> Vec<Post> {
-        let (mut posts, mut waiting_sources, mut waiting_clients) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut posts = Vec::new();
+        let mut waiting_sources = BTreeSet::new();
+        let mut waiting_clients = BTreeSet::new();
         self.entries.retain_mut(|entry| {
             entry.is_confirmed |=
                 entry.number <= last && entry.source.is_some_and(|source| confirmed.contains(&source));
@@ -91,10 +93,9 @@ mod tests {
     /// Fills an outbox with messages whose texts are their numbers.
     fn outbox(entries: &[(u64, Option<Source>)]) -> Outbox {
         let mut outbox = Outbox::default();
-        entries
-            .iter()
-            .zip(1..)
-            .for_each(|((client, source), text)| outbox.push(*client, *source, vec![Post::event(b"c", &[text])]));
+        for ((client, source), text) in entries.iter().zip(1..) {
+            outbox.push(*client, *source, vec![Post::event(b"c", &[text])]);
+        }
         outbox
     }
 

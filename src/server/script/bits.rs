@@ -49,7 +49,8 @@ fn shift(call: &mut Call<'_>, shift: impl Fn(i32, u32) -> i32) -> Outcome {
 }
 
 fn to_hex(call: &mut Call<'_>) -> Outcome {
-    let (value, wanted) = (bits(call, 1)?, if call.arguments > 1 { bits(call, 2)? } else { 8 });
+    let value = bits(call, 1)?;
+    let wanted = if call.arguments > 1 { bits(call, 2)? } else { 8 };
     let digits = if wanted < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
     call.buffer.extend((0..wanted.unsigned_abs().min(8)).rev().map(|at| digits[(value >> (4 * at)) as usize & 15]));
     call.push_buffer();

@@ -46,7 +46,8 @@ impl Body {
         if engine != b"#!lua" {
             return Err([b"ERR Unexpected engine in script shebang: ", &engine[..]].concat());
         }
-        let (mut writes, mut allows_oom) = (true, false);
+        let mut writes = true;
+        let mut allows_oom = false;
         for word in options {
             let Some(flags) = word.strip_prefix(b"flags=") else {
                 return Err([b"ERR Unknown lua shebang option: ", &word[..]].concat());
@@ -156,7 +157,9 @@ mod tests {
         assert_eq!(known, [true, true, false, true]);
         // Loading an evaluated script protects it from eviction.
         bodies.keep(&body(3), true);
-        (1000..2000).for_each(|number| bodies.keep(&body(number), false));
+        for number in 1000..2000 {
+            bodies.keep(&body(number), false);
+        }
         assert!(bodies.get(&digest(3)).is_some());
         assert_eq!(bodies.by_digest.len(), EVALUATED_MAX + 2);
     }

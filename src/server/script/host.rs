@@ -70,7 +70,8 @@ impl<'a> Invocation<'a> {
 
     /// Passes the values of `stack` to the host. Returns its reply.
     fn ask(&mut self, stack: &Stack, only_checks: bool) -> Option<&[u8]> {
-        let (host, out) = (&mut *self.host, &mut self.reply);
+        let host = &mut *self.host;
+        let out = &mut self.reply;
         out.clear(1 << 16);
         let ask = |words: Words<'_, '_>| if only_checks { host.check(words, out) } else { host.call(words, out) };
         let asked = catch_unwind(AssertUnwindSafe(|| with_words(stack, ask)));
@@ -81,7 +82,8 @@ impl<'a> Invocation<'a> {
 
 /// Converts the arguments of a call, which are strings and numbers.
 fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
-    let (mut words, mut numbers) = (Vec::with_capacity(stack.len() as usize), Vec::new());
+    let mut words = Vec::with_capacity(stack.len() as usize);
+    let mut numbers = Vec::new();
     for index in 1..=stack.len() {
         match stack.get(index) {
             Item::Text(text) => words.push(text),
@@ -93,7 +95,9 @@ fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
             _ => return take(Err("ERR Lua redis lib command arguments must be strings or integers")),
         }
     }
-    numbers.iter().for_each(|(at, text)| words[*at] = text.as_bytes());
+    for (at, text) in &numbers {
+        words[*at] = text.as_bytes();
+    }
     take(match &mut words[..] {
         [] => Err("ERR Please specify at least one argument for this redis lib call"),
         words => Ok(words),
@@ -130,7 +134,8 @@ impl HostSlot {
             (host, "reply", write_reply),
         ];
         for (table, name, function) in functions {
-            let (slot, control) = (self.clone(), control.clone());
+            let slot = self.clone();
+            let control = control.clone();
             // SAFETY: Lua runs this function, and its caller uses the invocation no more.
             let fail = move |lua: &Lua, ()| match unsafe { slot.running() }.and_then(|running| running.error.take()) {
                 Some(CallError::Reply(text)) if name == "pcall" => error_table(lua, &text),
@@ -280,7 +285,8 @@ mod tests {
 
     #[test]
     fn functions_reach_the_host_only_while_its_script_runs() {
-        let (vm, mut out) = (Vm::new().unwrap(), Encoder::default());
+        let vm = Vm::new().unwrap();
+        let mut out = Encoder::default();
         let [echo, panics] = ["return redis.call(2^53)", "pcall(redis.acl_check_cmd, 'x')"]
             .map(|code| vm.compile("@user_script", code.as_bytes()).unwrap());
         let mut run =

@@ -105,7 +105,8 @@ impl Libraries {
 
     /// Returns the writes that lead from these libraries to `next`, and the same as commands.
     fn changes_to<'l>(&'l self, next: &'l Libraries) -> (WriteBatch, Vec<Vec<&'l [u8]>>) {
-        let (mut writes, mut logged) = (WriteBatch::new(), Vec::new());
+        let mut writes = WriteBatch::new();
+        let mut logged = Vec::new();
         for name in self.by_name.keys().filter(|name| !next.by_name.contains_key(*name)) {
             writes.delete(function_key(name));
             logged.push(vec![&b"FUNCTION"[..], b"DELETE", name]);
@@ -145,7 +146,8 @@ impl Scripts {
 
     /// As [`open`](Self::open), from any store.
     pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
-        let (_alone, (low, high)) = (self.updating.lock(), function_keys());
+        let _alone = self.updating.lock();
+        let (low, high) = function_keys();
         let mut libraries = Libraries::default();
         let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
@@ -181,7 +183,8 @@ impl Scripts {
 
     /// Changes the libraries in memory and in the store, or neither.
     pub(crate) fn change(&self, databases: &Databases<HostEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
-        let (_alone, mut current) = (self.updating.lock(), self.libraries.lock());
+        let _alone = self.updating.lock();
+        let mut current = self.libraries.lock();
         let mut next = Libraries::clone(&current);
         change(&mut next)?;
         let (mut writes, logged) = current.changes_to(&next);
@@ -233,7 +236,8 @@ fn parse(text: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Vec<u8>> {
     let end = text.iter().position(|&byte| byte == b'\n').ok_or(b"ERR Invalid library metadata")?;
     let words = split(&text[..end]).map_err(|_| b"ERR Invalid library metadata")?;
     let (engine, options) = words.split_first().expect("the line begins with two characters");
-    let (engine, mut name) = (&engine[2..], None);
+    let engine = &engine[2..];
+    let mut name = None;
     for word in options {
         let (option, given) = word.split_at(word.len().min(5));
         if !option.eq_ignore_ascii_case(b"name=") {
@@ -331,7 +335,10 @@ fn function_of(args: &[Value]) -> Result<(Function, Callback), Raised> {
 
 /// Parses the table that describes a function.
 fn described(named: &Table) -> Result<(Function, Callback), Raised> {
-    let (mut name, mut code, mut description, mut flags) = (None, None, None, Vec::new());
+    let mut name = None;
+    let mut code = None;
+    let mut description = None;
+    let mut flags = Vec::new();
     for pair in named.pairs::<Value, Value>() {
         let (key, value) = pair?;
         let Some(key) = text_of_value(&key) else {

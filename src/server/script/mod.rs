@@ -161,7 +161,8 @@ impl Scripts {
 
     /// Returns the BUSY error if a script has run for longer than `busy-reply-threshold`.
     pub(super) fn busy(&self) -> Option<&'static str> {
-        let (threshold, now) = (self.threshold(), HostEnv.now());
+        let threshold = self.threshold();
+        let now = HostEnv.now();
         let running = self.running.lock();
         running.iter().find(|run| now.since(run.since) >= threshold).map(|run| run.busy_text())
     }
@@ -176,13 +177,17 @@ impl Scripts {
         if killed.peek().is_none() {
             return Err(running[0].busy_text());
         }
-        killed.for_each(|run| run.control.end(End::Killed));
+        for run in killed {
+            run.control.end(End::Killed);
+        }
         Ok(())
     }
 
     /// Ends all long-running scripts and functions at shutdown.
     pub(super) fn end_all(&self) {
-        self.running.lock().iter().for_each(|run| run.control.end(End::Killed));
+        for run in self.running.lock().iter() {
+            run.control.end(End::Killed);
+        }
     }
 
     /// Returns true if a request that runs a script or function may change data. Without flags a script may write.
@@ -213,7 +218,8 @@ impl Scripts {
 
     /// Returns the figures for `INFO`.
     pub(super) fn known(&self) -> Known {
-        let (libraries, (scripts, script_bytes)) = (self.libraries(), self.bodies.lock().size());
+        let libraries = self.libraries();
+        let (scripts, script_bytes) = self.bodies.lock().size();
         let all = || libraries.by_name.values();
         Known {
             scripts,
@@ -242,7 +248,9 @@ impl Scripts {
         let unused: Vec<Vm> = idle.extract_if(..spare, |vm| !std::mem::take(&mut vm.was_used)).collect();
         let littered: Vec<Vm> = idle.extract_if(.., |vm| vm.has_garbage()).collect();
         drop((idle, unused));
-        littered.into_iter().filter_map(|vm| vm.collected().ok()).for_each(|vm| self.keep(vm));
+        for vm in littered.into_iter().filter_map(|vm| vm.collected().ok()) {
+            self.keep(vm);
+        }
     }
 
     /// Returns a state to the pool, if it can be reused.

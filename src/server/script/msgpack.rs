@@ -23,7 +23,8 @@ const FUNCTIONS: &[Native] = &[
         unpack(call, Some(1), offset)
     }),
     ("unpack_limit", |call| {
-        let (limit, offset) = (call.number(2)?, call.number_or(3, 0.0)?);
+        let limit = call.number(2)?;
+        let offset = call.number_or(3, 0.0)?;
         unpack(call, (limit != 0.0 || offset != 0.0).then_some(limit as usize), offset)
     }),
 ];
@@ -41,7 +42,9 @@ fn pack(call: &mut Call<'_>) -> Outcome {
     if call.arguments == 0 {
         return Err(bad_argument(0, "pack", "MessagePack pack needs input."));
     }
-    (1..=call.arguments).for_each(|at| write(&mut call.stack, at, call.buffer, 0));
+    for at in 1..=call.arguments {
+        write(&mut call.stack, at, call.buffer, 0);
+    }
     call.push_buffer();
     Ok(())
 }
@@ -96,7 +99,8 @@ fn write_integer(number: i64, out: &mut Vec<u8>) {
 
 /// Writes the topmost table.
 fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
-    let (mut len, mut highest) = (0, Some(0));
+    let mut len = 0;
+    let mut highest = Some(0);
     stack.for_each(|stack, key| {
         len += 1;
         highest = highest.and_then(|highest| Some(stack.get(key).integer().filter(|key| *key > 0)?.max(highest)));
@@ -109,7 +113,11 @@ fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
         _ => put(out, long + 1, len as u64, 4),
     }
     if !is_array {
-        return stack.for_each(|stack, key| (key..key + 2).for_each(|index| write(stack, index, out, depth)));
+        return stack.for_each(|stack, key| {
+            for index in key..key + 2 {
+                write(stack, index, out, depth);
+            }
+        });
     }
     for number in 1..=len {
         stack.element(TOP, number);

@@ -42,7 +42,8 @@ impl Natives<'_> {
     /// Gives `lua` the memory of the functions. Returns the settings of `cjson` too.
     pub(super) fn new(lua: &Lua) -> (Natives<'_>, json::Shared) {
         let owner = Arc::new(Mutex::new(Scratch::default()));
-        let (scratch, settings) = (owner.data_ptr(), owner.lock().json.settings.clone());
+        let scratch = owner.data_ptr();
+        let settings = owner.lock().json.settings.clone();
         assert!(lua.set_app_data(owner).is_none(), "earlier functions would lose their memory");
         (Natives { lua, scratch }, settings)
     }

@@ -119,7 +119,8 @@ impl<'c> Layout<'c> {
 }
 
 fn pack(call: &mut Call<'_>) -> Outcome {
-    let (mut layout, mut at) = (Layout::of(call)?, 2);
+    let mut layout = Layout::of(call)?;
+    let mut at = 2;
     while let Some(item) = layout.next(call.buffer.len())? {
         call.buffer.resize(call.buffer.len() + item.padding, 0);
         match item.kind {
@@ -165,7 +166,9 @@ fn get(bytes: &[u8], big_endian: bool) -> u64 {
 }
 
 fn unpack(call: &mut Call<'_>) -> Outcome {
-    let (mut layout, data, from) = (Layout::of(call)?, call.text(2)?, call.number_or(3, 1.0)?);
+    let mut layout = Layout::of(call)?;
+    let data = call.text(2)?;
+    let from = call.number_or(3, 1.0)?;
     let Some(mut at) = (from as usize).checked_sub(1) else {
         return Err(bad_argument(3, "unpack", "offset must be 1 or greater"));
     };

@@ -128,7 +128,11 @@ impl ReplyWriter<'_> {
             self.out.double(number);
         } else if let Item::Table = stack.field(table, "map") {
             self.out.map(count_entries(stack));
-            stack.for_each(|stack, key| (key..=key + 1).for_each(|index| self.write(stack, index, depth)));
+            stack.for_each(|stack, key| {
+                for index in key..=key + 1 {
+                    self.write(stack, index, depth);
+                }
+            });
         } else if let Item::Table = stack.field(table, "set") {
             self.out.set(count_entries(stack));
             stack.for_each(|stack, key| self.write(stack, key, depth));

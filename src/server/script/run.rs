@@ -195,7 +195,8 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     let mark = ctx.mark();
     let db = ctx.db();
     vm.begin(ctx.random(), None);
-    let (start, control) = (out.len(), &vm.control);
+    let start = out.len();
+    let control = &vm.control;
     let mut calls = Calls { ctx, scripts, control, task, listed: None, yields_after: LONG, end: None };
     let ran = vm.run(&task.function, Invocation::new(&mut calls, control, task.given, out), task.named);
     let Calls { ctx, end, listed, .. } = calls;
@@ -373,10 +374,13 @@ impl Calls<'_, '_, '_, '_> {
         out: &mut Encoder,
     ) -> Result<(), Vec<u8>> {
         let ends = || format!("ERR {} is not at hand while the server ends", command.name).into_bytes();
-        let (client, db) = (self.scripts.client.clone(), self.ctx.db());
+        let client = self.scripts.client.clone();
+        let db = self.ctx.db();
         let mut call = GuestCall { handler, args, client, db, messages: Some(Vec::new()), out };
         self.scripts.sessions().ok_or_else(ends)?.call(&mut call);
-        call.messages.into_iter().flatten().for_each(|message| self.ctx.publish(message.into()));
+        for message in call.messages.into_iter().flatten() {
+            self.ctx.publish(message.into());
+        }
         self.ctx.select(call.db);
         Ok(())
     }

@@ -7,15 +7,21 @@ const BLOCK: usize = 64;
 pub(super) fn hex(text: &[u8]) -> String {
     let mut state = START;
     let (blocks, rest) = text.as_chunks::<BLOCK>();
-    blocks.iter().for_each(|block| mix(&mut state, block));
+    for block in blocks {
+        mix(&mut state, block);
+    }
     // Padding: a one bit, zeros, and the length in bits in the last eight bytes of a block.
     let mut end = rest.to_vec();
     end.push(0x80);
     end.resize(if rest.len() < BLOCK - 8 { BLOCK } else { 2 * BLOCK }, 0);
     let bits = (text.len() as u64) << 3;
     let len = end.len();
-    (0..8).for_each(|at| end[len - 1 - at] = (bits >> (8 * at)) as u8);
-    end.as_chunks::<BLOCK>().0.iter().for_each(|block| mix(&mut state, block));
+    for at in 0..8 {
+        end[len - 1 - at] = (bits >> (8 * at)) as u8;
+    }
+    for block in end.as_chunks::<BLOCK>().0 {
+        mix(&mut state, block);
+    }
     state.iter().map(|word| format!("{word:08x}")).collect()
 }
 

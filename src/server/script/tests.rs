@@ -337,7 +337,8 @@ async fn a_snapshot_beside_an_endless_script_lacks_its_changes() {
     let mut client = Client::of(&server);
     client.eval("for n = 1, 1000 do redis.call('hset', 'large', n, 'old') end");
     let digest = || crate::command::dump::digest(&server.backend.databases().freeze(0).unwrap()).unwrap();
-    let (before, busy) = (digest(), server.clone());
+    let before = digest();
+    let busy = server.clone();
     let script = "redis.call('hset', KEYS[1], 1, 'new') redis.call('hdel', KEYS[1], 2) while true do end";
     let looping = tokio::task::spawn(async move { Client::of(&busy).ask(&["eval", script, "1", "large"]) });
     while server.scripts.busy().is_none() {
@@ -358,7 +359,9 @@ async fn scripts_that_want_the_same_keys_take_turns() {
         tokio::task::spawn(async move {
             let mut client = Client::of(&server);
             let script = format!("for key in string.gmatch('{order}', '.') do redis.call('incr', key) end");
-            (0..200).for_each(|_| assert_eq!(client.eval(&script), "$-1"));
+            for _ in 0..200 {
+                assert_eq!(client.eval(&script), "$-1");
+            }
         })
     };
     for task in ["abcd", "dcba", "bdac", "cadb"].map(run) {

@@ -295,7 +295,8 @@ impl Vm {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(false))?;
         let control = Arc::new(Control::new());
-        let (host, slot) = (lua.create_table()?, Arc::<HostSlot>::default());
+        let host = lua.create_table()?;
+        let slot = Arc::<HostSlot>::default();
         api::define_host(&lua, &host, &control, &slot)?;
         let (natives, settings) = Natives::new(&lua);
         host.raw_set("bit", natives.library(bits::FUNCTIONS)?)?;

@@ -123,7 +123,9 @@ fn join(replies: &[Vec<u8>]) -> Vec<u8> {
         Some(b':') => format!(":{sum}\r\n").into_bytes(),
         Some(b'*') => {
             let mut all = format!("*{sum}\r\n").into_bytes();
-            replies.iter().for_each(|reply| all.extend_from_slice(line(reply).1));
+            for reply in replies {
+                all.extend_from_slice(line(reply).1);
+            }
             all
         }
         _ => first.clone(),

@@ -143,7 +143,8 @@ fn scope_of(spec: &Spec, args: &[&[u8]], before: SlotScope) -> Result<SlotScope,
     if ONE_DATABASE.contains(&spec.name) {
         return refuse(format!("ERR {} is not allowed in cluster mode", spec.name.to_uppercase()));
     }
-    let (mut scope, mut crosses) = (before, false);
+    let mut scope = before;
+    let mut crosses = false;
     spec.key_positions(args, &mut |at| {
         let own = SlotScope::Slot(slot(args[at]));
         crosses |= matches!(scope, SlotScope::Slot(_)) && scope != own;
@@ -165,7 +166,8 @@ fn scope_of_session(
     let watched = state.watching.slot().map_or(SlotScope::Anywhere, SlotScope::Slot);
     match (command.name, &state.queue) {
         ("exec", Some(queue)) => {
-            let (mut scope, mut has_data) = (watched, false);
+            let mut scope = watched;
+            let mut has_data = false;
             for (command, args) in queue.requests() {
                 let is_data = matches!(command.run, Dispatch::Data(_));
                 // Libraries of functions belong to all nodes.
@@ -436,7 +438,8 @@ impl PendingReplies {
     /// Records that the replies from `start` on were removed, because the client wants none.
     pub(super) fn silence(&mut self, start: usize) {
         for reply in self.replies.iter_mut().filter(|reply| reply.span.end > start) {
-            (reply.span, reply.slots) = (start..start, 0..0);
+            reply.span = start..start;
+            reply.slots = 0..0;
         }
     }
 
@@ -503,7 +506,9 @@ impl PendingReplies {
             if slots.is_empty() {
                 out.error(AGAIN);
             }
-            self.slots[slots.clone()].iter().for_each(|slot| out.error(moved(*slot)));
+            for slot in &self.slots[slots.clone()] {
+                out.error(moved(*slot));
+            }
             at = span.end;
         }
         out.raw(&given[at..]);
@@ -559,8 +564,8 @@ mod tests {
 
     /// Executes some requests and then loses groups. Returns the client's output, and whether it stays connected.
     fn corrected(requests: &[(&[usize], &str, bool)], lost: &[usize]) -> (String, bool) {
-        let (mut pending_replies, mut out) =
-            (PendingReplies { slots: vec![7], ..PendingReplies::default() }, Encoder::default());
+        let mut pending_replies = PendingReplies { slots: vec![7], ..PendingReplies::default() };
+        let mut out = Encoder::default();
         for (groups, reply, wrote) in requests {
             let start = out.len();
             out.raw(reply.as_bytes());

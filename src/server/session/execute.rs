@@ -167,7 +167,9 @@ impl Executor {
             Err(flow) => return flow,
         };
         self.reply_off = state.replies != Replies::On;
-        let (first, errors, executed) = (&requests.list[0], state.out.errors(), self.executed);
+        let first = &requests.list[0];
+        let errors = state.out.errors();
+        let executed = self.executed;
         let routed = admission::authorize(server, state, requests, has_lease)
             .and_then(|unit| self.route(server, state, requests, unit));
         let flow = match routed {
@@ -236,7 +238,8 @@ impl Executor {
         if call.command.name != "exec" && !state.client.begin_effects() {
             return self.abandon(call.awaits_commit.then_some(state.group));
         }
-        let (errors, began) = (state.out.errors(), server.env.now());
+        let errors = state.out.errors();
+        let began = server.env.now();
         let flow = COMMANDS.run(call.handler, server, state, args);
         let is_queued = flow == Flow::Queue;
         let flow = if state.withdraw_unknown() { Flow::Close } else { flow };
@@ -245,7 +248,8 @@ impl Executor {
             self.pending_replies.note(0..0, RoutedRequests { requests: 1, group }, 0, false);
             return flow;
         }
-        let (reply, wrote) = (state.reply_at..state.out.len(), state.take_wrote(server));
+        let reply = state.reply_at..state.out.len();
+        let wrote = state.take_wrote(server);
         let reply_bytes = reply.len();
         if call.awaits_commit {
             self.pending_replies.note(
@@ -260,7 +264,8 @@ impl Executor {
             self.writes.push(reply);
         }
         let pause = if let Flow::Sleep(pause) = flow { pause } else { Duration::ZERO };
-        let (command, took) = (call.command, server.env.now().since(began) + pause);
+        let command = call.command;
+        let took = server.env.now().since(began) + pause;
         self.count(server, command.name, state.out.errors() > errors, took);
         observe::executed(server, state, &Execution { command, args, took, reply_bytes, called: &[], waits: false });
         self.executed += 1;
@@ -283,11 +288,13 @@ impl Executor {
         admitted: RoutedRequests,
         group: usize,
     ) -> Flow {
-        let (requests, context) = (&list[..admitted.requests], state.context(server));
+        let requests = &list[..admitted.requests];
+        let context = state.context(server);
         let planned = requests.iter().filter_map(|request| Some((&**request.command?, &args[request.args.clone()])));
         let room = server.memory.evict_before(context, planned);
         let requests = &requests[..requests.len().min(room.requests_max)];
-        let (always, client) = (server.awaits_syncs(), state.client.id);
+        let always = server.awaits_syncs();
+        let client = state.client.id;
         self.expenses.clear();
         let run = CommandRun {
             requests,
@@ -352,13 +359,16 @@ impl Executor {
         if !state.client.begin_effects() {
             return Flow::Close;
         }
-        let (request, start, errors, began) =
-            (&requests.list[0], state.out.len(), state.out.errors(), server.env.now());
+        let request = &requests.list[0];
+        let start = state.out.len();
+        let errors = state.out.errors();
+        let began = server.env.now();
         let wrote =
             all_slots::execute(server, state, self.plan.get_or_insert_default(), request, requests.args, groups);
         self.pending_replies.note_everywhere(&(start..state.out.len()), groups, wrote);
         if let Some(command) = request.command {
-            let (args, took) = (requests.args_of(request), server.env.now().since(began));
+            let args = requests.args_of(request);
+            let took = server.env.now().since(began);
             self.count(server, command.name, state.out.errors() > errors, took);
             let reply_bytes = state.out.len() - start;
             observe::executed(
@@ -397,7 +407,8 @@ impl Executor {
             if let Some(command) = request.command {
                 let Expense { time: took, reply_bytes } = self.expenses[number];
                 self.count(server, command.name, report.failed.contains(&number), took);
-                let (args, waits) = (&args[request.args.clone()], waits && number + 1 == report.requests);
+                let args = &args[request.args.clone()];
+                let waits = waits && number + 1 == report.requests;
                 let called = report.called.extract_if(.., |(by, _)| *by == number).map(|(_, one)| one);
                 let called: Vec<Called> = called.collect();
                 if command.has(REACHES) {
@@ -437,7 +448,9 @@ pub(super) fn keys_to_prefetch<'a>(
     parser: &'a Parser,
     input: &'a [u8],
 ) -> prefetch::Wanted<'a> {
-    let (mut keys, mut members, mut args) = (Vec::new(), Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut members = Vec::new();
+    let mut args = Vec::new();
     for index in 0..parser.len() {
         args.clear();
         let request = request(server, parser.request(index, input).iter(), &mut args);

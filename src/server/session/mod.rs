@@ -105,7 +105,8 @@ where
     session.run(&mut reader, &mut writer).await;
     if let Some(request) = session.sync_request.take() {
         session.consume();
-        let (server, state) = (&session.server, &session.state);
+        let server = &session.server;
+        let state = &session.state;
         let input = std::mem::take(&mut session.input);
         Box::pin(sender::serve(
             &server.replication,
@@ -257,7 +258,8 @@ impl Session {
 
     /// Completes a batch: waits for its confirmations and syncs, and applies its result to the session.
     async fn finish(&mut self, mut flow: Flow) {
-        let (executed, mut blocked) = (self.executor.executed, self.executor.blocked.take());
+        let executed = self.executor.executed;
+        let mut blocked = self.executor.blocked.take();
         if self.server.cluster.is_some() {
             let settled = self.executor.pending_replies.confirm(&self.server, &mut self.state, &mut blocked);
             self.ending |= !settled.await;
@@ -278,7 +280,10 @@ impl Session {
             Flow::Paused => self.hold = BlockedOn::Paused,
             Flow::Sleep(pause) => self.hold = BlockedOn::Pause(Instant::now() + pause),
             Flow::Run(task) => self.carry_out(task).await,
-            Flow::ReplicaLink(request) => (self.sync_request, self.ending) = (Some(request), true),
+            Flow::ReplicaLink(request) => {
+                self.sync_request = Some(request);
+                self.ending = true;
+            }
             Flow::Copy(wanted) => self.hold = BlockedOn::Copies(wanted.begin(&self.server)),
             Flow::Lease => {
                 self.server.cluster.as_ref().expect("only nodes of a cluster have leases").wait_for_lease().await
@@ -322,9 +327,11 @@ impl Session {
     /// Shows the state after a batch to other sessions.
     fn note_batch(&self) {
         self.state.client.set_held(matches!(self.hold, BlockedOn::Paused | BlockedOn::Copies(_)));
-        let (now, input_bytes) = (self.server.env.now(), self.input.len());
-        let (state, command, blocked) =
-            (&self.state, self.executor.last_command, matches!(self.hold, BlockedOn::Key(..)));
+        let now = self.server.env.now();
+        let input_bytes = self.input.len();
+        let state = &self.state;
+        let command = self.executor.last_command;
+        let blocked = matches!(self.hold, BlockedOn::Key(..));
         let buffer_bytes = self.input.capacity() - input_bytes + state.out.capacity() + self.output.capacity();
         state.client.notes(|notes| {
             notes.db = state.db;
@@ -387,7 +394,8 @@ impl Session {
             }
         }
         let waits = matches!(self.hold, BlockedOn::Key(..));
-        let (reads, takes_mail) = (!self.ending && !self.peer_closed, idle);
+        let reads = !self.ending && !self.peer_closed;
+        let takes_mail = idle;
         planted!(HostEnv, "srv_waits_deaf" => let reads = reads && !waits);
         planted!(HostEnv, "srv_waits_without_mail" => let takes_mail = takes_mail && !waits);
         planted!(HostEnv, "srv_waits_without_mail" => waits.then(|| self.upkeep = Upkeep::default()));
@@ -399,7 +407,8 @@ impl Session {
         self.make_room();
         let room = self.input.capacity() - self.input.len();
         let client = self.state.client.clone();
-        let (mut read, mut held) = (None, None);
+        let mut read = None;
+        let mut held = None;
         tokio::select! {
             biased;
             written = send(writer, &self.output[self.sent..], &mut self.unflushed), if !idle => match written {
@@ -519,7 +528,9 @@ impl Session {
             return false;
         }
         // The input still has the request.
-        (self.hold, self.next, self.more) = (BlockedOn::No, self.next - 1, true);
+        self.hold = BlockedOn::No;
+        self.next -= 1;
+        self.more = true;
         true
     }
 
@@ -545,7 +556,10 @@ impl Session {
     /// Writes the reply to a request that was blocked on a key.
     async fn answer(&mut self, mut waiting: BlockedRequest, reply: Option<Result<Vec<u8>, String>>) {
         let now = self.server.env.now();
-        self.state.client.notes(|notes| (notes.blocked, notes.active) = (false, now));
+        self.state.client.notes(|notes| {
+            notes.blocked = false;
+            notes.active = now;
+        });
         let served = reply.is_some() || !self.server.backend.leave(&waiting);
         planted!(HostEnv, "srv_served_taken_for_late" => let served = reply.is_some());
         let reply = match reply {
@@ -596,16 +610,18 @@ impl Session {
             self.release(None).await;
             return false;
         }
-        (self.hold, self.retry) = (BlockedOn::No, None);
+        self.hold = BlockedOn::No;
+        self.retry = None;
         self.state.client.notes(|notes| notes.blocked = false);
         true
     }
 
     /// Unblocks the client after `CLIENT UNBLOCK`, or because another node leads the key's slot.
     async fn unblock(&mut self) {
-        let (client, server) = (self.state.client.clone(), self.server.clone());
-        let (asked, with_error) =
-            (client.called(call::UNBLOCK | call::UNBLOCK_ERROR) != 0, client.called(call::UNBLOCK_ERROR) != 0);
+        let client = self.state.client.clone();
+        let server = self.server.clone();
+        let asked = client.called(call::UNBLOCK | call::UNBLOCK_ERROR) != 0;
+        let with_error = client.called(call::UNBLOCK_ERROR) != 0;
         client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD);
         let BlockedOn::Key(waiting, _) = &self.hold else { return };
         let moved = server.cluster.as_ref().zip(waiting.binding).filter(|(cluster, binding)| binding.is_over(cluster));
@@ -654,7 +670,8 @@ impl Session {
             HostEnv.reached("server.waiter_lost_rights");
             principal.note(denial, "toplevel", command, &args);
             let text = denial.reply(&principal.user, command);
-            (self.hold, self.retry) = (BlockedOn::No, None);
+            self.hold = BlockedOn::No;
+            self.retry = None;
             self.state.client.notes(|notes| notes.blocked = false);
             if !self.executor.reply_off {
                 self.state.out.error(text);

@@ -33,7 +33,9 @@ impl Talk {
     /// Executes the requests, one per line, as one batch; returns all output for the client.
     pub(crate) fn say(&mut self, lines: &str) -> String {
         let mut input = (lines.replace('\n', "\r\n") + "\r\n").into_bytes();
-        let (mut parser, mut executor, mut next) = (Parser::new(Limits::default()), Executor::default(), 0);
+        let mut parser = Parser::new(Limits::default());
+        let mut executor = Executor::default();
+        let mut next = 0;
         parser.parse(&mut input, 100, BATCH_BYTES_MAX).unwrap();
         while next < parser.len() {
             let flow = executor.execute(&self.server, &mut self.state, &parser, &input, next);
@@ -109,8 +111,8 @@ async fn nothing_comes_behind_the_reply_that_ends_a_mode() {
 
 #[tokio::test]
 async fn subscriptions_are_confirmed_to_who_wants_no_replies() {
-    let (server, confirmed) =
-        (server(), |word: &str, left: usize| format!("*3 ${} {word} $4 news :{left} ", word.len()));
+    let server = server();
+    let confirmed = |word: &str, left: usize| format!("*3 ${} {word} $4 news :{left} ", word.len());
     let mut client = Talk::begin(&server);
     assert_eq!(client.say("CLIENT REPLY SKIP\nSUBSCRIBE news"), confirmed("subscribe", 1));
     assert_eq!(
@@ -128,7 +130,8 @@ async fn subscriptions_are_confirmed_to_who_wants_no_replies() {
 #[tokio::test]
 async fn who_reads_has_heard_of_all_older_changes() {
     let server = server();
-    let (mut client, mut other) = (Talk::begin(&server), Talk::begin(&server));
+    let mut client = Talk::begin(&server);
+    let mut other = Talk::begin(&server);
     client.say("HELLO 3\nCLIENT TRACKING ON\nGET a\nGET b");
     other.say("SET a 1\nSET b 2");
     assert_eq!(client.say("GET b"), ">2 $10 invalidate *1 $1 a >2 $10 invalidate *1 $1 b $1 2 ");

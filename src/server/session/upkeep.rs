@@ -39,7 +39,8 @@ impl Upkeep {
             Some(timer) => timer.await,
             None => std::future::pending().await,
         }
-        (self.timer, self.is_busy) = (None, false);
+        self.timer = None;
+        self.is_busy = false;
     }
 }
 
@@ -51,8 +52,8 @@ impl Session {
             self.upkeep.seconds_over_limit = 0;
             return self.free_memory();
         }
-        let (limit, upkeep) =
-            (self.server.config().value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_others(), &mut self.upkeep);
+        let limit = self.server.config().value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_others();
+        let upkeep = &mut self.upkeep;
         let is_over = limit.soft != 0 && unsent > limit.soft && self.state.subscriptions.is_empty();
         upkeep.seconds_over_limit = if is_over { upkeep.seconds_over_limit + 1 } else { 0 };
         if upkeep.seconds_over_limit > limit.seconds {
@@ -66,14 +67,19 @@ impl Session {
         self.output = Vec::new();
         *self.state.out.buffer() = Vec::new();
         if self.input.is_empty() {
-            (self.parser, self.next) = (Parser::new(Limits::default()), 0);
+            self.parser = Parser::new(Limits::default());
+            self.next = 0;
         }
         // The input of a blocked client has its request. Other input is the beginning of a request, and grows further.
         if self.input.is_empty() || !matches!(self.hold, BlockedOn::No) {
             self.input.shrink_to_fit();
             self.read_bytes = READ_BYTES_MIN;
         }
-        let (input_bytes, buffer_bytes) = (self.input.len(), self.input.capacity() - self.input.len());
-        self.state.client.notes(|notes| (notes.input_bytes, notes.buffer_bytes) = (input_bytes, buffer_bytes));
+        let input_bytes = self.input.len();
+        let buffer_bytes = self.input.capacity() - self.input.len();
+        self.state.client.notes(|notes| {
+            notes.input_bytes = input_bytes;
+            notes.buffer_bytes = buffer_bytes;
+        });
     }
 }

@@ -229,7 +229,9 @@ impl AppendOnlyLog {
             }
             let mut work = self.work.lock();
             if !work.busy {
-                (work.busy, work.asked, work.failed) = (true, true, None);
+                work.busy = true;
+                work.asked = true;
+                work.failed = None;
                 break;
             }
             drop(work);
@@ -289,7 +291,9 @@ impl AppendOnlyLog {
         work.writing_since = (job != Job::End).then(|| self.env.now());
         let appending = self.clone();
         if let Err(error) = self.env.spawn("aikv-aof", move || appending.run()) {
-            (work.busy, work.writing_since, work.failed) = (false, None, Some(self.env.now()));
+            work.busy = false;
+            work.writing_since = None;
+            work.failed = Some(self.env.now());
             tracing::error!("cannot start a thread for the append-only file: {error}");
         }
     }
@@ -300,7 +304,8 @@ impl AppendOnlyLog {
             let (job, settings) = {
                 let mut work = self.work.lock();
                 let Some(job) = self.next_job(&work) else {
-                    (work.busy, work.writing_since) = (false, None);
+                    work.busy = false;
+                    work.writing_since = None;
                     return;
                 };
                 work.asked = false;

@@ -130,7 +130,9 @@ impl CommandRun<'_> {
     /// where the replies begin.
     fn gather(&self, out: &mut Encoder) -> usize {
         if let Some(client) = self.listener.filter(|client| client.called(call::MAIL) != 0) {
-            client.collect().iter().for_each(|frame| out.raw(frame));
+            for frame in &client.collect() {
+                out.raw(frame);
+            }
         }
         out.len()
     }
@@ -182,7 +184,9 @@ impl CommandRun<'_> {
         let mut before = HostEnv.now();
         let mut clock_read = before;
         for request in &self.requests[..count] {
-            let (start, changes, errors) = (out.len(), batch.changes(), out.errors());
+            let start = out.len();
+            let changes = batch.changes();
+            let errors = out.errors();
             let (command, spec) = data_command(request);
             let args = &self.args[request.args.clone()];
             // Earlier requests are stored first if that may make room, or if this one reads all keys without their locks.
@@ -278,7 +282,9 @@ impl BlockedRequest {
     /// Tells a served `client` of the later changes in its batch. It tracks its keys only from the commit on.
     pub(crate) fn invalidate_outdated(&self, tracking: &Tracking, client: u64) {
         planted!(HostEnv, "server_served_read_untracked" => return);
-        self.waiter.outdated_keys().for_each(|key| tracking.invalidate(client, key));
+        for key in self.waiter.outdated_keys() {
+            tracking.invalidate(client, key);
+        }
     }
 
     /// Returns the time after which the request has to be repeated, if time alone may give it data.
@@ -375,7 +381,9 @@ fn open_replica(
 ) -> Result<Engine<HostEnv>> {
     let checked = || {
         let engine = open()?;
-        engine.range(..[Zone::Record as u8]).try_for_each(|entry| entry.map(drop))?;
+        for entry in engine.range(..[Zone::Record as u8]) {
+            entry?;
+        }
         let store = Arc::new(EngineStore::new(engine.clone()));
         Databases::<HostEnv>::open_part(store, databases, Arc::default(), slots_of(0, 1))?.stream_history()?;
         Ok(engine)
@@ -416,7 +424,9 @@ type Reply = Result<Vec<u8>, String>;
 fn mailbox(run: &CommandRun<'_>, reads: Vec<Vec<u8>>) -> (db::ReplyCallback, oneshot::Receiver<Reply>) {
     let (sender, reply) = oneshot::channel();
     let sender = Mutex::new(Some((sender, reads)));
-    let (tracking, id, client) = (run.tracking.clone(), run.client, run.tracking.client(run.client));
+    let tracking = run.tracking.clone();
+    let id = run.client;
+    let client = run.tracking.client(run.client);
     let deliver = move |reply| {
         let Some((sender, reads)) = sender.lock().take() else { return };
         if let Some(client) = &client {
@@ -439,7 +449,8 @@ fn block(
 ) -> BlockedRequest {
     let (deliver, reply) = mailbox(run, batch.take_awaited());
     let rights = run.principal.map(|principal| principal.clone() as Arc<dyn Rights>);
-    let ((command, spec), args) = (data_command(request), &run.args[request.args.clone()]);
+    let (command, spec) = data_command(request);
+    let args = &run.args[request.args.clone()];
     let request = db::Request { db: run.db, run: command, spec, args, protocol, deliver };
     BlockedRequest {
         waiter: batch.wait_with_rights(request, empty, rights),
@@ -498,7 +509,8 @@ impl Backend {
             let dir = config.data_dir.display();
             tracing::warn!("{dir} holds data on disk too, which this server does not use: see --engine aidb");
         }
-        let (count, common) = (stores.len(), cluster.map_or_else(Arc::<Common>::default, Replicated::common));
+        let count = stores.len();
+        let common = cluster.map_or_else(Arc::<Common>::default, Replicated::common);
         if let Some(release) = config.value(setting::COMPATIBLE_WITH) {
             common.stay_compatible_with(release);
             tracing::info!("compatible-with {release}: this server writes only what that release reads");
@@ -510,7 +522,9 @@ impl Backend {
             Ok(Arc::new(databases))
         };
         let groups: Vec<_> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
-        groups.iter().for_each(|databases| HostEnv.observe(databases));
+        for databases in &groups {
+            HostEnv.observe(databases);
+        }
         let databases = &groups[0];
         let dir = engine.as_ref().map(|_| config.data_dir.clone());
         databases.measure_free_bytes(move || match &dir {
@@ -606,7 +620,8 @@ impl Backend {
 
     /// Takes the locks of a run.
     fn hold(&self, run: &mut CommandRun<'_>, plan: &mut Plan) -> Result<KeyLocks<'_, HostEnv>, LockedOut> {
-        let (databases, mut busy) = (&self.groups[run.group], "");
+        let databases = &self.groups[run.group];
+        let mut busy = "";
         match &mut run.turn {
             Some(turn) => turn.hold(databases, plan),
             None => databases
@@ -709,7 +724,10 @@ impl Backend {
 
     /// Makes everything committed so far survive a power loss.
     pub(crate) fn sync(&self) -> Result<()> {
-        self.groups.iter().try_for_each(|databases| databases.sync())
+        for databases in &self.groups {
+            databases.sync()?;
+        }
+        Ok(())
     }
 
     /// Checks whether the storage accepts writes; see [`Databases::try_write`].
@@ -769,7 +787,8 @@ impl Backend {
         keys_max: usize,
         announce: &dyn Fn(usize, &Plan),
     ) -> Result<bool> {
-        let (mut plan, mut more) = (Plan::new(), false);
+        let mut plan = Plan::new();
+        let mut more = false;
         for (group, databases) in self.groups.iter().enumerate() {
             match databases.remove_expired(&mut plan, context, keys_max, &mut |plan| announce(group, plan)) {
                 Ok(done) => more |= done.more,
@@ -797,7 +816,9 @@ impl Backend {
         // Most servers want no events of missed and new keys.
         databases.record_all_events(config.events.has(b'm') || config.events.has(b'n'));
         databases.set_has_events(!config.events.is_empty());
-        setting::LIMITS.iter().for_each(|(setting, limit)| databases.limits().set(*limit, config.value(*setting)));
+        for (setting, limit) in setting::LIMITS {
+            databases.limits().set(*limit, config.value(*setting));
+        }
         databases.limits().set_stream_node_bytes(config.value(setting::STREAM_NODE_MAX_BYTES));
         setting::adopt_for_modules(config, databases.module_settings());
         databases.set_max_memory(if is_loaded {

@@ -81,7 +81,8 @@ impl MemoryLimit {
                 counted_bytes: 0,
             };
         }
-        let (mut coming, mut requests_max) = (0, usize::MAX);
+        let mut coming = 0;
+        let mut requests_max = usize::MAX;
         // Scripts call commands that take memory.
         for (number, (_, args)) in requests.enumerate().filter(|(_, (spec, _))| spec.flags & (DENYOOM | REACHES) != 0) {
             let bytes = bytes_of(args);
@@ -96,7 +97,8 @@ impl MemoryLimit {
             databases.set_bytes_beside(self.bytes_beside().saturating_sub(coming));
         }
         let made = if coming == 0 { Some(Eviction::Enough) } else { self.make_room(context, coming, coming) };
-        let (locks_all, made) = (made.is_none(), made.unwrap_or(Eviction::Some));
+        let locks_all = made.is_none();
+        let made = made.unwrap_or(Eviction::Some);
         let is_granted = coming > 0 && made != Eviction::Nothing && databases.evicts();
         planted!(HostEnv, "server_room_taken_by_others" => let is_granted = made == Eviction::Some);
         Before { made, requests_max, is_granted, locks_all, counted_bytes: databases.counted_bytes() }

@@ -43,7 +43,8 @@ pub(crate) fn read(config: &Config) -> PasswordHistory {
 
 /// Stores the history, once the password of this start is in force.
 pub(crate) fn write(config: &Config) {
-    let (disk, path) = (HostEnv.disk(), config.data_dir.join(FILE));
+    let disk = HostEnv.disk();
+    let path = config.data_dir.join(FILE);
     let write = || -> Result<(), ServerError> {
         let bytes = seal(&HostEnv, data_keys(config)?.as_ref(), config.sources.password_history.encode());
         if read_file(disk, &path).is_ok_and(|stored| stored == bytes) {

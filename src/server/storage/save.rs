@@ -168,7 +168,8 @@ impl Saves {
             Ok((changes, saved?))
         })();
         self.set_keys(0, 0);
-        let (now, seconds) = (env.now(), env.wall().0 / 1_000_000);
+        let now = env.now();
+        let seconds = env.wall().0 / 1_000_000;
         let mut progress = self.progress.lock();
         progress.took = progress.began.take().map(|began| now.since(began));
         match &written {
@@ -256,7 +257,9 @@ impl Saves {
     /// # Errors
     /// Another snapshot is running, another node has to write it, or the system cannot create a thread.
     pub(crate) fn save_in_background(self: &Arc<Self>, in_transaction: bool) -> Result<(), ReplyError> {
-        let (view, saves, path) = (self.begin(!in_transaction)?, self.clone(), self.settings.get().dump_path());
+        let view = self.begin(!in_transaction)?;
+        let saves = self.clone();
+        let path = self.settings.get().dump_path();
         self.progress.lock().is_in_background = true;
         HostEnv.spawn("aikv-save", move || drop(saves.write(&path, view))).map(drop).map_err(|error| {
             self.progress.lock().began = None;
@@ -302,7 +305,9 @@ impl Saves {
         if config.engine != EngineKind::Memory || config.save_points.is_empty() {
             return;
         }
-        let (progress, changes, now) = (self.progress(), self.unsaved_changes(), HostEnv.now());
+        let progress = self.progress();
+        let changes = self.unsaved_changes();
+        let now = HostEnv.now();
         let age = (HostEnv.wall().0 / 1_000_000).saturating_sub(progress.last_seconds);
         let is_due = config.save_points.iter().any(|point| changes >= point.changes && age >= point.seconds);
         let waited = |least| progress.failed.is_none_or(|failed| now.since(failed) > least);
@@ -346,7 +351,8 @@ impl Saves {
         if !self.backend.has_one_group() {
             return Err(IN_CLUSTER.into());
         }
-        let (path, databases) = (self.settings.get().dump_path(), self.backend.databases());
+        let path = self.settings.get().dump_path();
+        let databases = self.backend.databases();
         let is_replica = || {
             planted!(HostEnv, "server_replica_reloads" => return false);
             databases.follows()
@@ -365,7 +371,8 @@ impl Saves {
                 planted!(HostEnv, "server_reload_trusts_any_snapshot" => return self.unsaved_changes() == 0);
                 changes(&self.backend) == before
             };
-            let (may_differ, still) = (!saves, || !is_replica() && (!saves || is_unchanged()));
+            let may_differ = !saves;
+            let still = || !is_replica() && (!saves || is_unchanged());
             planted!(HostEnv, "server_log_outlives_reload" => let may_differ = false);
             let loaded = dump::reload_if(&HostEnv, databases, &path, context, may_differ, &mut |_, _| (), &still)
                 .and_then(|loaded| self.backend.scripts.open(databases).map(|()| loaded))

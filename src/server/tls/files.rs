@@ -80,8 +80,8 @@ impl Listed {
         let mut at = chain.len() - 1;
         while let Some(last) = chain.get(at).and_then(|bytes| Certificate::from_der(bytes).ok()) {
             for (bytes, certificate) in self.0.iter() {
-                let (subject, issuer) =
-                    (certificate.tbs_certificate().subject(), certificate.tbs_certificate().issuer());
+                let subject = certificate.tbs_certificate().subject();
+                let issuer = certificate.tbs_certificate().issuer();
                 if subject == last.tbs_certificate().issuer() && subject != issuer && !chain.contains(bytes) {
                     chain.push(bytes.clone());
                 }
@@ -187,7 +187,8 @@ pub(super) fn now_seconds() -> u64 {
 /// # Errors
 /// A file cannot be read, or there is no certificate that is still valid.
 pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, ServerError> {
-    let (file, dir) = (Source::of(config, setting::TLS_CA_CERT_FILE), Source::of(config, setting::TLS_CA_CERT_DIR));
+    let file = Source::of(config, setting::TLS_CA_CERT_FILE);
+    let dir = Source::of(config, setting::TLS_CA_CERT_DIR);
     let Some(named) = file.as_ref().or(dir.as_ref()) else { return Ok(None) };
     let mut found = file.as_ref().map_or(Ok(Vec::new()), certificates)?;
     if let Some(dir) = &dir {
@@ -197,7 +198,9 @@ pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, Server
             found.extend(certificates(&Source { setting: dir.setting, path }).unwrap_or_default());
         }
     }
-    let (mut roots, mut summary, now) = (RootCertStore::empty(), None::<Summary>, now_seconds());
+    let mut roots = RootCertStore::empty();
+    let mut summary = None::<Summary>;
+    let now = now_seconds();
     let mut valid = Vec::new();
     for certificate in &found {
         let Ok(parsed) = Certificate::from_der(certificate) else { continue };

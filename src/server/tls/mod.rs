@@ -93,7 +93,8 @@ impl Context {
     /// # Errors
     /// A file is missing or does not work. The text names it and the way out.
     pub(super) fn load(config: &Config) -> Result<Context, ServerError> {
-        let (has_port, has_links) = (config.value(setting::TLS_PORT) != 0, config.value(setting::TLS_REPLICATION));
+        let has_port = config.value(setting::TLS_PORT) != 0;
+        let has_links = config.value(setting::TLS_REPLICATION);
         if !has_port && !has_links {
             return Ok(Context::default());
         }
@@ -138,8 +139,10 @@ impl Tls {
     /// Takes renewed files, if `tls-auto-reload-interval` has passed. Blocks on the disk.
     pub(super) fn renew(&self, settings: &Settings) {
         // The context comes first, so that the settings are no older than it.
-        let (context, config) = (self.context(), settings.get());
-        let (now, interval) = (HostEnv.now(), config.value(setting::TLS_AUTO_RELOAD_INTERVAL));
+        let context = self.context();
+        let config = settings.get();
+        let now = HostEnv.now();
+        let interval = config.value(setting::TLS_AUTO_RELOAD_INTERVAL);
         let is_off = context.server.is_none() && context.client.is_none();
         let mut renewal = self.renewal.lock();
         if is_off || interval.is_zero() || now.since(renewal.at) < interval {

@@ -60,7 +60,9 @@ impl CommandSet {
             }
             let category = category_of(category).or(absent::is_category(category).then_some(0));
             let category = category.ok_or(RuleError::Unknown)?;
-            table.all().iter().for_each(|command| self.set_category(command, category, permit));
+            for command in table.all() {
+                self.set_category(command, category, permit);
+            }
         } else if let Some(command) = table.find(rule.as_bytes()) {
             self.set(command, permit);
         } else if !absent::is_command(&rule) {
@@ -94,14 +96,17 @@ impl CommandSet {
         if command.categories() & category != 0 {
             self.set(command, permit);
         }
-        command.subcommands.iter().for_each(|sub| self.set_category(sub, category, permit));
+        for sub in &command.subcommands {
+            self.set_category(sub, category, permit);
+        }
     }
 
     /// Permits or forbids a command with its subcommands.
     fn set(&mut self, command: &Registered, permit: bool) {
         self.all &= permit;
 
-        let (word, bit) = (usize::from(command.id / 64), 1 << (command.id % 64));
+        let word = usize::from(command.id / 64);
+        let bit = 1 << (command.id % 64);
         self.exceptions.resize(self.exceptions.len().max(word + 1), 0);
         if permit == self.from_all {
             self.exceptions[word] &= !bit
@@ -110,7 +115,9 @@ impl CommandSet {
         }
         while self.exceptions.pop_if(|last| *last == 0).is_some() {}
         self.first_args.retain(|(of, _)| *of != command.id);
-        command.subcommands.iter().for_each(|sub| self.set(sub, permit));
+        for sub in &command.subcommands {
+            self.set(sub, permit);
+        }
     }
 
     /// Adds a rule to the list. It replaces earlier ones on the same command and its subcommands.
@@ -124,7 +131,9 @@ impl CommandSet {
     /// Returns the rules in the order in which they apply.
     pub(crate) fn describe(&self) -> String {
         let mut text = (if self.from_all { "+@all" } else { "-@all" }).to_owned();
-        self.rules.iter().for_each(|rule| text = format!("{text} {rule}"));
+        for rule in &self.rules {
+            text = format!("{text} {rule}");
+        }
         text
     }
 }

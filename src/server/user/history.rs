@@ -35,7 +35,8 @@ impl PasswordHistory {
 
     /// Continues the `stored` history with the password of this start. Without one, it retires nothing.
     pub(crate) fn new(stored: &[u8], password: &str) -> PasswordHistory {
-        let (digests, current) = (stored.as_chunks::<32>().0, hash(password.as_bytes()));
+        let digests = stored.as_chunks::<32>().0;
+        let current = hash(password.as_bytes());
         let is_other = |digest: &Hash| *digest != hash(&current);
         PasswordHistory {
             current,
@@ -84,7 +85,8 @@ mod tests {
     fn accepted(rules: &str, starts: &[&str]) -> String {
         let passwords = rules.bytes().map(|letter| hash(&[letter])).collect();
         let user = Arc::new(User { passwords, ..User::default_with(rules) });
-        let (mut stored, mut users) = (Vec::new(), UserSet::new());
+        let mut stored = Vec::new();
+        let mut users = UserSet::new();
         for password in starts {
             users.insert(DEFAULT.to_vec(), user.clone());
             let mut history = PasswordHistory::new(&stored, password);

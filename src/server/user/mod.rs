@@ -79,7 +79,8 @@ impl User {
 
     /// Takes over the conditions under which `other` may log in.
     pub(super) fn log_in_as(&mut self, other: &User) {
-        (self.is_on, self.needs_no_password) = (other.is_on, other.needs_no_password);
+        self.is_on = other.is_on;
+        self.needs_no_password = other.needs_no_password;
         self.passwords.clone_from(&other.passwords);
     }
 
@@ -148,7 +149,9 @@ impl User {
     /// Returns the rules that make a new user equal to this one.
     pub(crate) fn describe(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
-        self.passwords.iter().for_each(|hash| text.extend_from_slice(format!(" #{}", hex(hash)).as_bytes()));
+        for hash in &self.passwords {
+            text.extend_from_slice(format!(" #{}", hex(hash)).as_bytes());
+        }
         for (number, selector) in self.selectors.iter().enumerate() {
             text.extend_from_slice(if number == 0 { b" " } else { b" (" });
             text.extend_from_slice(&selector.describe());

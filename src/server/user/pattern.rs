@@ -52,7 +52,8 @@ mod tests {
     fn every_form_matches_as_its_glob() {
         for text in ["", "a", "a*", "*", "a**", "a?", "[ab]*", "a\\*", "a*b", "a\\"] {
             for name in ["", "a", "ab", "a*", "b", "aab", "a\\"] {
-                let (text, name) = (text.as_bytes(), name.as_bytes());
+                let text = text.as_bytes();
+                let name = name.as_bytes();
                 assert_eq!(Pattern::new(text).matches(name), glob::matches(text, name), "{text:?} {name:?}");
             }
         }

@@ -85,8 +85,14 @@ impl User {
             ([], _) => {}
             (_, b"on") => self.is_on = true,
             (_, b"off") => self.is_on = false,
-            (_, b"nopass") => (self.needs_no_password, self.passwords) = (true, Vec::new()),
-            (_, b"resetpass") => (self.needs_no_password, self.passwords) = (false, Vec::new()),
+            (_, b"nopass") => {
+                self.needs_no_password = true;
+                self.passwords = Vec::new();
+            }
+            (_, b"resetpass") => {
+                self.needs_no_password = false;
+                self.passwords = Vec::new();
+            }
             (_, b"sanitize-payload") => self.sanitizes = true,
             (_, b"skip-sanitize-payload") => self.sanitizes = false,
             (_, b"clearselectors") => self.selectors.truncate(1),

@@ -157,7 +157,8 @@ impl Selector {
 
     /// Returns all rules. They restore the selector if it permitted nothing before.
     pub(super) fn describe(&self) -> Vec<u8> {
-        let (keys, mut channels) = (self.describe_keys(), self.describe_channels());
+        let keys = self.describe_keys();
+        let mut channels = self.describe_channels();
         if self.channels.is_some() {
             // New users may have all channels, if `acl-pubsub-default` says so.
             channels = [&b"resetchannels "[..], &channels].concat().trim_ascii_end().to_vec();

@@ -19,7 +19,8 @@ impl Costs {
     /// Returns the reads of all threads during `work`, and the allocations of the calling thread.
     fn count(&self, work: impl FnOnce()) -> u64 {
         let reads = || self.env.reads() + self.env.bytes_read() / EVENT_BYTES;
-        let (before, allocated) = (reads(), measure(work));
+        let before = reads();
+        let allocated = measure(work);
         reads() - before + allocated.count_total + allocated.bytes_total / EVENT_BYTES
     }
 
@@ -60,13 +61,22 @@ fn the_log() {
         let env = costs.env.clone();
         let open = || Aof::open(env.clone(), dir, config.clone()).unwrap().0;
         let log = open();
-        costs.linear("append", || (0..size).for_each(|_| drop(log.append(&[7; 200]).unwrap())));
+        costs.linear("append", || {
+            for _ in 0..size {
+                let _ = log.append(&[7; 200]).unwrap();
+            }
+        });
         costs.linear("append_batch", || drop(log.append_batch(&vec![[7]; size as usize / 10]).unwrap()));
         log.flush().unwrap();
-        let (first, end) = (log.first_id(), log.next_id());
+        let first = log.first_id();
+        let end = log.next_id();
         let middle = log.read(first + size / 2).unwrap();
         costs.linear("cursor", || assert_eq!(log.cursor(CursorStart::First).unwrap().count() as u64, end - first));
-        costs.linear("read", || (first..end).step_by(7).for_each(|id| assert_eq!(log.read(id).unwrap().id, id)));
+        costs.linear("read", || {
+            for id in (first..end).step_by(7) {
+                assert_eq!(log.read(id).unwrap().id, id);
+            }
+        });
         costs.linear("verify", || assert!(log.verify().unwrap().is_clean()));
         for (name, start) in [
             ("seek to an id", CursorStart::Id(middle.id)),
@@ -83,13 +93,24 @@ fn the_log() {
             assert!(view.cursor(CursorStart::First).unwrap().count() as u64 > size / 2);
         });
         let readers = || (0..size / 10).map(|reader| format!("reader-{reader}"));
-        costs.linear("pin", || readers().for_each(|reader| log.pin(&reader, first).unwrap()));
-        costs.linear("unpin", || readers().for_each(|reader| assert!(log.unpin(&reader).unwrap())));
+        costs.linear("pin", || {
+            for reader in readers() {
+                log.pin(&reader, first).unwrap();
+            }
+        });
+        costs.linear("unpin", || {
+            for reader in readers() {
+                assert!(log.unpin(&reader).unwrap());
+            }
+        });
         drop(log);
         costs.linear("open", || assert_eq!(open().next_id(), end));
         let log = open();
-        costs
-            .linear("truncate_before", || (first..end).step_by(20).for_each(|id| _ = log.truncate_before(id).unwrap()));
+        costs.linear("truncate_before", || {
+            for id in (first..end).step_by(20) {
+                log.truncate_before(id).unwrap();
+            }
+        });
     });
 }
 
@@ -100,7 +121,9 @@ fn directories_of_the_engine() {
         let env = costs.env.clone();
         let open = || Engine::open_in(env.clone(), dir.join("db"), options()).unwrap();
         let db = open();
-        (0..size).for_each(|number| db.put(job(0, number), [7; 50]).unwrap());
+        for number in 0..size {
+            db.put(job(0, number), [7; 50]).unwrap();
+        }
         costs.linear("open_read_only", || drop(Engine::open_read_only_in(env.clone(), db.path(), options()).unwrap()));
         drop(db);
         costs.linear("open", || drop(open()));

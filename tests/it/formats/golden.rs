@@ -143,7 +143,8 @@ fn table_entries() -> Vec<(Vec<u8>, Tag, Vec<u8>)> {
 }
 
 fn written_table(compression: Compression) -> Vec<u8> {
-    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/table");
     let options = TableOptions { block_bytes: 1024, compression, ..TableOptions::default() };
     let mut builder = TableBuilder::create(&env, path, TABLE_NO, options).unwrap();
     for (key, tag, value) in table_entries() {
@@ -160,7 +161,8 @@ fn tables() {
     }
     for (name, compression) in TABLES {
         same(name, &written_table(compression));
-        let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
+        let env = TestEnv::in_memory();
+        let path = Path::new("/table");
         env.put(path, fs::read(v1(name)).unwrap());
         let table = Arc::new(Table::open(&env, path, TABLE_NO, None, BlockCache::new(1 << 20)).unwrap());
         assert_eq!(&table.verify().unwrap(), table.info());
@@ -298,7 +300,9 @@ const OPERATIONS: [Operation<'_>; 4] = [
 
 fn written_batch() -> Vec<u8> {
     let mut bytes = record_header(SeqNum(0x1234), OPERATIONS.len() as u32).to_vec();
-    OPERATIONS.into_iter().for_each(|operation| put_operation(&mut bytes, operation));
+    for operation in OPERATIONS {
+        put_operation(&mut bytes, operation);
+    }
     bytes
 }
 
@@ -312,7 +316,9 @@ const OPERATIONS_3: [Operation<'_>; 3] = [
 
 fn written_batch_3() -> Vec<u8> {
     let mut bytes = record_header(SeqNum(0x1234), OPERATIONS_3.len() as u32).to_vec();
-    OPERATIONS_3.into_iter().for_each(|operation| put_operation(&mut bytes, operation));
+    for operation in OPERATIONS_3 {
+        put_operation(&mut bytes, operation);
+    }
     bytes
 }
 
@@ -407,17 +413,29 @@ fn write_database(name: &str, options: Options) {
     let _ = fs::remove_dir_all(&dir);
     let db = DB::open(&dir, options).unwrap();
     let mut batch = WriteBatch::new();
-    (0..100).for_each(|number| batch.put(database_key(number), format!("value {number}")));
+    for number in 0..100 {
+        batch.put(database_key(number), format!("value {number}"));
+    }
     db.write(batch).unwrap();
     let events = db.keyspace("events", appending()).unwrap();
     let entries = keyspace_entries();
     let (old, new) = entries.split_at(5);
-    old.iter().for_each(|(key, value)| events.put(key, value).unwrap());
+    for (key, value) in old {
+        events.put(key, value).unwrap();
+    }
     db.flush().unwrap();
-    new.iter().for_each(|(key, value)| events.put(key, value).unwrap());
-    old.iter().for_each(|(key, _)| events.merge(key, "more").unwrap());
-    (50..60).for_each(|number| db.delete(database_key(number)).unwrap());
-    (0..10).for_each(|number| db.put(database_key(number), format!("newer {number}")).unwrap());
+    for (key, value) in new {
+        events.put(key, value).unwrap();
+    }
+    for (key, _) in old {
+        events.merge(key, "more").unwrap();
+    }
+    for number in 50..60 {
+        db.delete(database_key(number)).unwrap();
+    }
+    for number in 0..10 {
+        db.put(database_key(number), format!("newer {number}")).unwrap();
+    }
     db.close().unwrap();
     drop((events, db));
     let _ = fs::remove_file(dir.join("LOCK"));

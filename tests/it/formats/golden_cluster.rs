@@ -24,7 +24,8 @@ fn records() -> Vec<Line> {
     let entry = |index, data: &'static [u8]| Entry { mark: EntryId { index, term: 3 }, data: data.into() };
     let hard = HardState { term: 3, vote: 2, commit: 7 };
     let state = State { replica: 2, life: Generation(4), is_new: false, hard, base: EntryId { index: 5, term: 2 } };
-    let (mut record, mut entries) = (Vec::new(), Vec::new());
+    let mut record = Vec::new();
+    let mut entries = Vec::new();
     put_state(&mut record, GroupId(1), &state);
     put_entries(&mut entries, GroupId(1), 2, &[entry(8, b""), entry(9, b"abc")]);
     let both = [&record[..], &entries].concat();
@@ -40,7 +41,9 @@ fn records() -> Vec<Line> {
         Write::DeleteRange(b"a", Some(b"b")),
         Write::DeleteRange(b"c", None),
     ];
-    all.iter().for_each(|write| put_write(&mut writes, *write));
+    for write in &all {
+        put_write(&mut writes, *write);
+    }
     let mut lines = vec![
         ("raft_log", "state", record),
         ("raft_log", "entries", entries),
@@ -74,7 +77,8 @@ fn messages(entries: &[Entry]) -> Vec<Line> {
         entries: Vec::new(),
         data: Default::default(),
     };
-    let (context, data) = (b"from".as_slice().into(), b"data".as_slice().into());
+    let context = b"from".as_slice().into();
+    let data = b"data".as_slice().into();
     let encode = |message| {
         let mut out = Vec::new();
         put_message(&mut out, GroupId(1), &message);
@@ -110,7 +114,8 @@ fn messages(entries: &[Entry]) -> Vec<Line> {
 
 /// Returns the metadata of four nodes as the writes of one entry. A copy of group 1 moves from the third node, which leaves, to the fourth.
 fn metadata_entry() -> Vec<u8> {
-    let (name, address) = (|node: u64| format!("{node:040}"), |node: u64| format!("db{node}:6379"));
+    let name = |node: u64| format!("{node:040}");
+    let address = |node: u64| format!("db{node}:6379");
     let member =
         |node| Member { token: 0, standing: NodeState::Active, since_ms: 5, name: name(node), address: address(node) };
     let mut metadata = ClusterMetadata::bootstrap(5, 99, (1..=3).map(member).collect(), 1);
@@ -120,14 +125,19 @@ fn metadata_entry() -> Vec<u8> {
     metadata.note_libraries();
     metadata.set_users(b"user default on nopass ~* &* +@all\n".to_vec());
     let mut entry = begin_entry();
-    metadata::format::encode(&metadata).iter().for_each(|(key, value)| put_write(&mut entry, Write::Put(key, value)));
+    for (key, value) in &metadata::format::encode(&metadata) {
+        put_write(&mut entry, Write::Put(key, value));
+    }
     entry
 }
 
 fn metadata_records() -> Vec<Line> {
     let mut tombstone = Vec::new();
     put_state(&mut tombstone, GroupId(1), &State::tombstone(ReplicaId::new(NodeId(3), 2), Generation(40)));
-    let (ip, hostname, program, zone) = ("10.0.0.1".into(), "db1".into(), "0.1.0".into(), "east".into());
+    let ip = "10.0.0.1".into();
+    let hostname = "db1".into();
+    let program = "0.1.0".into();
+    let zone = "east".into();
     let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true, copies: 3 }];
     let addresses =
         Status { port: 6379, tls_port: 6380, link_port: 16_379, ip, hostname, program, ..Status::default() };

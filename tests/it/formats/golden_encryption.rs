@@ -30,7 +30,8 @@ fn entry(number: u64) -> (Vec<u8>, Tag, Vec<u8>) {
 }
 
 fn written_table() -> (Vec<u8>, TableInfo) {
-    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/table");
     let options = TableOptions { block_bytes: 512, encryption: Some(ring()), ..TableOptions::default() };
     let mut builder = TableBuilder::create(&env, path, TABLE_NO, options).unwrap();
     for (key, tag, value) in (0..100).map(entry) {
@@ -70,7 +71,9 @@ fn encrypted_table_and_manifest() {
     }
     same_as(&v4(TABLE), &written_table().0);
     same_as(&v4(MANIFEST), &written_manifest());
-    let (env, path, keys) = (TestEnv::in_memory(), Path::new("/table"), ring());
+    let env = TestEnv::in_memory();
+    let path = Path::new("/table");
+    let keys = ring();
     env.put(path, fs::read(v4(TABLE)).unwrap());
     let table = Table::open(&env, path, TABLE_NO, Some(&keys), BlockCache::new(1 << 20)).unwrap();
     assert_eq!((&table.verify().unwrap(), table.info().key_id), (table.info(), 7));

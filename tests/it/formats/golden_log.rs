@@ -140,7 +140,8 @@ fn manifest_state(edits: &[Edit]) -> ManifestState {
 }
 
 fn written_manifest() -> Vec<u8> {
-    let (env, dir) = (TestEnv::in_memory(), Path::new(DIR));
+    let env = TestEnv::in_memory();
+    let dir = Path::new(DIR);
     let (manifest, existed) = Manifest::open(env.clone(), dir).unwrap();
     assert!(!existed);
     manifest.create(manifest_state(&[])).unwrap();
@@ -156,7 +157,8 @@ fn manifest_of_segments() {
         return;
     }
     same_log(&v2("manifest.log"), written_manifest());
-    let (env, dir) = (TestEnv::in_memory(), Path::new(DIR));
+    let env = TestEnv::in_memory();
+    let dir = Path::new(DIR);
     env.put(&dir.join("manifest").join(segment_name(1)), fs::read(v2("manifest.log")).unwrap());
     let (manifest, existed) = Manifest::open(env, dir).unwrap();
     assert_eq!((&*manifest.state(), existed), (&manifest_state(&manifest_edits()), true));

@@ -30,7 +30,8 @@ const OPERATIONS: [Operation<'_>; 2] = [
 ];
 
 fn table() -> Vec<u8> {
-    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/table");
     let options = TableOptions { compression: Compression::None, ..TableOptions::default() };
     let mut builder = TableBuilder::create(&env, path, TABLE_NO, options).unwrap();
     for (key, seq, kind, value) in ENTRIES {
@@ -42,7 +43,9 @@ fn table() -> Vec<u8> {
 
 fn record() -> Vec<u8> {
     let mut bytes = record_header(SeqNum(0x1234), OPERATIONS.len() as u32).to_vec();
-    OPERATIONS.into_iter().for_each(|operation| put_operation(&mut bytes, operation));
+    for operation in OPERATIONS {
+        put_operation(&mut bytes, operation);
+    }
     bytes
 }
 
@@ -79,7 +82,8 @@ fn merges_with_their_commit_times() {
     }
     let bytes = fs::read(corpus(TABLE)).unwrap();
     assert!(bytes == table(), "{TABLE} differs from what is written");
-    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/table");
     env.put(path, bytes);
     let table = Table::open(&env, path, TABLE_NO, None, BlockCache::new(1 << 20)).unwrap();
     assert_eq!(&table.verify().unwrap(), table.info());

@@ -24,7 +24,8 @@ fn fragments() -> Vec<Fragment> {
 }
 
 fn written_table(entries: u64) -> (Vec<u8>, TableInfo) {
-    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/table");
     let options = TableOptions { block_bytes: 256, compression: Compression::None, ..TableOptions::default() };
     let mut builder = TableBuilder::create(&env, path, TABLE_NO, options).unwrap();
     for number in 0..entries {
@@ -55,7 +56,9 @@ const OPERATIONS: [Operation<'_>; 3] = [
 
 fn record() -> Vec<u8> {
     let mut bytes = record_header(SeqNum(0x1234), OPERATIONS.len() as u32).to_vec();
-    OPERATIONS.into_iter().for_each(|operation| put_operation(&mut bytes, operation));
+    for operation in OPERATIONS {
+        put_operation(&mut bytes, operation);
+    }
     bytes
 }
 
@@ -75,7 +78,8 @@ fn range_deletes() {
     }
     for (name, entries) in TABLES {
         same(name, &written_table(entries).0);
-        let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
+        let env = TestEnv::in_memory();
+        let path = Path::new("/table");
         let bytes = fs::read(v1(name)).unwrap();
         env.put(path, bytes.clone());
         let table = Table::open(&env, path, TABLE_NO, None, BlockCache::new(1 << 20)).unwrap();

@@ -60,7 +60,9 @@ fn lines() -> (Vec<String>, Vec<String>) {
     }
     let mut today = common.split_off(4);
     let position = position(b"user", key_hash(b"user"));
-    let (mut record_key, mut expiry_key, mut fields_key) = (Vec::new(), Vec::new(), Vec::new());
+    let mut record_key = Vec::new();
+    let mut expiry_key = Vec::new();
+    let mut fields_key = Vec::new();
     put_record_key(&mut record_key, 2, position, b"user");
     put_expiry_key(&mut expiry_key, 2, 1_700_000_000_123, position, b"user");
     put_time_key(&mut fields_key, Zone::Fields, 2, 1_700_000_000_123, position, b"user");
@@ -103,7 +105,8 @@ fn list_lines() -> [String; 4] {
 
 /// The parts of hashes and sets: packed and split, with and without expiry times, short and long members.
 fn table_lines() -> Vec<String> {
-    let (cell, long) = (Cell { value: b"value", expiry: Some(1_700_000_000_123) }, vec![b'm'; 1024]);
+    let cell = Cell { value: b"value", expiry: Some(1_700_000_000_123) };
+    let long = vec![b'm'; 1024];
     let mut lines = Vec::new();
     let mut add = |name: &str, bytes: &[u8]| lines.push(format!("{name} {}", hex(bytes)));
     for (name, kind, timed) in
@@ -116,7 +119,8 @@ fn table_lines() -> Vec<String> {
     }
     for (name, member) in [("member", &b"member"[..]), ("long_member", &long)] {
         let mut key = element_range(2, 0x1562_0000_0000_0009).0;
-        let (mut time, mut location) = (key.clone(), Vec::new());
+        let mut time = key.clone();
+        let mut location = Vec::new();
         hashed::put_member_key(&mut key, member);
         hashed::put_sort_key(&mut location, member);
         hashed::put_time_key(&mut time, 1_700_000_000_123, &location);
@@ -139,12 +143,14 @@ fn table_lines() -> Vec<String> {
 /// The parts of split sorted sets: the payload of the record, then keys and values of a member, its entry and a fence.
 fn zset_lines() -> [String; 7] {
     let keys = zset::Keys::new(element_range(2, 0x1562_0000_0000_0009).0);
-    let (member, entry) = (keys.member(b"m"), keys.entry(3, &zset::sort_key(-1.5, b"m")));
+    let member = keys.member(b"m");
+    let entry = keys.entry(3, &zset::sort_key(-1.5, b"m"));
     assert_eq!(zset::parse_entry(&entry, b""), Some((3, -1.5, &b"m"[..])));
     let score = zset::member_value(-1.5, b"m");
     assert_eq!(zset::parse_member(&member, &score).map(|(_, name, score)| (name, score)), Some((&b"m"[..], -1.5)));
     let page = zset::Page { number: 3, live: 200, dead: 17 };
-    let (fence, counts) = (keys.fence(b"\xc0"), zset::fence_value(page));
+    let fence = keys.fence(b"\xc0");
+    let counts = zset::fence_value(page);
     assert_eq!(zset::parse_fence(&fence, &counts), Some((&b"\xc0"[..], page)));
     assert_eq!(zset::parse_split_payload(&zset::split_payload(4)), Some(4));
     let long = zset::member_value(2.0, &[b'm'; 1024]);

@@ -24,7 +24,8 @@ fn entries() -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn written() -> Vec<u8> {
-    let (env, path) = (TestEnv::in_memory(), Path::new("/values"));
+    let env = TestEnv::in_memory();
+    let path = Path::new("/values");
     let mut writer = ValueFileWriter::create(&env, path, FILE_NO, Compression::None, None).unwrap();
     for (key, value) in entries() {
         writer.add(&key, &value).unwrap();
@@ -66,7 +67,9 @@ fn written_edit() -> Vec<u8> {
 /// Writes every golden value file.
 pub(crate) fn write_all() {
     fs::create_dir_all(v4("")).unwrap();
-    FILES.into_iter().for_each(|name| fs::write(v4(name), written()).unwrap());
+    for name in FILES {
+        fs::write(v4(name), written()).unwrap();
+    }
     fs::write(v4(EDIT), written_edit()).unwrap();
 }
 
@@ -77,7 +80,8 @@ fn files_of_values() {
     }
     for name in FILES {
         same_as(&v4(name), &written());
-        let (env, path) = (TestEnv::in_memory(), Path::new("/values"));
+        let env = TestEnv::in_memory();
+        let path = Path::new("/values");
         env.put(path, fs::read(v4(name)).unwrap());
         let file = ValueFile::open(&env, path, FILE_NO, None, BlockCache::new(0)).unwrap();
         let mut found = Vec::new();

@@ -59,7 +59,9 @@ fn assembled_tables() {
     let tag = |seq| Tag::new(SeqNum(seq), ValueKind::Put);
     for blocks in 1..=3u8 {
         let mut input = vec![blocks - 1];
-        let (mut filter, mut number, mut raw_bytes) = (FilterBuilder::default(), 0u64, 0);
+        let mut filter = FilterBuilder::default();
+        let mut number = 0u64;
+        let mut raw_bytes = 0;
         for block in 0..blocks {
             let mut builder = BlockBuilder::default();
             for entry in 0..4 * blocks {
@@ -78,9 +80,13 @@ fn assembled_tables() {
         put_slice(&mut input, &bytes);
         put_slice(&mut input, b"");
         let last = format!("key{}{:03}", blocks - 1, 4 * blocks - 1);
-        let (smallest, largest) = ((b"key0000".to_vec(), tag(1)), (last.into_bytes(), tag(number)));
+        let smallest = (b"key0000".to_vec(), tag(1));
+        let largest = (last.into_bytes(), tag(number));
         let mut bytes = Vec::new();
-        let (keyspace, ingested_after, values, expiries) = (None, None, Vec::new(), None);
+        let keyspace = None;
+        let ingested_after = None;
+        let values = Vec::new();
+        let expiries = None;
         Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes: 0, last_expired: 0 }
             .encode(&mut bytes);
         put_slice(&mut input, &bytes);
@@ -147,7 +153,8 @@ fn log_v2_seeds() {
         seed("aof_index", &format!("{name}_cut"), &[&[0; 8], &file[end - length..end - 8]].concat());
     }
     let file = fs::read(super::golden_log::v2("manifest.log")).unwrap();
-    let (mut at, mut commits) = (4096, Vec::new());
+    let mut at = 4096;
+    let mut commits = Vec::new();
     while let Some(length) = file.get(at + 8..at + 12).map(|len| u32::from_le_bytes(len.try_into().unwrap()) as usize) {
         if length == 0 {
             break;
@@ -225,7 +232,8 @@ fn rdb_seeds() {
     ] {
         seed("rdb", name, bytes);
     }
-    let (id, mut payload) = (StreamId { ms: 5, seq: 1 }, Vec::new());
+    let id = StreamId { ms: 5, seq: 1 };
+    let mut payload = Vec::new();
     let mut body = Body::of_payload(&mut payload, Shape { kind: Kind::Stream, len: 1, first_expiry: None });
     for piece in [
         Piece::Entry(id, &[b"name", b"value"]),

@@ -15,7 +15,8 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     Some(match name {
         "setbit" => set(db, call),
         "getbit" => db.string(&call.args[1]).and_then(|value| {
-            let (at, value) = (call.number(2)? as usize, value.map(|value| bits(value)).unwrap_or_default());
+            let at = call.number(2)? as usize;
+            let value = value.map(|value| bits(value)).unwrap_or_default();
             Ok(Reply::Integer(value.get(at).copied().unwrap_or(false).into()))
         }),
         "bitcount" => within(db, call, 2).map(|found| {
@@ -31,7 +32,8 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
 
 /// `SETBIT key offset value`.
 fn set(db: &mut Db, call: Call<'_>) -> Outcome {
-    let (at, new) = (call.number(2)? as usize, call.number(3)? == 1);
+    let at = call.number(2)? as usize;
+    let new = call.number(3)? == 1;
     let mut all = db.string(&call.args[1])?.map(|value| bits(value)).unwrap_or_default();
     all.resize(all.len().max((at / 8 + 1) * 8), false);
     let old = std::mem::replace(&mut all[at], new);
@@ -72,7 +74,9 @@ fn combine(db: &mut Db, call: Call<'_>) -> Outcome {
         call.args[3..].iter().map(|key| Ok(db.string(key)?.cloned().unwrap_or_default())).collect();
     let mut sources = sources?;
     let length = sources.iter().map(Vec::len).max().ok_or(ERR)?;
-    sources.iter_mut().for_each(|source| source.resize(length, 0));
+    for source in &mut sources {
+        source.resize(length, 0);
+    }
     let operation = call.word(1);
     let combined = sources.into_iter().reduce(|all, next| {
         let pairs = all.into_iter().zip(next);

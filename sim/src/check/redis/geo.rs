@@ -17,7 +17,8 @@ type Point = (f64, f64);
 
 fn score((longitude, latitude): Point) -> f64 {
     let cell = |value: f64, max: f64| ((value + max) / (2.0 * max) * f64::from(1 << BITS)) as u64;
-    let (longitude, latitude) = (cell(longitude, 180.0), cell(latitude, LATITUDE_MAX));
+    let longitude = cell(longitude, 180.0);
+    let latitude = cell(latitude, LATITUDE_MAX);
     (0..BITS).map(|bit| (latitude >> bit & 1) << (2 * bit) | (longitude >> bit & 1) << (2 * bit + 1)).sum::<u64>()
         as f64
 }
@@ -71,7 +72,8 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         },
         // `GEOSEARCH key FROMLONLAT longitude latitude BYRADIUS radius KM`.
         "geosearch" => |points, call| {
-            let (from, radius) = ((number(&call.args[3])?, number(&call.args[4])?), number(&call.args[6])? * 1000.0);
+            let from = (number(&call.args[3])?, number(&call.args[4])?);
+            let radius = number(&call.args[6])? * 1000.0;
             let near = points.iter().filter(|(_, score)| metres(from, point(**score)) <= radius);
             Ok(Reply::bulks(near.map(|(name, _)| name)).in_any_order())
         },

@@ -89,7 +89,8 @@ fn each(call: Call<'_>, at: usize, work: impl FnMut(&Vec<u8>) -> i64) -> Outcome
 
 /// `HPEXPIRE key milliseconds [NX|XX|GT|LT] FIELDS numfields (field)+`.
 fn expire(hash: &mut Hash, call: Call<'_>) -> Result<Reply, Code> {
-    let (at, condition) = (call.now_ms + call.number(2)? as u64, call.word(3));
+    let at = call.now_ms + call.number(2)? as u64;
+    let condition = call.word(3);
     each(call, if condition == "fields" { 3 } else { 4 }, |name| {
         let Some(field) = hash.get_mut(name) else { return -2 };
         let applies = match condition.as_str() {

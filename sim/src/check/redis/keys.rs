@@ -4,7 +4,8 @@ use super::model::{Call, Db, ERR, Model, Outcome, Value};
 use super::reply::Reply;
 
 pub(super) fn run(model: &mut Model, at: usize, name: &str, call: Call<'_>) -> Option<Outcome> {
-    let (args, db) = (call.args, &mut model[at]);
+    let args = call.args;
+    let db = &mut model[at];
     Some(match name {
         "del" | "unlink" => Ok(Reply::count(args[1..].iter().filter(|key| db.keys.remove(*key).is_some()).count())),
         "exists" => Ok(Reply::count(args[1..].iter().filter(|key| db.keys.contains_key(*key)).count())),
@@ -25,7 +26,9 @@ pub(super) fn run(model: &mut Model, at: usize, name: &str, call: Call<'_>) -> O
             Ok(Reply::ok())
         }
         "flushall" => {
-            model.iter_mut().for_each(|db| *db = Db::default());
+            for db in model.iter_mut() {
+                *db = Db::default();
+            }
             Ok(Reply::ok())
         }
         "swapdb" => call.number(1).and_then(|a| Ok((a, call.number(2)?))).map(|(a, b)| {
@@ -86,7 +89,9 @@ fn rename(db: &mut Db, only_absent: bool, call: Call<'_>) -> Outcome {
 
 /// `COPY source destination DB number [REPLACE]`.
 fn copy(model: &mut Model, at: usize, call: Call<'_>) -> Outcome {
-    let (from, to, to_db) = (&call.args[1], &call.args[2], call.number(4)? as usize);
+    let from = &call.args[1];
+    let to = &call.args[2];
+    let to_db = call.number(4)? as usize;
     if from == to && at == to_db {
         return Err(ERR);
     }
@@ -98,7 +103,8 @@ fn copy(model: &mut Model, at: usize, call: Call<'_>) -> Outcome {
 }
 
 fn move_to(model: &mut Model, at: usize, call: Call<'_>) -> Outcome {
-    let (key, to_db) = (&call.args[1], call.number(2)? as usize);
+    let key = &call.args[1];
+    let to_db = call.number(2)? as usize;
     if at == to_db {
         return Err(ERR);
     }

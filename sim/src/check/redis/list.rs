@@ -8,12 +8,15 @@ type List = Vec<Vec<u8>>;
 collection!(List);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
-    let (key, args) = (call.args.get(1).map_or(&[][..], |key| key), call.args);
+    let key = call.args.get(1).map_or(&[][..], |key| key);
+    let args = call.args;
     let exists = db.keys.contains_key(key);
     Some(match name {
         "lpush" | "rpush" | "lpushx" | "rpushx" => db.collection(key, |list: &mut List| {
             if exists || !name.ends_with('x') {
-                args[2..].iter().for_each(|element| push(list, name.starts_with('l'), element.clone()));
+                for element in &args[2..] {
+                    push(list, name.starts_with('l'), element.clone());
+                }
             }
             Ok(Reply::count(list.len()))
         }),
@@ -80,7 +83,8 @@ fn index(list: &List, index: i64) -> Option<usize> {
 
 /// Returns the elements between the indexes that follow the key.
 fn within(list: &List, call: Call<'_>) -> Result<List, Code> {
-    let (start, stop) = (call.number(2)?, call.number(3)?);
+    let start = call.number(2)?;
+    let stop = call.number(3)?;
     let from_end = |at: i64| if at < 0 { at + list.len() as i64 } else { at };
     let inside = |at: usize| (from_end(start)..=from_end(stop)).contains(&(at as i64));
     Ok((0..list.len()).filter(|at| inside(*at)).map(|at| list[at].clone()).collect())
@@ -88,7 +92,8 @@ fn within(list: &List, call: Call<'_>) -> Result<List, Code> {
 
 /// `LREM key count element`.
 fn remove(list: &mut List, call: Call<'_>) -> Outcome {
-    let (count, element) = (call.number(2)?, &call.args[3]);
+    let count = call.number(2)?;
+    let element = &call.args[3];
     let mut matches: Vec<usize> = (0..list.len()).filter(|at| list[*at] == *element).collect();
     if count < 0 {
         matches.reverse();
@@ -97,7 +102,9 @@ fn remove(list: &mut List, call: Call<'_>) -> Outcome {
         matches.truncate(count.unsigned_abs() as usize);
     }
     matches.sort_unstable();
-    matches.iter().rev().for_each(|at| drop(list.remove(*at)));
+    for at in matches.iter().rev() {
+        list.remove(*at);
+    }
     Ok(Reply::count(matches.len()))
 }
 

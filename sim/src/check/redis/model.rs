@@ -177,9 +177,9 @@ pub fn expire(model: &mut Model, now_ms: u64) {
     for db in model {
         db.keys.retain(|_, entry| is_alive(entry.expiry));
         for entry in db.keys.values_mut().filter(|entry| matches!(entry.value, Value::Hash(_))) {
-            hash::Hash::of(&mut Rc::make_mut(entry).value)
-                .into_iter()
-                .for_each(|hash| hash.retain(|_, field| is_alive(field.expiry)));
+            if let Some(hash) = hash::Hash::of(&mut Rc::make_mut(entry).value) {
+                hash.retain(|_, field| is_alive(field.expiry));
+            }
         }
     }
 }

@@ -54,7 +54,8 @@ impl Reply {
     /// Reads one reply from the front of `bytes`, with the types of RESP3 as their nearest ones; `None` if there is none.
     pub fn read(bytes: &mut &[u8]) -> Option<Reply> {
         let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
-        let (kind, line) = (*bytes.first()?, String::from_utf8_lossy(bytes.get(1..end)?).into_owned());
+        let kind = *bytes.first()?;
+        let line = String::from_utf8_lossy(bytes.get(1..end)?).into_owned();
         *bytes = &bytes[end + 2..];
         match kind {
             b'+' => Some(Reply::Simple(line)),

@@ -53,7 +53,9 @@ fn pick(set: &mut Set, call: Call<'_>) -> Outcome {
 
 /// `SMOVE source destination member`.
 fn smove(db: &mut Db, call: Call<'_>) -> Outcome {
-    let (from, to, member) = (&call.args[1], &call.args[2], &call.args[3]);
+    let from = &call.args[1];
+    let to = &call.args[2];
+    let member = &call.args[3];
     if !db.keys.contains_key(from) {
         return Ok(Reply::Integer(0));
     }

@@ -48,7 +48,8 @@ fn add(sketch: &mut Sketch, element: &[u8]) -> bool {
 /// Reads the registers of a string; `None` if it is no HyperLogLog.
 pub fn read(bytes: &[u8]) -> Option<Sketch> {
     let (head, rest) = bytes.split_at_checked(16)?;
-    let (mut sketch, mut at) = (Sketch::new(), 0);
+    let mut sketch = Sketch::new();
+    let mut at = 0;
     let mut put = |count: usize, value: u8| {
         if value > 0 {
             sketch.extend((at..at + count).map(|register| (register as u16, value)));
@@ -57,11 +58,14 @@ pub fn read(bytes: &[u8]) -> Option<Sketch> {
     };
     match head.strip_prefix(b"HYLL")?[0] {
         0 if rest.len() != REGISTERS as usize * 6 / 8 => return None,
-        0 => (0..REGISTERS as usize).for_each(|register| {
-            let (byte, bit) = (register * 6 / 8, register * 6 % 8);
-            let two = u16::from(rest[byte]) | u16::from(rest.get(byte + 1).copied().unwrap_or(0)) << 8;
-            put(1, (two >> bit & 63) as u8);
-        }),
+        0 => {
+            for register in 0..REGISTERS as usize {
+                let byte = register * 6 / 8;
+                let bit = register * 6 % 8;
+                let two = u16::from(rest[byte]) | u16::from(rest.get(byte + 1).copied().unwrap_or(0)) << 8;
+                put(1, (two >> bit & 63) as u8);
+            }
+        }
         _ => {
             let mut runs = rest.iter().map(|byte| usize::from(*byte));
             while let Some(run) = runs.next() {

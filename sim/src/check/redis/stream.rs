@@ -98,7 +98,8 @@ impl Db {
 }
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
-    let (key, args) = (call.args.get(1).map_or(&[][..], |key| key), call.args);
+    let key = call.args.get(1).map_or(&[][..], |key| key);
+    let args = call.args;
     Some(match name {
         "xadd" => add(db, call),
         "xlen" => db.stream(key).map(|stream| Reply::count(stream.map_or(0, |stream| stream.entries.len()))),
@@ -132,7 +133,8 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
 
 /// `XADD key [NOMKSTREAM] [MAXLEN|MINID threshold] *|id (field value)+`.
 fn add(db: &mut Db, call: Call<'_>) -> Outcome {
-    let (key, args) = (&call.args[1], call.args);
+    let key = &call.args[1];
+    let args = call.args;
     let mut at = 2 + usize::from(call.word(2) == "nomkstream");
     at += if ["maxlen", "minid"].contains(&call.word(at).as_str()) { 2 } else { 0 };
     let least_ms = args[at].strip_suffix(b"-*").and_then(|ms| id(ms, 0)).map_or(call.now_ms, |id| id.0);
@@ -177,7 +179,8 @@ fn trim(stream: &mut Stream, call: Call<'_>) -> Result<usize, Code> {
 /// `XRANGE key start end [COUNT count]`, or from the other end.
 fn range(db: &mut Db, backward: bool, call: Call<'_>) -> Outcome {
     let (start, end) = if backward { (3, 2) } else { (2, 3) };
-    let (start, end) = (bound(&call.args[start], 0)?, bound(&call.args[end], u64::MAX)?);
+    let start = bound(&call.args[start], 0)?;
+    let end = bound(&call.args[end], u64::MAX)?;
     let count = option(call, "count")?.unwrap_or(usize::MAX);
     let Some(stream) = db.stream(&call.args[1])? else { return Ok(Reply::Array(Vec::new())) };
     let inside = stream.entries.iter().filter(|(id, _)| (start..=end).contains(id));
@@ -210,7 +213,9 @@ fn read(db: &mut Db, call: Call<'_>) -> Outcome {
 
 /// `XGROUP subcommand key group ..`.
 fn groups(db: &mut Db, call: Call<'_>) -> Outcome {
-    let (key, name, args) = (&call.args[2], &call.args[3], call.args);
+    let key = &call.args[2];
+    let name = &call.args[3];
+    let args = call.args;
     if db.stream(key)?.is_none() {
         if call.word(5) != "mkstream" {
             return Err(ERR);
@@ -248,7 +253,8 @@ fn groups(db: &mut Db, call: Call<'_>) -> Outcome {
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key >|id`.
 fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
-    let (name, consumer) = (&call.args[2], &call.args[3]);
+    let name = &call.args[2];
+    let consumer = &call.args[3];
     let count = option(call, "count")?.unwrap_or(usize::MAX);
     let keeps = !call.args.iter().any(|arg| arg == b"noack");
     let (key, behind) = streams(call.args).next().ok_or(ERR)?;
@@ -327,9 +333,11 @@ fn claim(db: &mut Db, call: Call<'_>) -> Outcome {
 fn claim_any(db: &mut Db, call: Call<'_>) -> Outcome {
     let (entries, group) = db.group(&call.args[1], &call.args[2])?;
     let idle_ms = call.number(4)? as u64;
-    let (start, count) = (bound(&call.args[5], 0)?, option(call, "count")?.ok_or(ERR)?);
+    let start = bound(&call.args[5], 0)?;
+    let count = option(call, "count")?.ok_or(ERR)?;
     group.consumers.insert(call.args[3].clone());
-    let (mut found, mut gone) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut gone = Vec::new();
     // The command examines this many entries for each one that it may return.
     let mut ids = group.pending.range(start..).map(|(id, _)| *id).collect::<Vec<_>>().into_iter();
     let mut looks = count * 10;

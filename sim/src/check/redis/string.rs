@@ -33,7 +33,9 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "set" => set(db, call),
         "getex" => db.string(&args[1]).map(Reply::maybe).inspect(|_| {
             let expiry = args.get(3).and_then(|ms| number(ms).ok()).map(|ms| call.now_ms + ms as u64);
-            db.entry_mut(&args[1]).into_iter().filter(|_| args.len() > 2).for_each(|entry| entry.expiry = expiry);
+            for entry in db.entry_mut(&args[1]).into_iter().filter(|_| args.len() > 2) {
+                entry.expiry = expiry;
+            }
         }),
         "getset" => db.string(&args[1]).map(Reply::maybe).inspect(|_| db.set(&args[1], args[2].clone(), None)),
         "getdel" => db.string(&args[1]).map(Reply::maybe).inspect(|_| drop(db.keys.remove(&args[1]))),
@@ -50,13 +52,17 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "setrange" => setrange(db, call),
         "mget" => Ok(Reply::Array(args[1..].iter().map(|key| Reply::maybe(db.string(key).ok().flatten())).collect())),
         "mset" => {
-            args[1..].chunks(2).for_each(|pair| db.set(&pair[0], pair[1].clone(), None));
+            for pair in args[1..].chunks(2) {
+                db.set(&pair[0], pair[1].clone(), None);
+            }
             Ok(Reply::ok())
         }
         "msetnx" => {
             let free = args[1..].chunks(2).all(|pair| !db.keys.contains_key(&pair[0]));
             if free {
-                args[1..].chunks(2).for_each(|pair| db.set(&pair[0], pair[1].clone(), None));
+                for pair in args[1..].chunks(2) {
+                    db.set(&pair[0], pair[1].clone(), None);
+                }
             }
             Ok(Reply::Integer(free.into()))
         }
@@ -66,7 +72,8 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
 
 /// `SET key value [NX|XX] [GET] [PX milliseconds|KEEPTTL]`.
 fn set(db: &mut Db, call: Call<'_>) -> Outcome {
-    let (key, value) = (&call.args[1], &call.args[2]);
+    let key = &call.args[1];
+    let value = &call.args[2];
     let options: Vec<String> = (3..call.args.len()).map(|at| call.word(at)).collect();
     let has = |name: &str| options.iter().any(|option| option == name);
     let expiry = match options.iter().position(|option| option == "px") {
@@ -102,7 +109,8 @@ fn getrange(db: &Db, call: Call<'_>) -> Outcome {
 }
 
 fn setrange(db: &mut Db, call: Call<'_>) -> Outcome {
-    let (key, part) = (&call.args[1], &call.args[3]);
+    let key = &call.args[1];
+    let part = &call.args[3];
     let start = usize::try_from(call.number(2)?).map_err(|_| ERR)?;
     let mut value = db.string(key)?.cloned().unwrap_or_default();
     if !part.is_empty() {

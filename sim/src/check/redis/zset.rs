@@ -57,7 +57,8 @@ fn add(zset: &mut Zset, call: Call<'_>) -> Outcome {
     let options: Vec<String> =
         (2..).map(|at| call.word(at)).take_while(|word| word.starts_with(char::is_alphabetic)).collect();
     let has = |name: &str| options.iter().any(|option| option == name);
-    let (mut added, mut changed) = (0, 0);
+    let mut added = 0;
+    let mut changed = 0;
     for pair in call.args[2 + options.len()..].chunks(2) {
         let new = score(&pair[0])?;
         match zset.get(&pair[1]).copied() {
@@ -127,7 +128,8 @@ fn tell(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
 
 fn by_rank(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Outcome {
     let from_end = |at: i64| if at < 0 { at + all.len() as i64 } else { at };
-    let (start, stop) = (from_end(call.number(2)?), from_end(call.number(3)?));
+    let start = from_end(call.number(2)?);
+    let stop = from_end(call.number(3)?);
     let found: Vec<_> =
         (0..).zip(all).filter(|(at, _)| (start..=stop).contains(at)).map(|(_, one)| one.clone()).collect();
     Ok(tell(&found, call))
@@ -139,6 +141,7 @@ fn within(call: Call<'_>) -> Result<impl Fn(f64) -> bool, Code> {
         Some(rest) => Ok::<_, Code>((score(rest)?, true)),
         None => Ok((score(&call.args[at])?, false)),
     };
-    let ((low, above), (high, below)) = (bound(2)?, bound(3)?);
+    let (low, above) = bound(2)?;
+    let (high, below) = bound(3)?;
     Ok(move |score: f64| (score > low || score == low && !above) && (score < high || score == high && !below))
 }

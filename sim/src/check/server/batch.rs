@@ -105,7 +105,9 @@ impl Draft {
 }
 
 fn undo(content: &mut Content, changes: &[KeyChange]) {
-    changes.iter().rev().for_each(|change| drop(put(content, &change.key, change.before.clone())));
+    for change in changes.iter().rev() {
+        put(content, &change.key, change.before.clone());
+    }
 }
 
 /// Checks that a batch reports each key that it changes. Watches, client caches and keyspace events depend on that.
@@ -144,14 +146,15 @@ impl ServerModel {
 
     pub(super) fn note_command(&mut self, place: Place, ran: ObservedCommand<'_>) -> Judged {
         let ObservedCommand { db, now_us, args, mut reply, protocol, waiter } = ran;
-        let (args, reply): (Words, _) =
-            (args.iter().map(|arg| arg.to_vec()).collect(), Reply::read(&mut reply).unwrap_or(Reply::Null));
+        let args: Words = args.iter().map(|arg| arg.to_vec()).collect();
+        let reply = Reply::read(&mut reply).unwrap_or(Reply::Null);
         let served = self.waiters.extract_if(.., |known| Some(known.id) == waiter).last();
         ensure(served.is_some() == waiter.is_some(), "wrong-wait", || {
             format!("a client is served after it has left; {}", show(&args))
         })?;
         let is_live = self.copy(place).content.is_some() && now_us > 0 && waiter.is_none();
-        let (batch, (after_us, offset)) = (self.batches.entry(place.fiber).or_default(), wall(place.node));
+        let batch = self.batches.entry(place.fiber).or_default();
+        let (after_us, offset) = wall(place.node);
         if is_live && self.is_cluster {
             self.clock_error_us = self
                 .clock_error_us
@@ -176,7 +179,8 @@ impl ServerModel {
     }
 
     pub(super) fn note_blocked(&mut self, place: Place, id: usize, args: &[Vec<u8>], keys: &[usize]) {
-        let (since, batch) = (self.tick(), self.batches.entry(place.fiber).or_default());
+        let since = self.tick();
+        let batch = self.batches.entry(place.fiber).or_default();
         let request =
             batch.commands.iter().rfind(|command| command.served.is_none()).expect("a command blocks").clone();
         batch.blocks = true;
@@ -187,7 +191,8 @@ impl ServerModel {
     /// Checks that a blocked client has not stayed at a node that no longer leads.
     pub(super) fn judge_leaving(&mut self, id: usize) -> Judged {
         let Some(waiter) = self.waiters.extract_if(.., |known| known.id == id).last() else { return Ok(()) };
-        let (is_due, copy) = (self.is_cluster && !self.may_be_late, self.copy(waiter.place));
+        let is_due = self.is_cluster && !self.may_be_late;
+        let copy = self.copy(waiter.place);
         let waited_ns = now_ns() - copy.deposed_ns;
         ensure(!is_due || copy.content.is_some() || waited_ns < REDIRECTED_NS, "wrong-wait", || {
             format!("a blocked client stays at a node that no longer leads; {}", show(&waiter.args))
@@ -270,7 +275,8 @@ impl ServerModel {
             // Reads leave expired data in the store of a replica, and during a pause.
             undo(&mut content, &std::mem::take(&mut changes));
         }
-        (batch.changes, batch.is_relayed) = (changes.into(), commit.is_relayed);
+        batch.changes = changes.into();
+        batch.is_relayed = commit.is_relayed;
         let copy = self.copies.entry((place.node, place.group)).or_default();
         if !batch.changes.is_empty() && !commit.is_relayed {
             let branch = *copy.branch.get_or_insert_with(|| {
@@ -336,9 +342,9 @@ impl ServerModel {
         for (at, change) in commit.plan.changes().enumerate() {
             let key = (change.db, change.key.to_vec());
             // The reference may have dropped expired fields earlier than the server.
-            self.watches
-                .iter_mut()
-                .for_each(|watch| watch.is_touched |= change.event == "hexpired" && watch.key == key);
+            for watch in &mut self.watches {
+                watch.is_touched |= change.event == "hexpired" && watch.key == key;
+            }
             // A key may also expire after the batch has written it, when that looks for clients to serve.
             let is_last = || commit.plan.changes().skip(at + 1).all(|later| later.key != change.key);
             let is_new =
@@ -353,7 +359,9 @@ impl ServerModel {
                 _ if change.event == "hexpired" && is_maintenance => {
                     let call = Call { args: &[b"HLEN".to_vec(), key.1], now_ms: commit.now_ms, given: &Reply::Null };
                     let changes = self.reference.run(&draft.content, key.0, call, Protocol::Resp2).changes;
-                    changes.into_iter().for_each(|(key, value)| draft.put(key, value));
+                    for (key, value) in changes {
+                        draft.put(key, value);
+                    }
                     continue;
                 }
                 _ => continue,
@@ -484,17 +492,23 @@ impl ServerModel {
         {
             return Err(("broken-pause", format!("a client writes during a pause; {}", change.request)));
         }
-        let (now, copy) = (self.tick(), self.copies.entry((place.node, place.group)).or_default());
-        batch.number.iter().for_each(|number| self.history.writes[*number].is_stored = Some(is_stored));
+        let now = self.tick();
+        let copy = self.copies.entry((place.node, place.group)).or_default();
+        for number in &batch.number {
+            self.history.writes[*number].is_stored = Some(is_stored);
+        }
         if let Some(content) = copy.content.as_mut().filter(|_| !is_stored) {
             undo(content, &batch.changes);
         } else if let Some(number) = batch.number {
-            [&mut copy.has, &mut copy.own, &mut copy.ever].into_iter().for_each(|set| set.insert(number));
+            for set in [&mut copy.has, &mut copy.own, &mut copy.ever] {
+                set.insert(number);
+            }
         }
         for change @ KeyChange { key, after, unit, request, .. } in batch.changes.iter().filter(|_| is_stored) {
             // A request counts as a whole: two swaps in one script leave the databases as they were.
             let own = || batch.changes.iter().filter(|other| other.key == *key && Rc::ptr_eq(&other.request, request));
-            let (first, last) = (own().next().unwrap_or(change), own().next_back().unwrap_or(change));
+            let first = own().next().unwrap_or(change);
+            let last = own().next_back().unwrap_or(change);
             let modifies = is_modified(first.before.as_ref(), last.after.as_ref());
             self.modified.extend(
                 modifies.then(|| ((place.node, key.1.clone()), (*unit, now, place.fiber))).filter(|_| *key != LIBRARY),
@@ -517,7 +531,9 @@ impl ServerModel {
     }
 
     fn hand_over(&mut self, place: Place, batch: OpenBatch, is_stored: bool, has_written: bool) {
-        let (rests_on, disk_seq, mut from) = (self.copy(place).has.clone(), self.copy(place).disk_seq, 0);
+        let rests_on = self.copy(place).has.clone();
+        let disk_seq = self.copy(place).disk_seq;
+        let mut from = 0;
         let blocked = batch.commands.iter().rposition(|command| command.served.is_none()).filter(|_| batch.blocks);
         for (at, (mut command, (unit, end))) in batch.commands.into_iter().zip(batch.ends).enumerate() {
             let changes = batch.changes.get(std::mem::replace(&mut from, end)..end).unwrap_or_default();
@@ -527,9 +543,13 @@ impl ServerModel {
                 return;
             }
             let waiter = command.served.take();
-            waiter.iter().for_each(|waiter| command.args.clone_from(&waiter.request.args));
-            let (write, began) = (batch.number.filter(|_| is_write && has_written), batch.began);
-            let (rests_on, required) = (rests_on.clone(), batch.required.clone());
+            for waiter in &waiter {
+                command.args.clone_from(&waiter.request.args);
+            }
+            let write = batch.number.filter(|_| is_write && has_written);
+            let began = batch.began;
+            let rests_on = rests_on.clone();
+            let required = batch.required.clone();
             let execution = Execution { command, place, began, unit, write, rests_on, required, disk_seq };
             self.note_execution(waiter.map_or(place, |waiter| waiter.place), execution);
         }

@@ -45,7 +45,8 @@ type VisitPart<'v> = dyn FnMut(&[u8], &[u8], Option<u64>) + 'v;
 impl KeyValue {
     fn new(entry: Entry, payload: Vec<u8>, rest: Vec<String>, is_modelled: bool) -> Rc<KeyValue> {
         let value = KeyValue { entry: Rc::new(entry), payload, is_modelled, rest, lasting: 0, expiring: Vec::new() };
-        let (mut lasting, mut expiring) = (0_u64, Vec::new());
+        let mut lasting = 0_u64;
+        let mut expiring = Vec::new();
         value.visit(&mut |name, bytes, expiry| match expiry {
             Some(at) => expiring.push((at, hash64(bytes, hash64(name, at)))),
             None => lasting = lasting.wrapping_add(hash64(bytes, hash64(name, 1))),
@@ -78,7 +79,8 @@ impl KeyValue {
         known: Option<&Rc<KeyValue>>,
     ) -> Result<Option<Rc<KeyValue>>, Failure> {
         let Some(expiry) = ctx.header(key)?.map(|header| header.expiry) else { return Ok(None) };
-        let (request, mut out) = ([b"dump", key], Encoder::new(Protocol::Resp2));
+        let request = [b"dump", key];
+        let mut out = Encoder::new(Protocol::Resp2);
         find_command(&request).expect("a command").0(ctx, &request, &mut out)?;
         let Some(Reply::Bulk(payload)) = Reply::read(&mut out.bytes()) else { return Ok(None) };
         let known = known.filter(|known| known.payload == payload && known.entry.expiry == expiry);
@@ -103,7 +105,9 @@ impl KeyValue {
                 );
             }
         };
-        let (mut rest, mut group, mut consumer) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rest = Vec::new();
+        let mut group = Vec::new();
+        let mut consumer = Vec::new();
         let read = rdb::read_payload(&payload, &mut |piece| {
             match (&mut value, piece) {
                 (Value::String(text), Piece::Text(bytes)) => text.extend(bytes),
@@ -121,7 +125,8 @@ impl KeyValue {
                     rest.push(format!("{state:?}"));
                 }
                 (Value::Stream(stream), Piece::Group { name, last, read }) => {
-                    (group, consumer) = (name.to_vec(), Vec::new());
+                    group = name.to_vec();
+                    consumer = Vec::new();
                     stream.groups.insert(name.to_vec(), Group { last: (last.ms, last.seq), ..Group::default() });
                     rest.push(format!("group {} at {last:?} has read {read:?}", name.escape_ascii()));
                 }
@@ -151,18 +156,36 @@ impl KeyValue {
 
     fn visit(&self, visit: &mut VisitPart<'_>) {
         let mut part = |name: String, bytes: &[u8]| visit(name.as_bytes(), bytes, None);
-        self.rest.iter().enumerate().for_each(|(at, piece)| part(format!("piece {at}"), piece.as_bytes()));
+        for (at, piece) in self.rest.iter().enumerate() {
+            part(format!("piece {at}"), piece.as_bytes());
+        }
         match &self.entry.value {
             Value::String(text) => visit(b"value", text, None),
             Value::Sketch(registers) => visit(b"registers", format!("{registers:?}").as_bytes(), None),
-            Value::List(list) => list.iter().enumerate().for_each(|(at, item)| part(at.to_string(), item)),
-            Value::Set(set) => set.iter().for_each(|member| visit(member, b"a member", None)),
-            Value::Zset(zset) => {
-                zset.iter().for_each(|(name, score)| visit(name, (score + 0.0).to_string().as_bytes(), None))
+            Value::List(list) => {
+                for (at, item) in list.iter().enumerate() {
+                    part(at.to_string(), item);
+                }
             }
-            Value::Hash(hash) => hash.iter().for_each(|(name, field)| visit(name, &field.value, field.expiry)),
+            Value::Set(set) => {
+                for member in set {
+                    visit(member, b"a member", None);
+                }
+            }
+            Value::Zset(zset) => {
+                for (name, score) in zset {
+                    visit(name, (score + 0.0).to_string().as_bytes(), None);
+                }
+            }
+            Value::Hash(hash) => {
+                for (name, field) in hash {
+                    visit(name, &field.value, field.expiry);
+                }
+            }
             Value::Stream(stream) => {
-                stream.entries.iter().for_each(|(id, fields)| part(format!("{id:?}"), &fields.join(&b' ')));
+                for (id, fields) in &stream.entries {
+                    part(format!("{id:?}"), &fields.join(&b' '));
+                }
                 for (name, group) in &stream.groups {
                     let name = name.escape_ascii();
                     part(format!("consumers of {name}"), &Vec::from_iter(group.consumers.clone()).join(&b' '));

@@ -24,7 +24,9 @@ impl WriteSet {
 
     pub(super) fn add(&mut self, other: &WriteSet) {
         self.0.resize(self.0.len().max(other.0.len()), 0);
-        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
+        for (own, other) in self.0.iter_mut().zip(&other.0) {
+            *own |= other;
+        }
     }
 
     pub(super) fn without(&self, other: &WriteSet) -> WriteSet {
@@ -97,7 +99,8 @@ impl WriteHistory {
 
     /// Adds a write that is on its way to the store. Returns its number.
     pub(super) fn append(&mut self, branch: usize, changes: Rc<[KeyChange]>) -> usize {
-        let (number, own) = (self.writes.len(), &mut self.branches[branch].writes);
+        let number = self.writes.len();
+        let own = &mut self.branches[branch].writes;
         let open = own.iter().copied().filter(|other| self.writes[*other].is_stored.is_none());
         let overlapping = open.chain([number]).collect();
         own.push(number);
@@ -114,12 +117,15 @@ impl WriteHistory {
             |content: &Content| content.iter().fold(0, |sum, (key, value)| sum ^ hash(key, Some(value), horizon_ms));
         if self.incomplete.contains(&group) {
             let mut all = WriteSet::default();
-            (0..self.writes.len()).for_each(|number| all.insert(number));
+            for number in 0..self.writes.len() {
+                all.insert(number);
+            }
             return Ok(all);
         }
         let mut all = (sum(content) == 0).then(WriteSet::default);
         for branch in self.branches.iter().filter(|branch| branch.group == group) {
-            let (mut gap, mut has) = (sum(content) ^ sum(&branch.base), branch.inherited.clone());
+            let mut gap = sum(content) ^ sum(&branch.base);
+            let mut has = branch.inherited.clone();
             let mut found = |has: &WriteSet| all.get_or_insert_default().add(has);
             if gap == 0 {
                 found(&has);
@@ -174,7 +180,9 @@ impl WriteHistory {
             for write in
                 branch.writes.iter().map(|number| &self.writes[*number]).filter(|write| write.is_stored != Some(false))
             {
-                write.changes.iter().for_each(|change| drop(put(&mut state, &change.key, change.after.clone())));
+                for change in write.changes.iter() {
+                    put(&mut state, &change.key, change.after.clone());
+                }
                 let distance = differing(content, &state, horizon_ms).len();
                 if distance <= best.0 {
                     best = (distance, state.clone());

@@ -85,8 +85,9 @@ impl ServerModel {
             if let [name, channel, text] = &call[..]
                 && name.ends_with(b"publish")
             {
-                let (is_shard, is_undone, begun) =
-                    (name[0] == b's', calls.iter().any(|call| call[0] == b"fail"), self.tick());
+                let is_shard = name[0] == b's';
+                let is_undone = calls.iter().any(|call| call[0] == b"fail");
+                let begun = self.tick();
                 self.posts.push(Post {
                     channel: channel.clone(),
                     text: text.clone(),
@@ -106,10 +107,9 @@ impl ServerModel {
         {
             return;
         }
-        self.posts
-            .iter_mut()
-            .filter(|post| post.text == text)
-            .for_each(|post| _ = post.left.entry(place.node).or_insert(self.clock));
+        for post in self.posts.iter_mut().filter(|post| post.text == text) {
+            post.left.entry(place.node).or_insert(self.clock);
+        }
     }
 
     /// Gives the messages and events of a batch their place. Returns their numbers.
@@ -145,7 +145,9 @@ impl ServerModel {
 
     pub(super) fn judge_message(&mut self, session: &mut SessionModel, parts: &[Reply]) -> Judged {
         let parts: Vec<&[u8]> = parts.iter().filter_map(Reply::bytes).collect();
-        let (key, channel, text) = ((parts[0][0], parts[1].to_vec()), parts[parts.len() - 2], parts[parts.len() - 1]);
+        let key = (parts[0][0], parts[1].to_vec());
+        let channel = parts[parts.len() - 2];
+        let text = parts[parts.len() - 1];
         let wrong = |what: &str| {
             (
                 "messages-apart",

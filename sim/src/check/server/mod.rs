@@ -116,8 +116,9 @@ pub(crate) struct ServerModel {
 impl ServerModel {
     /// Makes it the model of a cluster with so many `groups`, or else of servers that may have replicas.
     pub(crate) fn configure(&mut self, groups: Option<usize>, has_replicas: bool) {
-        (self.is_cluster, self.groups, self.history.splits_batches) =
-            (groups.is_some(), groups.unwrap_or(1), has_replicas);
+        self.is_cluster = groups.is_some();
+        self.groups = groups.unwrap_or(1);
+        self.history.splits_batches = has_replicas;
     }
 
     /// Counts the commands that batches have run. One is unjudged if no single reply is right, or if its acknowledged write is excused.

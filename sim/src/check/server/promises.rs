@@ -70,7 +70,8 @@ impl ServerModel {
     /// Records that a process begins, with these settings.
     pub(crate) fn start_node(&mut self, node: u8, settings: BTreeMap<String, String>) {
         self.settings.insert(node, settings);
-        let (losses, copy) = (disk(node, |disk| disk.losses), self.copies.entry((node, 0)).or_default());
+        let losses = disk(node, |disk| disk.losses);
+        let copy = self.copies.entry((node, 0)).or_default();
         if std::mem::replace(&mut copy.disk_losses, losses) != losses {
             copy.kept = WriteSet::default();
         }
@@ -83,13 +84,16 @@ impl ServerModel {
 
     /// Records the end of a process. It `is_punctual` if nothing has delayed or failed its syncs.
     pub(crate) fn end_node(&mut self, node: u8, is_orderly: bool, is_punctual: bool) {
-        let (now_ns, saves) = (now_ns(), self.has_log(node) || !self.setting(node, "save").is_empty());
+        let now_ns = now_ns();
+        let saves = self.has_log(node) || !self.setting(node, "save").is_empty();
         let acknowledged = self.acknowledged.get(&0).cloned().unwrap_or_default();
         // Save points follow the wall clock.
         let is_timely = is_punctual && (self.has_log(node) || !self.has_clock_stepped);
         for (_, copy) in self.copies.range_mut((node, 0)..(node + 1, 0)) {
             let synced = copy.ageing.drain(..).filter(|(at_ns, _)| is_timely && at_ns + SYNCED_NS < now_ns);
-            synced.for_each(|(_, writes)| copy.durable.add(&writes));
+            for (_, writes) in synced {
+                copy.durable.add(&writes);
+            }
             if is_orderly && is_punctual && saves {
                 copy.durable.add(&acknowledged.within(&copy.has).within(&copy.own));
             }
@@ -154,7 +158,8 @@ impl ServerModel {
 
     fn promise_durable(&mut self, place: Place, writes: &WriteSet, disk_seq: u64) {
         let copy = self.copy(place);
-        let (is_new, losses) = (writes.without(&copy.durable).numbers().next().is_some(), copy.disk_losses);
+        let is_new = writes.without(&copy.durable).numbers().next().is_some();
+        let losses = copy.disk_losses;
         copy.durable.add(writes);
         let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
         // A failed sync may have dropped the bytes.
@@ -168,7 +173,8 @@ impl ServerModel {
 
     /// Judges the reply to `WAIT`, or to `WAITAOF` if `is_local` is given. `last` is the session's last write.
     pub(super) fn judge_wait(&mut self, last: &Execution, is_local: Option<bool>, replicas: usize) -> Judged {
-        let (place, mut write) = (last.place, WriteSet::default());
+        let place = last.place;
+        let mut write = WriteSet::default();
         let Some(number) = last.write.filter(|number| !self.is_cluster && self.copy(place).own.has(*number)) else {
             return Ok(());
         };
@@ -194,7 +200,8 @@ impl ServerModel {
 
     /// Checks that replicas have all writes of a master that hands over, or that has waited for them before its end.
     pub(crate) fn judge_handover(&self, master: u8) -> Judged {
-        let (own, mut copied) = (&self.copies[&(master, 0)], WriteSet::default());
+        let own = &self.copies[&(master, 0)];
+        let mut copied = WriteSet::default();
         for (_, copy) in self.copies.iter().filter(|((node, _), _)| *node != master) {
             copied.add(if copy.is_unreadable { &own.has } else { &copy.ever });
         }
@@ -204,14 +211,17 @@ impl ServerModel {
 
     fn acknowledged_before(&self, moment: Time) -> WriteSet {
         let mut all = WriteSet::default();
-        self.acknowledgements.iter().filter(|(at, _)| *at < moment).for_each(|(_, writes)| all.add(writes));
+        for (_, writes) in self.acknowledgements.iter().filter(|(at, _)| *at < moment) {
+            all.add(writes);
+        }
         all.without(&self.excused)
     }
 
     /// Records the reply to a `SAVE` that was `requested` at that moment. A power loss tests half of them.
     pub(super) fn note_saved(&mut self, place: Place, requested: Time) {
         if !self.has_log(place.node) {
-            let (saved, copy) = (self.acknowledged_before(requested), self.copy(place));
+            let saved = self.acknowledged_before(requested);
+            let copy = self.copy(place);
             copy.durable.add(&saved.within(&copy.has).within(&copy.own));
             self.suspects.extend(requested.is_multiple_of(2).then_some(place.node));
         }
@@ -225,7 +235,8 @@ impl ServerModel {
 
     /// Finds the writes in a node's content, which is new.
     pub(super) fn adopt(&mut self, place: Place, when: &str) -> Judged {
-        let (horizon_ms, copy) = (self.horizon(), self.copies.entry((place.node, place.group)).or_default());
+        let horizon_ms = self.horizon();
+        let copy = self.copies.entry((place.node, place.group)).or_default();
         let has = self.history.explain(place.group, copy.content.as_ref().expect("it is known"), horizon_ms);
         copy.has = has.map_err(|why| ("copy-apart", format!("a node has data that no master had, {when}; {why}")))?;
         copy.ever.add(&copy.has);
@@ -250,7 +261,9 @@ impl ServerModel {
 
     /// Records that the loads so far are complete, so that client caches must know of them.
     pub(crate) fn end_loads(&mut self) {
-        self.modified.values_mut().for_each(|(_, ended, _)| *ended = self.clock.min(*ended));
+        for (_, ended, _) in self.modified.values_mut() {
+            *ended = self.clock.min(*ended);
+        }
     }
 
     /// Judges the content of a node's databases, which it shows under all locks. `None` means that it does not serve them.
@@ -268,8 +281,13 @@ impl ServerModel {
             self.copy(place).is_unreadable = read.is_err();
         }
         let mut content = read.unwrap_or_default();
-        content.iter_mut().filter(|_| self.is_cluster).for_each(|content| drop(content.remove(&LIBRARY)));
-        let (is_cluster, copy) = (self.is_cluster, self.copies.entry((place.node, place.group)).or_default());
+        if self.is_cluster {
+            for content in &mut content {
+                content.remove(&LIBRARY);
+            }
+        }
+        let is_cluster = self.is_cluster;
+        let copy = self.copies.entry((place.node, place.group)).or_default();
         if occasion == Occasion::Inspection || occasion == Occasion::Start && is_cluster {
             let judged = content
                 .zip(copy.content.as_ref())
@@ -289,7 +307,9 @@ impl ServerModel {
             self.modified.extend(keys.map(|key| ((place.node, key.1.clone()), (self.clock, Time::MAX, 0))));
         }
         copy.disk_seq = disk(place.node, |disk| disk.seq);
-        self.watches.iter_mut().for_each(|watch| watch.is_touched |= watch.place.node == place.node);
+        for watch in &mut self.watches {
+            watch.is_touched |= watch.place.node == place.node;
+        }
         if copy.content.is_none() {
             return Ok(());
         }
@@ -299,7 +319,9 @@ impl ServerModel {
         if is_cluster {
             return Ok(());
         }
-        [&copy.kept, &copy.durable].into_iter().for_each(|writes| promised.add(writes));
+        for writes in [&copy.kept, &copy.durable] {
+            promised.add(writes);
+        }
         self.history
             .require(&copy.has, &promised)
             .map_err(|why| ("lost-write", format!("a promised write is gone {when}; {why}")))
@@ -307,7 +329,8 @@ impl ServerModel {
 
     /// Judges a backup, or the copy of a follower. It must have the writes that were acknowledged before it was `requested`.
     pub(crate) fn judge_backup(&mut self, mut content: Content, requested: Time) -> Result<(), String> {
-        let (horizon_ms, mut has) = (self.horizon(), WriteSet::default());
+        let horizon_ms = self.horizon();
+        let mut has = WriteSet::default();
         content.retain(|key, _| *key != LIBRARY || !self.is_cluster);
         for group in 0..self.groups {
             let own = content.extract_if(.., |key, _| part_of(slot(&key.1), self.groups) == group).collect();
@@ -325,12 +348,15 @@ impl ServerModel {
 
     /// Checks that a master has every acknowledged write without an excuse and no expired key, and that all nodes at its offset have its content.
     pub(crate) fn judge_settled(&mut self, master: u8) -> Judged {
-        let (horizon_ms, own) = (self.horizon(), &self.copies[&(master, 0)]);
+        let horizon_ms = self.horizon();
+        let own = &self.copies[&(master, 0)];
         let due = own.content.iter().flatten().find(|(_, value)| value.is_due(wall(master).0 / 1000));
         due.map_or(Ok(()), |(key, _)| Err(("no-progress", format!("an expired key stays; {}", key.1.escape_ascii()))))?;
         // Writes that have expired or undone each other may count for only one of two equal copies.
         let mut has = WriteSet::default();
-        self.copies.values().for_each(|copy| has.add(&copy.has));
+        for copy in self.copies.values() {
+            has.add(&copy.has);
+        }
         let judged = self.history.require(&has, &self.acknowledged_before(Time::MAX));
         judged.map_err(|why| ("lost-write", format!("the last master misses an acknowledged write; {why}")))?;
         for (found, expected) in self.copies.values().filter_map(|copy| copy.content.as_ref().zip(own.content.as_ref()))

@@ -85,7 +85,9 @@ impl Reference {
         let is_local = !spec.has(EXCLUSIVE) && !["copy", "move"].contains(&spec.name);
         let dbs = if is_local { db..db + 1 } else { 0..DATABASES };
         let keys: Vec<DbKey> = dbs.flat_map(|db| names.iter().map(move |name| (db, name.to_vec()))).collect();
-        keys.iter().for_each(|key| self.load(key, content.get(key)));
+        for key in &keys {
+            self.load(key, content.get(key));
+        }
         let popped: Words = leaves(call.given).into_iter().filter(|_| spec.name == "spop").collect();
         let removal = (!popped.is_empty()).then(|| [vec![b"srem".to_vec(), call.args[1].clone()], popped].concat());
         let (reply, has_written) =
@@ -129,7 +131,8 @@ impl Reference {
     }
 
     fn execute(&mut self, db: usize, now_ms: u64, args: &[&[u8]], protocol: Protocol) -> (Reply, bool) {
-        let ((run, spec), mut out) = (find_command(args).expect("a data command"), Encoder::new(protocol));
+        let (run, spec) = find_command(args).expect("a data command");
+        let mut out = Encoder::new(protocol);
         self.plan.clear();
         self.plan.add(spec, args);
         self.plan.add_all();
@@ -191,7 +194,8 @@ impl Reference {
             model::expire(&mut model, call.now_ms);
             Some(model)
         };
-        let (mut model, found) = (model_of(before)?, model_of(&self.held)?);
+        let mut model = model_of(before)?;
+        let found = model_of(&self.held)?;
         let reply = model::run(&mut model, db, Call { args: &args, ..call });
         if protocol == Protocol::Resp2 && !reply.allows(call.given) {
             return Some(format!("it replies {}, and the model {reply}", call.given));

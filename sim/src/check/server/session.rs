@@ -196,11 +196,11 @@ impl ServerModel {
         if has_ended || ["unwatch", "reset"].contains(&name) && reply.error().is_none() {
             self.watches.retain(|watch| watch.place.fiber != session.place.fiber);
         }
-        session
-            .cache
-            .iter_mut()
-            .filter(|_| name != "multi")
-            .for_each(|cache| cache.is_flipped = name == "client|caching" && reply.error().is_none());
+        if name != "multi" {
+            for cache in &mut session.cache {
+                cache.is_flipped = name == "client|caching" && reply.error().is_none();
+            }
+        }
         session.skip(if session.requests.is_empty() { session.executions.len() } else { 0 })
     }
 
@@ -224,7 +224,8 @@ impl ServerModel {
                 self.acknowledge(&execution)?;
             }
             if execution.write.is_some() {
-                (session.last_write, session.owed_bytes) = (Some(execution), session.unread.len());
+                session.last_write = Some(execution);
+                session.owed_bytes = session.unread.len();
             }
         } else if is_data && reply.error().is_none() {
             return Err((
@@ -275,7 +276,10 @@ impl ServerModel {
                     format!("a key is not watched; {}", show(args))
                 })?
             }
-            ("client|unpause", ..) => (self.open_unpauses, self.unpaused) = (self.open_unpauses - 1, now),
+            ("client|unpause", ..) => {
+                self.open_unpauses -= 1;
+                self.unpaused = now;
+            }
             ("client|pause", ..) if self.open_unpauses == 0 && self.unpaused < began => {
                 // Half of the time, since the node's clock may be fast.
                 let ms: u64 = String::from_utf8_lossy(&args[2]).parse().unwrap_or(0);
@@ -302,7 +306,9 @@ impl ServerModel {
             .as_mut()
             .filter(|cache| has_read && !cache.has("BCAST") && cache.has("OPTIN") == cache.is_flipped)
         {
-            keys_of(spec, args).into_iter().for_each(|key| _ = cache.read.entry(key.clone()).or_insert(unit));
+            for key in keys_of(spec, args) {
+                cache.read.entry(key.clone()).or_insert(unit);
+            }
         }
         Ok(())
     }
@@ -310,7 +316,8 @@ impl ServerModel {
     fn invalidate(&mut self, session: &mut SessionModel, keys: &Reply) {
         let (now, Some(cache)) = (self.tick(), &mut session.cache) else { return };
         if *keys == Reply::Null {
-            (cache.since, cache.read) = (now, BTreeMap::new());
+            cache.since = now;
+            cache.read = BTreeMap::new();
         }
         for key in keys.elements().iter().filter_map(Reply::bytes) {
             cache.read.remove(key);
@@ -346,7 +353,8 @@ impl SessionModel {
         let is_open = self.queue.is_some();
         let is_right = match (name, reply.error()) {
             ("multi", None) => {
-                (self.queue, self.is_aborted) = (Some(Vec::new()), false);
+                self.queue = Some(Vec::new());
+                self.is_aborted = false;
                 !is_open
             }
             ("multi" | "watch", Some(text)) => is_open || !text.contains("MULTI"),

@@ -139,7 +139,8 @@ impl Command {
         println!("{names}, {jobs} at once");
         let slots: Vec<Slot> = (0..jobs).map(|_| Slot::default()).collect();
         for slot in &slots {
-            let (sweep, slot) = (Arc::clone(&sweep), Arc::clone(slot));
+            let sweep = Arc::clone(&sweep);
+            let slot = Arc::clone(slot);
             std::thread::spawn(move || sweep.work(&slot));
         }
         self.wait(&sweep, start, &stopped);
@@ -179,7 +180,8 @@ impl Command {
                 told = Instant::now();
                 let done: u64 = plan.shares.iter().map(|share| share.done).sum();
                 let seconds = start.elapsed().as_secs_f64();
-                let (rate, causes) = (done as f64 / seconds, plan.findings.len());
+                let rate = done as f64 / seconds;
+                let causes = plan.findings.len();
                 eprint!("\r\x1b[K{done} seeds, {rate:.0}/s, {seconds:.0} s, {causes} causes of violations");
                 let _ = std::io::stderr().flush();
             }
@@ -224,7 +226,8 @@ impl Command {
         case.violation = Some(violation.clone());
         let (case, name) = match small {
             Small::Done { case: small, runs } => {
-                let (before, after) = (Size::of(&case), Size::of(small));
+                let before = Size::of(&case);
+                let after = Size::of(small);
                 println!("  small:   {} of {} steps after {runs} runs", after.steps, before.steps);
                 min::tell(small, "    ", LINES_MAX);
                 (&**small, "min.simcase")
@@ -253,9 +256,15 @@ impl Command {
     fn next_command(&self, rest: &[(Profile, Range<u64>)], planted: &BTreeSet<String>) -> String {
         let last = rest.iter().map(|(profile, _)| *profile).max().unwrap_or_default();
         let mut line = format!("{} sweep --profile {}", last.command(), names(rest));
-        self.time.iter().for_each(|time| line.push_str(&format!(" --time {}s", time.as_secs())));
-        self.jobs.iter().for_each(|jobs| line.push_str(&format!(" --jobs {jobs}")));
-        planted.iter().for_each(|bug| line.push_str(&format!(" --planted {bug}")));
+        for time in &self.time {
+            line.push_str(&format!(" --time {}s", time.as_secs()));
+        }
+        for jobs in &self.jobs {
+            line.push_str(&format!(" --jobs {jobs}"));
+        }
+        for bug in planted {
+            line.push_str(&format!(" --planted {bug}"));
+        }
         line
     }
 }
@@ -317,7 +326,8 @@ impl Sweep {
                 let met = match answer {
                     Ok(Answer::Ran(violation, own)) => {
                         let sum = plan.coverage.entry(trial.profile).or_default();
-                        (sum.operations, sum.unjudged) = (sum.operations + own.operations, sum.unjudged + own.unjudged);
+                        sum.operations += own.operations;
+                        sum.unjudged += own.unjudged;
                         sum.marks.extend(own.marks);
                         violation.map(|violation| (violation, Small::Waiting))
                     }

@@ -82,7 +82,8 @@ impl Question {
 pub(super) fn serve() -> Result<(), String> {
     let (watched, patience) = mpsc::channel::<Option<Duration>>();
     std::thread::spawn(move || watch(&patience));
-    let (mut out, lines) = (std::io::stdout().lock(), std::io::stdin().lock().lines());
+    let mut out = std::io::stdout().lock();
+    let lines = std::io::stdin().lock().lines();
     for line in lines {
         let line = line.map_err(|error| format!("the sweep is gone: {error}"))?;
         let question: Question = serde_json::from_str(&line).map_err(|error| format!("not a question: {error}"))?;
@@ -129,10 +130,12 @@ impl Worker {
         // Ctrl-C must reach only the sweep, which then ends its workers.
         command.process_group(0);
         let mut child = command.spawn().map_err(|error| format!("cannot start a worker: {error}"))?;
-        let (to, from) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
+        let to = child.stdin.take().expect("piped");
+        let from = child.stdout.take().expect("piped");
         let stderr = child.stderr.take().expect("piped");
         let last_words = std::thread::spawn(move || {
-            let (mut text, mut rest) = (Vec::new(), stderr.take(LAST_WORDS_MAX));
+            let mut text = Vec::new();
+            let mut rest = stderr.take(LAST_WORDS_MAX);
             let _ = rest.read_to_end(&mut text);
             let _ = std::io::copy(&mut rest.into_inner(), &mut std::io::sink());
             String::from_utf8_lossy(&text).into_owned()

@@ -344,10 +344,14 @@ impl Work for Workload {
 fn simplify(op: &mut Op) {
     match op {
         Op::Append { records, .. } => {
-            records.iter_mut().for_each(|bytes| *bytes = crate::check::aof_record::RECORD_BYTES_MIN);
+            for bytes in records.iter_mut() {
+                *bytes = crate::check::aof_record::RECORD_BYTES_MIN;
+            }
         }
         Op::Scan { until, seek, pause_us, .. } => {
-            (*until, *seek, *pause_us) = (Bound::None, None, 0);
+            *until = Bound::None;
+            *seek = None;
+            *pause_us = 0;
         }
         Op::Sleep { us } | Op::WaitDurable { us } => *us = 1,
         _ => {}

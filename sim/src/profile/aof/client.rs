@@ -59,7 +59,8 @@ impl Client {
             Op::AppendIf { bytes, fence, behind } => self.append_if(id, *bytes, *fence, *behind),
             Op::Read { back } => self.read(id, *back),
             Op::Scan { from, until, written, seek, pause_us } => {
-                let (Client { env, aof, shared }, who) = (self, format!("the cursor of step {id}"));
+                let Client { env, aof, shared } = self;
+                let who = format!("the cursor of step {id}");
                 Reading { env, aof, shared, who, written: *written, pause_us: *pause_us }.scan(*from, *until, *seek);
             }
             Op::Truncate { keep } => self.truncate(id, *keep),
@@ -81,7 +82,8 @@ impl Client {
             Op::WaitDurable { us } => self.wait_durable(*us),
             Op::Metrics => {
                 let text = self.aof.prometheus();
-                let (flushes, performance) = (self.aof.flush_metrics(), self.aof.performance_metrics());
+                let flushes = self.aof.flush_metrics();
+                let performance = self.aof.performance_metrics();
                 drop((text, flushes, performance, self.aof.background_errors(), self.aof.segments()));
             }
             Op::Sleep { us } => self.env.sleep(Duration::from_micros((*us).into())),
@@ -115,7 +117,8 @@ impl Client {
             Ok(()) => {
                 self.shared.promise(ticket.ids().end);
                 if !ticket.is_durable() || self.aof.durable() < ticket.end() {
-                    let (end, durable) = (ticket.end(), self.aof.durable());
+                    let end = ticket.end();
+                    let durable = self.aof.durable();
                     self.shared.fail("ack", format!("step {id} was waited for up to {end}; durable is {durable}"));
                 }
             }
@@ -182,7 +185,8 @@ impl Client {
 
     fn read(&self, step: StepId, back: u64) {
         self.shared.tick();
-        let (id, durable) = (self.shared.id_back(back), self.shared.with(|state| state.history.durable));
+        let id = self.shared.id_back(back);
+        let durable = self.shared.with(|state| state.history.durable);
         match self.aof.read(id) {
             Ok(record) => {
                 let got = reader::got(&record);
@@ -220,7 +224,8 @@ impl Client {
     }
 
     fn pin(&self, step: StepId, name: u8, back: u64) {
-        let (id, call) = (self.shared.id_back(back), self.shared.with(|state| state.history.pin_called(name)));
+        let id = self.shared.id_back(back);
+        let call = self.shared.with(|state| state.history.pin_called(name));
         let pinned = self.aof.pin(&pin_name(name), id);
         self.shared.with(|state| state.history.pin_returned(name, call, pinned.is_ok().then_some(id)));
         match pinned {

@@ -123,7 +123,8 @@ enum Subject {}
 /// Changes the manifest while no process runs, as an administrator might.
 fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
     let env = harness.env();
-    let (disk, dir) = (env.disk(), Path::new(process::DIR).join("manifest"));
+    let disk = env.disk();
+    let dir = Path::new(process::DIR).join("manifest");
     let files: Vec<_> = match disk.list(&dir) {
         Ok(entries) => entries.into_iter().map(|entry| dir.join(entry.name)).collect(),
         Err(_) => return,
@@ -150,7 +151,10 @@ fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
     };
     let synced = done.and_then(|()| disk.sync_dir(&dir));
     assert!(synced.is_ok(), "nothing fails in the body of a run: {synced:?}");
-    shared.with(|state| (state.own.manifest_kept, state.own.manifest_always_kept) = (false, false));
+    shared.with(|state| {
+        state.own.manifest_kept = false;
+        state.own.manifest_always_kept = false;
+    });
 }
 
 /// Returns how many adjacent bytes an event damages at rest.

@@ -52,7 +52,10 @@ impl common::Subject for Subject {
             return true;
         }
         let spawn = |(number, &Follower { from, written, pause_us }): (usize, &Follower)| {
-            let (mine, aof, shared, who) = (env.clone(), aof.clone(), shared.clone(), format!("follower {number}"));
+            let mine = env.clone();
+            let aof = aof.clone();
+            let shared = shared.clone();
+            let who = format!("follower {number}");
             env.spawn_local(who.clone(), move || {
                 Reading { env: &mine, aof: &aof, shared: &shared, who, written, pause_us }.follow(from);
             })
@@ -163,7 +166,8 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
             history.truncated.extend(before.range(..recovered.first_id));
             history.pins_settled();
             history.open.clear();
-            (history.durable, history.written) = (recovered.next_id, recovered.next_id);
+            history.durable = recovered.next_id;
+            history.written = recovered.next_id;
             history.first_min = recovered.first_id;
             history.first_max = history.first_max.max(recovered.first_id);
             if !manifest_kept {

@@ -116,7 +116,9 @@ impl Reading<'_> {
 
     /// Reads up to `most` records.
     fn walk(&self, cursor: &mut Cursor<SimEnv>, start: &Start, most: u64) -> Ended {
-        let (mut next, mut count, mut bytes) = (None::<u64>, 0, 0);
+        let mut next = None::<u64>;
+        let mut count = 0;
+        let mut bytes = 0;
         while count < most {
             let record = match cursor.next_ref() {
                 None => return Ended::End { next, count, bytes },
@@ -136,7 +138,9 @@ impl Reading<'_> {
                 return Ended::Error;
             }
             seen(self.shared, self.aof, &self.who, &record, self.written);
-            (next, count, bytes) = (Some(record.id + 1), count + 1, bytes + record.bytes.len() as u64);
+            next = Some(record.id + 1);
+            count += 1;
+            bytes += record.bytes.len() as u64;
             if self.pause_us > 0 {
                 self.env.sleep(Duration::from_micros(self.pause_us.into()));
             }

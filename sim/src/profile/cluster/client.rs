@@ -28,7 +28,8 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, address: u8) -> Client {
         let nodes = shared.workload.nodes;
-        let (net, node) = (SimNet::new(address, nodes), 1 + address % nodes);
+        let net = SimNet::new(address, nodes);
+        let node = 1 + address % nodes;
         Client { env: env.clone(), shared: shared.clone(), net, node }
     }
 
@@ -92,7 +93,8 @@ impl Client {
 /// Leaves out the commands whose read of the disk has failed, and their replies. They write nothing, and the rest of their batch counts.
 fn without_failed(calls: &[Call], replies: &str) -> (Vec<Call>, String) {
     let mut rest = replies.as_bytes();
-    let (mut executed, mut kept) = (Vec::new(), String::new());
+    let mut executed = Vec::new();
+    let mut kept = String::new();
     for call in calls {
         let start = replies.len() - rest.len();
         if !Reply::read(&mut rest).expect("each command has a reply").is_storage_error() {

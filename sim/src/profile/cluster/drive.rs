@@ -33,7 +33,8 @@ const KILLS_MAX: u32 = 6;
 /// Runs `workload` in `world`.
 pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
     let shared = Shared::new(workload, world.seed);
-    let (mine, seed) = (shared.clone(), world.seed);
+    let mine = shared.clone();
+    let seed = world.seed;
     let mut outcome = crate::run(world, |harness| {
         harness.run_process(move |env| outside(&env, &mine, seed));
     });
@@ -62,18 +63,26 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
         interrupt_copies(shared.clone(), seed);
     }
     let supervisor = |node| {
-        let (mine, shared) = (env.clone(), shared.clone());
+        let mine = env.clone();
+        let shared = shared.clone();
         env.spawn_local(format!("keeper of node {node}"), move || keep_up(&mine, &shared, node))
     };
     let supervisors: Vec<SimJoin> = nodes.map(supervisor).collect();
     for (index, segment) in shared.segments.iter().enumerate() {
         let client = |(address, steps): (u8, &Vec<(StepId, Op)>)| {
-            let (mut client, steps) = (Client::new(env, shared, address), steps.clone());
-            let work = move || steps.iter().for_each(|(id, op)| client.step(*id, op));
+            let mut client = Client::new(env, shared, address);
+            let steps = steps.clone();
+            let work = move || {
+                for (id, op) in &steps {
+                    client.step(*id, op);
+                }
+            };
             env.spawn_local(format!("client {address}"), work)
         };
         let clients: Vec<SimJoin> = (OUTSIDE + 1..).zip(&segment.clients).map(client).collect();
-        clients.into_iter().for_each(|client| _ = client.join());
+        for client in clients {
+            client.join();
+        }
         if index + 1 == shared.segments.len() {
             break;
         }
@@ -87,12 +96,16 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
     heal(env, shared);
     shared.with(|state| state.is_over = true);
     close(&net, shared);
-    supervisors.into_iter().for_each(|supervisor| _ = supervisor.join());
+    for supervisor in supervisors {
+        supervisor.join();
+    }
 }
 
 /// Cuts snapshots into small parts, and at times kills a node between two of them.
 fn interrupt_copies(shared: Rc<Shared>, seed: u64) {
-    let (nodes, parts, kills) = (shared.workload.nodes, Cell::new(0), Cell::new(0));
+    let nodes = shared.workload.nodes;
+    let parts = Cell::new(0);
+    let kills = Cell::new(0);
     for node in 1..=nodes {
         world()
             .machines
@@ -118,7 +131,8 @@ fn keep_up(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
         while shared.with(|state| state.dead.contains(&node)) {
             env.sleep(LOOK);
         }
-        let (mine, dir) = (shared.clone(), shared.dir(node, starts << 8 | u64::from(node)));
+        let mine = shared.clone();
+        let dir = shared.dir(node, starts << 8 | u64::from(node));
         env.run_node(node, move |env| process::run(&env, &mine, node, &dir));
         if shared.with(|state| state.is_over) {
             return;
@@ -129,7 +143,9 @@ fn keep_up(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
 
 /// Sends all nodes the request to close their data and end.
 fn close(net: &SimNet, shared: &Rc<Shared>) {
-    (1..=shared.workload.nodes).for_each(|node| net.post(node, encode(&Asked::Close)));
+    for node in 1..=shared.workload.nodes {
+        net.post(node, encode(&Asked::Close));
+    }
 }
 
 /// Ends the faults for a majority, which must work without the others, and then for all nodes.
@@ -143,7 +159,9 @@ fn heal(env: &SimEnv, shared: &Rc<Shared>) {
         dead.clear();
     }
     shared.with(|state| state.dead.clone_from(&dead));
-    dead.iter().for_each(|node| env.crash_nodes(Some(*node), Some(env.loss((*node).into()))));
+    for node in &dead {
+        env.crash_nodes(Some(*node), Some(env.loss((*node).into())));
+    }
     insist_on_keys(env, shared);
     env.end_left();
     shared.with(|state| state.dead.clear());
@@ -200,10 +218,13 @@ fn running(shared: &Rc<Shared>) -> Vec<(u8, Arc<Node<SimEnv>>)> {
 /// Describes the replicas of all running nodes, each on a line of its own.
 fn described(shared: &Rc<Shared>) -> String {
     let line = |group: usize, node: &Node<SimEnv>| {
-        let (replica, term, (applied, last)) = (node.replica(group), node.term(group), node.progress(group));
+        let replica = node.replica(group);
+        let term = node.term(group);
+        let (applied, last) = node.progress(group);
         let leader = node.leader(group).map(|leader| leader.0);
         format!("\n  group {}, replica {replica}: term {term}, leader {leader:?}, entry {applied} of {last}", group + 1)
     };
-    let (running, groups) = (running(shared), 0..usize::from(shared.workload.groups));
+    let running = running(shared);
+    let groups = 0..usize::from(shared.workload.groups);
     groups.flat_map(|group| running.iter().map(move |(_, node)| line(group, node))).collect()
 }

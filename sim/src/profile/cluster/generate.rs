@@ -37,7 +37,8 @@ pub(super) fn workload(seed: u64) -> Workload {
             _ => Call::Del,
         };
         let calls = (0..several).map(&mut call).collect();
-        let (key, pause_ms) = (random.below(keys) as u8, random.below(pause_ms_max) as u32);
+        let key = random.below(keys) as u8;
+        let pause_ms = random.below(pause_ms_max) as u32;
         steps.push(Step::Client { id, client, op: Op { pause_ms, key, calls } });
     }
     Workload {

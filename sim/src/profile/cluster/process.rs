@@ -105,7 +105,8 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<Ope
     let net = SimNet::new(number, nodes);
     let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let member = NodeConfig { number: NodeId(number.into()), nodes: nodes.into(), lanes: WORKERS, log_bytes };
-    let (promises, acknowledged) = (shared.promises.clone(), shared.acknowledged.clone());
+    let promises = shared.promises.clone();
+    let acknowledged = shared.acknowledged.clone();
     let watched = Watched { env: env.clone(), promises, acknowledged, net, log: dir.join("raft") };
     let node = Arc::new(Node::open(env.clone(), dir, options, groups, member, Arc::new(watched))?);
     // These nodes have no metadata that would tell their version.
@@ -136,7 +137,11 @@ impl Opened {
                     self.env.spawn_local("session", execute);
                 }
                 Asked::Look if self.node.has_ended() => return,
-                Asked::Look => (0..self.node.groups()).for_each(|group| self.look(group)),
+                Asked::Look => {
+                    for group in 0..self.node.groups() {
+                        self.look(group);
+                    }
+                }
                 Asked::Close => return self.compare_all(),
             }
         }
@@ -168,7 +173,9 @@ impl Opened {
     }
 
     fn compare_all(&self) {
-        (0..self.node.groups()).for_each(|group| self.compare(group));
+        for group in 0..self.node.groups() {
+            self.compare(group);
+        }
     }
 
     /// Compares the engine's content for a group with that of other nodes.
@@ -191,7 +198,8 @@ impl Opened {
 
     /// Executes a request of a client, and answers once the result is known.
     fn answer(&self, client: u8, number: u64, key: u8, calls: &[Call]) {
-        let (net, group) = (self.net, usize::from(key) % self.node.groups());
+        let net = self.net;
+        let group = usize::from(key) % self.node.groups();
         let tell = move |told: Told| net.post(client, encode(&(number, told)));
         let elsewhere = || Told::Elsewhere(self.node.leader(group).map(|node| node.0));
         let mut reply = Reply::to(self, group);
@@ -224,8 +232,11 @@ impl Opened {
         let views: Vec<Vec<&[u8]>> = words.iter().map(|words| words.iter().map(String::as_bytes).collect()).collect();
         let row = |args: &Vec<&[u8]>| COMMANDS.get(args[0])?.called(args).ok();
         let rows: Vec<_> = views.iter().map(|args| row(args).expect("a known command with its arguments")).collect();
-        let (mut plan, mut out) = (Plan::new(), Encoder::new(Protocol::Resp2));
-        rows.iter().zip(&views).for_each(|(row, args)| plan.add(row, args));
+        let mut plan = Plan::new();
+        let mut out = Encoder::new(Protocol::Resp2);
+        for (row, args) in rows.iter().zip(&views) {
+            plan.add(row, args);
+        }
         let context = Context { now_ms: self.env.wall().0 / 1000, seed: self.env.rand_u64() };
         let mut batch = self.databases[group].begin(&mut plan, context);
         let mut unheard = Encoder::new(Protocol::Resp2);

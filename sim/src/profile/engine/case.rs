@@ -459,15 +459,24 @@ fn smallest_values(op: &mut Op) {
 
 fn put_only(op: &mut Op) {
     if let Op::Write { writes, .. } = op {
-        writes.iter_mut().for_each(|write| (write.merge, write.ttl_us) = (false, None));
+        for write in writes.iter_mut() {
+            write.merge = false;
+            write.ttl_us = None;
+        }
     }
 }
 
 fn simplify(op: &mut Op) {
     match op {
-        Op::Write { writes, .. } => writes.iter_mut().for_each(|write| write.until = None),
+        Op::Write { writes, .. } => {
+            for write in writes.iter_mut() {
+                write.until = None;
+            }
+        }
         Op::Scan { scan, .. } => {
-            (scan.pause_us, scan.prefix, scan.limit) = (0, None, u16::MAX);
+            scan.pause_us = 0;
+            scan.prefix = None;
+            scan.limit = u16::MAX;
             if scan.walk == Walk::Inward {
                 scan.walk = Walk::Forward;
             }

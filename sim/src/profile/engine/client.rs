@@ -29,7 +29,8 @@ impl Client {
     }
 
     pub(super) fn step(&mut self, id: StepId, op: &Op) {
-        let (shared, engine) = (&self.shared, &self.opened.engine);
+        let shared = &self.shared;
+        let engine = &self.opened.engine;
         shared.look_at_clock(engine);
         match op {
             Op::Write { writes, level } => self.write(id, writes, *level),
@@ -103,11 +104,19 @@ impl Client {
         // If a batch writes a key several times, the last write counts.
         let ttls: BTreeMap<KeyId, Option<u32>> = writes.iter().map(|write| (write.key, write.ttl_us)).collect();
         let expiring = || ttls.iter().filter_map(|(key, ttl)| Some((*key, u64::from((*ttl)?))));
-        self.shared.with(|state| expiring().for_each(|(key, ttl)| state.history.fading.expires(key, id, ttl)));
+        self.shared.with(|state| {
+            for (key, ttl) in expiring() {
+                state.history.fading.expires(key, id, ttl);
+            }
+        });
         let index = self.shared.commit_called(id, last.into_iter().collect(), batch.len() as u64, level.promise());
         let written = self.opened.engine.write_opt(batch, WriteOptions { durability: Some(level.durability()) });
         self.shared.committed(|| format!("write in step {id}"), index, written);
-        self.shared.with(|state| expiring().for_each(|(key, ttl)| state.history.fading.committed(key, id, ttl)));
+        self.shared.with(|state| {
+            for (key, ttl) in expiring() {
+                state.history.fading.committed(key, id, ttl);
+            }
+        });
     }
 
     fn ingest(&mut self, id: StepId, keys: Vec<KeyId>, bytes: u32) {
@@ -133,7 +142,8 @@ impl Client {
     fn get(&self, id: StepId, wanted: &[KeyId], together: bool, snapshot: bool) {
         let shared = &self.shared;
         let name = |key: &KeyId| shared.keys().bytes(*key);
-        let (names, alone) = (wanted.iter().map(name), |value| vec![value]);
+        let names = wanted.iter().map(name);
+        let alone = |value| vec![value];
         let called = shared.tick();
         let held = self.snapshot.as_ref().filter(|_| snapshot);
         let (call, result) = match (held.map(|(held, _)| self.opened.view(id, held)), together) {

@@ -67,7 +67,8 @@ fn made(shared: &Shared, step: StepId, seq: u64, kind: Kind) {
     shared.with(|state| {
         let at = state.history.tick();
         if let Some(copy) = state.own.copies.iter_mut().find(|copy| copy.step == step) {
-            (copy.made, copy.kind) = (Some((at, seq)), kind);
+            copy.made = Some((at, seq));
+            copy.kind = kind;
         }
     });
 }

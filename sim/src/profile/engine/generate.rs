@@ -87,7 +87,8 @@ fn delete_ranges(steps: &mut [Step], mix: &Mix, seed: u64) {
     if random.below(2) == 0 {
         return;
     }
-    let (deletes, others) = ([30, 100][random.below(2) as usize], [0, 0, 10, 40][random.below(4) as usize]);
+    let deletes = [30, 100][random.below(2) as usize];
+    let others = [0, 0, 10, 40][random.below(4) as usize];
     for write in writes_mut(steps) {
         let percent = if write.bytes.is_none() { deletes } else { others };
         if random.below(100) < percent {
@@ -120,12 +121,17 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
     if stacked {
         one = Some(true);
         let options = &mut workload.options;
-        (options.levels_max, options.l0_compaction_files) = (7, 1);
-        (options.tiered, options.twin_memtable_bytes) = (0, 0);
-        steps::ops_mut(&mut workload.steps).filter(|op| **op == Op::Compact).for_each(|op| *op = Op::Flush);
+        options.levels_max = 7;
+        options.l0_compaction_files = 1;
+        options.tiered = 0;
+        options.twin_memtable_bytes = 0;
+        for op in steps::ops_mut(&mut workload.steps).filter(|op| **op == Op::Compact) {
+            *op = Op::Flush;
+        }
     }
     let more = if one.is_some() { 6 + random.below(20) } else { random.below(8) };
-    let (keys, longest) = (u64::from(workload.keys), [8, 100, 600][random.below(3) as usize]);
+    let keys = u64::from(workload.keys);
+    let longest = [8, 100, 600][random.below(3) as usize];
     let every = [1, 1, 2, 7][random.below(4) as usize];
     if one == Some(true) && random.below(2) == 0 {
         // Ingests require a single keyspace.
@@ -232,7 +238,8 @@ pub(super) fn hand_over(workload: &mut Workload) {
 /// with different options may give different answers.
 pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
     let mut random = Salted::new(seed ^ 0x6661_6465);
-    let (expire, filter) = (random.below(3) == 0, random.below(6) == 0);
+    let expire = random.below(3) == 0;
+    let filter = random.below(6) == 0;
     let longest = 8 + random.below(16);
     let every = [1, 3, 3][random.below(3) as usize];
     for write in writes_mut(&mut workload.steps) {
@@ -245,7 +252,8 @@ pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
     }
     if !expire && filter {
         // Two keyspaces are compacted, and so filtered, at different times.
-        (workload.options.filter, workload.options.twin_memtable_bytes) = (true, 0);
+        workload.options.filter = true;
+        workload.options.twin_memtable_bytes = 0;
         look_again(workload, &mut random);
     }
     expire

@@ -154,7 +154,8 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
         return Ok(());
     }
     for key in 0..shared.keys().count() {
-        let (before, after) = (before.get(&key), after.get(&key));
+        let before = before.get(&key);
+        let after = after.get(&key);
         if before != after && !losses.cover(shared.keys().bytes(key)) {
             let message = format!("step {step}: key {key} had {before:?} and has {after:?}; {losses:?}; {report}");
             shared.fail("repair", message);

@@ -103,10 +103,14 @@ fn log(seed: u64) -> Workload {
                 *client = 0;
                 // Use one table under all options, because each table takes a sequence number.
                 if let Op::Ingest { key, until, bytes, .. } = op {
-                    (*until, *bytes) = ((*until).min(*key + 20), VALUE_BYTES_MIN);
+                    *until = (*until).min(*key + 20);
+                    *bytes = VALUE_BYTES_MIN;
                 }
             }
-            Step::Reopen(end) => (end.close, end.power_loss) = (true, false),
+            Step::Reopen(end) => {
+                end.close = true;
+                end.power_loss = false;
+            }
         }
     }
     log
@@ -187,7 +191,8 @@ impl Difference {
 
     /// Returns the names of the options that differ from the plain ones.
     pub fn changed(&self) -> Vec<String> {
-        let (plain, other) = (fields(&self.log.options), fields(&self.options));
+        let plain = fields(&self.log.options);
+        let other = fields(&self.options);
         other.into_iter().filter(|(name, value)| plain.get(name) != Some(value)).map(|(name, _)| name).collect()
     }
 }

@@ -66,7 +66,8 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
         6 => {
             // The process crashes often, and the machine does not lose power.
             world.faults.crash = one_of(seed, [20, 60]);
-            (world.faults.crashes_max, world.faults.crash_power_percent) = (16, 0);
+            world.faults.crashes_max = 16;
+            world.faults.crash_power_percent = 0;
             generate::hand_over(&mut workload);
         }
         drawn => generate::make_ingests(&mut workload, seed, drawn == 4),

@@ -70,7 +70,8 @@ fn rotten(node: u8) -> Vec<String> {
 impl Client {
     /// Asks a node for a backup, and keeps its target as it is afterwards.
     pub(super) fn back_up(&mut self, node: u8, free_bytes: Option<u32>) -> Result<(), String> {
-        let (requested, rotten_before) = (self.shared.with(State::tick), rotten(node).len());
+        let requested = self.shared.with(State::tick);
+        let rotten_before = rotten(node).len();
         let set_quota = |quota| world().disks[usize::from(node)].borrow_mut().quota = quota;
         set_quota(free_bytes.map(|bytes| (TARGET, bytes.into())));
         let mut outcome = self.ask_node(node, "BACKUP");
@@ -94,7 +95,8 @@ impl Client {
 
     /// Asks a node for a backup, and for another one after a fault of its target.
     pub(super) fn harm_target(&mut self, node: u8, fault: TargetFault) {
-        let (has_backup, world) = (self.back_up(node, None).is_ok(), world());
+        let has_backup = self.back_up(node, None).is_ok();
+        let world = world();
         let disk = || world.disks[usize::from(node)].borrow_mut();
         self.tell(node, || format!("harms its backup-target: {fault:?}"));
         match fault {
@@ -129,7 +131,8 @@ impl Client {
     }
 
     pub(super) fn ask_probe(&mut self, node: u8, path: &str) -> Result<(), String> {
-        let (until, mut response) = (deadline(self.patience_ms), String::new());
+        let until = deadline(self.patience_ms);
+        let mut response = String::new();
         if let Ok(mut connection) = Connection::open((node, HTTP_PORT), until) {
             let _ = connection.write_bytes(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes(), until);
             while let Ok(bytes) = connection.fill(until) {
@@ -149,11 +152,13 @@ impl Client {
 
 /// Judges the saved files and the targets.
 pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
-    let (env, mut acknowledged) = (harness.env(), BTreeMap::new());
+    let env = harness.env();
+    let mut acknowledged = BTreeMap::new();
     let (files, targets) =
         shared.with(|state| (std::mem::take(&mut state.backups), std::mem::take(&mut state.targets)));
     for (began, file) in &files {
-        let (databases, path) = (empty_databases(&env), Path::new("/backup.rdb"));
+        let databases = empty_databases(&env);
+        let path = Path::new("/backup.rdb");
         write_file_atomic(env.disk(), path, file).expect("the body of a run meets no faults");
         let loaded = dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {});
         let loaded = loaded.map_err(|error| format!("a backup cannot be loaded: {error}"));
@@ -180,8 +185,8 @@ fn judge_target(
     let broken = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
     let repository = target.open(env, dir).map_err(broken)?;
     let listed = repository.catalog().map_err(broken)?;
-    let (newest, is_replaced) =
-        (listed.last().map_or(0, |backup| backup.number), shared.node(target.node, |of| of.is_replaced));
+    let newest = listed.last().map_or(0, |backup| backup.number);
+    let is_replaced = shared.node(target.node, |of| of.is_replaced);
     if newest < (*least).max(target.requested.is_some().into()) && !is_replaced {
         return Err(("lost-backup", "an acknowledged backup is gone".to_owned()));
     }
@@ -189,7 +194,8 @@ fn judge_target(
         *least = newest;
     }
     for ListedBackup { number, is_sound, .. } in listed {
-        let (backup, groups) = (repository.backup(Some(number)).map_err(broken)?, [empty_databases(env)]);
+        let backup = repository.backup(Some(number)).map_err(broken)?;
+        let groups = [empty_databases(env)];
         let mut excuses =
             target.rotten.iter().skip(if is_sound || number == newest { target.rotten_before } else { 0 });
         match backup.load(&groups, CONTEXT, Path::new("/scratch"), &mut |_, _| {}) {
@@ -219,8 +225,9 @@ fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Res
     let read = |counter: u8| {
         let key = counter_key(counter);
         let words = [b"INCRBY", key.as_bytes(), b"0"];
-        let ((run, spec), mut plan, mut out) =
-            (find_command(&words).expect("a command"), Plan::new(), Encoder::new(Protocol::Resp2));
+        let (run, spec) = find_command(&words).expect("a command");
+        let mut plan = Plan::new();
+        let mut out = Encoder::new(Protocol::Resp2);
         plan.add(spec, &words);
         let _ = databases.begin(&mut plan, CONTEXT).execute(0, run, spec, &words, &mut out);
         let value = String::from_utf8_lossy(out.bytes()).trim_matches([':', '\r', '\n']).parse();

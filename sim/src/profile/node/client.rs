@@ -60,7 +60,9 @@ pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
     let mut out = aidb::resp::Encoder::new(aidb::resp::Protocol::Resp2);
     for words in commands {
         out.array(words.len());
-        bytes_of(words).iter().for_each(|word| out.bulk(word));
+        for word in &bytes_of(words) {
+            out.bulk(word);
+        }
     }
     out.bytes().to_vec()
 }
@@ -111,7 +113,8 @@ impl Outcome {
 
 /// Blocks until `future` completes, or the client's clock shows `deadline_ns`.
 fn until<T>(deadline_ns: u64, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let (mut future, mut timer) = (pin!(future), pin!(host::sleep_until(deadline_ns)));
+    let mut future = pin!(future);
+    let mut timer = pin!(host::sleep_until(deadline_ns));
     host::block_on(poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Pending => timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into())),
         ready => ready,
@@ -138,9 +141,9 @@ impl Connection {
     /// Sends requests, whose replies the model judges.
     pub(super) fn write(&self, commands: &[Command], deadline_ns: u64) -> io::Result<()> {
         if let Some(shared) = current() {
-            commands
-                .iter()
-                .for_each(|words| shared.with(|state| state.model.note_request(self.port(), bytes_of(words))));
+            for words in commands {
+                shared.with(|state| state.model.note_request(self.port(), bytes_of(words)));
+            }
         }
         self.write_bytes(&encode(commands), deadline_ns)
     }
@@ -217,7 +220,9 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(env: &SimEnv, shared: &Shared, number: u8) -> Client {
-        let (env, patience_ms, connections) = (env.clone(), shared.workload().patience_ms, BTreeMap::new());
+        let env = env.clone();
+        let patience_ms = shared.workload().patience_ms;
+        let connections = BTreeMap::new();
         Client {
             env,
             shared: shared.clone(),

@@ -32,8 +32,8 @@ impl Client {
     /// Sends commands on one key.
     pub(super) fn calls(&mut self, node: u8, key: u8, calls: &[Call], form: Form) {
         let name = format!("key{key}");
-        let (commands, script) =
-            (calls.iter().map(|call| call.words(&name)), ["EVAL", SCRIPT, "1", &name].map(str::to_owned));
+        let commands = calls.iter().map(|call| call.words(&name));
+        let script = ["EVAL", SCRIPT, "1", &name].map(str::to_owned);
         let commands = match form {
             Form::Pipeline => commands.collect(),
             Form::Transaction => transaction(commands),
@@ -90,7 +90,9 @@ impl Client {
         while let Some(reply) = self.route(node, &[command(format!("{head} {cursor} COUNT {count}"))]).remove(0).reply()
         {
             let [Reply::Bulk(next), page] = reply.elements() else { return expected };
-            page.elements().iter().filter_map(Reply::bytes).for_each(|name| _ = expected.remove(name));
+            for name in page.elements().iter().filter_map(Reply::bytes) {
+                expected.remove(name);
+            }
             cursor = next.escape_ascii().to_string();
             if cursor == "0" {
                 return expected;

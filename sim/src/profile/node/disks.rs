@@ -24,7 +24,8 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
     let of_cluster = workload.topology.is_cluster().then_some("cluster-log-bytes 1048576");
     workload.flags.extend(own.into_iter().chain(of_cluster).map(|text| Flag { node: None, text: text.to_owned() }));
     workload.old_nodes.clear();
-    let (mut operator, mut count) = (None, 0);
+    let mut operator = None;
+    let mut count = 0;
     workload.steps.retain_mut(|step| {
         let Step::Client { client, op: Op { action, node, .. }, .. } = step else { return true };
         if !action.is_of_operator() {
@@ -46,7 +47,9 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
             3 => DiskFault::Hang,
             _ => DiskFault::Replaced,
         });
-        (*client, *node, count) = (*operator.get_or_insert(*client), random.pick(&[MASTER, 2, 3]), count + 1);
+        *client = *operator.get_or_insert(*client);
+        *node = random.pick(&[MASTER, 2, 3]);
+        count += 1;
         count <= FAULTS_MAX
     });
     super::troubles::add_troubles(workload, random);
@@ -56,7 +59,9 @@ impl Client {
     pub(super) fn ail(&mut self, (step, node): (StepId, u8), fault: &DiskFault) {
         if !matches!(fault, DiskFault::Slow | DiskFault::Hang) {
             // Tables fill, and logs are truncated.
-            (0..4).for_each(|more| self.ballast((step + more, self.shared.pick(MASTER)), 40_000));
+            for more in 0..4 {
+                self.ballast((step + more, self.shared.pick(MASTER)), 40_000);
+            }
             self.env.sleep(LOOK);
         }
         if !self.await_health() {
@@ -99,7 +104,8 @@ impl Client {
 
     /// Writes one key after the other for `ms`, so that all groups get some. Returns the time of the last acknowledgement.
     pub(super) fn write_for(&mut self, node: u8, ms: u32) -> Option<u64> {
-        let (until_ns, mut last) = (ns_after(ms), None);
+        let until_ns = ns_after(ms);
+        let mut last = None;
         let patience_ms = std::mem::replace(&mut self.patience_ms, 500);
         for key in (0..).take_while(|_| now_ns() < until_ns) {
             last = self.ask(node, &[command(format!("INCR pulse{}", key % 8))]).reply().map(|_| now_ns()).or(last);
@@ -122,7 +128,8 @@ impl Client {
     }
 
     fn hang(&mut self, node: u8) {
-        let (topology, bound_ns) = (self.shared.topology(), ns_after(3500));
+        let topology = self.shared.topology();
+        let bound_ns = ns_after(3500);
         let syncs = |client: &Client| client.env.delayed_syncs(node);
         let before = syncs(self);
         self.env.delay_syncs(node, 9 * SECOND, 9 * SECOND);

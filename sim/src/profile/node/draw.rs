@@ -92,12 +92,12 @@ impl Draw {
     /// Without `may_flush` no command removes the keys of other steps.
     pub(super) fn new(seed: u64, databases: u64, may_flush: bool) -> Draw {
         let mut random = Salted::new(seed);
-        let (keys, elements_max, bytes_max) = (
-            random.pick(&[1, 2, 2, 4]),
-            random.pick(&[2, 2, 3, 3, 10, 120, 120, 190]),
-            random.pick(&[10, 10, 10, 100, 100, 1500, 9000, 20_000]),
-        );
-        let (commands, tag, habit) = (Vec::new(), "", None);
+        let keys = random.pick(&[1, 2, 2, 4]);
+        let elements_max = random.pick(&[2, 2, 3, 3, 10, 120, 120, 190]);
+        let bytes_max = random.pick(&[10, 10, 10, 100, 100, 1500, 9000, 20_000]);
+        let commands = Vec::new();
+        let tag = "";
+        let habit = None;
         let mut draw = Draw {
             random,
             commands,
@@ -118,7 +118,8 @@ impl Draw {
 
     /// Chooses the commands of the next requests. One write leads: it gets a fifth of them, so that its rarer forms are met too.
     pub(super) fn choose_commands(&mut self) {
-        let (random, may_flush) = (&mut self.random, self.may_flush);
+        let random = &mut self.random;
+        let may_flush = self.may_flush;
         let is_data = |spec: &&Spec| {
             spec.flags & (WRITE | READONLY) != 0 && spec.group.name != "scripting" && !INTERNAL.contains(&spec.name)
         };
@@ -135,7 +136,8 @@ impl Draw {
         if typed.contains(&leading.group.name) {
             groups[0] = leading.group.name;
         }
-        let (mut commands, rarity) = (Vec::new(), random.pick(&[1, 2, 4]));
+        let mut commands = Vec::new();
+        let rarity = random.pick(&[1, 2, 4]);
         for spec in all.into_iter().filter(|spec| may_flush || !spec.has(WHOLE | WRITE)) {
             let weight = match (groups.contains(&spec.group.name), typed.contains(&spec.group.name)) {
                 (true, _) if fills(spec) => 12 / rarity * if spec.name == "xgroup|create" { 1 } else { 2 },
@@ -150,7 +152,8 @@ impl Draw {
         }
         commands.extend(vec![leading; commands.len() / 4]);
         commands.push(specs()["set"]);
-        (self.commands, self.habit) = (commands, random.one_in(4).then(|| random.pick(&HABITS)));
+        self.commands = commands;
+        self.habit = random.one_in(4).then(|| random.pick(&HABITS));
     }
 
     /// Draws a setting with a value. A `live` one suits `CONFIG SET`.
@@ -206,7 +209,8 @@ impl Draw {
 
     /// Returns one of the keys of a request.
     pub(super) fn key_in(&mut self, request: &str) -> Option<String> {
-        let (words, mut keys) = (Vec::from_iter(request.split(' ').map(str::as_bytes)), Vec::new());
+        let words = Vec::from_iter(request.split(' ').map(str::as_bytes));
+        let mut keys = Vec::new();
         aidb::command::db::find_command(&words)?.1.key_positions(&words, &mut |at| keys.push(words[at]));
         (!keys.is_empty()).then(|| self.random.pick(&keys).escape_ascii().to_string())
     }
@@ -244,7 +248,8 @@ impl Draw {
 
     fn sequence(&mut self, spec: &Spec, arguments: &[Argument], words: &mut Vec<String>) {
         // Lists after the first one have its length, and so has an argument that counts them.
-        let (mut length, mut count_at) = (None, None);
+        let mut length = None;
+        let mut count_at = None;
         for argument in arguments {
             if argument.optional
                 && !self.random.one_in(if self.is_odd || arguments.len() < 4 || argument.token == "BLOCK" {
@@ -294,8 +299,10 @@ impl Draw {
     }
 
     fn value(&mut self, spec: &Spec, Argument { name, kind, token, .. }: &Argument, times: u64) -> String {
-        let (random, name) = (&mut self.random, name.as_str());
-        let (number, is_stream) = (random.below(self.elements_max + 2), spec.group.name == "stream");
+        let random = &mut self.random;
+        let name = name.as_str();
+        let number = random.below(self.elements_max + 2);
+        let is_stream = spec.group.name == "stream";
         let words = match (name, kind) {
             _ if *token == "BLOCK" => "2 20 200",
             _ if let Some((_, words)) = WORDS.iter().find(|(names, _)| names.split(' ').any(|own| own == name)) => {

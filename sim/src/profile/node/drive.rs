@@ -34,7 +34,8 @@ struct Pace {
 
 impl Pace {
     fn of(workload: &Workload) -> Pace {
-        let (mut pace, mut gate) = (Pace::default(), None);
+        let mut pace = Pace::default();
+        let mut gate = None;
         for step in &workload.steps {
             match step {
                 Step::Client { op: Op { action: Action::AwaitHealth, .. }, .. } | Step::Reopen(_) => {}
@@ -88,8 +89,11 @@ fn outside(env: &SimEnv, shared: &Shared) {
     world().tcp.borrow_mut().segment_bytes_max = workload.segment_bytes_max;
     super::observe::install(shared.clone(), env.clone());
     world().machines.borrow_mut().get(OUTSIDE).is_on = true;
-    (0..workload.topology.nodes()).for_each(|_| add_node(env, shared, Origin::Initial));
-    let (mut operator, pace) = (Client::new(env, shared, u8::MAX), Rc::new(Pace::of(workload)));
+    for _ in 0..workload.topology.nodes() {
+        add_node(env, shared, Origin::Initial);
+    }
+    let mut operator = Client::new(env, shared, u8::MAX);
+    let pace = Rc::new(Pace::of(workload));
     if !workload.is_hasty {
         operator.await_health();
     }
@@ -98,12 +102,20 @@ fn outside(env: &SimEnv, shared: &Shared) {
     let segments = segments(workload);
     for (index, segment) in segments.iter().enumerate() {
         let client = |(number, steps): (u8, &Vec<(StepId, Op)>)| {
-            let (mut client, steps, pace) = (Client::new(env, shared, number), steps.clone(), pace.clone());
-            let work = move || steps.iter().for_each(|(id, op)| step(&mut client, &pace, *id, op));
+            let mut client = Client::new(env, shared, number);
+            let steps = steps.clone();
+            let pace = pace.clone();
+            let work = move || {
+                for (id, op) in &steps {
+                    step(&mut client, &pace, *id, op);
+                }
+            };
             env.spawn_local(format!("client {number}"), work)
         };
         let clients: Vec<SimJoin> = (0..).zip(&segment.clients).map(client).collect();
-        clients.into_iter().for_each(|client| _ = client.join());
+        for client in clients {
+            client.join();
+        }
         if index + 1 == segments.len() {
             operator.heal(std::mem::take(&mut subscribers));
         } else if segment.end.close {
@@ -143,7 +155,11 @@ fn await_service(client: &Client) {
 fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
     match action {
         Action::Calls(key, calls, form) => client.calls(node, *key, calls, *form),
-        Action::Count(counters) => counters.iter().for_each(|counter| client.count(node, *counter)),
+        Action::Count(counters) => {
+            for counter in counters {
+                client.count(node, *counter);
+            }
+        }
         Action::Extend(waits) => client.extend(at, *waits),
         Action::Trace => _ = client.ask(node, &[command("mget {text}numbers {text}count")]),
         Action::Push(count) => {
@@ -190,8 +206,9 @@ fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
         Action::Failover => client.fail_over(),
         Action::Arrange(order, is_chain) => client.arrange(order, *is_chain),
         Action::Beside(first, ms, second) => {
-            let (mut other, ms, second) =
-                (Client::new(&client.env, &client.shared, client.number), *ms, second.clone());
+            let mut other = Client::new(&client.env, &client.shared, client.number);
+            let ms = *ms;
+            let second = second.clone();
             let later = client.env.spawn_local("second operator", move || {
                 other.env.sleep(Duration::from_millis(ms.into()));
                 act(&mut other, at, &second);

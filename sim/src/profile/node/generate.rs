@@ -77,13 +77,14 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     // The counters that judge the backups of several groups must stay.
     let draw =
         Draw::new(random.bits(), if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) }, !is_divided);
-    let (latency_ns_max, mut topics) =
-        (random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]), topics(&mut random, topology));
+    let latency_ns_max = random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]);
+    let mut topics = topics(&mut random, topology);
     topics.extend(random.one_in(8).then_some(Topic::Ballast));
     let is_touring = random.one_in(2);
     let mut generator = Generator { random, topology, is_gentle, focus, latency_ns_max, draw, topics, is_touring };
     let mut workload = generator.workload();
-    let (faults, schedule) = (generator.faults(seed), generator.one_of(&[0, 0, 2, 10, 100]));
+    let faults = generator.faults(seed);
+    let schedule = generator.one_of(&[0, 0, 2, 10, 100]);
     if generator.one_in(if kind == 2 { 3 } else { 6 }) {
         generator.add_backups(&mut workload);
     }
@@ -133,10 +134,13 @@ impl Generator {
     fn workload(&mut self) -> Workload {
         // The shortest runs are dense: their clients hardly pause.
         let lengths_ms = if self.topology.is_cluster() { [50, 500, 2000, 5000] } else { [5, 50, 500, 2000] };
-        let (length_ms, clients) = (self.one_of(&lengths_ms), self.one_of(&[2, 3, 4, 6]));
-        let (mut ops, operations) = (self.requests(length_ms, clients), self.operations(length_ms, clients));
+        let length_ms = self.one_of(&lengths_ms);
+        let clients = self.one_of(&[2, 3, 4, 6]);
+        let mut ops = self.requests(length_ms, clients);
+        let operations = self.operations(length_ms, clients);
         let has_silence = operations.iter().any(|(_, op)| op.action == Action::Mute);
-        let (count, parts) = (ops.len(), operations.len() + 1);
+        let count = ops.len();
+        let parts = operations.len() + 1;
         for (at, operation) in operations.into_iter().enumerate().rev() {
             ops.insert(count * (at + 1) / parts, operation);
         }
@@ -263,10 +267,8 @@ impl Generator {
             // One application alone meets its rare states more often.
             kinds = focus::weights(self.one_of(&APPLICATIONS));
         }
-        let (keys, count) = (
-            self.one_of(&[1, 2, 4]),
-            if 4 * kinds[TALK] > kinds.iter().sum() { 10 + self.below(30) } else { 20 + self.below(100) },
-        );
+        let keys = self.one_of(&[1, 2, 4]);
+        let count = if 4 * kinds[TALK] > kinds.iter().sum() { 10 + self.below(30) } else { 20 + self.below(100) };
         let role = self.focus.and_then(|focus| focus.role).filter(|_| self.one_in(2));
         let request = |id| {
             // Half of the requests follow the one before at once.
@@ -285,8 +287,10 @@ impl Generator {
 
     /// Returns the steps of the operators, whose numbers follow those of the `clients`.
     fn operations(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
-        let (kinds, operators) = (self.operator_kinds(), if self.is_gentle { 1 } else { self.one_of(&[1, 1, 2]) });
-        let (count, mut ops) = (u32::from(self.topology.is_cluster()) + self.below(6), Vec::new());
+        let kinds = self.operator_kinds();
+        let operators = if self.is_gentle { 1 } else { self.one_of(&[1, 1, 2]) };
+        let count = u32::from(self.topology.is_cluster()) + self.below(6);
+        let mut ops = Vec::new();
         for _ in 0..count {
             let operator = (clients + self.below(operators)) as u8;
             if self.is_gentle || self.one_in(5) {
@@ -332,7 +336,8 @@ impl Generator {
         }
         if operation == Action::Reload(true) {
             // The server may die before its log has the loaded data.
-            let (kill, delay_ms) = (Action::Stop(Stop::Kill, Some(0)), self.one_of(&[2, 10, 50, 200]));
+            let kill = Action::Stop(Stop::Kill, Some(0));
+            let delay_ms = self.one_of(&[2, 10, 50, 200]);
             let interrupted = Action::Beside(Box::new(operation.clone()), self.below(delay_ms), Box::new(kill));
             return vec![Action::Save(false), if self.is_gentle || self.one_in(2) { operation } else { interrupted }];
         }
@@ -366,7 +371,8 @@ impl Generator {
         }
         let joins = vec![Action::Join(false); self.one_of(&[0, 1, 2, 2])];
         let stop = Action::Stop(self.one_of(&[Stop::Terminate, Stop::Kill, Stop::PowerLoss]), None);
-        let (stops, forgets) = (vec![stop; self.one_of(&[1, 2, 2])], vec![operation; self.one_of(&[1, 2])]);
+        let stops = vec![stop; self.one_of(&[1, 2, 2])];
+        let forgets = vec![operation; self.one_of(&[1, 2])];
         let waits = vec![Action::AwaitHealth; self.one_of(&[0, 1, 1])];
         if self.one_in(2) { [joins, waits, stops, forgets].concat() } else { [stops, joins, forgets].concat() }
     }
@@ -475,7 +481,9 @@ impl Generator {
         };
         add(None, self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]));
         add(None, if self.focus.is_none() && self.one_in(2) { "" } else { "notify-keyspace-events EA" });
-        (0..self.one_of(&[0, 4, 12])).for_each(|_| add(None, &self.draw.setting(false)));
+        for _ in 0..self.one_of(&[0, 4, 12]) {
+            add(None, &self.draw.setting(false));
+        }
         add(None, self.one_of(&["", "", "", "tracking-table-max-keys 1"]));
         if let Topology::Cluster { nodes, .. } = self.topology {
             add(None, self.one_of(&["", "cluster-log-bytes 1048576"]));
@@ -523,8 +531,8 @@ impl Generator {
         if self.is_gentle || self.one_in(if self.focus.is_some() { 2 } else { 4 }) {
             let latency_ns_max = self.one_of(&[0, 50_000, 2_000_000]);
             // Threads of a busy machine are late at times, which excuses nothing.
-            let (behind, behind_ns_max) =
-                (Rate::one_in(self.one_of(&[0, 300, 300, 1000])), 2 * frame_latency_ns_max + 2_000_000);
+            let behind = Rate::one_in(self.one_of(&[0, 300, 300, 1000]));
+            let behind_ns_max = 2 * frame_latency_ns_max + 2_000_000;
             return FaultConfig {
                 frame_latency_ns_max,
                 latency_ns_max,

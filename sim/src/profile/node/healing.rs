@@ -33,18 +33,24 @@ impl Client {
         let changes = |client: &Client| {
             client.shared.with(|state| (state.removals, state.nodes.iter().map(|of| of.starts).sum::<u64>()))
         };
-        let (members, before) = (self.shared.with(|state| state.members()), changes(self));
+        let members = self.shared.with(|state| state.members());
+        let before = changes(self);
         let was_quiet = std::mem::replace(&mut self.is_quiet, true);
         let judged: Vec<_> = members.iter().map(|node| self.health_of(*node, members.len())).collect();
         self.is_quiet = was_quiet;
         judged.into_iter().collect::<Result<(), _>>()?;
-        members.iter().try_for_each(|node| self.check_tables(*node))?;
+        for node in &members {
+            self.check_tables(*node)?;
+        }
         let is_up =
             |node: &u8| self.shared.node(*node, |of| of.is_running && !of.is_stopping && of.next_disk.is_none());
         if changes(self) != before || !members.iter().all(is_up) {
             return Err("a node has restarted meanwhile".to_owned());
         }
-        self.shared.with(|state| (state.is_well, state.is_replacing) = (true, false));
+        self.shared.with(|state| {
+            state.is_well = true;
+            state.is_replacing = false;
+        });
         Ok(())
     }
 
@@ -58,10 +64,12 @@ impl Client {
             let error = self.shared.node(node, |of| of.last_error.clone()).unwrap_or_default();
             return Err(format!("a node does not answer: {error}; node {node}, {outcome:?}"));
         };
-        let (count, status) = (members.to_string(), field(&info, "aidb_cluster_status"));
+        let count = members.to_string();
+        let status = field(&info, "aidb_cluster_status");
         let has = |name| !["", "0"].contains(&field(&info, name));
         let is_replica = self.shared.node(node, |of| {
-            (of.leads, of.has_copies) = (has("aidb_cluster_groups_led_here"), has("aidb_cluster_groups_here"));
+            of.leads = has("aidb_cluster_groups_led_here");
+            of.has_copies = has("aidb_cluster_groups_here");
             of.has_served |= field(&info, "cluster_state") == "ok";
             of.master.is_some()
         });
@@ -133,7 +141,11 @@ impl Client {
             self.ask_node(self.shared.pick(MASTER), "INCR last");
         }
         world().tcp.borrow_mut().cuts.clear();
-        self.shared.with(|state| state.nodes.iter_mut().for_each(|of| of.down_until_ns = 0));
+        self.shared.with(|state| {
+            for of in &mut state.nodes {
+                of.down_until_ns = 0;
+            }
+        });
         if has_disk_failed() && !self.shared.topology().is_cluster() {
             // After a failed sync the storage takes writes only when it is opened again.
             self.kill(None, false);
@@ -228,7 +240,8 @@ impl Client {
             let is_served = self.ask_node(node, "ACL WHOAMI").reply().is_some();
             self.shared.node(node, |of| {
                 if is_served && name.is_some_and(|name| name != of.forgotten_name) {
-                    (of.is_forgotten, of.open_forgets) = (false, 0);
+                    of.is_forgotten = false;
+                    of.open_forgets = 0;
                 }
             });
         }
@@ -315,11 +328,13 @@ impl Client {
 
     /// Checks that all nodes have the same library, and in a cluster the same users and settings.
     fn check_metadata(&mut self) {
-        let (members, is_cluster) = (self.shared.with(|state| state.members()), self.shared.topology().is_cluster());
+        let members = self.shared.with(|state| state.members());
+        let is_cluster = self.shared.topology().is_cluster();
         let called = self.shared.with(|state| state.tick());
         let (library, _, setting) = self.persist(|client| {
             let mut state_of = |node: &u8| {
-                let (library, user) = (client.library(*node, (*node).into())?, client.password(*node)?);
+                let library = client.library(*node, (*node).into())?;
+                let user = client.password(*node)?;
                 Some((
                     library,
                     user.filter(|_| is_cluster),
@@ -359,7 +374,8 @@ impl Client {
 
     /// In half of the runs, lets a client of each server cache all keys until the end.
     pub(super) fn cache_everywhere(&self) {
-        let (topology, until) = (self.shared.topology(), deadline(SUBSCRIBE_MS));
+        let topology = self.shared.topology();
+        let until = deadline(SUBSCRIBE_MS);
         for node in (1..=topology.nodes())
             .filter(|_| !topology.is_cluster() && roll(world().seed(), "caches", 0).is_multiple_of(2))
         {
@@ -380,13 +396,15 @@ impl Client {
             connection.write(&[command("SUBSCRIBE standing")], until).ok()?;
             (connection.read(until).ok()?.elements().len() == 3).then_some((node, connection))
         };
-        let (topology, is_hasty) = (self.shared.topology(), self.shared.workload().is_hasty);
+        let topology = self.shared.topology();
+        let is_hasty = self.shared.workload().is_hasty;
         (1..=topology.nodes()).filter(|_| topology.nodes() > 1 && !is_hasty).filter_map(subscribe).collect()
     }
 
     /// Checks that each subscriber whose connection has outlived the faults gets a new message.
     fn check_subscribers(&mut self, subscribers: Vec<(u8, Connection)>) {
-        let (line, is_cluster) = ("PUBLISH standing last", self.shared.topology().is_cluster());
+        let line = "PUBLISH standing last";
+        let is_cluster = self.shared.topology().is_cluster();
         let script = ["EVAL", SCRIPT, "1", "standing", line].map(str::to_owned).to_vec();
         let publish = [if roll(world().seed(), "publish", 0).is_multiple_of(2) { command(line) } else { script }];
         for (node, mut connection) in subscribers {
@@ -413,7 +431,9 @@ impl Client {
     pub(super) fn terminate_all(&mut self) {
         let running = self.shared.with(|state| state.nodes_where(|of| of.is_running));
         let starts: Vec<u64> = running.iter().map(|node| self.shared.node(*node, |of| of.starts)).collect();
-        running.iter().for_each(|node| self.stop(*node, Stop::Terminate, 0));
+        for node in &running {
+            self.stop(*node, Stop::Terminate, 0);
+        }
         let until_ns = ns_after(HEALED);
         let goes_on = |client: &Client, (node, starts): (&u8, &u64)| {
             client.shared.node(*node, |of| of.is_running && of.starts == *starts)

@@ -37,7 +37,8 @@ impl Client {
     }
 
     pub(super) fn change(&mut self, (step, node): (StepId, u8), what: Metadata) {
-        let (register, is_cluster) = (self.register(what, node), self.shared.topology().is_cluster());
+        let register = self.register(what, node);
+        let is_cluster = self.shared.topology().is_cluster();
         if what == Metadata::Setting && !is_cluster {
             return;
         }
@@ -122,7 +123,8 @@ impl Client {
 
     /// Logs in with every password that the user ever had, and judges the result. Returns the one that works, if the node answers.
     pub(super) fn password(&mut self, node: u8) -> Option<Option<u32>> {
-        let (register, until) = (self.register(Metadata::User, node), deadline(self.patience_ms));
+        let register = self.register(Metadata::User, node);
+        let until = deadline(self.patience_ms);
         let (called, values) =
             self.shared.with(|state| (state.tick(), state.registers.entry(register).or_default().values()));
         let mut connection = Connection::open((node, PORT), until).ok()?;

@@ -104,7 +104,8 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
 
 fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     let (Caller::Fiber(world, fiber), Some(shared)) = (caller(), current()) else { return };
-    let (is_rough, env) = (shared.is_rough(), SimEnv::RUNNING);
+    let is_rough = shared.is_rough();
+    let env = SimEnv::RUNNING;
     let group = shared.with(|state| {
         state.model.may_discard |= is_rough;
         state.model.may_refuse |= has_disk_failed();
@@ -130,7 +131,10 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         std::mem::take(&mut state.model.suspects).pop().filter(|_| !state.is_healing && state.probes < PROBES_MAX)
     });
     if suspect.is_some() {
-        shared.with(|state| (state.is_rough, state.probes) = (true, state.probes + 1));
+        shared.with(|state| {
+            state.is_rough = true;
+            state.probes += 1;
+        });
         env.tell(|| "promises more than a disk seems to have".to_owned());
         env.crash_nodes(suspect, Some(Loss::ALL));
     }
@@ -138,7 +142,8 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
 
 /// Returns random bits at times: in a third of the seeds, until the faults end.
 fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
-    let (seed, moment) = (world().seed(), shared.with(|state| (!state.is_healing).then(|| state.tick()))?);
+    let seed = world().seed();
+    let moment = shared.with(|state| (!state.is_healing).then(|| state.tick()))?;
     let bits = roll(seed, site, moment);
     (roll(seed, site, 0).is_multiple_of(3) && bits.is_multiple_of(DRAWN_ONE_IN)).then_some(bits / DRAWN_ONE_IN)
 }
@@ -227,8 +232,8 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     for Strike { blow, node: target, .. } in
         shared.workload().strikes.iter().filter(|strike| strike.mark == mark && Some(strike.visit) == visit)
     {
-        let (operator, target) =
-            (Client::new(&SimEnv::RUNNING, shared, u8::MAX), target.map_or(node, |target| shared.pick(target)));
+        let operator = Client::new(&SimEnv::RUNNING, shared, u8::MAX);
+        let target = target.map_or(node, |target| shared.pick(target));
         operator.env.tell(|| format!("reaches {mark}, and node {target} gets a blow: {blow:?}"));
         match *blow {
             Blow::Kill | Blow::PowerLoss => operator.kill(Some(target), *blow == Blow::PowerLoss),
@@ -247,7 +252,8 @@ impl Client {
         if !world().core.borrow().is_alive(node) {
             return Ok(());
         }
-        let (shared, findings) = (self.shared.clone(), Rc::new(RefCell::new(Vec::new())));
+        let shared = self.shared.clone();
+        let findings = Rc::new(RefCell::new(Vec::new()));
         let found = findings.clone();
         let inspector = SimEnv::new(process).spawn_local("inspector", move || {
             let (groups, applied) = shared.node(node, |of| (of.databases.clone(), of.applied.clone()));

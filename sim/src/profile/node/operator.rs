@@ -64,7 +64,8 @@ impl Client {
             state.is_rough |= !state.is_well;
             state.is_well = false;
             let node = state.node(node);
-            (node.down_until_ns, node.is_old) = (until_ns, false);
+            node.down_until_ns = until_ns;
+            node.is_old = false;
             node.has_gone_back = false;
             node.is_stopping |= how != Stop::Shutdown;
         });
@@ -154,7 +155,8 @@ impl Client {
             return;
         }
         self.shared.with(|state| {
-            (state.is_well, state.removals) = (false, state.removals + 1);
+            state.is_well = false;
+            state.removals += 1;
             state.node(target).open_forgets += 1;
             name.clone_into(&mut state.node(target).forgotten_name);
         });
@@ -210,7 +212,8 @@ impl Client {
             return;
         }
         let removals = |client: &Client| client.shared.with(|state| state.removals);
-        let (copy, before) = (world().disks[usize::from(node)].borrow().clone(), removals(self));
+        let copy = world().disks[usize::from(node)].borrow().clone();
+        let before = removals(self);
         self.note(node, || "copies its directory".to_owned());
         // The node renews its start, reports it, and the others record it.
         for _ in 0..3 {
@@ -246,16 +249,22 @@ impl Client {
             let is_forgetting =
                 !state.nodes_where(|of| of.open_forgets > 0 && !of.is_forgotten && !of.is_retired).is_empty();
             let is_member = state.members().contains(&node);
-            let (is_older, disk) = (copy.is_some(), copy.or_else(|| state.blank_disk.clone()));
+            let is_older = copy.is_some();
+            let disk = copy.or_else(|| state.blank_disk.clone());
             if state.is_replacing || !state.is_well || is_forgetting || !is_member {
                 return false;
             }
-            (state.is_replacing, state.is_well, state.removals) = (true, false, state.removals + 1);
+            state.is_replacing = true;
+            state.is_well = false;
+            state.removals += 1;
             state.registers.remove(&(Metadata::User, node));
             let first_ones = state.nodes_where(|of| of.origin == Origin::Initial && !of.is_forgotten && !of.is_retired);
             let is_last_listed = is_cluster && first_ones == [node];
             let node = state.node(node);
-            (node.next_disk, node.is_replaced, node.is_restored, node.has_served) = (disk, true, is_older, false);
+            node.next_disk = disk;
+            node.is_replaced = true;
+            node.is_restored = is_older;
+            node.has_served = false;
             if is_last_listed {
                 node.origin = Origin::JoinedByFlag;
             }
@@ -270,11 +279,13 @@ impl Client {
             && (is_admitted || self.shared.node(node, |of| of.origin == Origin::Initial))
         {
             self.note(node, || format!("moves it; its name follows after {name_delay_ms} ms"));
-            let (world, named_from_ns) = (world(), ns_after(name_delay_ms));
+            let world = world();
+            let named_from_ns = ns_after(name_delay_ms);
             {
                 let mut machines = world.machines.borrow_mut();
                 let machine = machines.get(node);
-                (machine.moves, machine.named_from_ns) = (machine.moves + 1, named_from_ns);
+                machine.moves += 1;
+                machine.named_from_ns = named_from_ns;
             }
             self.kill(Some(node), true);
         }
@@ -291,7 +302,8 @@ impl Client {
     }
 
     pub(super) fn save(&mut self, node: u8, in_background: bool) {
-        let (began, before) = (self.shared.with(|state| state.tick()), saved_file(node));
+        let began = self.shared.with(|state| state.tick());
+        let before = saved_file(node);
         let outcome = self.send((node, PORT), &[command(if in_background { "BGSAVE" } else { "SAVE" })]).remove(0);
         // A replica may lag, and with one group another node may have written the file.
         let topology = self.shared.topology();
@@ -323,7 +335,9 @@ impl Client {
                 if let Some(next) = ip.and_then(|ip| world().machines.borrow().owner(ip, master)) {
                     self.shared.with(|state| {
                         // Another operator may have named a master meanwhile.
-                        state.nodes.iter_mut().for_each(|of| of.master = of.master.or(Some(next)));
+                        for of in &mut state.nodes {
+                            of.master = of.master.or(Some(next));
+                        }
                         (state.node(master).master, state.node(next).master) = (Some(next), None);
                     });
                 }
@@ -342,7 +356,9 @@ impl Client {
                 state.node(*node).master = at.checked_sub(1).map(|before| order[if is_chain { before } else { 0 }]);
             }
         });
-        order.iter().for_each(|node| _ = self.assign_role(*node));
+        for node in order.iter() {
+            self.assign_role(*node);
+        }
     }
 
     /// Tells a server whom it is to follow. Returns whether it has replied.

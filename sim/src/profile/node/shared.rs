@@ -159,7 +159,8 @@ impl State {
 
 impl Shared {
     pub(super) fn new(workload: &Workload) -> Shared {
-        let (mut state, topology) = (State::default(), workload.topology);
+        let mut state = State::default();
+        let topology = workload.topology;
         let groups = if let Topology::Cluster { groups, .. } = topology { Some(groups.into()) } else { None };
         state.model.configure(groups, topology.has_replicas());
         Shared(Rc::new((workload.clone(), RefCell::new(state))))

@@ -40,7 +40,8 @@ impl Client {
 
     /// Sends a stranger's hello, and a keep-alive. Returns the node's hello, after which it must send nothing.
     fn greet(&self, node: u8, hello: Option<Hello>) -> Option<Hello> {
-        let (until, mut answer) = (deadline(500), Vec::new());
+        let until = deadline(500);
+        let mut answer = Vec::new();
         let mut connection = Connection::open((node, LINK_PORT), until).ok()?;
         let frame = |kind, body: &[u8]| [&frame_head(kind, body), body].concat();
         let first = hello.map_or(Vec::new(), |hello| frame(FrameKind::Hello, &hello.encode()));

@@ -72,7 +72,8 @@ pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
     if shared.workload().strikes.iter().any(|strike| strike.mark == "raft.snapshot_part_stored") {
         machines.borrow_mut().get(node).limits.extend([("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)]);
     }
-    let (mine, shared) = (env.clone(), shared.clone());
+    let mine = env.clone();
+    let shared = shared.clone();
     env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &shared, node));
 }
 
@@ -135,16 +136,20 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
             match of.next_disk.take() {
                 Some(mut next) => {
                     // A copy has the files, and not the passing faults of its backup-target.
-                    (next.unmounted, next.undeletable) = (None, None);
+                    next.unmounted = None;
+                    next.undeletable = None;
                     (*disk.borrow_mut(), of.older_disk) = (next, None);
                 }
                 None => of.older_disk = keeps_copies.then(|| disk.borrow().clone()),
             }
-            (of.starts, of.is_running, of.is_stopping) = (of.starts + 1, true, false);
+            of.starts += 1;
+            of.is_running = true;
+            of.is_stopping = false;
             of.starts
         });
         releases::install(shared, node);
-        let (arguments, status) = (arguments(shared, node), Rc::new(RefCell::new(None)));
+        let arguments = arguments(shared, node);
+        let status = Rc::new(RefCell::new(None));
         env.tell(|| format!("node {node}: starts as {} with {}", host_of(shared, node), arguments[8..].join(" ")));
         let settings = arguments.chunks(2).map(|pair| (pair[0][2..].to_owned(), pair[1].clone())).collect();
         shared.with(|state| state.model.start_node(node, settings));
@@ -167,7 +172,10 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
             }
         };
         shared.with(|state| state.model.counts.recoveries += 1);
-        shared.node(node, |of| (of.is_running, of.down_until_ns) = (false, of.down_until_ns.max(ns_after(pause_ms))));
+        shared.node(node, |of| {
+            of.is_running = false;
+            of.down_until_ns = of.down_until_ns.max(ns_after(pause_ms));
+        });
     }
 }
 

@@ -63,7 +63,9 @@ pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
     if talk.draw.random.one_in(if topics.contains(&Topic::Block) { 6 } else { 2 }) {
         talk.push(0, fillings);
     }
-    (0..talk.draw.random.pick(&[3, 8, 20])).for_each(|_| talk.round());
+    for _ in 0..talk.draw.random.pick(&[3, 8, 20]) {
+        talk.round();
+    }
     let key = (!talk.draw.random.one_in(6)).then(|| format!("{}nothing", talk.draw.tag));
     Talk { key, rounds: talk.rounds }
 }
@@ -102,7 +104,8 @@ impl Talker<'_> {
     }
 
     fn round(&mut self) {
-        let (connection, topic) = (self.draw.random.below(CONNECTIONS) as u8, self.draw.random.pick(self.topics));
+        let connection = self.draw.random.below(CONNECTIONS) as u8;
+        let topic = self.draw.random.pick(self.topics);
         let requests = match topic {
             Topic::Transaction | Topic::Watch => return self.transaction(connection, topic == Topic::Watch),
             Topic::User if connection == 0 => return self.change_user(),
@@ -283,7 +286,9 @@ impl Talker<'_> {
 
     fn selector(&mut self) -> String {
         let name = self.draw.request(0).split(' ').next().unwrap_or_default().to_lowercase();
-        let (granted, revoked, random) = (format!("+@pubsub +{name}"), format!("+@all -{name}"), &mut self.draw.random);
+        let granted = format!("+@pubsub +{name}");
+        let revoked = format!("+@all -{name}");
+        let random = &mut self.draw.random;
         let commands =
             random.pick(&["+@all", "+@all", "+@all", "+@all -@write", "+@read +@scripting", &granted, &revoked]);
         let keys = random.pick(&["~*", "~*0", "%R~*", "%W~*", "%R~* ~*0", "%W~*1 %R~*0", "%R~*0 %W~*0", "%R~* %W~*0"]);
@@ -291,7 +296,8 @@ impl Talker<'_> {
     }
 
     fn change_user(&mut self) {
-        let (is_first, id) = (self.rounds.is_empty(), self.id);
+        let is_first = self.rounds.is_empty();
+        let id = self.id;
         let logins = [
             "on >one",
             "on nopass >one",
@@ -342,8 +348,12 @@ impl Client {
     /// Sends the rounds of a talk. A connection that has failed takes no further request.
     pub(super) fn talk(&mut self, node: u8, Talk { key, rounds }: &Talk) {
         self.last_node = node;
-        key.iter().for_each(|key| drop(self.route(node, &[command(format!("DEL {key}"))])));
-        let (node, patience_ms, mut connections) = (self.last_node, self.patience_ms + 1200, BTreeMap::new());
+        for key in key {
+            self.route(node, &[command(format!("DEL {key}"))]);
+        }
+        let node = self.last_node;
+        let patience_ms = self.patience_ms + 1200;
+        let mut connections = BTreeMap::new();
         // All connections reach the same process, which has the talk's user.
         let starts = self.shared.node(node, |of| of.starts);
         for round in rounds {
@@ -354,7 +364,8 @@ impl Client {
         for Round { connection: number, requests, waits, pause_ms } in
             rounds.iter().take_while(|_| self.shared.node(node, |of| of.starts) == starts)
         {
-            let (slot, until) = (connections.entry(*number).or_default(), deadline(patience_ms + pause_ms));
+            let slot = connections.entry(*number).or_default();
+            let until = deadline(patience_ms + pause_ms);
             *slot = slot.take().and_then(|connection| {
                 let connection = self.await_or_keep(connection, (node, starts), until)?;
                 (*pause_ms > 0).then(|| self.env.sleep(Duration::from_millis((*pause_ms).into())));
@@ -365,14 +376,15 @@ impl Client {
         }
         // The reply to a last request comes after all messages that are owed.
         let until = deadline(patience_ms);
-        connections.values_mut().flatten().for_each(|connection| _ = connection.await_replies(until));
+        for connection in connections.values_mut().flatten() {
+            connection.await_replies(until);
+        }
         connections.retain(|_, slot| {
             slot.as_ref().is_some_and(|connection| connection.write(&[command("ping")], until).is_ok())
         });
-        connections
-            .into_values()
-            .flatten()
-            .for_each(|connection| _ = self.await_or_keep(connection, (node, starts), until));
+        for connection in connections.into_values().flatten() {
+            self.await_or_keep(connection, (node, starts), until);
+        }
     }
 
     /// Waits for the replies of a `process`. If they are late, half of the clients keep the connection for the end of the run.

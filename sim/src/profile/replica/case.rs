@@ -138,7 +138,13 @@ impl Work for Workload {
     }
 
     fn plainer(&self) -> Vec<Workload> {
-        let each = |change: fn(&mut Settings)| self.with(|of| of.nodes.iter_mut().for_each(change));
+        let each = |change: fn(&mut Settings)| {
+            self.with(|of| {
+                for node in &mut of.nodes {
+                    change(node);
+                }
+            })
+        };
         vec![
             each(|node| node.storage = Storage::Engine),
             each(|node| node.backlog_disk_bytes = 0),

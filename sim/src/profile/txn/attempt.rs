@@ -90,7 +90,8 @@ impl<'a> Attempt<'a> {
     ) -> Attempt<'a> {
         let mut options = TransactionOptions::default();
         if let Manner::Pessimistic { timeout_us } = manner {
-            (options.pessimistic, options.lock_timeout) = (true, Duration::from_micros(timeout_us.into()));
+            options.pessimistic = true;
+            options.lock_timeout = Duration::from_micros(timeout_us.into());
         }
         let begun = shared.tick();
         let txn = opened.engine.transaction(options);
@@ -99,7 +100,8 @@ impl<'a> Attempt<'a> {
             state.own.begun += 1;
             state.own.begun
         });
-        let (pessimistic, did) = (options.pessimistic, Accesses::default());
+        let pessimistic = options.pessimistic;
+        let did = Accesses::default();
         Attempt { env, opened, shared, id, number, pessimistic, txn: Some(txn), begun, view, did, written }
     }
 
@@ -117,7 +119,8 @@ impl<'a> Attempt<'a> {
             Act::Delete { key, as_range: true } if !is_account(*key) => self.delete_range((*key, key + 1))?,
             Act::Delete { key, .. } if !is_account(*key) => self.write(*key, None)?,
             Act::Move { from, to, amount } if is_account(*from) && is_account(*to) && from != to => {
-                let (had, has) = (self.amount(*from)?, self.amount(*to)?);
+                let had = self.amount(*from)?;
+                let has = self.amount(*to)?;
                 self.set(*from, had - i64::from(*amount))?;
                 self.set(*to, has + i64::from(*amount))?;
             }
@@ -197,7 +200,8 @@ impl<'a> Attempt<'a> {
     }
 
     fn get(&mut self, key: KeyId, lock: Lock) -> Result<Option<Stamp>, Over> {
-        let (shared, of) = (self.shared, self.opened.of(key).cloned());
+        let shared = self.shared;
+        let of = self.opened.of(key).cloned();
         let bytes = shared.keys().bytes(key);
         let lock = if self.pessimistic { lock } else { Lock::None };
         let is_own = self.did.own.iter().any(|(own, _)| *own == key);
@@ -313,7 +317,8 @@ impl<'a> Attempt<'a> {
         *self.written += 1;
         // Values of one step differ in length.
         let stamp = bytes.map(|bytes| Stamp::put(self.id, bytes + *self.written));
-        let (name, of) = (self.shared.keys().bytes(key), self.opened.of(key).cloned());
+        let name = self.shared.keys().bytes(key);
+        let of = self.opened.of(key).cloned();
         let done = self.locking(key, Mode::Exclusive, |txn| match (of, stamp.map(|stamp| encode(key, stamp))) {
             (None, Some(value)) => txn.put(name, value),
             (None, None) => txn.delete(name),
@@ -352,7 +357,8 @@ impl<'a> Attempt<'a> {
     fn set_savepoint(&mut self) {
         let savepoint = self.txn.as_mut().expect("it is under way").savepoint();
         let held = self.shared.with(|state| state.own.locks.held(self.number));
-        let (own, locked) = (self.did.own.len(), self.did.locked.len());
+        let own = self.did.own.len();
+        let locked = self.did.locked.len();
         self.did.savepoints.push(Mark { savepoint, own, locked, held });
     }
 
@@ -360,7 +366,9 @@ impl<'a> Attempt<'a> {
         let Some(at) = self.did.savepoints.len().checked_sub(1 + usize::from(to)) else { return Ok(()) };
         self.did.savepoints.truncate(at + 1);
         let mark = &self.did.savepoints[at];
-        let (savepoint, own, locked) = (mark.savepoint, mark.own, mark.locked);
+        let savepoint = mark.savepoint;
+        let own = mark.own;
+        let locked = mark.locked;
         self.shared.with(|state| state.own.locks.letting_go(self.number, &mark.held));
         let done = self.txn.as_mut().expect("it is under way").rollback_to(savepoint);
         self.release();
@@ -391,8 +399,11 @@ impl<'a> Attempt<'a> {
 
     /// Commits.
     pub(super) fn commit(mut self, level: Level) -> Result<(), Over> {
-        let (shared, id, begun) = (self.shared, self.id, self.begun);
-        let (operations, has_ranges) = (self.operations(), !self.did.ranges.is_empty());
+        let shared = self.shared;
+        let id = self.id;
+        let begun = self.begun;
+        let operations = self.operations();
+        let has_ranges = !self.did.ranges.is_empty();
         let writes: BTreeMap<KeyId, Option<Stamp>> = self.did.own.drain(..).collect();
         let mut reads = std::mem::take(&mut self.did.reads);
         reads.extend(self.did.locked.iter().map(|read| read.sight.clone()));

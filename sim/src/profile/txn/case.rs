@@ -235,7 +235,10 @@ fn simplify(op: &mut Op) {
                     Act::Get { lock, .. } => *lock = Lock::None,
                     Act::Put { bytes, .. } => *bytes = VALUE_BYTES_MIN,
                     Act::Scan(scan) => {
-                        (scan.pause_us, scan.prefix, scan.limit, scan.walk) = (0, None, u16::MAX, Walk::Forward);
+                        scan.pause_us = 0;
+                        scan.prefix = None;
+                        scan.limit = u16::MAX;
+                        scan.walk = Walk::Forward;
                     }
                     Act::Collect { back, .. } | Act::Settle { back, .. } => *back = false,
                     Act::Sleep { us } => *us = 1,

@@ -61,7 +61,8 @@ fn count_instead(seed: u64, steps: &mut [Step]) {
 }
 
 fn mix(random: &mut Salted, keys: u64) -> Mix {
-    let (mut ops, mut acts) = (OPS.to_vec(), ACTS.to_vec());
+    let mut ops = OPS.to_vec();
+    let mut acts = ACTS.to_vec();
     steps::vary(random, &mut ops);
     steps::vary(random, &mut acts);
     (ops[0], acts[4]) = (ops[0].max(20), acts[4].max(1));
@@ -121,7 +122,8 @@ fn act(random: &mut Salted, mix: &Mix) -> Vec<Act> {
         0 if random.below(4) == 0 => {
             // Read a key under a shared lock, then write it: the transactions wait for each other, or one upgrades its lock.
             let key = plain(random);
-            let (read, write) = (Act::Get { key, lock: Lock::Share }, Act::Put { key, bytes: bytes(random, mix) });
+            let read = Act::Get { key, lock: Lock::Share };
+            let write = Act::Put { key, bytes: bytes(random, mix) };
             return vec![read, sleep(random), write];
         }
         0 => {
@@ -134,7 +136,8 @@ fn act(random: &mut Salted, mix: &Mix) -> Vec<Act> {
         4 => Act::Move { from: account(random, mix), to: account(random, mix), amount: 1 + random.below(3) as u8 },
         5 => {
             let (a, b) = (key(random), key(random));
-            let (back, clear) = (random.below(2) == 0, random.below(2) == 0);
+            let back = random.below(2) == 0;
+            let clear = random.below(2) == 0;
             Act::Collect { start: a.min(b), end: a.max(b) + 1, into: account(random, mix), back, clear }
         }
         6 => Act::Settle { key: account(random, mix), back: random.below(2) == 0 },
@@ -154,7 +157,8 @@ fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
 }
 
 fn scan(random: &mut Salted, mix: &Mix) -> Scan {
-    let (a, b) = (random.below(mix.keys + 1) as KeyId, random.below(mix.keys + 1) as KeyId);
+    let a = random.below(mix.keys + 1) as KeyId;
+    let b = random.below(mix.keys + 1) as KeyId;
     let walk = match random.below(4) {
         0 => Walk::Forward,
         1 => Walk::Backward,

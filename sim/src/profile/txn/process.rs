@@ -103,7 +103,8 @@ fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let visible = opened.engine.visible_seq().0;
     shared.established(content, visible, |state, content| {
         let wrong = |kind: &'static str| move |message| Violation { kind: kind.into(), message };
-        let (history, txns) = (&state.history, &state.own.txns);
+        let history = &state.history;
+        let txns = &state.own.txns;
         let replay = || serial::check(history, txns).map_err(wrong("not-serial"));
         let no_cycle = || cycles::check(history, txns).map_err(wrong("cycle"));
         // Both checkers may find the same violation. Alternate which one runs first, so that either can report it.

@@ -103,15 +103,19 @@ impl Stage {
     /// Waits until no damage is left, and reads the copy of each node.
     fn heals(&self) -> Result<()> {
         self.until("all are healed", || self.nodes.iter().all(|(node, db)| is_healed(&self.env, *node, db)));
-        self.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+        for db in self.nodes.values() {
+            has_keys(db, KEYS)?;
+        }
+        Ok(())
     }
 }
 
 fn has_keys(db: &Map, count: u64) -> Result<()> {
     let view = current_view(db)?;
-    (0..count).try_for_each(|key| {
-        view.get(key.to_string()).map(|found| assert!(found.as_deref() == Some(&value(key)), "key {key} is lost"))
-    })
+    for key in 0..count {
+        view.get(key.to_string()).map(|found| assert!(found.as_deref() == Some(&value(key)), "key {key} is lost"))?;
+    }
+    Ok(())
 }
 
 /// Gets the stage with its keys, and the nodes, the leader first.
@@ -126,8 +130,12 @@ fn play_with(test: Test, options: Options, story: Story) {
     test.shrink_runs(0).nodes(3).run(note, move |disks, clusters| {
         let places = (1..).zip(disks.iter().cloned().zip(clusters.take().into_values())).collect();
         let mut stage = Stage { env: SimEnv::default(), places, options: options.clone(), nodes: BTreeMap::new() };
-        (1..=3).try_for_each(|node| stage.open(node))?;
-        (0..KEYS).try_for_each(|key| stage.nodes[&1].put(key.to_string(), value(key)))?;
+        for node in 1..=3 {
+            stage.open(node)?;
+        }
+        for key in 0..KEYS {
+            stage.nodes[&1].put(key.to_string(), value(key))?;
+        }
         stage.env.sleep(2 * SECOND);
         let mut order = [1, 2, 3];
         order.sort_by_key(|node| !stage.leads(*node));
@@ -179,8 +187,12 @@ fn healthy_node_lags(stage: &mut Stage, [leader, other, lagging]: [u8; 3]) -> Re
     stage.nodes.remove(&lagging);
     stage.nodes[&leader].put("last", "write")?;
     stage.nodes.clear();
-    [leader, other].into_iter().for_each(|node| stage.harm(node, "MANIFEST", Harm::Flip));
-    (1..=3).try_for_each(|node| stage.open(node))?;
+    for node in [leader, other] {
+        stage.harm(node, "MANIFEST", Harm::Flip);
+    }
+    for node in 1..=3 {
+        stage.open(node)?;
+    }
     stage.heals()?;
     assert_eq!(stage.nodes[&lagging].get("last")?.unwrap(), b"write");
     Ok(())
@@ -195,9 +207,13 @@ fn nodes_without_tables_pass_their_last_entries_on() {
 fn damaged_nodes_keep_their_logs_for_a_healthy_one_that_lags() {
     play(|stage, [leader, other, lagging]| {
         stage.nodes.remove(&lagging);
-        (0..KEYS).try_for_each(|key| stage.nodes[&leader].put(key.to_string(), value(key)))?;
+        for key in 0..KEYS {
+            stage.nodes[&leader].put(key.to_string(), value(key))?;
+        }
         stage.env.sleep(3 * SECOND);
-        [leader, other].into_iter().for_each(|node| stage.harm(node, TABLE, Harm::Flip));
+        for node in [leader, other] {
+            stage.harm(node, TABLE, Harm::Flip);
+        }
         stage.env.sleep(6 * SECOND);
         stage.open(lagging)?;
         stage.heals()
@@ -243,7 +259,9 @@ fn set_aside_in_vain(stage: &mut Stage, nodes: &[u8]) -> Result<()> {
     for node in nodes {
         flip(stage, node, "/db/node/CURRENT");
     }
-    (1..=3).try_for_each(|node| stage.open(node))?;
+    for node in 1..=3 {
+        stage.open(node)?;
+    }
 
     stage.env.sleep(3 * SECOND);
     for node in nodes {
@@ -285,7 +303,10 @@ fn all_are_repaired_by_hand(stage: &mut Stage, nodes @ [lossy, whole, _]: [u8; 3
 
     assert!(!repair_by_hand(stage, whole, "/db/node/damaged/1")?);
     stage.until("a write succeeds", || stage.nodes[&whole].put("key", "value").is_ok());
-    stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+    for db in stage.nodes.values() {
+        has_keys(db, KEYS)?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -299,7 +320,9 @@ fn a_node_whose_repair_by_hand_loses_entries_takes_a_copy() {
         stage.nodes.clear();
         stage.harm(leader, TABLE, Harm::Flip);
         assert!(repair_by_hand(stage, leader, "/db/node")?);
-        (1..=3).try_for_each(|node| stage.open(node))?;
+        for node in 1..=3 {
+            stage.open(node)?;
+        }
         stage.until("it has a copy", || stage.is(leader, HealthState::Healthy));
         stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
     });
@@ -325,7 +348,9 @@ fn recoveries_at_several_nodes_say_how_to_undo_them() {
 fn only_peer_is_behind(stage: &mut Stage, [leader, other, behind]: [u8; 3]) -> Result<()> {
     stage.nodes.remove(&behind);
     for round in 0..8 {
-        (0..KEYS).try_for_each(|key| stage.nodes[&leader].put(format!("{round}.{key}"), value(key)))?;
+        for key in 0..KEYS {
+            stage.nodes[&leader].put(format!("{round}.{key}"), value(key))?;
+        }
     }
     stage.env.sleep(3 * SECOND);
     set_aside_in_vain(stage, &[leader, other])
@@ -422,7 +447,8 @@ fn empty_nodes_that_wait_for_a_majority_take_part_in_the_recovery() {
 fn copy_dir(from: &SimEnv, from_dir: &Path, to: &SimEnv, to_dir: &Path) {
     to.disk().create_dir_all(to_dir).unwrap();
     for entry in from.disk().list(from_dir).unwrap() {
-        let (source, target) = (from_dir.join(&entry.name), to_dir.join(&entry.name));
+        let source = from_dir.join(&entry.name);
+        let target = to_dir.join(&entry.name);
         if entry.is_dir {
             copy_dir(from, &source, to, &target);
         } else if entry.name != "LOCK" {
@@ -605,11 +631,13 @@ struct Ward {
 }
 
 fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
-    let (env, number) = (node.env(), node.number());
+    let env = node.env();
+    let number = node.number();
     ward.clusters.borrow_mut().insert(number, cluster(node));
     let db = Replicated::open_in(env.clone(), "/db", cluster(node), options())?;
     while ward.acknowledged.get() < KEYS || !is_healed(&env, number, &db) {
-        let (next, harm) = (ward.acknowledged.get(), [Harm::Flip, Harm::Cut, Harm::BadSector][env.below(3) as usize]);
+        let next = ward.acknowledged.get();
+        let harm = [Harm::Flip, Harm::Cut, Harm::BadSector][env.below(3) as usize];
         if next < KEYS && db.put(next.to_string(), value(next)).is_ok() {
             ward.acknowledged.set(ward.acknowledged.get().max(next + 1));
         }

@@ -70,7 +70,9 @@ fn no_call_times_out_while_the_leader_makes_progress() {
         let db = open_map(node, Cluster::over(node.net()).command("slow", slow).timeout(2 * SECOND))?;
         db.to_async().with_timeout(30 * SECOND).put("apple", "red").wait()?;
         let calls = [12, 1, 1, 12].map(|tenths| db.to_async().call("slow", [tenths]));
-        calls.into_iter().try_for_each(|call| call.wait().map(drop))?;
+        for call in calls {
+            call.wait()?;
+        }
         node.done();
         db.close()
     });
@@ -83,7 +85,8 @@ fn a_stuck_command_fails_and_its_leader_hands_over() {
         let own = node.number();
         let db = open_map(node, cluster.command_timeout(SECOND).command("where", move |_, _| Ok(vec![own])))?;
         db.put("apple", "red")?;
-        let (mut changes, before) = (db.changes(), db.status()?);
+        let mut changes = db.changes();
+        let before = db.status()?;
         if before.is_leader() && !has_called.replace(true) {
             let [stuck, next] = ["audit", "where"].map(|name| db.to_async().call(name, ""));
             assert_eq!(kind(stuck.wait()), ErrorKind::TimedOut);
@@ -125,7 +128,8 @@ fn a_panic_fails_only_its_call() {
         let lock = Mutex::<SimEnv, ()>::new(());
         let cluster =
             Cluster::over(node.net()).query("look", |_, _| panic!("refused")).command("pay", move |data, _| {
-                let (_held, mut scan) = (lock.lock(), data.prefix(""));
+                let _held = lock.lock();
+                let mut scan = data.prefix("");
                 data.put("paid", "")?;
                 panic!("refused after {:?}", scan.next())
             });
@@ -146,7 +150,9 @@ fn waiting_calls_are_limited_and_can_be_withdrawn() {
         db.put("large", [0; 8000])?;
         let running = calls.with_timeout(2 * SECOND).call("slow", [30]);
         node.block_on(node.sleep(SECOND / 2));
-        let (cancelled, late, kept) = (calls.put("a", ""), calls.with_timeout(SECOND).put("b", ""), calls.put("c", ""));
+        let cancelled = calls.put("a", "");
+        let late = calls.with_timeout(SECOND).put("b", "");
+        let kept = calls.put("c", "");
         assert_eq!(kind(calls.put("d", [0; 3000]).wait()), ErrorKind::WouldBlock);
         assert_eq!((db.statistics().waiting_calls, db.statistics().running_command.unwrap().0), (4, "slow".to_owned()));
         assert_eq!((running.cancel(), cancelled.cancel(), cancelled.cancel()), (false, true, false));
@@ -188,7 +194,9 @@ fn replies_are_not_kept_and_queries_write_nothing() {
         let open = || Replicated::open_in(node.env(), "/db", cluster.clone().log_bytes(4 << 20), Options::default());
         for _ in 0..3 {
             let db = open()?;
-            (0..5).try_for_each(|_| db.call("echo", noise(&node.env(), 1000)).map(drop))?;
+            for _ in 0..5 {
+                db.call("echo", noise(&node.env(), 1000))?;
+            }
             let before = db.snapshot()?.revision();
             assert_eq!((db.query("echo", "hello")?, db.snapshot()?.revision()), (b"hello".to_vec(), before));
             db.close()?;
@@ -202,7 +210,8 @@ fn replies_are_not_kept_and_queries_write_nothing() {
 #[test]
 fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
     scenario(1, |node, _: &()| {
-        let (db, mut batch) = (open_map(node, Cluster::over(node.net()))?, WriteBatch::new());
+        let db = open_map(node, Cluster::over(node.net()))?;
+        let mut batch = WriteBatch::new();
         batch.delete_range("a".."z");
         batch.put_with_ttl("job/1", "", SECOND);
         batch.put("other", "");
@@ -222,7 +231,9 @@ fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
         }
         assert_eq!(watch.next_timeout(SECOND)?, None);
         assert_eq!(kind(db.watch("", "2.0@1".parse()?).next().unwrap()), ErrorKind::NotFound, "another cluster");
-        (0..20).try_for_each(|_| db.put("job/3", vec![0; 250_000]))?;
+        for _ in 0..20 {
+            db.put("job/3", vec![0; 250_000])?;
+        }
         node.env().sleep(SECOND);
         assert_eq!(watch.next().unwrap()?.key, b"job/3", "the first change has waited in its buffer");
         assert_eq!((kind(watch.next().unwrap()), watch.next().is_none()), (ErrorKind::NotFound, true));
@@ -236,9 +247,12 @@ fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
 #[test]
 fn keys_expire_in_a_cluster_that_begins_with_a_backup() {
     scenario(1, |node, _: &()| {
-        let (db, mut batch) = (open_map(node, Cluster::over(node.net()))?, WriteBatch::new());
+        let db = open_map(node, Cluster::over(node.net()))?;
+        let mut batch = WriteBatch::new();
         // They are more than one batch removes.
-        (0..200u8).for_each(|key| batch.put_with_ttl([key; 400], "", 5 * SECOND));
+        for key in 0..200u8 {
+            batch.put_with_ttl([key; 400], "", 5 * SECOND);
+        }
         batch.put("kept", "");
         db.write(batch)?;
         db.backup("/backup")?;
@@ -256,7 +270,8 @@ fn keys_expire_in_a_cluster_that_begins_with_a_backup() {
 /// Fills the disk, restarts, and deletes all keys by `delete`.
 fn free_a_full_disk(memtable_bytes: usize, delete: fn(&Map, u8) -> Result<()>) {
     scenario_on(Some(3 << 20), 1, move |node, _: &()| {
-        let (cluster, value) = (Cluster::over(node.net()).log_bytes(8 << 20), noise(&node.env(), 10_000));
+        let cluster = Cluster::over(node.net()).log_bytes(8 << 20);
+        let value = noise(&node.env(), 10_000);
         let open = || {
             Replicated::open_in(node.env(), "/db", cluster.clone(), Options { memtable_bytes, ..Options::default() })
         };
@@ -266,7 +281,9 @@ fn free_a_full_disk(memtable_bytes: usize, delete: fn(&Map, u8) -> Result<()>) {
         let db = open()?;
         delete(&db, written.try_into().expect("the disk fills"))?;
         node.env().sleep(5 * SECOND);
-        (0..20).try_for_each(|key| db.put([key], &value))?;
+        for key in 0..20 {
+            db.put([key], &value)?;
+        }
         db.close()
     });
 }
@@ -309,7 +326,9 @@ fn a_range_delete_frees_a_disk_that_one_file_of_the_log_has_filled() {
 fn deletes_of_keys_free_a_full_disk_after_a_restart() {
     free_a_full_disk(1 << 20, |db, last| {
         let mut batch = WriteBatch::new();
-        (0..=last).for_each(|key| batch.delete([key]));
+        for key in 0..=last {
+            batch.delete([key]);
+        }
         db.write(batch)
     });
 }
@@ -318,7 +337,8 @@ fn deletes_of_keys_free_a_full_disk_after_a_restart() {
 fn writes_right_after_a_range_delete_do_not_keep_the_disk_full() {
     use aidb::env::{Disk, DiskFile, OpenMode};
     scenario_on(Some(4 << 20), 1, |node, _: &()| {
-        let (env, value) = (node.env(), noise(&node.env(), 100_000));
+        let env = node.env();
+        let value = noise(&node.env(), 100_000);
         env.disk().open("/other".as_ref(), OpenMode::CreateNew).unwrap().write_at(&[1; 400_000], 0).unwrap();
         let db =
             Replicated::open_in(node.env(), "/db", Cluster::over(node.net()).log_bytes(16 << 20), Options::default())?;

@@ -132,7 +132,8 @@ fn find_profile(
     let refuse = |error: ProfileError| {
         let show = |path: &Option<PathBuf>| path.as_ref().map_or("none".into(), |path| path.display().to_string());
         let name = named.unwrap_or("default");
-        let (credentials, config) = (show(&credentials), show(&config));
+        let credentials = show(&credentials);
+        let config = show(&config);
         Error::invalid_argument(format_args!("profile {name:?} of {credentials} and {config} {error}"))
     };
     match found {

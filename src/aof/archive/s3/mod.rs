@@ -88,7 +88,8 @@ impl S3ArchiveStorage {
     fn within(config: S3Config, world: &Surroundings<'_>) -> Result<S3ArchiveStorage> {
         config.validate()?;
         let access = credentials::find(&config, world)?;
-        let (plain, summing) = (client(&config, &access, false)?, client(&config, &access, true)?);
+        let plain = client(&config, &access, false)?;
+        let summing = client(&config, &access, true)?;
         tracing::debug!(bucket = config.bucket, keys = access.origin, "archive in S3");
         Ok(S3ArchiveStorage {
             plain: Arc::new(plain),
@@ -141,7 +142,8 @@ impl S3ArchiveStorage {
     }
 
     fn length(&self, location: &Location) -> Result<Option<u64>, Failure> {
-        let (store, location) = (self.plain.clone(), location.clone());
+        let store = self.plain.clone();
+        let location = location.clone();
         match self.run(async move { store.head(&location).await }) {
             Ok(meta) => Ok(Some(meta.size)),
             Err(failure) if failure.absent => Ok(None),
@@ -186,9 +188,13 @@ impl S3ArchiveStorage {
     }
 
     fn send_whole(&self, location: &Location, payload: PutPayload, mode: PutMode) -> Result<(), Failure> {
-        let (store, at) = (self.store(), location.clone());
+        let store = self.store();
+        let at = location.clone();
         let send = move || {
-            let (store, at, payload, mode) = (store.clone(), at.clone(), payload.clone(), mode.clone());
+            let store = store.clone();
+            let at = at.clone();
+            let payload = payload.clone();
+            let mode = mode.clone();
             async move { store.put_opts(&at, payload, mode.into()).await }
         };
         self.run(patiently(self.patience(), send)).map(drop)
@@ -202,7 +208,8 @@ impl S3ArchiveStorage {
             Ok(Some(_)) => return Ok(Ok(PutOutcome::Exists)),
             Err(failure) => return Ok(Err(failure)),
         }
-        let (store, at) = (self.store(), location.clone());
+        let store = self.store();
+        let at = location.clone();
         let upload = match self.run(async move { store.create_multipart(&at).await }) {
             Ok(upload) => upload,
             Err(failure) => return Ok(Err(failure)),
@@ -214,7 +221,9 @@ impl S3ArchiveStorage {
                 return refused.map(|failed| Err(failed.expect_err("the other case is above")));
             }
         };
-        let (store, at, name) = (self.store(), location.clone(), upload.clone());
+        let store = self.store();
+        let at = location.clone();
+        let name = upload.clone();
         let completed = self.run(async move { store.complete_multipart(&at, &name, parts).await });
         if completed.is_err() {
             // If the upload was not completed, this removes its parts; otherwise it has no effect.
@@ -235,7 +244,8 @@ impl S3ArchiveStorage {
         upload: &str,
         source: &dyn ObjectSource,
     ) -> Result<Result<Vec<PartId>, Failure>> {
-        let (bytes, step) = (source.bytes(), part_bytes(source.bytes(), self.config.part_bytes));
+        let bytes = source.bytes();
+        let step = part_bytes(source.bytes(), self.config.part_bytes);
         let mut flying: VecDeque<Pending<object_store::Result<PartId>>> = VecDeque::new();
         let mut parts = Vec::new();
         let mut outcome = Ok(Ok(()));
@@ -245,10 +255,15 @@ impl S3ArchiveStorage {
             if outcome.is_err() {
                 break;
             }
-            let (store, at, upload) = (self.store(), location.clone(), upload.to_string());
+            let store = self.store();
+            let at = location.clone();
+            let upload = upload.to_string();
             let payload = PutPayload::from(Bytes::from(part));
             let send = move || {
-                let (store, at, upload, payload) = (store.clone(), at.clone(), upload.clone(), payload.clone());
+                let store = store.clone();
+                let at = at.clone();
+                let upload = upload.clone();
+                let payload = payload.clone();
                 async move { store.put_part(&at, &upload, number, payload).await }
             };
             flying.push_back(self.runtime.start_task(patiently(self.patience(), send)));
@@ -282,7 +297,9 @@ impl S3ArchiveStorage {
 
     /// Abandons an upload in parts. If that fails, its parts stay until the bucket's lifecycle rule removes them.
     fn abort(&self, location: &Location, upload: &str) {
-        let (store, at, upload) = (self.plain.clone(), location.clone(), upload.to_string());
+        let store = self.plain.clone();
+        let at = location.clone();
+        let upload = upload.to_string();
         if let Err(failure) = self.run(async move { store.abort_multipart(&at, &upload).await }) {
             tracing::debug!(key = location.as_ref(), what = failure.what, "parts of an upload stay behind");
         }
@@ -317,7 +334,8 @@ impl S3ArchiveStorage {
 
 impl ArchiveStorage for S3ArchiveStorage {
     fn place(&self) -> Result<Option<ArchiveId>> {
-        let (bucket, prefix) = (&self.config.bucket, &self.config.prefix);
+        let bucket = &self.config.bucket;
+        let prefix = &self.config.prefix;
         // Without an endpoint the address is that of AWS, where bucket names are unique.
         let server = self.access.endpoint.as_deref().unwrap_or("https://s3.amazonaws.com").trim_end_matches('/');
         let name = format!("{server}/{bucket}/{prefix}").trim_end_matches('/').to_string();
@@ -351,7 +369,8 @@ impl ArchiveStorage for S3ArchiveStorage {
             let length = self.length(&location).map_err(refuse)?;
             return length.map(|_| Vec::new()).ok_or_else(|| refuse(absent()));
         }
-        let (store, shown) = (self.plain.clone(), range.clone());
+        let store = self.plain.clone();
+        let shown = range.clone();
         let bytes = self.run(async move { store.get_range(&location, range).await }).map_err(refuse)?;
         if bytes.len() as u64 != wanted {
             let what = format!("{} bytes came of the range {}..{}", bytes.len(), shown.start, shown.end);
@@ -383,7 +402,8 @@ impl ArchiveStorage for S3ArchiveStorage {
     }
 
     fn delete(&self, key: &str) -> Result<()> {
-        let (store, location) = (self.plain.clone(), self.location("delete", key)?);
+        let store = self.plain.clone();
+        let location = self.location("delete", key)?;
         match self.run(async move { store.delete(&location).await }) {
             Err(failure) if !failure.absent => Err(failure.into_error("delete", key)),
             _ => Ok(()),

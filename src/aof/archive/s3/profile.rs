@@ -116,10 +116,13 @@ fn section_lines(text: &str, wanted: impl Fn(&str) -> bool) -> Vec<(&str, &str)>
 
 /// Returns the value of `key` in the indented lines below `above =`, in the wanted sections.
 fn nested_value(text: &str, wanted: impl Fn(&str) -> bool, above: &str, key: &str) -> Option<String> {
-    let (mut inside, mut below, mut found) = (false, false, None);
+    let mut inside = false;
+    let mut below = false;
+    let mut found = None;
     for line in text.lines() {
         if let Some(name) = section_of(line) {
-            (inside, below) = (wanted(name), false);
+            inside = wanted(name);
+            below = false;
         } else if let (true, Some((name, value))) = (inside, line.split_once('=')) {
             if !line.starts_with([' ', '\t']) {
                 below = name.trim() == above;

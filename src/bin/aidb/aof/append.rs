@@ -67,7 +67,8 @@ impl FromStr for Strategy {
 
     fn from_str(text: &str) -> Result<Strategy, String> {
         let number = |value: &str| value.parse::<u64>().map_err(|_| format!("{value} is not a number"));
-        let (mut records, mut ms) = (None, None);
+        let mut records = None;
+        let mut ms = None;
         match text {
             "sync" => return Ok(Strategy(FlushStrategy::Sync)),
             "async" => return Ok(Strategy(FlushStrategy::Async)),

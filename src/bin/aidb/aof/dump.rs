@@ -125,7 +125,8 @@ impl Dump<'_> {
     /// Prints all frames; returns the offset of a valid frame that follows an invalid one.
     fn frames(&self, output: &mut Output) -> Result<Option<u64>, String> {
         let mut offset = HEADER_BYTES as u64;
-        let (mut shown, mut damaged) = (0, None);
+        let mut shown = 0;
+        let mut damaged = None;
         while output.is_open() && shown < self.limit {
             shown += 1;
             match self.frame(offset)? {
@@ -164,8 +165,11 @@ impl Dump<'_> {
         };
         let lsn = self.lsn(offset);
         let durable = frame.durable(lsn).map_or_else(|| "-".into(), |durable| durable.to_string());
-        let (ts, tag, len) = (time(frame.ts), frame.tag, frame.len);
-        let (count, id) = (frame.count, frame.first_id);
+        let ts = time(frame.ts);
+        let tag = frame.tag;
+        let len = frame.len;
+        let count = frame.count;
+        let id = frame.first_id;
         output.line(&format!("{offset}\t{lsn}\t{kind}\t{count}\t{id}\t{ts}\t{durable}\t{tag}\t{len}"))
     }
 
@@ -230,7 +234,8 @@ pub(crate) fn operations(output: &mut Output, payload: &[u8]) -> Result<(), Stri
         };
         for (seq, operation) in (record.first.0..).zip(record.operations()) {
             let Operation { keyspace, kind, key, value } = operation?;
-            let (key, value) = (key.escape_ascii(), value.escape_ascii());
+            let key = key.escape_ascii();
+            let value = value.escape_ascii();
             output.line(&format!("\t{seq}\t{keyspace}\t{kind:?}\t{key}\t{value}"))?;
         }
     }

@@ -57,7 +57,8 @@ impl Image {
         fresh.resize(len.max(WINDOW_BYTES), 0);
         let read = self.source.read_at(&mut fresh, offset).map_err(words)?;
         fresh.truncate(read);
-        (*start, *window) = (offset, fresh);
+        *start = offset;
+        *window = fresh;
         Ok(window[..len.min(read)].to_vec())
     }
 

@@ -144,7 +144,9 @@ impl Segment {
         let or_dash = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
         let records = or_dash(self.next.map(|(_, id)| id.saturating_sub(base_id)));
         let frames = or_dash(self.next.map(|(lsn, _)| lsn.saturating_sub(base_lsn)));
-        let (status, file, begun) = (self.status(), self.file_bytes, time(base_ts));
+        let status = self.status();
+        let file = self.file_bytes;
+        let begun = time(base_ts);
         let columns =
             [base_id.to_string(), records, base_lsn.to_string(), frames, file.to_string(), key_id.to_string()];
         row(segment_no, status, &columns, &begun)

@@ -73,7 +73,8 @@ impl Options {
 
 /// Prints the records that `options` select.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let (encryption, archive) = (options.location.keys.ring()?, options.archived.for_reading()?);
+    let encryption = options.location.keys.ring()?;
+    let archive = options.archived.for_reading()?;
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
     let reader = Aof::open_read_only(StdEnv, existing(&options.location.dir)?, config).map_err(words)?;
     let mut cursor = reader.cursor(options.from()).map_err(words)?.follow(options.follow);

@@ -29,7 +29,8 @@ pub(crate) struct Options {
 /// Prints each fault and their number, and fails if there is one.
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let dir = with_log(&options.location.dir)?;
-    let (encryption, archive) = (options.location.keys.ring()?, options.archived.for_reading()?);
+    let encryption = options.location.keys.ring()?;
+    let archive = options.archived.for_reading()?;
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
     let report = Aof::verify_read_only(StdEnv, dir, &config).map_err(words)?;
     let mut output = Output::new();

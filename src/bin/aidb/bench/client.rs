@@ -63,7 +63,9 @@ impl<'a> Target<'a> {
         mut numbers: impl Iterator<Item = u64>,
         size: u32,
     ) -> Result<Outcome, String> {
-        let (mut key, mut value, mut batch) = (Key::new(self.key_bytes), Vec::new(), Batch::default());
+        let mut key = Key::new(self.key_bytes);
+        let mut value = Vec::new();
+        let mut batch = Batch::default();
         while let Some(first) = numbers.next() {
             let taken: Vec<u64> = std::iter::once(first).chain(numbers.by_ref().take(size as usize - 1)).collect();
             batch.clear();
@@ -72,7 +74,9 @@ impl<'a> Target<'a> {
                 batch.push(key.set(*number), &value);
             }
             self.store.write(&batch)?;
-            taken.iter().for_each(|number| self.ledger.set(*number, self.generation));
+            for number in &taken {
+                self.ledger.set(*number, self.generation);
+            }
             if !meter.tick(taken.len() as u64, taken.len() as u64 * self.entry_bytes()) {
                 break;
             }
@@ -96,7 +100,9 @@ impl<'a> Target<'a> {
         entries_max: u64,
         mut goes_on: impl FnMut() -> bool,
     ) -> Result<u64, String> {
-        let (mut seen, mut wants_more, mut checked) = (0, entries_max > 0, Ok(()));
+        let mut seen = 0;
+        let mut wants_more = entries_max > 0;
+        let mut checked = Ok(());
         reader.scan(scan, &mut |key, value| {
             let found = number_of(key, self.key_bytes).ok_or_else(|| "wrong answer: a key never written".to_string());
             checked = found.and_then(|found| {
@@ -152,7 +158,9 @@ impl Client<'_> {
     }
 
     pub(super) fn get(&mut self, number: u64) -> Result<u64, String> {
-        let (target, before, mut checked) = (&self.target, self.target.ledger.get(number), Ok(()));
+        let target = &self.target;
+        let before = self.target.ledger.get(number);
+        let mut checked = Ok(());
         match self
             .reader
             .open()?

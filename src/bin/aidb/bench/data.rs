@@ -133,7 +133,8 @@ impl Batch {
     }
 
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
-        (self.key_bytes, self.value_bytes) = (key.len(), value.len());
+        self.key_bytes = key.len();
+        self.value_bytes = value.len();
         self.entries.extend_from_slice(key);
         self.entries.extend_from_slice(value);
     }

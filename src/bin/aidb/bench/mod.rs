@@ -152,7 +152,8 @@ impl<'a> Bench<'a> {
         let reads = self.options.reads.unwrap_or(self.options.num);
         let operations = workload.operations(self.options.num, reads);
         let bar = bar(&workload.name(), operations, self.options.no_progress);
-        let (cpu, start) = (meter::process_cpu(), Instant::now());
+        let cpu = meter::process_cpu();
+        let start = Instant::now();
         let (outcomes, beside) = std::thread::scope(|scope| {
             let parts = shares(operations, self.options.threads).enumerate();
             let threads: Vec<_> = parts
@@ -170,7 +171,8 @@ impl<'a> Bench<'a> {
         });
         let cpu = meter::process_cpu().saturating_sub(cpu);
         bar.finish_and_clear();
-        let (outcomes, beside) = (outcomes?, beside.transpose()?);
+        let outcomes = outcomes?;
+        let beside = beside.transpose()?;
         let end = outcomes.iter().map(|outcome| outcome.end).max().unwrap_or(start);
         let elapsed = end.saturating_duration_since(start);
         let sample = workload.entries_per_sample(self.options.batch);

@@ -32,7 +32,9 @@ impl From<aidb::Error> for Failure {
 impl Job<'_> {
     /// Runs the operations `range` of `workload` as thread number `thread`.
     pub(super) fn work(&self, workload: Workload, thread: u32, range: Range<u64>) -> Result<Outcome, String> {
-        let (target, options, count) = (self.target, self.options, range.end - range.start);
+        let target = self.target;
+        let options = self.options;
+        let count = range.end - range.start;
         let draw = || Random::new(options.seed ^ u64::from(thread) << 32 ^ u64::from(target.generation) << 24);
         let random = draw().all_below(options.num).take(count as usize);
         let meter = Meter::start(self.progress, workload.entries_per_sample(options.batch));

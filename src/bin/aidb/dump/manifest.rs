@@ -44,7 +44,8 @@ fn key_of(
 
 /// Prints at most `limit` edits of the MANIFEST `file`. Returns false if one is damaged; a torn tail is no damage.
 pub(super) fn edits(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit: usize) -> Result<bool, String> {
-    let (bytes, number) = (&read(file)?, number(file)?);
+    let bytes = &read(file)?;
+    let number = number(file)?;
     let key = key_of(FileKind::Manifest, file, number, salvaged_key_header(bytes, number), keys)?;
     out.line(&format!("# MANIFEST {number}, {} bytes", bytes.len()))?;
     if let Some(key) = &key {
@@ -84,7 +85,10 @@ fn print_edit(out: &mut Output, edit: &VersionEdit) -> Result<(), String> {
         let [release, feature] = [&mark.release, &mark.feature].map(|text| escape(text.as_bytes()));
         out.line(&format!("needs release {release}, for the feature {feature}"))?;
     }
-    edit.trees.iter().try_for_each(|tree| print_tree(out, tree))
+    for tree in &edit.trees {
+        print_tree(out, tree)?;
+    }
+    Ok(())
 }
 
 fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
@@ -99,7 +103,9 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
         out.line(&format!("keyspace {keyspace}: level {level} without table {number:06}"))?;
     }
     for file in &tree.values {
-        let (number, bytes, records) = (file.file_no, file.file_bytes, file.records);
+        let number = file.file_no;
+        let bytes = file.file_bytes;
+        let records = file.records;
         out.line(&format!("keyspace {keyspace}: file of values {number:06}: {bytes} bytes, {records} values"))?;
     }
     for (level, info) in &tree.added {
@@ -119,11 +125,14 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
         }
         if let Some(ranges) = &info.ranges {
             let end = if ranges.end.is_empty() { "the end".to_owned() } else { escape(&ranges.end) };
-            let (count, begin) = (ranges.count, escape(&ranges.begin));
+            let count = ranges.count;
+            let begin = escape(&ranges.begin);
             out.line(&format!("keyspace {keyspace}:   with {count} range tombstones, from {begin} to below {end}"))?;
         }
         for used in &info.values {
-            let (number, bytes, records) = (used.file_no, used.bytes, used.records);
+            let number = used.file_no;
+            let bytes = used.bytes;
+            let records = used.records;
             out.line(&format!("keyspace {keyspace}:   refers to {records} values, {bytes} bytes, in {number:06}"))?;
         }
     }
@@ -138,7 +147,8 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
 
 /// Prints the parts of the backup with manifest `file`; returns false if the manifest is damaged.
 pub(super) fn backup(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit: usize) -> Result<bool, String> {
-    let (bytes, number) = (&read(file)?, number(file)?);
+    let bytes = &read(file)?;
+    let number = number(file)?;
     out.line(&format!("# backup {number}, {} bytes", bytes.len()))?;
     let outline = backup::Outline::decode(bytes, number);
     let opened = match outline.and_then(|outline| Ok((outline.key_header()?, outline))) {
@@ -173,7 +183,8 @@ pub(super) fn backup(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limi
 
 /// Prints at most `limit` records of `file`, the log of a backup. Stops and returns false at the first damage.
 pub(super) fn backup_log(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit: usize) -> Result<bool, String> {
-    let (bytes, number) = (&read(file)?, number(file)?);
+    let bytes = &read(file)?;
+    let number = number(file)?;
     out.line(&format!("# log of backup {number}, {} bytes", bytes.len()))?;
     let header = match backup::log_key_header(bytes, number) {
         Ok(header) => header,

@@ -71,7 +71,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             options.limit,
         ));
     }
-    let (mut out, keys) = (Output::new(), options.keys.ring()?);
+    let mut out = Output::new();
+    let keys = options.keys.ring()?;
     let keys = keys.as_ref();
     let sound = match kind {
         Kind::Table => table::print(&mut out, file, number(file)?, keys, limit),
@@ -107,7 +108,8 @@ fn kind(path: &Path) -> Result<Option<Kind>, String> {
     let words = |error: std::io::Error| format!("{}: {error}", path.display());
     let file = File::open(path).map_err(words)?;
     let len = file.metadata().map_err(words)?.len();
-    let (mut first, mut last) = ([0; 11], [0; 8]);
+    let mut first = [0; 11];
+    let mut last = [0; 8];
     let tail = len.saturating_sub(last.len() as u64);
     if len >= first.len() as u64 {
         file.read_exact_at(&mut first, 0).map_err(words)?;

@@ -19,7 +19,8 @@ pub(super) fn print(
     let mut table = Salvage::open(&StdEnv, path, number, keys).map_err(|error| error.to_string())?;
     out.line(&format!("# table {number}, {} bytes", table.file_bytes()))?;
     describe(out, &table)?;
-    let (mut left, mut failed) = (limit, None);
+    let mut left = limit;
+    let mut failed = None;
     out.line("# sequence number\tkind\tkey\tvalue")?;
     let walked = table.blocks(&mut |handle, block| {
         if left == 0 || !out.is_open() {
@@ -48,9 +49,11 @@ pub(super) fn print(
     failed.map_or(Ok(()), Err)?;
     for problem in table.problems() {
         let key = |key: &Option<Vec<u8>>, none: &str| key.as_deref().map_or(none.to_owned(), escape);
-        let (after, before) = (key(&problem.after, "the first"), key(&problem.before, "the last"));
+        let after = key(&problem.after, "the first");
+        let before = key(&problem.before, "the last");
         let keys = if problem.loses_entries { format!(", keys from {after} to {before}") } else { String::new() };
-        let (offset, bytes) = (problem.offset, problem.bytes);
+        let offset = problem.offset;
+        let bytes = problem.bytes;
         out.line(&format!("# offset {offset}: {bytes} bytes are damaged{keys}: {}", problem.what))?;
     }
     Ok(table.problems().is_empty())

@@ -25,7 +25,8 @@ pub(super) fn print(
     let info = file.info();
     out.line(&format!("# file of values {number}, {} bytes, {} values", info.file_bytes, info.records))?;
     out.line("# offset\tbytes\tkey\tvalue")?;
-    let (mut left, mut failed) = (limit, None);
+    let mut left = limit;
+    let mut failed = None;
     let read = file.records(&mut |reference, key, value| {
         if left > 0 && out.is_open() {
             let line = format!("{}\t{}\t{}\t{}", reference.offset, reference.bytes, escape(key), escape(value));

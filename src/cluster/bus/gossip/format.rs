@@ -144,16 +144,20 @@ impl Vitals {
         put_u64(out, self.sync_us);
         put_u64(out, self.behind);
         put_count(out, self.applied.len());
-        self.applied.iter().for_each(|index| put_u64(out, *index));
+        for index in &self.applied {
+            put_u64(out, *index);
+        }
     }
 
     /// Reads them from the body of a STATUS; `None` if it has none.
     pub fn decode(body: &[u8]) -> Option<Vitals> {
         let from = &mut Decoder::new(body);
         Status::take(from).and_then(|_| Gossip::take(from))?;
-        let (state, is_failing) = (*HealthState::ALL.get(usize::from(from.u8()?))?, from.u8()? == 1);
+        let state = *HealthState::ALL.get(usize::from(from.u8()?))?;
+        let is_failing = from.u8()? == 1;
         let health = NodeHealth { state, is_failing, since_ms: from.u64()?, cause: take_text(from)? };
-        let (sync_us, behind) = (from.u64()?, from.u64()?);
+        let sync_us = from.u64()?;
+        let behind = from.u64()?;
         Some(Vitals { health, sync_us, behind, applied: (0..from.u8()?).map(|_| from.u64()).collect::<Option<_>>()? })
     }
 }
@@ -181,7 +185,9 @@ impl Gossip {
             put_node(out, view.leader);
             for nodes in [&view.voters, &view.former_voters] {
                 put_count(out, nodes.len());
-                nodes.iter().for_each(|node| put_node(out, *node));
+                for node in nodes {
+                    put_node(out, *node);
+                }
             }
         }
         put_count(out, self.addresses.len());
@@ -190,7 +196,9 @@ impl Gossip {
             put_text(out, address);
         }
         put_count(out, self.recovering.len());
-        self.recovering.iter().for_each(|group| put_u32(out, group.0));
+        for group in &self.recovering {
+            put_u32(out, group.0);
+        }
         put_u64(out, self.start.0);
         put_u64(out, self.applied);
     }
@@ -198,7 +206,9 @@ impl Gossip {
     fn take(from: &mut Decoder<'_>) -> Option<Gossip> {
         let mut gossip = Gossip { time_ms: from.u64()?, ..Gossip::default() };
         for _ in 0..from.u8()? {
-            let (group, term, leader) = (GroupId(from.u32()?), from.u64()?, take_node(from)?);
+            let group = GroupId(from.u32()?);
+            let term = from.u64()?;
+            let leader = take_node(from)?;
             let mut nodes = || (0..from.u8()?).map(|_| take_node(from)).collect::<Option<Vec<_>>>();
             gossip.groups.insert(group, GroupView { term, leader, voters: nodes()?, former_voters: nodes()? });
         }
@@ -225,8 +235,8 @@ mod tests {
 
     #[test]
     fn the_example_is_what_is_sent() {
-        let (mut body, credentials) =
-            (vec![0; GREETED_BYTES], Credentials { address: "a:1".into(), proofs: Vec::new() });
+        let mut body = vec![0; GREETED_BYTES];
+        let credentials = Credentials { address: "a:1".into(), proofs: Vec::new() };
         assert_eq!(Credentials::decode(&body), Credentials::default(), "an earlier version");
         credentials.put(&mut body);
         assert_eq!(body[GREETED_BYTES..], [3, 0, 0x61, 0x3a, 0x31, 0]);
@@ -239,7 +249,8 @@ mod tests {
     #[test]
     fn gossip_arrives_behind_its_status() {
         let status = Status { clock_ms: 7, roster: 8, ..Status::default() };
-        let (voters, former_voters) = (vec![NodeId(1), NodeId(4)], vec![NodeId(1)]);
+        let voters = vec![NodeId(1), NodeId(4)];
+        let former_voters = vec![NodeId(1)];
         let groups = [(GroupId(3), GroupView { term: 5, leader: NodeId(4), voters, former_voters })].into();
         let addresses = [(NodeId(4), "db4:6379".to_owned())].into();
         let gossip =

@@ -95,7 +95,8 @@ pub fn encode_together(requests: &[(RequestKind, Vec<u8>)]) -> Vec<u8> {
 /// Reads them. Returns `None` if they are malformed.
 #[doc(hidden)]
 pub fn decode_together(data: &[u8]) -> Option<Vec<(RequestKind, &[u8])>> {
-    let (mut from, mut requests) = (Decoder::new(data), Vec::new());
+    let mut from = Decoder::new(data);
+    let mut requests = Vec::new();
     while !from.is_empty() {
         let len = from.u32()? as usize;
         requests.push(decode_request(from.take(len)?)?);
@@ -143,7 +144,9 @@ impl KeysReply<'_> {
         match *self {
             KeysReply::Summary(keys, expires, expires_fields) => {
                 out.push(0);
-                [keys, expires].iter().for_each(|number| put_u64(&mut out, *number));
+                for number in &[keys, expires] {
+                    put_u64(&mut out, *number);
+                }
                 out.push(expires_fields.into());
             }
             KeysReply::Part(bytes) => out = [&[1], bytes].concat(),
@@ -184,7 +187,8 @@ mod tests {
             [(RequestKind::Setting, &b"a 1"[..]), (RequestKind::Users, b"")]
         );
         assert_eq!(decode_together(&together[..together.len() - 1]), None);
-        let (done, refused) = (Outcome::Done(Bytes::from_static(b"4")), Outcome::Refused("too few".to_owned()));
+        let done = Outcome::Done(Bytes::from_static(b"4"));
+        let refused = Outcome::Refused("too few".to_owned());
         for outcome in [done, refused, Outcome::Elsewhere(NodeId(3))] {
             assert_eq!(Outcome::decode(&outcome.encode()), Some(outcome));
         }

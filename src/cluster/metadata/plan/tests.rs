@@ -47,7 +47,9 @@ impl World {
     fn new(nodes: u64, zones: u64) -> World {
         let mut world =
             World { metadata: ClusterMetadata::bootstrap(4, 9, members(nodes), GROUPS), seen: Seen::default(), zones };
-        (1..=nodes).for_each(|node| world.revive(NodeId(node)));
+        for node in 1..=nodes {
+            world.revive(NodeId(node));
+        }
         world
     }
 
@@ -92,7 +94,8 @@ impl World {
     }
 
     fn join(&mut self, address: &str) {
-        let (token, answering) = (self.metadata.nodes.len() as u64 + 1, &self.seen.answering);
+        let token = self.metadata.nodes.len() as u64 + 1;
+        let answering = &self.seen.answering;
         if let Ok(node) = self.metadata.join(candidate(address, token), 5, |node| !answering.contains_key(&node)) {
             self.revive(node);
         }
@@ -126,7 +129,8 @@ impl World {
 
     /// Lets the groups reach their targets. A node that answers takes a new replica only if it has the metadata.
     fn settle(&mut self) {
-        let (groups, answering) = (&self.metadata.groups, &self.seen.answering);
+        let groups = &self.metadata.groups;
+        let answering = &self.seen.answering;
         let is_uninformed =
             |node| answering.contains_key(&node) && !groups[GROUPS].is_on(node) && self.metadata.has(node);
         self.seen.unsettled.retain(|group| groups[group.index()].nodes().any(is_uninformed));
@@ -152,7 +156,8 @@ impl World {
     }
 
     fn check(&self) {
-        let (metadata, staying) = (&self.metadata, self.metadata.staying().collect::<BTreeSet<NodeId>>());
+        let metadata = &self.metadata;
+        let staying = self.metadata.staying().collect::<BTreeSet<NodeId>>();
         assert_eq!(metadata.present().count(), staying.len(), "leaving nodes are gone");
         assert!(metadata.groups[GROUPS].nodes().eq(staying.iter().copied()));
         let zones_of = |nodes: &mut dyn Iterator<Item = NodeId>| {
@@ -213,7 +218,9 @@ fn a_replacement_is_waited_for_and_no_copy_is_made_twice() {
     let mut world = World::new(3, 0);
     world.play(Event::Join);
     world.finish();
-    [Event::Die(2), Event::Replace(2), Event::Die(5)].into_iter().for_each(|event| world.play(event));
+    for event in [Event::Die(2), Event::Replace(2), Event::Die(5)] {
+        world.play(event);
+    }
     world.finish();
     assert_eq!(world.copies_at(2), 24, "its replacement is about to start");
     world.play(Event::Revive(5));
@@ -264,7 +271,9 @@ fn a_node_that_is_forgotten_before_it_has_the_metadata_leaves() {
 fn shrinking_to_three() -> World {
     let mut world = World::new(7, 0);
     world.play(Event::Copies(3));
-    (1..=4).for_each(|node| world.play(Event::Forget(node)));
+    for node in 1..=4 {
+        world.play(Event::Forget(node));
+    }
     world
 }
 
@@ -282,7 +291,9 @@ fn a_draining_node_stays_while_the_meta_group_needs_its_vote() {
     while world.step() {
         world.seen.unsettled.retain(|group| group.index() == GROUPS);
     }
-    (5..=7).for_each(|node| world.play(Event::Die(node)));
+    for node in 5..=7 {
+        world.play(Event::Die(node));
+    }
     world.finish();
     assert_eq!(world.metadata.present().count(), 7);
 }

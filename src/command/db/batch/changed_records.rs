@@ -79,7 +79,8 @@ impl TouchedKey {
 
     fn delta(&self) -> (i64, i64) {
         let counts = |header: Option<Header>| header.map_or((0, 0), |header| (1, i64::from(header.expiry.is_some())));
-        let (before, now) = (counts(self.before), counts(self.header()));
+        let before = counts(self.before);
+        let now = counts(self.header());
         (now.0 - before.0, now.1 - before.1)
     }
 }
@@ -99,7 +100,8 @@ impl Delta {
             sums.push(self);
             return self;
         };
-        (sum.keys, sum.expires) = (sum.keys + self.keys, sum.expires + self.expires);
+        sum.keys += self.keys;
+        sum.expires += self.expires;
         *sum
     }
 }
@@ -193,7 +195,9 @@ impl ChangedRecords {
         };
         self.entries.push(entry);
         if at == LINEAR_MAX {
-            (0..=at).for_each(|at| self.index_entry(at));
+            for at in 0..=at {
+                self.index_entry(at);
+            }
         } else if at > LINEAR_MAX {
             self.index_entry(at);
         }

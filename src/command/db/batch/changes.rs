@@ -121,7 +121,8 @@ impl Changes {
 
     /// Starts a command, also one that a script calls.
     pub(super) fn begin_call(&mut self) {
-        (self.call_start, self.replaces) = (self.noted.len(), false);
+        self.call_start = self.noted.len();
+        self.replaces = false;
     }
 
     /// Drops all but the first changes and messages. Returns the missed keys among them, which are [reported](Self::restore) anyway.
@@ -146,7 +147,8 @@ impl Changes {
         else {
             return;
         };
-        let (keys, mut seen) = (self.keys.split_off(start), BTreeSet::new());
+        let keys = self.keys.split_off(start);
+        let mut seen = BTreeSet::new();
         for Noted { db, class, event, modifies, key } in self.noted.split_off(from) {
             let key = &keys[key.start - start..key.end - start];
             if seen.insert((db, key, class, modifies)) {
@@ -171,8 +173,8 @@ impl Changes {
 
     /// Lists changes and messages in the order of their commands.
     pub(super) fn notices(&self) -> impl Iterator<Item = Notice<'_>> {
-        let (mut changes, mut messages) =
-            (self.iter().enumerate().peekable(), self.messages.iter().zip(&self.message_places).peekable());
+        let mut changes = self.iter().enumerate().peekable();
+        let mut messages = self.messages.iter().zip(&self.message_places).peekable();
         std::iter::from_fn(move || {
             let change = changes.next_if(|(at, _)| messages.peek().is_none_or(|(_, place)| at < place));
             change.map(|(_, change)| Notice::Change(change)).or_else(|| Some(Notice::Message(messages.next()?.0)))

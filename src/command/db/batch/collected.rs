@@ -35,7 +35,9 @@ impl Collected {
     /// Starts a command.
     #[inline]
     pub(in crate::command::db) fn begin(&mut self, writes: bool) {
-        (self.bytes, self.copies, self.is_asked) = (Cell::new(0), if writes { COPIES_OF_WRITES } else { 1 }, false);
+        self.bytes = Cell::new(0);
+        self.copies = if writes { COPIES_OF_WRITES } else { 1 };
+        self.is_asked = false;
     }
 
     /// Counts an element.
@@ -134,7 +136,8 @@ impl Ctx<'_> {
             "zunionstore",
         ];
         const FAMILIES: [&str; 5] = ["georadius", "geosearch", "zrange", "zremrange", "zrevrange"];
-        let (collected, command) = (&self.work.collected, self.command);
+        let collected = &self.work.collected;
+        let command = self.command;
         let is_of_family = || FAMILIES.iter().any(|family| command.starts_with(family));
         collected.bytes_max != 0 && (collected.is_asked || ALL.contains(&command) || is_of_family())
     }

@@ -454,7 +454,9 @@ impl<'c> Ctx<'c> {
         let mut record = self.work.records.buffer();
         record.reserve(header.payload_at + payload.iter().map(|part| part.len()).sum::<usize>());
         header.encode(&mut record);
-        payload.iter().for_each(|part| record.extend_from_slice(part));
+        for part in payload {
+            record.extend_from_slice(part);
+        }
         let key = self.key(key)?;
         self.stage(&key, KeyState::Present { record, header })
     }
@@ -569,7 +571,8 @@ impl<'c> Ctx<'c> {
         }
 
         self.work.output.changes.replaces = true;
-        let (db, epoch) = (self.db, self.epoch);
+        let db = self.db;
+        let epoch = self.epoch;
         self.select(to_db);
         let split = match header.split {
             Some((id, size)) if copies => self.copy_elements(epoch, id, to).map(|id| Some((id, size))),
@@ -780,14 +783,17 @@ impl<'c> Ctx<'c> {
 
     /// Removes the first `count` elements from `from` to below `to`, one by one.
     pub(in crate::command) fn delete_singly(&mut self, from: &[u8], to: &[u8], count: usize) -> Result<(), Failure> {
-        let (mut walk, mut keys) = (self.elements(from, to, false)?, Vec::new());
+        let mut walk = self.elements(from, to, false)?;
+        let mut keys = Vec::new();
         while keys.len() < count
             && let Some((raw, _)) = walk.next()?
         {
             keys.push(raw.to_vec());
         }
         drop(walk);
-        keys.iter().for_each(|raw| self.delete_element(raw));
+        for raw in &keys {
+            self.delete_element(raw);
+        }
         Ok(())
     }
 
@@ -812,7 +818,8 @@ impl<'c> Ctx<'c> {
         }
         let memo = &mut self.work.memo;
         if memo.epoch != self.epoch {
-            (memo.epoch, memo.seen) = (self.epoch, None);
+            memo.epoch = self.epoch;
+            memo.seen = None;
         }
         Ok(Key { bytes, hash: memo.hash, position: memo.position })
     }

@@ -64,7 +64,9 @@ impl InPlace {
     pub(in crate::command::db) fn compact(&mut self, trees: Option<ElementTrees<'_>>, from: usize) {
         let (Some(trees), mut counts) = (trees, BTreeMap::<LogId, usize>::new()) else { return };
         let steps = self.steps.split_off(from);
-        steps.iter().for_each(|step| *counts.entry(step.log).or_default() += 1);
+        for step in &steps {
+            *counts.entry(step.log).or_default() += 1;
+        }
         for (log, count) in &mut counts {
             self.kept_bytes -= trees.0.compact(*log, count);
         }
@@ -137,7 +139,8 @@ impl InPlace {
         }
         self.steps.clear();
         self.logs.clear();
-        (self.kept_bytes, self.grown) = (0, 0);
+        self.kept_bytes = 0;
+        self.grown = 0;
     }
 }
 
@@ -161,7 +164,8 @@ impl Ctx<'_> {
                     .nearest(if backward { to } else { from }, backward)
                     .filter(|key| (from..to).contains(&&key[..]));
             }
-            let (mut ranks, skipped) = (tree.rank(from)..tree.rank(to), usize::try_from(skipped).ok()?);
+            let mut ranks = tree.rank(from)..tree.rank(to);
+            let skipped = usize::try_from(skipped).ok()?;
             let rank = if backward { ranks.nth_back(skipped) } else { ranks.nth(skipped) };
             tree.key_at(rank?)
         })

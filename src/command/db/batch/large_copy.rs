@@ -22,11 +22,15 @@ const PART_BYTES: u64 = 1 << 20;
 impl Ctx<'_> {
     /// Copies the elements of an epoch and an id to a new id for `key`, in the selected database. Returns that id.
     pub(super) fn copy_elements(&mut self, epoch: u32, id: u64, key: &[u8]) -> Result<u64, Failure> {
-        let (new, (low, high)) = (self.new_id(key)?, records::element_range(epoch, id));
-        let (prefix, mark) = (self.element_key(new), copy_key(self.epoch, new));
+        let new = self.new_id(key)?;
+        let (low, high) = records::element_range(epoch, id);
+        let prefix = self.element_key(new);
+        let mark = copy_key(self.epoch, new);
         let in_parts = self.shared.copies_in_parts();
         let part_bytes = if in_parts { self.internal_limit("cmd.copy_part_bytes", PART_BYTES) } else { u64::MAX };
-        let (mut copies, mut bytes, mut is_marked) = (Vec::new(), 0, false);
+        let mut copies = Vec::new();
+        let mut bytes = 0;
+        let mut is_marked = false;
         let mut walk = self.elements(&low, &high, false)?.counted((!in_parts).then_some(&self.work.collected), true);
         while let Some((raw, value)) = walk.next()? {
             copies.push(([&prefix, &raw[prefix.len()..]].concat(), value.to_vec()));
@@ -36,15 +40,20 @@ impl Ctx<'_> {
                 if !is_marked {
                     writes.put(&mark, key);
                 }
-                copies.drain(..).for_each(|(raw, value)| writes.put(raw, value));
+                for (raw, value) in copies.drain(..) {
+                    writes.put(raw, value);
+                }
                 let written = self.store.write(&mut writes);
                 self.shared.note_copy_mark();
                 written?;
-                (bytes, is_marked) = (0, true);
+                bytes = 0;
+                is_marked = true;
             }
         }
         drop(walk);
-        copies.into_iter().for_each(|(raw, value)| self.put_element(&raw, value));
+        for (raw, value) in copies {
+            self.put_element(&raw, value);
+        }
         if is_marked {
             self.delete_element(&mark);
         }
@@ -55,7 +64,8 @@ impl Ctx<'_> {
 impl<E: Env> Databases<E> {
     /// Lists the marks of copies, each with the key that it is for.
     pub(in crate::command::db) fn copy_marks(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let ((low, high), mut marks) = (copy_keys(), Vec::new());
+        let (low, high) = copy_keys();
+        let mut marks = Vec::new();
         let mut walk = self.store.walk(&low, &high, false)?;
         while let Some(mark) = walk.key() {
             marks.push((mark.to_vec(), walk.value()?.to_vec()));
@@ -77,7 +87,8 @@ impl<E: Env> Databases<E> {
                 return Ok(());
             }
             let (epoch, id) = parse_copy_key(&mark).ok_or_else(|| damaged("unknown mark of a copy"))?;
-            let ((low, high), mut writes) = (records::element_range(epoch, id), WriteBatch::new());
+            let (low, high) = records::element_range(epoch, id);
+            let mut writes = WriteBatch::new();
             writes.delete_range(low..high);
             writes.delete(&mark);
             self.store.write(&mut writes).map(drop)

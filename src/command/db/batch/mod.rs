@@ -171,8 +171,10 @@ impl<'d, E: Env> Batch<'d, E> {
         plan.work.output.changes.all = databases.common.records_all_events.load(Ordering::Relaxed);
         plan.work.collected.bytes_max = databases.common.collected_bytes_max.load(Ordering::Relaxed);
         plan.work.output.changes.may_merge = databases.common.has_no_events.load(Ordering::Relaxed);
-        let (served, exchanged) = (Vec::new(), Vec::new());
-        let (block_options, is_limited) = (BlockOptions::default(), databases.is_limited());
+        let served = Vec::new();
+        let exchanged = Vec::new();
+        let block_options = BlockOptions::default();
+        let is_limited = databases.is_limited();
         Batch {
             databases,
             trees: databases.element_trees(),
@@ -223,7 +225,8 @@ impl<'d, E: Env> Batch<'d, E> {
         let is_full = self.is_limited && spec.has(REACHES) && !self.databases.fits_memory(0);
         let shares = self.plan.locks.scope == Scope::SharedReads && only_reads(spec);
         let mut ctx = self.ctx(db);
-        (ctx.is_full, ctx.shares) = (is_full, shares);
+        ctx.is_full = is_full;
+        ctx.shares = shares;
         ctx.reading = spec.has(READONLY);
         ctx.reaches = spec.has(REACHES);
         if ctx.reaches && ctx.slots != (0..SLOTS) {
@@ -287,7 +290,8 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Returns the context of one command in database `db`.
     pub(super) fn ctx(&mut self, db: usize) -> Ctx<'_> {
-        let (databases, state) = (self.databases, self.locks.access.state());
+        let databases = self.databases;
+        let state = self.locks.access.state();
         Ctx {
             trees: self.trees,
             locks: Some(&mut self.locks.keys),
@@ -376,7 +380,8 @@ impl<'d, E: Env> Batch<'d, E> {
         let work = &mut self.plan.work;
         if is_dropped {
             self.databases.reached("cmd.expired_kept");
-            (work.changed, work.layout) = (false, None);
+            work.changed = false;
+            work.layout = None;
             work.output.changes.drop_modifying();
         }
         self.databases.observe(|| Observed::Committing(ObservedCommit::of(self.plan, self.context.now_ms)));
@@ -479,8 +484,9 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Raises the watches of a flushed or swapped database, for all keys that existed before or exist after it.
     fn raise_exchanged(&mut self, db: usize) {
-        let (store, now_ms, epoch) =
-            (&self.databases.store, self.context.now_ms, self.locks.access.state().dbs[db].epoch);
+        let store = &self.databases.store;
+        let now_ms = self.context.now_ms;
+        let epoch = self.locks.access.state().dbs[db].epoch;
         let mut changed = |existed: bool, key: &[u8]| {
             let mut raw = Vec::new();
             records::put_record_key(&mut raw, epoch, records::position(key, records::key_hash(key)), key);
@@ -540,7 +546,9 @@ impl<'d, E: Env> Batch<'d, E> {
         let mut dbs = Vec::with_capacity(layout.epochs.len());
         for &epoch in &layout.epochs {
             let db = Db::new(epoch, state.of_epoch(epoch).map_or((0, 0), Db::counts));
-            work.records.deltas.iter().filter(|delta| delta.epoch == epoch).for_each(|delta| db.add(*delta));
+            for delta in work.records.deltas.iter().filter(|delta| delta.epoch == epoch) {
+                db.add(*delta);
+            }
             dbs.push(Arc::new(db));
         }
         work.output.exchanged = state.dbs.iter().zip(&dbs).any(|(old, new)| old.epoch != new.epoch);

@@ -34,9 +34,12 @@ impl Ctx<'_> {
         if self.is_full && spec.has(DENYOOM) && !self.work.changed {
             return Err(Failure::OUT_OF_MEMORY);
         }
-        let (start, mark) = (out.len(), self.work.mark());
+        let start = out.len();
+        let mark = self.work.mark();
         let outer = (self.command, self.reading, self.no_touch);
-        (self.command, self.reading, self.is_called) = (spec.name, spec.has(READONLY), true);
+        self.command = spec.name;
+        self.reading = spec.has(READONLY);
+        self.is_called = true;
         // The arguments of another call may have had the same addresses.
         self.work.memo = Memo::default();
         self.work.output.changes.begin_call();
@@ -68,7 +71,8 @@ impl Ctx<'_> {
 
     /// Reverts the changes of the running command since `mark`. Expired keys stay removed, since the command may have failed for that.
     pub fn undo_to(&mut self, mark: UndoPoint) {
-        let (db, Lasting { expired, missed }) = (self.db, self.work.undo_to(self.trees, mark));
+        let db = self.db;
+        let Lasting { expired, missed } = self.work.undo_to(self.trees, mark);
         // An expiry time or a swap of databases may be undone too, so judge each key again.
         for at in expired {
             let entry = &self.work.records.entries[at];

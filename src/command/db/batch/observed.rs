@@ -134,7 +134,8 @@ impl<E: Env> Databases<E> {
     /// Shows the content to the observer, once no batch runs.
     pub fn show(&self, occasion: Occasion) {
         if self.observer().is_some() {
-            let (alone, _term) = (self.lock_exclusive(), self.replication.term.lock());
+            let alone = self.lock_exclusive();
+            let _term = self.replication.term.lock();
             self.show_locked(occasion, alone.access.state());
         }
     }
@@ -153,7 +154,9 @@ impl<E: Env> Databases<E> {
     ) -> Result<T> {
         let Some(observer) = self.observer() else { return write() };
         observer(self, Observed::Began);
-        commands.iter().for_each(|args| observer(self, Observed::Ran(ObservedCommand::aside(args))));
+        for args in commands {
+            observer(self, Observed::Ran(ObservedCommand::aside(args)));
+        }
         observer(self, Observed::Committing(ObservedCommit::of(&Plan::new(), 0)));
         let written = write();
         observer(self, if written.is_ok() { Observed::Committed { has_written: true } } else { Observed::Refused });

@@ -182,7 +182,8 @@ impl BatchOverlay {
         while let Some((_, now)) = self.undo.states.pop() {
             self.records.recycle(now);
         }
-        (self.undo.bytes, self.undo.compacted_in_command) = (0, 0);
+        self.undo.bytes = 0;
+        self.undo.compacted_in_command = 0;
         self.undo.command_start = self.mark();
     }
 

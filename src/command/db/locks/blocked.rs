@@ -197,14 +197,17 @@ impl<E: Env> Batch<'_, E> {
         empty: EmptyReply,
         rights: Option<Arc<dyn Rights>>,
     ) -> Arc<BlockedClient<E>> {
-        let (mut keys, mut targets) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut targets = Vec::new();
         request.spec.key_positions(request.args, &mut |at| keys.push(at));
         if empty.first_key {
             targets = keys.drain(1..).map(|at| key_hash(request.args[at])).collect();
         }
         let block_options = std::mem::take(&mut self.block_options);
         let mut args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
-        block_options.args.into_iter().for_each(|(at, arg)| args[at] = arg);
+        for (at, arg) in block_options.args {
+            args[at] = arg;
+        }
         let number = self.databases.watchers.next_arrival();
         planted!(self.databases, "cmd_waiter_jumps_queue" => let number = u64::MAX - 1 - number);
         let line = self.line.take().unwrap_or(WaitingLine::Alone(number));
@@ -272,7 +275,8 @@ impl<E: Env> Batch<'_, E> {
         }
 
         // The clients have seen all changes that were there when the key was last served.
-        let (db, key) = (change.db, change.key.to_vec());
+        let db = change.db;
+        let key = change.key.to_vec();
         let seen = served_at.entry((db, key.clone())).or_default();
         if *seen <= at {
             *seen = self.changes();

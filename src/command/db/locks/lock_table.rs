@@ -300,8 +300,10 @@ impl<E: Env> LockTable<E> {
 
     /// Blocks the thread until it has the locks. After each [`PATIENCE`] it asks `keeps_waiting`, and otherwise returns false.
     pub(super) fn acquire(&self, claims: &[Claim], keeps_waiting: &mut dyn FnMut() -> bool) -> bool {
-        let (granted, mut queue) = (Arc::<Condvar<E>>::default(), self.queue.lock());
-        let (id, mut woken) = (self.push(&mut queue, claims.to_vec(), Waiter::Thread(granted.clone())), None);
+        let granted = Arc::<Condvar<E>>::default();
+        let mut queue = self.queue.lock();
+        let id = self.push(&mut queue, claims.to_vec(), Waiter::Thread(granted.clone()));
+        let mut woken = None;
         while queue.requests[&id].missing > 0 {
             if !granted.wait_for(&mut queue, PATIENCE) {
                 continue;
@@ -354,7 +356,8 @@ impl<E: Env> LockTable<E> {
     /// Takes the free locks of a request, and appends it to the queues of the others.
     fn push(&self, queue: &mut Queue<E>, claims: Vec<Claim>, waiter: Waiter<E>) -> RequestId {
         queue.last.0 += 1;
-        let (id, mut missing) = (queue.last, 0);
+        let id = queue.last;
+        let mut missing = 0;
         for &claim in &claims {
             if self.take_in_word(claim).is_ok() {
                 continue;
@@ -452,7 +455,8 @@ mod tests {
 
     #[test]
     fn a_thread_does_not_wait_for_tasks_that_cannot_run() {
-        let (table, claims) = (LockTable::<StdEnv>::new(1), [Claim::exclusive(WHOLE)]);
+        let table = LockTable::<StdEnv>::new(1);
+        let claims = [Claim::exclusive(WHOLE)];
         let tasks = [(); 3].map(|()| table.enqueue(claims.to_vec(), Waker::noop()));
         assert!(table.acquire(&claims, &mut || true));
         assert!(tasks.iter().all(|id| table.poll(*id, Waker::noop()).is_ready() && table.pick_up(*id).is_none()));

@@ -61,7 +61,8 @@ impl LockSet {
     pub(in crate::command::db) fn clear(&mut self) {
         self.written.clear();
         self.read.clear();
-        (self.scope, self.attempts) = (Scope::default(), 0);
+        self.scope = Scope::default();
+        self.attempts = 0;
     }
 
     pub(in crate::command::db) fn raise(&mut self, scope: Scope) {
@@ -95,7 +96,9 @@ impl LockSet {
         claims.push(Claim::new(WHOLE, true));
         claims.extend(self.written.iter().map(|hash| Claim::exclusive(lock_of(*hash))));
         claims.extend(self.read.iter().map(|hash| Claim::new(lock_of(*hash), self.scope == Scope::SharedReads)));
-        claims.iter().for_each(|claim| table.prefetch(claim.lock()));
+        for claim in &claims {
+            table.prefetch(claim.lock());
+        }
         claims.sort_unstable();
         claims.dedup_by_key(|claim| claim.lock());
         claims
@@ -254,14 +257,14 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     /// Tries to lock the keys that the clients blocked on its own keys write, and appends them to `hashes`.
     #[inline]
     fn try_add_targets(&mut self, hashes: &mut Vec<u64>) -> bool {
-        let (watchers, from) = (&self.databases.watchers, hashes.len());
+        let watchers = &self.databases.watchers;
+        let from = hashes.len();
         if watchers.is_empty() {
             return true;
         }
-        self.claims
-            .iter()
-            .filter(|claim| !claim.is_shared())
-            .for_each(|claim| watchers.put_targets(claim.lock(), hashes));
+        for claim in self.claims.iter().filter(|claim| !claim.is_shared()) {
+            watchers.put_targets(claim.lock(), hashes);
+        }
         self.try_add_keys(hashes, from)
     }
 }
@@ -325,7 +328,9 @@ impl<E: Env> Future for Ticket<E> {
 
 impl<E: Env> Drop for Ticket<E> {
     fn drop(&mut self) {
-        self.request.iter().for_each(|request| self.table.cancel(*request));
+        for request in &self.request {
+            self.table.cancel(*request);
+        }
     }
 }
 
@@ -459,6 +464,7 @@ impl<E: Env> Batch<'_, E> {
             self.locks.keys.listener = Some(self.databases.releases.listen());
         }
         let now_us = now_us();
-        (self.context.now_ms, self.micros) = (now_us / 1000, (now_us % 1000) as u16);
+        self.context.now_ms = now_us / 1000;
+        self.micros = (now_us % 1000) as u16;
     }
 }

@@ -58,7 +58,8 @@ impl PlannedKeys {
         if self.is_at(self.keys.len().wrapping_sub(1), key) {
             return self.keys[self.keys.len() - 1].hash;
         }
-        let (hash, start) = (records::key_hash(key), self.bytes.len());
+        let hash = records::key_hash(key);
+        let start = self.bytes.len();
         if self.keys.len() < KEYS_MAX && key.len() <= KEY_BYTES_MAX {
             let position = records::position(key, hash);
             records::put_record_key(&mut self.bytes, 0, position, key);
@@ -85,7 +86,9 @@ impl<E: Env> Batch<'_, E> {
         elements: impl Iterator<Item = T>,
         complete: impl Fn(&mut Vec<u8>, T),
     ) {
-        let (databases, ctx, mut raw) = (self.databases, self.ctx(db), Vec::new());
+        let databases = self.databases;
+        let ctx = self.ctx(db);
+        let mut raw = Vec::new();
         if !ctx.is_in_place() {
             return;
         }
@@ -109,9 +112,13 @@ impl<E: Env> Batch<'_, E> {
         let epoch = self.ctx(db).epoch;
         let PlannedKeys { keys, bytes, .. } = &mut self.plan.work.locks.planned;
         for keys in keys.chunks(TOGETHER) {
-            keys.iter().for_each(|key| records::set_epoch(&mut bytes[key.raw.clone()], epoch));
+            for key in keys {
+                records::set_epoch(&mut bytes[key.raw.clone()], epoch);
+            }
             let mut raw: [&[u8]; TOGETHER] = [&[]; TOGETHER];
-            raw.iter_mut().zip(keys).for_each(|(raw, key)| *raw = &bytes[key.raw.clone()]);
+            for (raw, key) in raw.iter_mut().zip(keys) {
+                *raw = &bytes[key.raw.clone()];
+            }
             self.databases.store.warm(&raw[..keys.len()]);
         }
     }

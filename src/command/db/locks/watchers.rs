@@ -128,7 +128,9 @@ impl<E: Env> KeyWatchers<E> {
     pub(in crate::command::db) fn raise(&self, lock: LockId, db: usize, key: &[u8], expired: bool) {
         self.visit(lock, &mut |known| {
             let raised = known.watches.iter().filter(|(_, existed)| known.is(db, key) && (*existed || !expired));
-            raised.for_each(|(watch, _)| watch.raise());
+            for (watch, _) in raised {
+                watch.raise();
+            }
         });
     }
 
@@ -167,10 +169,13 @@ impl<E: Env> Databases<E> {
     pub(super) fn change_watchers(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Interested<E>)) {
         let lock = self.lock_of(key);
         let shard = &self.watchers.shards[lock as usize % SHARDS];
-        let (lens, mut by_lock) = ([&shard.len, &self.watchers.len], shard.by_lock.lock());
+        let lens = [&shard.len, &self.watchers.len];
+        let mut by_lock = shard.by_lock.lock();
         let keys = by_lock.entry(lock).or_default();
         let at = keys.iter().position(|known| known.is(db, key)).unwrap_or_else(|| {
-            lens.iter().for_each(|len| _ = len.fetch_add(1, Ordering::AcqRel));
+            for len in lens.iter() {
+                len.fetch_add(1, Ordering::AcqRel);
+            }
             keys.push(Interested { db, key: key.to_vec(), watches: Vec::new(), waiters: Waiters::default() });
             keys.len() - 1
         });
@@ -184,7 +189,9 @@ impl<E: Env> Databases<E> {
             }
         }
         if keys[at].watches.is_empty() && keys[at].waiters.is_empty() {
-            lens.iter().for_each(|len| _ = len.fetch_sub(1, Ordering::AcqRel));
+            for len in lens.iter() {
+                len.fetch_sub(1, Ordering::AcqRel);
+            }
             keys.swap_remove(at);
         }
         if keys.is_empty() {
@@ -254,6 +261,8 @@ impl<E: Env> Batch<'_, E> {
         let databases = self.databases;
         drop(self);
         Condvar::<E>::default().wait_for(&mut Mutex::<E, _>::new(()).lock(), Duration::from_millis(1));
-        keys.iter().for_each(|(db, key, expired)| databases.watchers.raise(databases.lock_of(key), *db, key, *expired));
+        for (db, key, expired) in &keys {
+            databases.watchers.raise(databases.lock_of(key), *db, key, *expired);
+        }
     }
 }

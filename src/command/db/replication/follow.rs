@@ -198,7 +198,9 @@ impl<'d, E: Env> Follower<'d, E> {
         // New keys count as used now.
         self.databases.begin_uses(self.env.wall().millis());
         self.plan.clear();
-        self.requests.iter().for_each(|request| self.plan.add(request.spec, &args[request.args.clone()]));
+        for request in &self.requests {
+            self.plan.add(request.spec, &args[request.args.clone()]);
+        }
         loop {
             let mut batch = self.databases.begin(&mut self.plan, NEVER);
             batch.follow(position);
@@ -211,7 +213,8 @@ impl<'d, E: Env> Follower<'d, E> {
                 if self.databases.term_after(*changes) != self.term {
                     return Ok(None);
                 }
-                let (stream, databases) = (self.databases.stream(), self.databases);
+                let stream = self.databases.stream();
+                let databases = self.databases;
                 let mut turn = stream.turn();
                 let relayed = stream.is_on().then(|| turn.pass_on(&self.relayed, position.database));
                 assert!(relayed.is_none_or(|relayed| relayed == position), "replicas get the bytes of the master");
@@ -250,7 +253,8 @@ fn run_all<E: Env>(
 ) -> Result<Option<Vec<Diverged>>> {
     for request in requests {
         replies.clear(BYTES_KEPT);
-        let (changes, errors) = (batch.changes(), replies.errors());
+        let changes = batch.changes();
+        let errors = replies.errors();
         let args = &args[request.args.clone()];
         if batch.execute(request.db, request.run, request.spec, args, replies) == Executed::Unlocked {
             return Ok(None);
@@ -334,7 +338,8 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub fn obey(&self, term: u64, number: u64, master: Option<&(String, u16)>) -> Result<Option<u64>> {
-        let (_opening, mut changes) = (self.state.read(), self.replication.term.lock());
+        let _opening = self.state.read();
+        let mut changes = self.replication.term.lock();
         let is_current = self.term_after(*changes) == term;
         let obeyed = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
         if !is_current || obeyed >= number {
@@ -442,7 +447,8 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub fn set_stream_history(&self, term: u64, history: &History) -> Result<()> {
-        let (_opening, changes) = (self.state.read(), self.replication.term.lock());
+        let _opening = self.state.read();
+        let changes = self.replication.term.lock();
         if self.term_after(*changes) != term {
             return Ok(());
         }

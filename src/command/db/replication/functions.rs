@@ -31,7 +31,9 @@ pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]])
                 forget(writes);
             }
             let libraries = rdb::read_libraries(payload).map_err(|error| error.to_string())?;
-            libraries.iter().try_for_each(|code| put(writes, code))?;
+            for code in &libraries {
+                put(writes, code)?;
+            }
         }
         (other, _) => return Err(format!("unknown command 'FUNCTION {}'", String::from_utf8_lossy(other))),
     }

@@ -155,7 +155,9 @@ impl<E: Env> Loading<'_, E> {
             write_in_opening(self.databases, self.opening, &mut self.work.writes)?;
         }
         self.due = self.due.min(collected.due);
-        self.work.records.deltas.iter().for_each(|delta| _ = delta.add_to(&mut self.counts));
+        for delta in self.work.records.deltas.iter() {
+            delta.add_to(&mut self.counts);
+        }
         self.databases.apply_touches(&mut self.work);
         self.databases.companions.give_back(&mut self.work.companions);
         self.work.reset();
@@ -246,7 +248,9 @@ fn write_in_opening<E: Env>(databases: &Databases<E>, opening: u64, writes: &mut
 /// Deletes the data of an unfinished load. A later opening has done so already.
 fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl Iterator<Item = u32>) -> Result<()> {
     let mut writes = WriteBatch::new();
-    epochs.for_each(|epoch| batch::delete_epoch(&mut writes, epoch));
+    for epoch in epochs {
+        batch::delete_epoch(&mut writes, epoch);
+    }
     match write_in_opening(databases, opening, &mut writes) {
         Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(()),
         written => written,

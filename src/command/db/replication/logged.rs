@@ -57,7 +57,9 @@ impl Logged {
     /// Collects commands that are about no database.
     pub(in crate::command::db) fn aside<'a>(commands: &[impl AsRef<[&'a [u8]]>]) -> Logged {
         let mut logged = Logged::default();
-        commands.iter().for_each(|command| logged.push(0, command.as_ref()));
+        for command in commands {
+            logged.push(0, command.as_ref());
+        }
         logged
     }
 
@@ -70,7 +72,8 @@ impl Logged {
         self.commands.clear();
         self.bytes.clear();
         self.group = 0;
-        (self.is_transaction, self.relayed) = (false, None);
+        self.is_transaction = false;
+        self.relayed = None;
     }
 
     pub(in crate::command::db) fn begin_command(&mut self) {
@@ -165,7 +168,8 @@ impl Ctx<'_> {
         {
             return Err(failure);
         }
-        let (start, counted) = (out.len(), self.work.output.tally.changed);
+        let start = out.len();
+        let counted = self.work.output.tally.changed;
         let outer_changed = std::mem::replace(&mut self.work.changed, false);
         let outer_replaced = std::mem::replace(&mut self.work.logged.replaced, false);
         self.work.collected.begin(spec.has(WRITE));
@@ -254,7 +258,11 @@ impl<E: Env> Databases<E> {
     /// Adds annotations to the command log, if there is one. If the disk refuses them, they go in front of the next append.
     pub(super) fn log_annotations(&self, annotations: impl IntoIterator<Item = Annotation>) {
         let Some(log) = self.command_log() else { return };
-        log.defer_annotations(|out| annotations.into_iter().for_each(|annotation| annotation.put(out)));
+        log.defer_annotations(|out| {
+            for annotation in annotations {
+                annotation.put(out);
+            }
+        });
         // Ignore the result: without the annotations the log has an earlier state of the stream, which fits its commands.
         let _ = log.append_annotations(|_| ());
     }
@@ -321,12 +329,17 @@ impl<E: Env> Databases<E> {
         // Bytes without data move the position during a turn alone.
         let _turn = self.stream().turn();
         let snapshot = self.snapshot_of(alone.access.state(), now_ms)?;
-        let (history, position) = (self.stream_history()?, self.stream_state()?.map(|(position, _)| position));
+        let history = self.stream_history()?;
+        let position = self.stream_state()?.map(|(position, _)| position);
         let changed = self.change_log_alone(change)?;
         self.reached("cmd.log_switched");
         if let Some(log) = self.command_log().filter(|_| history.is_some()) {
             let annotations = [Annotation::History(history)].into_iter().chain(position.map(Annotation::Reached));
-            log.defer_annotations(|out| annotations.for_each(|annotation| annotation.put(out)));
+            log.defer_annotations(|out| {
+                for annotation in annotations {
+                    annotation.put(out);
+                }
+            });
         }
         Ok((changed, snapshot))
     }

@@ -25,7 +25,9 @@ impl<E: Env> Databases<E> {
         let Stored { state: fresh, counts } = Stored::read(&*self.store, count, self.upkeep_of)?;
         self.ids.replace(Ids::open(&*self.store)?);
         self.counts.replace(counts);
-        (0..count).for_each(|db| self.watchers.raise_all(db, &mut |_, _| true));
+        for db in 0..count {
+            self.watchers.raise_all(db, &mut |_, _| true);
+        }
         self.companions.forget();
         self.leftovers.may_have_copy_marks.store(true, Ordering::Release);
         self.due.sooner(0);

@@ -154,7 +154,8 @@ impl DatabaseSnapshot {
     /// The store fails.
     pub fn libraries(&self) -> Result<Vec<Vec<u8>>> {
         let (low, high) = function_keys();
-        let (mut walk, mut texts) = (self.store.walk(&low, &high, false)?, Vec::new());
+        let mut walk = self.store.walk(&low, &high, false)?;
+        let mut texts = Vec::new();
         while walk.key().is_some() {
             texts.push(decode_library(walk.value()?).ok_or_else(|| damaged("unknown library of functions"))?.to_vec());
             walk.next()?;
@@ -173,7 +174,8 @@ impl DatabaseSnapshot {
         let shared = Unwritten(AtomicU64::new(1 << 47), Limits::default());
         let mut ctx =
             Ctx::unlocked(&*self.store, &shared, &self.state, work, Context { now_ms: self.now_ms, seed: 0 }, db);
-        (ctx.command, ctx.uses) = ("save", self.uses);
+        ctx.command = "save";
+        ctx.uses = self.uses;
         visit(&mut ctx, key)
     }
 

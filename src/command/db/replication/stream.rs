@@ -67,7 +67,9 @@ impl<E: Env> SuspendedStream<'_, E> {
 pub(super) fn put_records(writes: &mut WriteBatch, history: Option<&History>, position: Option<StreamPosition>) {
     let Some(history) = history else { return [HISTORY_KEY, POSITION_KEY].iter().for_each(|key| writes.delete(key)) };
     writes.put(HISTORY_KEY, history.encode());
-    position.iter().for_each(|position| writes.put(POSITION_KEY, position.encode()));
+    for position in &position {
+        writes.put(POSITION_KEY, position.encode());
+    }
 }
 
 impl<E: Env> Databases<E> {
@@ -82,7 +84,8 @@ impl<E: Env> Databases<E> {
     /// Suspends the stream for a write that replaces all data. The caller has exclusive access.
     pub(super) fn suspend_stream(&self) -> SuspendedStream<'_, E> {
         let turn = self.stream().turn();
-        let (is_on, (history, position)) = (self.stream().is_on(), turn.state());
+        let is_on = self.stream().is_on();
+        let (history, position) = turn.state();
         self.stream().end();
         if is_on || self.has_stream().unwrap_or(true) {
             self.stream().prepare(0, None);
@@ -219,7 +222,9 @@ impl<E: Env> Databases<E> {
         }
         let logged = Logged::aside(commands);
         let position = self.stream().is_on().then(|| turn.append_bytes(logged.bytes()));
-        position.iter().for_each(|position| writes.put(POSITION_KEY, position.encode()));
+        for position in &position {
+            writes.put(POSITION_KEY, position.encode());
+        }
         self.observe_aside(commands, || self.log_batch(&logged, position).and_then(|()| self.store.write(writes)))?;
         turn.commit();
         planted!(self, "server_functions_uncounted" => return Ok(()));

@@ -40,7 +40,9 @@ impl<E: Env> Databases<E> {
     }
 
     fn check_db(&self, db: &Db, report: &mut Report<'_>) -> Result<()> {
-        let (mut keys, mut expiring, mut times) = (0u64, 0u64, Times::new());
+        let mut keys = 0u64;
+        let mut expiring = 0u64;
+        let mut times = Times::new();
         let mut split = BTreeSet::new();
         let (low, high) = records::epoch_range(Zone::Record, db.epoch);
         let mut walk = self.store.walk(&low, &high, false)?;
@@ -101,7 +103,9 @@ impl<E: Env> Databases<E> {
                 walk.next()?;
             }
         }
-        times.into_iter().for_each(|left| report(format!("time not listed: {left:?}")));
+        for left in times {
+            report(format!("time not listed: {left:?}"));
+        }
         Ok(())
     }
 
@@ -110,7 +114,9 @@ impl<E: Env> Databases<E> {
         let (low, high) = records::epoch_range(Zone::Element, db.epoch);
         let marks: Vec<_> = self.copy_marks()?.iter().filter_map(|(mark, _)| parse_copy_key(mark)).collect();
         let is_marked = |id: u64| marks.contains(&(db.epoch, id));
-        split.iter().filter(|id| is_marked(**id)).for_each(|id| report(format!("the complete copy {id} has a mark")));
+        for id in split.iter().filter(|id| is_marked(**id)) {
+            report(format!("the complete copy {id} has a mark"));
+        }
         let mut walk = self.store.walk(&low, &high, false)?;
         while let Some(raw) = walk.key() {
             if !records::id_of(raw).is_some_and(|id| split.contains(&id) || is_marked(id)) {

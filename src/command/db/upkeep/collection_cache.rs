@@ -230,13 +230,15 @@ mod tests {
 
     #[test]
     fn the_cache_keeps_what_was_used_last() {
-        let (cache, mut taken) =
-            (CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), Arc::default()), Taken::default());
+        let cache = CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), Arc::default());
+        let mut taken = Taken::default();
         let mut put = |id, pages| {
             taken.keep(id, of_pages(pages), true);
             cache.give_back(&mut taken);
         };
-        (1..=3).for_each(|id| put(id, 25));
+        for id in 1..=3 {
+            put(id, 25);
+        }
         let kept = |ids: [u64; 3]| ids.map(|id| cache.look(id, |companion| companion.is_some()));
         assert_eq!(kept([1, 2, 3]), [false, true, true]);
         // A companion larger than the cache evicts all others.

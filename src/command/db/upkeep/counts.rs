@@ -43,7 +43,9 @@ impl<E: Env> Counts<E> {
 
     /// Replaces all counts. No batch may run.
     pub(in crate::command::db) fn replace(&self, stored: StoredCounts) {
-        self.0.iter().zip(by_stripe(stored)).for_each(|(stripe, counts)| *stripe.lock() = counts);
+        for (stripe, counts) in self.0.iter().zip(by_stripe(stored)) {
+            *stripe.lock() = counts;
+        }
     }
 
     /// Takes the first free stripe from `hint` on.

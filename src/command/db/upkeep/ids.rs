@@ -52,7 +52,8 @@ impl<E: Env> Databases<E> {
     /// Writes the bound again. After a full copy it is the only record in older tables that is still needed.
     #[doc(hidden)]
     pub fn rewrite_id_bound(&self) -> Result<()> {
-        let (numbers, mut writes) = (self.ids.0.lock(), WriteBatch::new());
+        let numbers = self.ids.0.lock();
+        let mut writes = WriteBatch::new();
         writes.put(IDS_KEY, encode_bound(numbers.bound));
         self.store.write(&mut writes).map(drop)
     }

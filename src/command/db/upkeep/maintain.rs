@@ -84,7 +84,8 @@ impl<E: Env> Databases<E> {
 
     /// Removes everything that has expired, in a batch with the exclusive lock.
     pub(in crate::command::db) fn remove_all_due(&self, batch: &mut Batch<'_, E>) -> Result<()> {
-        let (now_ms, limit) = (batch.context.now_ms, usize::MAX);
+        let now_ms = batch.context.now_ms;
+        let limit = usize::MAX;
         for (db, zone) in (0..self.count()).flat_map(|db| [(db, Zone::Expiry), (db, Zone::Fields)]) {
             let look = DueScan { zone, db, epoch: batch.ctx(db).epoch, from: 0, limit };
             for raw in self.list_due(now_ms, look)? {
@@ -130,7 +131,9 @@ impl<E: Env> Databases<E> {
     ) -> Result<usize> {
         let listed = |raw: &'_ [u8]| records::parse_time_key(look.zone, raw).map(|(time, _, key)| (time, key.to_vec()));
         plan.clear();
-        due.iter().filter_map(|raw| listed(raw)).for_each(|(_, key)| plan.add_key(&key));
+        for (_, key) in due.iter().filter_map(|raw| listed(raw)) {
+            plan.add_key(&key);
+        }
         let mut batch = self.begin(plan, context);
         if batch.ctx(look.db).epoch != look.epoch {
             // The database was flushed or swapped since the search.

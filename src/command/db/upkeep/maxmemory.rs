@@ -185,7 +185,9 @@ impl<E: Env> Databases<E> {
             context = context.next();
             let (settings, mut plan) = (*self.memory_limit.settings.lock(), Plan::new());
             let chosen = self.choose(&settings, context, self.group(coming))?;
-            chosen.iter().for_each(|candidate| plan.add_key(&candidate.key));
+            for candidate in &chosen {
+                plan.add_key(&candidate.key);
+            }
             let batch = self.begin(&mut plan, context);
             if !self.fits_memory(coming) {
                 // The keys were used during the wait, and would be each time.
@@ -210,7 +212,8 @@ impl<E: Env> Databases<E> {
         if coming > self.memory_limit.limit.load(Ordering::Relaxed) {
             return Ok(Some(Eviction::Nothing));
         }
-        let (enough, mut in_vain) = (self.counted_bytes().saturating_sub(bytes_max.saturating_add(SPARE_BYTES)), 0);
+        let enough = self.counted_bytes().saturating_sub(bytes_max.saturating_add(SPARE_BYTES));
+        let mut in_vain = 0;
         while !self.fits_memory(coming) {
             context = context.next();
             let (settings, mut plan) = (*self.memory_limit.settings.lock(), Plan::new());
@@ -222,7 +225,9 @@ impl<E: Env> Databases<E> {
                 return Ok(Some(Eviction::Some));
             }
             chosen.retain(|candidate| self.is_free(&candidate.key));
-            chosen.iter().for_each(|candidate| plan.add_key(&candidate.key));
+            for candidate in &chosen {
+                plan.add_key(&candidate.key);
+            }
             let gone = match self.try_hold(&mut plan) {
                 Some(held) => {
                     self.evict_chosen(self.begin_with(held, &mut plan, context), settings.policy, &chosen, notify)?
@@ -258,7 +263,8 @@ impl<E: Env> Databases<E> {
                 chosen.len() < count
             }),
             By::LastUse | By::Frequency => {
-                let (pool, mut drawn) = (&mut *self.memory_limit.pool.lock(), 0);
+                let pool = &mut *self.memory_limit.pool.lock();
+                let mut drawn = 0;
                 self.draw(memory, settings.policy, context, &mut |candidate| {
                     pool.offer(candidate);
                     drawn += 1;
@@ -289,7 +295,9 @@ impl<E: Env> Databases<E> {
         });
         let Some(db) = found else { return };
         let (low, high) = records::epoch_range(zone, dbs[db].0);
-        let (uses, mut raw, mut misses) = (self.uses(context.now_ms), Vec::new(), 0);
+        let uses = self.uses(context.now_ms);
+        let mut raw = Vec::new();
+        let mut misses = 0;
         memory.pick(&low, &high, context.seed, &mut |found, touch| {
             let (key, touch) = match zone {
                 Zone::Record => (records::parse_record_key(found).map(|(_, key)| key), Some(touch)),
@@ -442,7 +450,8 @@ impl Ctx<'_> {
 
     /// Returns the store key of a key's record.
     fn record_key(&mut self, key: &[u8]) -> Result<Vec<u8>, Failure> {
-        let (key, mut raw) = (self.key(key)?, Vec::new());
+        let key = self.key(key)?;
+        let mut raw = Vec::new();
         records::put_record_key(&mut raw, self.epoch, key.position, key.bytes);
         Ok(raw)
     }

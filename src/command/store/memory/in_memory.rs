@@ -45,7 +45,8 @@ impl<E: Env> MemoryStore<E> {
     #[inline]
     fn change_tree<R>(&self, shard: usize, change: impl FnOnce(&mut UndoLogs, &mut Tree) -> R) -> R {
         let Shard { others, undo, .. } = &mut *self.shards[shard].write();
-        let (before, result) = (others.held_bytes(), change(undo, others));
+        let before = others.held_bytes();
+        let result = change(undo, others);
         self.count(before, others.held_bytes());
         result
     }

@@ -92,8 +92,8 @@ impl Shard {
 
     /// Returns a random entry from `from` to below `to` with its touch; `None` if there is none.
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
-        let (record, other) =
-            (|| self.records.pick(from, to, random), || Some((self.others.pick(from, to, random)?, 0)));
+        let record = || self.records.pick(from, to, random);
+        let other = || Some((self.others.pick(from, to, random)?, 0));
         let drawn = (scatter(random) as usize).checked_rem(self.len_around(from, to))?;
         if drawn < self.records.len_around(from, to) { record().or_else(other) } else { other().or_else(record) }
     }

@@ -117,9 +117,15 @@ fn entries_at_random_are_of_the_range_and_each_has_its_chance() {
     let mut writes = WriteBatch::new();
     let record = |epoch: u8, slot: u8, number: u16| [&[1, 0, 0, 0, epoch, slot][..], &number.to_be_bytes()].concat();
     // Two shards, one with far more entries in the range, among other entries.
-    (0..900).for_each(|number| writes.put(record(1, 5, number), [0; 90]));
-    (0..100).for_each(|number| writes.put(record(1, 60, number), [0; 90]));
-    (0..500).for_each(|number| writes.put(record(if number % 2 == 0 { 0 } else { 2 }, 5, number), [0; 90]));
+    for number in 0..900 {
+        writes.put(record(1, 5, number), [0; 90]);
+    }
+    for number in 0..100 {
+        writes.put(record(1, 60, number), [0; 90]);
+    }
+    for number in 0..500 {
+        writes.put(record(if number % 2 == 0 { 0 } else { 2 }, 5, number), [0; 90]);
+    }
     store.write(&mut writes).unwrap();
     let (from, to) = (record(1, 0, 0), record(2, 0, 0));
     let mut shown: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
@@ -142,13 +148,19 @@ fn nobody_sees_half_a_batch() {
     let store = Arc::new(MemoryStore::<StdEnv>::new());
     let write = move |store: &MemoryStore, round: u32| {
         let mut writes = WriteBatch::new();
-        keys.iter().for_each(|key| writes.put(key, round.to_le_bytes()));
+        for key in &keys {
+            writes.put(key, round.to_le_bytes());
+        }
         store.write(&mut writes).unwrap();
     };
     write(&store, 0);
     let writer = StdEnv.spawn("writer", {
         let store = Arc::clone(&store);
-        move || (1..3000).for_each(|round| write(&store, round))
+        move || {
+            for round in 1..3000 {
+                write(&store, round);
+            }
+        }
     });
     for round in 0..3000 {
         let found = rest_of(store.walk(b"", b"\xff", round % 2 == 0).unwrap());
@@ -190,11 +202,13 @@ fn memory_is_given_back() {
 
 #[test]
 fn large_deletions_are_freed_by_the_caller_that_takes_them() {
-    let (store, mut writes) = (MemoryStore::<StdEnv>::new(), WriteBatch::new());
+    let store = MemoryStore::<StdEnv>::new();
+    let mut writes = WriteBatch::new();
     let empty = store.held_bytes();
     for (zone, count, is_queued) in [(1, 2000, false), (1, 2000, true), (2, 2000, true), (2, 20, false)] {
-        (0..count)
-            .for_each(|number: u16| writes.put([&[zone, 0, 0, 0, 0, 7][..], &number.to_be_bytes()].concat(), [0; 100]));
+        for number in 0_u16..count {
+            writes.put([&[zone, 0, 0, 0, 0, 7][..], &number.to_be_bytes()].concat(), [0; 100]);
+        }
         writes.delete_range([zone]..[zone + 1]);
         store.write(&mut writes).unwrap();
         assert_eq!((store.take_garbage().is_some(), store.held_bytes()), (is_queued, empty), "{count} of zone {zone}");
@@ -203,9 +217,12 @@ fn large_deletions_are_freed_by_the_caller_that_takes_them() {
 
 #[test]
 fn a_write_beside_a_snapshot_copies_no_other_record() {
-    let (store, mut writes) = (MemoryStore::<StdEnv>::new(), WriteBatch::new());
+    let store = MemoryStore::<StdEnv>::new();
+    let mut writes = WriteBatch::new();
     let key = |number: u8| [1, 0, 0, 0, 0, 7, number];
-    (0..4).for_each(|number| writes.put(key(number), [0; 200]));
+    for number in 0..4 {
+        writes.put(key(number), [0; 200]);
+    }
     store.write(&mut writes).unwrap();
     let snapshot = store.freeze().unwrap();
     writes.put(key(0), [1; 200]);
@@ -221,11 +238,14 @@ fn a_batch_between_two_shards_keeps_snapshots_out_and_lets_writers_in() {
     let keys = [[1, 0, 0, 0, 0, 0], [1, 0, 0, 0, 0, 63]];
     for bug in ["", "cmd_shards_without_gate"] {
         let store = Arc::new(MemoryStore::in_env(StdEnv));
-        let (second, shared) = (store.shards[63].read(), store.clone());
+        let second = store.shards[63].read();
+        let shared = store.clone();
         let writer = StdEnv.spawn("writer", move || {
             crate::env::plant(bug);
             let mut writes = WriteBatch::new();
-            keys.iter().for_each(|key| writes.put(key, b"new"));
+            for key in &keys {
+                writes.put(key, b"new");
+            }
             shared.write(&mut writes).unwrap();
         });
         while store.get(&keys[0]).unwrap().is_none() {

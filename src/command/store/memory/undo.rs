@@ -152,8 +152,10 @@ impl UndoLogs {
         let Some(log) = self.find(Some(id)).map(|at| &mut self.logs[at]) else { return 0 };
         let first = log.steps.len() - *count;
         let start = log.steps[first].key_at;
-        let (keys, mut steps) = (log.keys.split_off(start), log.steps.split_off(first).into_iter().peekable());
-        let (mut seen, mut freed) = (BTreeSet::new(), 0);
+        let keys = log.keys.split_off(start);
+        let mut steps = log.steps.split_off(first).into_iter().peekable();
+        let mut seen = BTreeSet::new();
+        let mut freed = 0;
         while let Some(Step { key_at, before }) = steps.next() {
             let key = &keys[key_at - start..steps.peek().map_or(keys.len(), |next| next.key_at - start)];
             match before {
@@ -178,7 +180,9 @@ impl UndoLogs {
 
     /// Reverts all changes in a clone of the tree. Batches change different keys, so the order of their logs does not matter.
     pub(super) fn revert_all(&self, clone: &mut Tree) {
-        self.logs.iter().for_each(|log| log.revert(0, clone));
+        for log in &self.logs {
+            log.revert(0, clone);
+        }
     }
 
     /// Returns the number of logs that have not ended.

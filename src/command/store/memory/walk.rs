@@ -46,7 +46,8 @@ impl MemoryWalk {
 
     /// Finds the first entry at or after `key`.
     fn find(&self, key: &[u8]) -> Option<(Partition, ShardCursor)> {
-        let (mut partition, mut key) = (Partition::of(key), key.to_vec());
+        let mut partition = Partition::of(key);
+        let mut key = key.to_vec();
         while *key < *self.to {
             let mut cursor = self.cursor(partition)?;
             cursor.seek(&key);
@@ -69,7 +70,8 @@ impl MemoryWalk {
 
     /// Finds the last entry before `key`.
     fn find_below(&self, key: &[u8]) -> Option<(Partition, ShardCursor)> {
-        let (mut partition, mut key) = (Partition::of(key), key.to_vec());
+        let mut partition = Partition::of(key);
+        let mut key = key.to_vec();
         while *key > *self.from {
             if let Some(mut cursor) = self.cursor(partition) {
                 cursor.seek_below(&key);

@@ -216,7 +216,8 @@ impl Entry {
 
     #[inline]
     pub(in crate::command::store) fn update_touch(&self, update: &dyn Fn(u32) -> u32) {
-        let (before, after) = (self.touch(), update(self.touch()));
+        let before = self.touch();
+        let after = update(self.touch());
         // Most uses change nothing, so skip the write and leave the cache line shared.
         if after != before {
             self.touch_cell().store(after, Ordering::Relaxed);
@@ -227,7 +228,9 @@ impl Entry {
     #[inline]
     pub(super) fn warm(&self) {
         let bytes = self.allocation();
-        [0, bytes.len() - 1].iter().for_each(|at| prefetch(&bytes[*at]));
+        for at in &[0, bytes.len() - 1] {
+            prefetch(&bytes[*at]);
+        }
     }
 
     /// Returns its memory beside the slot.
@@ -269,10 +272,13 @@ fn place(slots: &mut [Entry], entry: Entry) {
 
 impl Bucket {
     pub(super) fn of(entries: Vec<Entry>) -> Bucket {
-        let (len, bytes) = (entries.len(), entries.iter().map(Entry::held_bytes).sum());
+        let len = entries.len();
+        let bytes = entries.iter().map(Entry::held_bytes).sum();
         let mut slots: Arc<[Entry]> = (0..len + len / 2 + 2).map(|_| Entry::default()).collect();
         let free = Arc::make_mut(&mut slots);
-        entries.into_iter().for_each(|entry| place(free, entry));
+        for entry in entries {
+            place(free, entry);
+        }
         Bucket { slots, len, bytes }
     }
 
@@ -298,7 +304,8 @@ impl Bucket {
 
     /// Empties the bucket.
     pub(super) fn take_entries(&mut self) -> Vec<Entry> {
-        let (mut entries, mut slots) = (Vec::with_capacity(self.len), std::mem::take(self).slots);
+        let mut entries = Vec::with_capacity(self.len);
+        let mut slots = std::mem::take(self).slots;
         entries.extend(Arc::make_mut(&mut slots).iter_mut().filter(|entry| entry.tag() != FREE).map(std::mem::take));
         entries
     }
@@ -329,8 +336,11 @@ impl Bucket {
     /// Starts to load the first slots of a search into the processor's cache, and the count of references, which a writer needs.
     #[inline]
     pub(super) fn warm_slots(&self, probe: Probe<'_>) {
-        let (slots, home) = (self.slots.as_ptr(), home(probe.tag, self.slots.len()));
-        [home, home + 2, home + 5].iter().for_each(|at| prefetch(slots.wrapping_add(*at)));
+        let slots = self.slots.as_ptr();
+        let home = home(probe.tag, self.slots.len());
+        for at in &[home, home + 2, home + 5] {
+            prefetch(slots.wrapping_add(*at));
+        }
         prefetch(slots.wrapping_byte_sub(1));
     }
 
@@ -355,14 +365,17 @@ impl Bucket {
             *self = Bucket::of(self.take_entries());
         }
         let entry = Entry::new(probe, value, touch);
-        (self.len, self.bytes) = (self.len + 1, self.bytes + entry.held_bytes());
+        self.len += 1;
+        self.bytes += entry.held_bytes();
         place(Arc::make_mut(&mut self.slots), entry);
     }
 
     pub(super) fn remove(&mut self, probe: Probe<'_>) {
         let Some(mut hole) = self.find(probe) else { return };
-        let (count, slots) = (self.slots.len(), Arc::make_mut(&mut self.slots));
-        (self.len, self.bytes) = (self.len - 1, self.bytes - std::mem::take(&mut slots[hole]).held_bytes());
+        let count = self.slots.len();
+        let slots = Arc::make_mut(&mut self.slots);
+        self.len -= 1;
+        self.bytes -= std::mem::take(&mut slots[hole]).held_bytes();
         // Later entries move up, unless that takes them before their home.
         let mut at = next(hole, count);
         while slots[at].tag() != FREE {

@@ -27,7 +27,8 @@ fn nearest(node: &Node, below: u64, bits: u32, backward: bool) -> Option<(&Bucke
         Node::Bucket(bucket) => return (bucket.len() > 0).then(|| (bucket, start..=start + (1 << bits) - 1)),
         Node::Branch(branch) => branch,
     };
-    let (first, bits) = (child_of(below, bits), bits - BRANCH_BITS);
+    let first = child_of(below, bits);
+    let bits = bits - BRANCH_BITS;
     let search = |child: usize| {
         let low = start + ((child as u64) << bits);
         nearest(&branch.children[child], below.clamp(low, low + (1 << bits) - 1), bits, backward)
@@ -113,7 +114,8 @@ impl RecordCursor {
         self.at = None;
         let roots = &self.table.roots;
         let search = |at: usize| {
-            let (root, node) = (roots[at].0, &roots[at].1);
+            let root = roots[at].0;
+            let node = &roots[at].1;
             let below = from.clamp(Path { root, below: 0 }, Path { root, below: LAST }).below;
             nearest(node, below, BITS, backward).map(|(bucket, paths)| (bucket.clone(), root, paths))
         };
@@ -125,7 +127,9 @@ impl RecordCursor {
         let Some(found) = found else { return false };
         (self.bucket, self.root, self.paths) = found;
         let order = |slot| self.bucket.entry(slot).order();
-        self.bucket.entries().for_each(|(_, entry)| entry.warm());
+        for (_, entry) in self.bucket.entries() {
+            entry.warm();
+        }
         self.sorted.clear();
         self.sorted.extend(self.bucket.entries().map(|(slot, entry)| (path_below(entry.name()), slot)));
         self.sorted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| order(a.1).cmp(&order(b.1))));

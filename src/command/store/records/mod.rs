@@ -92,9 +92,14 @@ impl Node {
         if entries.len() <= BUCKET_ENTRIES_MAX || bits == 0 {
             return Node::Bucket(Bucket::of(entries));
         }
-        let (len, mut parts) = (entries.len(), [const { Vec::new() }; CHILDREN]);
-        entries.iter().for_each(Entry::warm);
-        entries.into_iter().for_each(|entry| parts[child_of(path_below(entry.name()), bits)].push(entry));
+        let len = entries.len();
+        let mut parts = [const { Vec::new() }; CHILDREN];
+        for entry in &entries {
+            entry.warm();
+        }
+        for entry in entries {
+            parts[child_of(path_below(entry.name()), bits)].push(entry);
+        }
         let children = parts.map(|part| Node::of(part, bits - BRANCH_BITS));
         let bytes = size_of::<Branch>() + children.iter().map(Node::held_bytes).sum::<usize>();
         Node::Branch(Arc::new(Branch { children, len, bytes }))
@@ -119,7 +124,8 @@ impl Node {
     /// Returns the bucket of a path below a root, and the number of bits in which its paths differ.
     #[inline]
     fn bucket_of(&self, below: u64) -> (&Bucket, u32) {
-        let (mut node, mut bits) = (self, BITS);
+        let mut node = self;
+        let mut bits = BITS;
         loop {
             match node {
                 Node::Bucket(bucket) => return (bucket, bits),
@@ -141,7 +147,8 @@ impl Node {
                 let child = &mut children[child_of(below, bits)];
                 let others = (*len - child.len(), *bytes - child.held_bytes());
                 child.change(below, bits - BRANCH_BITS, change);
-                (*len, *bytes) = (others.0 + child.len(), others.1 + child.held_bytes());
+                *len = others.0 + child.len();
+                *bytes = others.1 + child.held_bytes();
                 *len <= BUCKET_ENTRIES_MAX / 4
             }
         };
@@ -201,11 +208,13 @@ pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTa
         let path = Path::of(key);
         Some((&table.roots[table.root_of(path).ok()?].1, path.below, Probe::new(key, table.seed)))
     }));
-    let (mut bits, mut has_moved) = (BITS, true);
+    let mut bits = BITS;
+    let mut has_moved = true;
     while std::mem::take(&mut has_moved) {
         for (node, below, _) in &mut searches {
             if let Node::Branch(branch) = node {
-                (*node, has_moved) = (&branch.children[child_of(*below, bits)], true);
+                *node = &branch.children[child_of(*below, bits)];
+                has_moved = true;
                 prefetch(*node);
             }
         }
@@ -217,8 +226,12 @@ pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTa
             Node::Branch(_) => None,
         })
     };
-    buckets().for_each(|(bucket, probe)| bucket.warm_slots(probe));
-    buckets().for_each(|(bucket, probe)| bucket.warm_entry(probe));
+    for (bucket, probe) in buckets() {
+        bucket.warm_slots(probe);
+    }
+    for (bucket, probe) in buckets() {
+        bucket.warm_entry(probe);
+    }
 }
 
 impl RecordTable {
@@ -269,7 +282,9 @@ impl RecordTable {
         self.change(path, |bucket| {
             let mut entries = bucket.take_entries();
             entries.retain(|entry| entry.touch() != unused);
-            entries.iter().for_each(|entry| entry.update_touch(&|_| unused));
+            for entry in &entries {
+                entry.update_touch(&|_| unused);
+            }
             *bucket = Bucket::of(entries);
         });
         true
@@ -277,7 +292,8 @@ impl RecordTable {
 
     #[inline]
     fn change(&mut self, path: Path, change: impl FnOnce(&mut Bucket)) {
-        let (found, roots) = (self.root_of(path), Arc::make_mut(&mut self.roots));
+        let found = self.root_of(path);
+        let roots = Arc::make_mut(&mut self.roots);
         let (Ok(at) | Err(at)) = found;
         if found.is_err() {
             roots.insert(at, (path.root, Node::Bucket(Bucket::default())));
@@ -304,7 +320,8 @@ impl RecordTable {
     pub(super) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>, removed: &mut RemovedRecords) {
         let is_within = |key: &&[u8]| to.is_none_or(|to| *key < to);
         while !self.roots_between(from, to).is_empty() {
-            let (mut cursor, mut before) = (self.cursor(), self.cursor());
+            let mut cursor = self.cursor();
+            let mut before = self.cursor();
             cursor.seek(from);
             let Some(path) = cursor.key().filter(is_within).map(Path::of) else { return };
             before.seek_below(from);
@@ -336,7 +353,8 @@ impl RecordTable {
 
     /// Returns a random entry from `from` to below `to` with its touch; `None` if there is none. Those of an epoch have equal chances.
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
-        let (mut skipped, mut key) = ((random as usize).checked_rem(self.len_around(from, to))?, Vec::new());
+        let mut skipped = (random as usize).checked_rem(self.len_around(from, to))?;
+        let mut key = Vec::new();
         let (root, entry) =
             self.roots_to_pick(from, to).find_map(|(root, node)| Some((*root, node.nth(&mut skipped)?)))?;
         entry.write_key(root, &mut key);

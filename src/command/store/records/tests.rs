@@ -99,7 +99,9 @@ proptest! {
 fn a_write_beside_a_snapshot_copies_one_bucket() {
     let key = |number: u64| [&[1, 0, 0, 0, 0, 0][..], &crate::base::hash::scatter(number).to_be_bytes()].concat();
     let mut table = RecordTable::new(7);
-    (0..5000).for_each(|number| table.insert(&key(number), b"old", 0));
+    for number in 0..5000 {
+        table.insert(&key(number), b"old", 0);
+    }
     let snapshot = table.clone();
     table.insert(&key(0), b"new", 0);
     let is_copied = |key: &Vec<u8>| !std::ptr::eq(table.get(key).unwrap(), snapshot.get(key).unwrap());

@@ -83,12 +83,14 @@ impl Tree {
         while searches.first().is_some_and(|(node, _)| !node.is_leaf()) {
             for (node, key) in &mut searches {
                 *node = &node.children[node.child_of(key)].node;
-                (0..size_of::<Node>())
-                    .step_by(64)
-                    .for_each(|at| prefetch(std::ptr::from_ref(*node).wrapping_byte_add(at)));
+                for at in (0..size_of::<Node>()).step_by(64) {
+                    prefetch(std::ptr::from_ref(*node).wrapping_byte_add(at));
+                }
             }
         }
-        searches.iter().for_each(|(leaf, key)| leaf.page.warm(key));
+        for (leaf, key) in &searches {
+            leaf.page.warm(key);
+        }
     }
 
     /// Returns the first key at or after `key`, or if `backward` the last one before it. That costs less than a cursor.
@@ -103,7 +105,8 @@ impl Tree {
 
     /// Counts the entries before `key`.
     pub(crate) fn rank(&self, key: &[u8]) -> usize {
-        let (mut node, mut before) = (&self.root, 0);
+        let mut node = &self.root;
+        let mut before = 0;
         while !node.is_leaf() {
             let index = node.child_of(key);
             before += node.children[..index].iter().map(|child| child.entries).sum::<usize>();
@@ -114,7 +117,8 @@ impl Tree {
 
     /// Returns the key after `rank` others; `None` if there are fewer.
     pub(crate) fn key_at(&self, rank: usize) -> Option<Vec<u8>> {
-        let (mut node, mut left) = (&self.root, rank);
+        let mut node = &self.root;
+        let mut left = rank;
         while !node.is_leaf() {
             let mut children = node.children.iter();
             node = loop {

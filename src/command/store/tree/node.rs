@@ -107,7 +107,8 @@ impl Node {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
             let page = node.insert_entry(key, value, old)?;
-            let (before, first) = (node.page.key(node.page.len() - 1), page.key(0));
+            let before = node.page.key(node.page.len() - 1);
+            let first = page.key(0);
             // The shortest key that separates the halves.
             let separator = first[..common_len(&before, &first) + 1].into();
             return Some((separator, Arc::new(Node { page, ..Node::default() })));
@@ -219,7 +220,9 @@ impl Node {
             self.page.remove(separators);
         }
         let children: Vec<_> = self.children.drain(range).map(|child| child.node).collect();
-        children.iter().for_each(|child| self.below.subtract(child.sum()));
+        for child in &children {
+            self.below.subtract(child.sum());
+        }
         children
     }
 
@@ -231,10 +234,13 @@ impl Node {
         }
         // If keys arrive in order, this leaves full nodes behind.
         let at = if added == 0 || added == len - 1 { added } else { self.page.middle() }.clamp(1, len - 2);
-        let (page, children) = (self.page.split_off(at + 1), self.children.split_off(at + 1));
+        let page = self.page.split_off(at + 1);
+        let children = self.children.split_off(at + 1);
         let mut right = Node { page, children, below: Sum::default() };
         release(&mut self.children);
-        right.children.iter().for_each(|child| right.below.add(child.node.sum()));
+        for child in &right.children {
+            right.below.add(child.node.sum());
+        }
         self.below.subtract(right.below);
         let separator = self.page.key(at).into();
         self.page.remove(at..at + 1);

@@ -73,8 +73,9 @@ impl Default for Page {
 /// A clone keeps the capacity, so that the totals of its parents stay true.
 impl Clone for Page {
     fn clone(&self) -> Page {
-        let (ends, bytes, apart) =
-            (copy_with_room(&self.ends), copy_with_room(&self.bytes), copy_with_room(&self.apart));
+        let ends = copy_with_room(&self.ends);
+        let bytes = copy_with_room(&self.bytes);
+        let apart = copy_with_room(&self.apart);
         Page { ends, bytes, apart, ..*self }
     }
 }
@@ -108,7 +109,8 @@ pub(super) fn release<T>(vec: &mut Vec<T>) {
 
 impl Page {
     fn with_prefix(common: &[u8]) -> Page {
-        let (mut prefix, len) = ([0; PREFIX_BYTES_MAX], common.len().min(PREFIX_BYTES_MAX));
+        let mut prefix = [0; PREFIX_BYTES_MAX];
+        let len = common.len().min(PREFIX_BYTES_MAX);
         prefix[..len].copy_from_slice(&common[..len]);
         let (ends, bytes, apart) = Default::default();
         Page { ends, bytes, apart, apart_bytes: 0, prefix, prefix_len: len as u8, outer_heads: (0, 0) }
@@ -208,12 +210,21 @@ impl Page {
             Ordering::Greater => return Err(self.len()),
         }
         let head = head_behind(key, front.len());
-        let (mut low, mut high, mut at, mut step) = (0, self.len(), self.estimate(head), SEARCH_STEP);
+        let mut low = 0;
+        let mut high = self.len();
+        let mut at = self.estimate(head);
+        let mut step = SEARCH_STEP;
         while low < high {
             match self.head(at).cmp(&head).then_with(|| self.suffix(at).cmp(suffix)) {
-                Ordering::Less => (low, at) = (at + 1, (at + step).min((at + high) / 2).max(at + 1)),
+                Ordering::Less => {
+                    low = at + 1;
+                    at = (at + step).min((at + high) / 2).max(at + 1);
+                }
                 Ordering::Equal => return Ok(at),
-                Ordering::Greater => (high, at) = (at, at.saturating_sub(step).max((low + at) / 2)),
+                Ordering::Greater => {
+                    high = at;
+                    at = at.saturating_sub(step).max((low + at) / 2);
+                }
             }
             step = self.len().min(step * SEARCH_STEP);
         }
@@ -230,7 +241,9 @@ impl Page {
         let passed = (head.saturating_sub(first).min(width) >> shift) as u32;
         let share = ((passed << 16) / ((width >> shift) as u32 + 1)) as usize;
         let near = self.bytes.as_ptr().wrapping_add((share * self.bytes.len()) >> 16);
-        [-64, 0, 64].into_iter().for_each(|offset| prefetch(near.wrapping_offset(offset)));
+        for offset in [-64, 0, 64] {
+            prefetch(near.wrapping_offset(offset));
+        }
         (share * self.len()) >> 16
     }
 
@@ -304,7 +317,9 @@ impl Page {
     /// Moves the later entries so that the one at `index` has `len` bytes. Returns those.
     #[inline]
     fn resize(&mut self, index: usize, len: usize) -> &mut [u8] {
-        let (start, end, total) = (self.start(index), usize::from(self.ends[index]), self.bytes.len());
+        let start = self.start(index);
+        let end = usize::from(self.ends[index]);
+        let total = self.bytes.len();
         if start + len != end {
             let new_total = total - end + start + len;
             assert!(new_total <= u16::MAX.into(), "a page of {new_total} bytes");
@@ -314,7 +329,9 @@ impl Page {
             self.bytes.truncate(new_total);
             release(&mut self.bytes);
             let moved = new_total.wrapping_sub(total) as u16;
-            self.ends[index..].iter_mut().for_each(|end| *end = end.wrapping_add(moved));
+            for end in &mut self.ends[index..] {
+                *end = end.wrapping_add(moved);
+            }
         }
         &mut self.bytes[start..start + len]
     }
@@ -335,7 +352,9 @@ impl Page {
                 self.apart.drain(range.clone()).flatten().map(|apart| apart.held_bytes()).sum::<usize>();
         }
         let removed = self.bytes.drain(self.start(range.start)..self.start(range.end)).len() as u16;
-        self.ends[range.end..].iter_mut().for_each(|end| *end -= removed);
+        for end in &mut self.ends[range.end..] {
+            *end -= removed;
+        }
         self.ends.drain(range.clone());
         release(&mut self.bytes);
         release(&mut self.ends);
@@ -346,7 +365,8 @@ impl Page {
 
     /// Returns the bytes that some entries share beyond the prefix, as far as a prefix has room for them.
     fn shared(&self, range: Range<usize>) -> &[u8] {
-        let (first, last) = (self.suffix(range.start), self.suffix(range.end - 1));
+        let first = self.suffix(range.start);
+        let last = self.suffix(range.end - 1);
         let first = &first[..first.len().min(PREFIX_BYTES_MAX - self.prefix().len())];
         &first[..common_len(first, last)]
     }
@@ -405,7 +425,8 @@ impl Page {
     /// Returns the index at which a split lets longer prefixes save most, as between two collections. A split in the middle has a
     /// head start of `bonus_bytes`.
     pub(super) fn best_split(&self, bonus_bytes: usize) -> usize {
-        let (middle, len) = (self.middle(), self.len());
+        let middle = self.middle();
+        let len = self.len();
         let saved = |range: Range<usize>| (range.len() - 1) * self.shared(range).len();
         // No part with one end of the page shares more than the two entries at that end.
         if len * self.shared(0..2).len().max(self.shared(len - 2..len).len()) <= bonus_bytes {

@@ -75,14 +75,18 @@ fn apply(tree: &mut Tree, model: &mut Model, frozen: &mut Vec<(Tree, Model)>, st
     };
     match step {
         Step::Fill { from, stride, count, value_len } => {
-            run(from, stride, count).for_each(|key| insert(key, value_len));
+            for key in run(from, stride, count) {
+                insert(key, value_len);
+            }
         }
         Step::Insert(key, len) => insert(key, len),
         Step::Remove(key) => assert_eq!(tree.remove(&key).map(Vec::from), model.remove(&key)),
-        Step::RemoveEvery { from, stride, count } => run(from, stride, count).for_each(|key| {
-            tree.remove(&key);
-            model.remove(&key);
-        }),
+        Step::RemoveEvery { from, stride, count } => {
+            for key in run(from, stride, count) {
+                tree.remove(&key);
+                model.remove(&key);
+            }
+        }
         Step::RemoveRange(from, to) => {
             tree.remove_range(&from, to.as_deref(), &mut Removed::default());
             model.retain(|key, _| *key < from || to.as_ref().is_some_and(|to| key >= to));
@@ -145,7 +149,9 @@ proptest! {
 fn nodes(tree: &Tree) -> BTreeSet<*const Node> {
     fn visit(node: &Arc<Node>, found: &mut BTreeSet<*const Node>) {
         found.insert(Arc::as_ptr(node));
-        node.children.iter().for_each(|child| visit(&child.node, found));
+        for child in &node.children {
+            visit(&child.node, found);
+        }
     }
     let mut found = BTreeSet::new();
     visit(&tree.root, &mut found);
@@ -252,7 +258,8 @@ fn collections_that_grow_in_turn_get_leaves_of_their_own() {
 
 #[test]
 fn the_longest_keys_fit_into_leaves_and_separators() {
-    let (mut tree, mut model) = (Tree::default(), Model::new());
+    let mut tree = Tree::default();
+    let mut model = Model::new();
     for number in (0..400_u16).map(|number| number * 7 % 400) {
         let key = [&[7; 65_533][..], &number.to_be_bytes()].concat();
         tree.insert(&key, b"v");

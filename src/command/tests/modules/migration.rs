@@ -54,7 +54,10 @@ impl Client {
 
     /// Applies requests of its master, which are separated by semicolons.
     fn apply(&self, requests: &str) -> Result<(), String> {
-        requests.split(';').try_for_each(|request| self.apply_one(&split(request)))
+        for request in requests.split(';') {
+            self.apply_one(&split(request))?;
+        }
+        Ok(())
     }
 
     fn apply_one(&self, args: &[&[u8]]) -> Result<(), String> {
@@ -74,7 +77,10 @@ impl Client {
 }
 
 fn replay(replayer: &mut Replayer<'_, StdEnv>, requests: &str) -> Result<(), String> {
-    requests.split(';').try_for_each(|request| replayer.command(&split(request)))
+    for request in requests.split(';') {
+        replayer.command(&split(request))?;
+    }
+    Ok(())
 }
 
 #[test]

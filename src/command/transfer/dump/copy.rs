@@ -61,10 +61,15 @@ pub(crate) fn export_all(
 ) -> Result<()> {
     let mut sizes = BTreeMap::<usize, u64>::new();
     for snapshot in snapshots {
-        snapshot.libraries()?.iter().try_for_each(|library| accepted(content.library(library)))?;
-        snapshot.sizes().enumerate().for_each(|(db, (keys, _))| *sizes.entry(db).or_default() += keys);
+        for library in &snapshot.libraries()? {
+            accepted(content.library(library))?;
+        }
+        for (db, (keys, _)) in snapshot.sizes().enumerate() {
+            *sizes.entry(db).or_default() += keys;
+        }
     }
-    let (mut told, all) = (0, sizes.values().sum());
+    let mut told = 0;
+    let all = sizes.values().sum();
     for (db, keys) in sizes.into_iter().filter(|(_, keys)| *keys > 0) {
         accepted(content.database(db as u64))?;
         content.size(db as u64, keys);

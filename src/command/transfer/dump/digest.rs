@@ -49,13 +49,17 @@ impl Receiver for Value {
 
 fn of(parts: &[&[u8]]) -> Digest {
     let mut hasher = Sha256::new();
-    parts.iter().for_each(|part| hasher.update(part));
+    for part in parts {
+        hasher.update(part);
+    }
     let hash = hasher.finalize();
     std::array::from_fn(|at| hash[at])
 }
 
 fn add(sum: &mut Digest, more: Digest) {
-    sum.iter_mut().zip(more).for_each(|(byte, more)| *byte ^= more);
+    for (byte, more) in sum.iter_mut().zip(more) {
+        *byte ^= more;
+    }
 }
 
 /// Returns the digest of a key's value; all zeros if there is no such key.

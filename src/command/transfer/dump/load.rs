@@ -186,7 +186,11 @@ pub fn reload_if<E: Env>(
     still: &dyn Fn() -> bool,
 ) -> Result<Option<Loaded>> {
     let mut loader = Loader::begin([Some(databases)], context)?;
-    loader.parts.iter_mut().flatten().filter(|_| may_differ).for_each(Loading::expect_other_data);
+    if may_differ {
+        for part in loader.parts.iter_mut().flatten() {
+            part.expect_other_data();
+        }
+    }
     read_whole(env, &mut loader, path, progress)?;
     let loaded = loader.loaded;
     Ok(loader.finish_if(still)?.then_some(loaded))
@@ -199,7 +203,8 @@ fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: 
         read_opened(&file, path, end, loader, progress)?;
         return Ok(());
     }
-    let (name, done) = (path.to_path_buf(), Arc::new(AtomicU64::new(0)));
+    let name = path.to_path_buf();
+    let done = Arc::new(AtomicU64::new(0));
     let noted = done.clone();
     let read = move |content: &mut dyn Content| {
         read_opened(&file, &name, end, content, &mut |read, _| noted.store(read, Ordering::Relaxed))
@@ -422,7 +427,10 @@ impl<'d, E: Env> Loader<'d, E> {
             return Ok(());
         }
         self.gathered = 0;
-        (0..self.parts.len()).try_for_each(|part| self.with_part(part, |loading| Ok(loading.write()?)))
+        for part in 0..self.parts.len() {
+            self.with_part(part, |loading| Ok(loading.write()?))?;
+        }
+        Ok(())
     }
 }
 
@@ -459,7 +467,9 @@ impl<E: Env> Content for Loader<'_, E> {
         planted!(self, "repl_stream_db_lost" => self.position.database = 0);
         if self.origin == Origin::File && self.stream.is_some() {
             self.now_ms = 0;
-            self.parts.iter_mut().flatten().for_each(Loading::keep_expired);
+            for part in self.parts.iter_mut().flatten() {
+                part.keep_expired();
+            }
         }
         Ok(())
     }

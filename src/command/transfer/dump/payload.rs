@@ -45,7 +45,9 @@ impl Receiver for Payload {
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
-        self.body.iter_mut().for_each(|body| body.piece(&mut self.out, piece));
+        for body in &mut self.body {
+            body.piece(&mut self.out, piece);
+        }
         Ok(())
     }
 }
@@ -85,7 +87,8 @@ struct Options {
 
 impl Options {
     fn parse(args: &[&[u8]]) -> Result<Options, Failure> {
-        let (mut options, mut rest) = (Options::default(), Arguments(args));
+        let mut options = Options::default();
+        let mut rest = Arguments(args);
         while let Some(name) = rest.word() {
             match name.to_ascii_lowercase().as_slice() {
                 b"replace" => options.replace = true,
@@ -106,7 +109,8 @@ impl Options {
 }
 
 fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, payload) = (args[1], args[3]);
+    let key = args[1];
+    let payload = args[3];
     let options = Options::parse(&args[4..])?;
     let exists = ctx.header(key)?.is_some();
     if exists && !options.replace {

@@ -46,7 +46,9 @@ impl<E: Env> Receiver for Writer<'_, E> {
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
-        self.body.iter_mut().for_each(|body| body.piece(&mut self.saver.out, piece));
+        for body in &mut self.body {
+            body.piece(&mut self.saver.out, piece);
+        }
         self.saver.spill()
     }
 }
@@ -208,7 +210,9 @@ fn write_first_database<E: Env>(
     progress: Progress<'_>,
 ) -> Result<u64> {
     let mut keys = 0;
-    snapshots.iter().try_for_each(|snapshot| write_keys(saver, snapshot, 0, 0, &mut keys, &|_| (), progress))?;
+    for snapshot in snapshots {
+        write_keys(saver, snapshot, 0, 0, &mut keys, &|_| (), progress)?;
+    }
     Ok(keys)
 }
 
@@ -268,7 +272,9 @@ pub fn save_for_replica_as<E: Env>(
     put_about(&mut saver.out, "repl-offset", &position.offset.to_string());
     let snapshots = if parts.keys { std::slice::from_ref(snapshot) } else { &[] };
     if parts.functions {
-        snapshot.libraries()?.iter().for_each(|library| put_library(&mut saver.out, library));
+        for library in &snapshot.libraries()? {
+            put_library(&mut saver.out, library);
+        }
     }
     write_databases(&mut saver, snapshots, &mut |_| Ok(()))?;
     saver.finish()
@@ -291,7 +297,9 @@ fn write<E: Env>(mut saver: Saver<E>, snapshots: &[DatabaseSnapshot], progress: 
 
 fn write_libraries<E: Env>(saver: &mut Saver<E>, snapshots: &[DatabaseSnapshot]) -> Result<()> {
     for snapshot in snapshots {
-        snapshot.libraries()?.iter().for_each(|library| put_library(&mut saver.out, library));
+        for library in &snapshot.libraries()? {
+            put_library(&mut saver.out, library);
+        }
     }
     Ok(())
 }
@@ -308,9 +316,11 @@ fn write_databases<E: Env>(
     snapshots: &[DatabaseSnapshot],
     progress: Progress<'_>,
 ) -> Result<u64> {
-    let (mut keys, count) = (0, snapshots.first().map_or(0, |snapshot| snapshot.sizes().count()));
+    let mut keys = 0;
+    let count = snapshots.first().map_or(0, |snapshot| snapshot.sizes().count());
     for db in 0..count {
-        let ((sized, expires), before) = (sizes(snapshots, db), keys);
+        let (sized, expires) = sizes(snapshots, db);
+        let before = keys;
         for snapshot in snapshots.iter().filter(|snapshot| db < snapshot.sizes().count()) {
             let begin = |saver: &mut Saver<E>| put_database(&mut saver.out, db as u64, sized, expires);
             write_keys(saver, snapshot, db, before, &mut keys, &begin, progress)?;

@@ -26,10 +26,12 @@ impl SeenKeys {
     /// Adds the key with this hash. Returns false if it is certainly new.
     pub(super) fn add(&mut self, hash: u64) -> bool {
         let at = (u128::from(scatter(hash)) * self.0.len() as u128) >> 64;
-        let (block, mut was_there) = (&mut self.0[at as usize], true);
+        let block = &mut self.0[at as usize];
+        let mut was_there = true;
         for probe in 0..PROBES {
             let bit = hash >> (probe * 9) & (BLOCK_BITS - 1);
-            let (word, mask) = (&mut block[bit as usize / 64], 1 << (bit % 64));
+            let word = &mut block[bit as usize / 64];
+            let mask = 1 << (bit % 64);
             was_there &= *word & mask != 0;
             *word |= mask;
         }

@@ -106,7 +106,8 @@ fn databases_come_back_from_a_file() {
     let path = dir.path().join("dump.rdb");
     let client = Client::memory();
     client.fill();
-    let (expected, saved) = (client.all(), client.save(&path));
+    let expected = client.all();
+    let saved = client.save(&path);
     assert_eq!(saved.keys, 13);
     // A load replaces the existing data in every database.
     let engine = Engine::open(dir.path().join("data"), Options::default()).unwrap();
@@ -131,7 +132,8 @@ fn a_snapshot_does_not_see_what_comes_later() {
     let path = dir.path().join("dump.rdb");
     let client = Client::memory();
     client.fill();
-    let (expected, snapshot) = (client.all(), client.0.freeze(NOW.now_ms).unwrap());
+    let expected = client.all();
+    let snapshot = client.0.freeze(NOW.now_ms).unwrap();
     client.ask(0, "flushall");
     client.ask(0, "set string3 new");
     save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).unwrap();

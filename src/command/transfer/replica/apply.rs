@@ -78,7 +78,8 @@ impl<'d, E: Env> StreamApplier<'d, E> {
             let follower = Follower::new(env.clone(), databases, *term, position.database, find);
             router.followers[*group] = Some((follower, position.offset));
             if position.offset < router.offset {
-                (router.offset, router.database) = (position.offset, position.database);
+                router.offset = position.offset;
+                router.database = position.database;
             }
         }
         let parser = Parser::new(Limits { bulk_bytes_max: COMMAND_BYTES_MAX as i64, ..Limits::default() });
@@ -102,7 +103,8 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     /// # Errors
     /// A command is malformed or cannot be applied. The text names it, and the way out.
     pub fn take(&mut self, buffer: &mut Vec<u8>, other: &mut TakeOther<'_>) -> Result<bool, String> {
-        let (router, parser) = (&mut self.router, &mut self.parser);
+        let router = &mut self.router;
+        let parser = &mut self.parser;
         let offset = router.offset;
         // Stop at the position of the next target that is ahead, so that it gets all commands of a call or none.
         let ahead = router.followers.iter().flatten().filter(|(_, from)| *from > offset).map(|(_, from)| from - offset);
@@ -118,7 +120,9 @@ impl<'d, E: Env> StreamApplier<'d, E> {
             taken.map_err(|why| format!("a command behind offset {offset} cannot be applied: {why}"))?;
         }
         let consumed = parser.consume();
-        router.begun().for_each(|follower| follower.relay(&buffer[..consumed]));
+        for follower in router.begun() {
+            follower.relay(&buffer[..consumed]);
+        }
         buffer.drain(..consumed);
         router.offset += consumed as u64;
         match consumed {
@@ -143,7 +147,8 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     /// The store fails. Each target has its whole batch or nothing of it.
     pub fn commit(&mut self, tell: &mut dyn FnMut(usize, &Plan)) -> Result<Applied> {
         let Router { followers, offset, database, .. } = &mut self.router;
-        let (is_divided, mut applied) = (followers.len() > 1, Applied::default());
+        let is_divided = followers.len() > 1;
+        let mut applied = Applied::default();
         for (group, target) in followers.iter_mut().enumerate() {
             let Some((follower, _)) = target.as_mut().filter(|(_, from)| from < offset) else { continue };
             if is_divided {
@@ -210,20 +215,41 @@ impl<'d, E: Env> Router<'d, E> {
 
     /// Passes a data command to the groups of its keys.
     fn divide(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
-        let (name, mut groups) = (spec.name, Vec::new());
+        let name = spec.name;
+        let mut groups = Vec::new();
         spec.key_positions(args, &mut |at| groups.push(self.group_of(args[at])));
         groups.sort_unstable();
         groups.dedup();
         match (name, self.database, &groups[..]) {
-            ("flushall", ..) | ("flushdb", 0, _) => (0..self.followers.len()).try_for_each(|to| self.give(to, args)),
+            ("flushall", ..) | ("flushdb", 0, _) => {
+                for to in 0..self.followers.len() {
+                    self.give(to, args)?;
+                }
+                Ok(())
+            }
             ("flushdb", ..) => Ok(()),
             (_, 1.., _) | ("move" | "swapdb", ..) => {
                 Err(format!("'{name}' uses another database than 0, which alone a cluster has; {ONE_GROUP}"))
             }
             (_, _, [group]) => self.give(*group, args),
-            ("mset" | "msetnx", ..) => groups.iter().try_for_each(|to| self.give_own(*to, b"MSET", &args[1..], 2)),
-            ("msetex", _, [_, ..]) => groups.iter().try_for_each(|to| self.give_own_expiring(*to, args)),
-            ("del" | "unlink", ..) => groups.iter().try_for_each(|to| self.give_own(*to, args[0], &args[1..], 1)),
+            ("mset" | "msetnx", ..) => {
+                for to in &groups {
+                    self.give_own(*to, b"MSET", &args[1..], 2)?;
+                }
+                Ok(())
+            }
+            ("msetex", _, [_, ..]) => {
+                for to in &groups {
+                    self.give_own_expiring(*to, args)?;
+                }
+                Ok(())
+            }
+            ("del" | "unlink", ..) => {
+                for to in &groups {
+                    self.give_own(*to, args[0], &args[1..], 1)?;
+                }
+                Ok(())
+            }
             (_, _, []) => Err(format!("'{name}' names no key, so no slot can take it; {ONE_GROUP}")),
             _ if groups.iter().all(|group| self.follower(*group).is_none()) => Ok(()),
             _ => Err(format!("'{name}' has keys of several slots; give them one hash tag, or {ONE_GROUP}")),

@@ -106,11 +106,13 @@ fn read_snapshot(
     end: SnapshotEnd,
     content: &mut dyn Content,
 ) -> Result<Vec<u8>> {
-    let (name, arrived) = (Path::new(NAME), RefCell::new(Arrived::default()));
+    let name = Path::new(NAME);
+    let arrived = RefCell::new(Arrived::default());
     let read_at = |bytes: &mut [u8], _: u64| arrived.borrow_mut().read(more, bytes);
     let mut input = Input::streamed(name, &read_at);
     read_front(&mut input, content)?;
-    let (bytes, mut rest) = (input.offset(), [input.read_ahead(), arrived.borrow().rest()].concat());
+    let bytes = input.offset();
+    let mut rest = [input.read_ahead(), arrived.borrow().rest()].concat();
     match end {
         SnapshotEnd::After(expected) if bytes != expected => {
             return Err(Error::persistence(name, bytes, format_args!("it ends here, and not after {expected} bytes")));

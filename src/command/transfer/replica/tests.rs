@@ -16,7 +16,8 @@ const ID: ReplicationId = ReplicationId([1; 20]);
 /// Returns groups that follow a master, each at offset 0 of the stream [`ID`]. Key `b` belongs to the first, and `a` to the second.
 fn groups() -> Vec<Databases<StdEnv>> {
     assert_eq!([b"b", b"a"].map(|key| part_of(slot(key), GROUPS)), [0, 1]);
-    let (common, master) = (Arc::<Common>::default(), Some(("master".to_owned(), 1)));
+    let common = Arc::<Common>::default();
+    let master = Some(("master".to_owned(), 1));
     let open = |group| {
         let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
         let databases = Databases::open_part(store, 1, common.clone(), slots_of(group, GROUPS)).unwrap();
@@ -36,7 +37,9 @@ fn targets<'d>(groups: &'d [Databases<StdEnv>], chosen: &[usize]) -> Vec<Target<
 /// Applies the requests of a stream from the position of the targets on. Returns the commands that are not about data.
 fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, String> {
     let mut stream = Vec::new();
-    requests.split(';').for_each(|request| put_command(&mut stream, &request.split(' ').collect::<Vec<_>>()));
+    for request in requests.split(';') {
+        put_command(&mut stream, &request.split(' ').collect::<Vec<_>>());
+    }
     let mut applier = StreamApplier::new(&StdEnv, GROUPS, targets, find_command).unwrap();
     stream.drain(..applier.offset() as usize);
     let mut others = Vec::new();
@@ -131,7 +134,8 @@ fn group_that_is_ahead_asks_for_itself_when_the_id_changes() {
 #[test]
 fn later_order_stays_in_force() {
     let groups = groups();
-    let (before, group) = (targets(&groups, &[0]), &groups[0]);
+    let before = targets(&groups, &[0]);
+    let group = &groups[0];
     group.reopen(|| ()).and_then(|()| group.resume_following()).unwrap();
     assert!(ask(group, "SET b 1").starts_with("-READONLY"));
     assert!(group.obey(group.term(), 2, None).unwrap().is_some());

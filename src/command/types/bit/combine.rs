@@ -29,7 +29,9 @@ fn combine(ctx: &Ctx<'_>, found: &mut [u8], next: &Body<'_>, combine: Combine) -
         ControlFlow::Continue(())
     })?;
     const ZEROS: &[u8] = &[0; 1024];
-    found[at..].chunks_mut(ZEROS.len()).for_each(|rest| combine(rest, ZEROS));
+    for rest in found[at..].chunks_mut(ZEROS.len()) {
+        combine(rest, ZEROS);
+    }
     Ok(())
 }
 
@@ -73,32 +75,40 @@ impl BitOperation {
         match self {
             BitOperation::All(operation) => {
                 combine(ctx, found, first, copied)?;
-                later.iter().try_for_each(|source| combine(ctx, found, source, operation))
+                for source in later {
+                    combine(ctx, found, source, operation)?;
+                }
+                Ok(())
             }
             BitOperation::Not => combine(ctx, found, first, bytewise!(|_, b| !b)),
             BitOperation::First(operation) => {
-                later.iter().try_for_each(|source| combine(ctx, found, source, bytewise!(|a, b| a | b)))?;
+                for source in later {
+                    combine(ctx, found, source, bytewise!(|a, b| a | b))?;
+                }
                 combine(ctx, found, first, operation)
             }
             BitOperation::One => {
                 let mut seen = vec![0; found.len()];
-                std::iter::once(first).chain(later).try_for_each(|source| {
+                for source in std::iter::once(first).chain(later) {
                     let mut at = 0;
                     source.visit(ctx, 0, source.len(), &mut |part| {
                         for (next, (once, seen)) in part.iter().zip(found[at..].iter_mut().zip(&mut seen[at..])) {
-                            (*once, *seen) = (*once & !next | next & !*seen, *seen | next);
+                            *once = *once & !next | next & !*seen;
+                            *seen |= next;
                         }
                         at += part.len();
                         ControlFlow::Continue(())
-                    })
-                })
+                    })?;
+                }
+                Ok(())
             }
         }
     }
 }
 
 pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, sources) = (args[2], &args[3..]);
+    let key = args[2];
+    let sources = &args[3..];
     let operation = BitOperation::parse(args[1], sources.len())?;
     ctx.reads(true);
     let sources = sources.iter().map(|source| Body::open_or_new(ctx, source)).collect::<Result<Vec<_>, _>>()?;

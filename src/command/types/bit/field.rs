@@ -83,7 +83,9 @@ struct Operation {
 
 /// Parses all operations of a request.
 fn parse(args: &[&[u8]]) -> Result<Vec<Operation>, Failure> {
-    let (mut operations, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, Arguments(args));
+    let mut operations = Vec::new();
+    let mut overflow = Overflow::Wrap;
+    let mut rest = Arguments(args);
     while let Some(name) = rest.word() {
         let action: Option<fn(i64) -> Action> = match name.to_ascii_lowercase().as_slice() {
             b"get" => None,
@@ -116,14 +118,16 @@ impl Operation {
 
     /// Returns the first byte with bits of the integer, the number of such bytes, and the bits that follow the integer in the last one.
     fn position(&self) -> (u64, usize, u32) {
-        let (first, end) = (self.offset / 8, self.offset + u64::from(self.kind.bits));
+        let first = self.offset / 8;
+        let end = self.offset + u64::from(self.kind.bits);
         let len = (end.div_ceil(8) - first) as usize;
         (first, len, ((first + len as u64) * 8 - end) as u32)
     }
 
     /// Reads the integer; bits beyond the string are 0.
     fn read(&self, ctx: &Ctx<'_>, body: Option<&Body<'_>>) -> Result<i128, Failure> {
-        let ((first, len, behind), mut bytes) = (self.position(), [0; 9]);
+        let (first, len, behind) = self.position();
+        let mut bytes = [0; 9];
         if let Some(body) = body {
             body.read(ctx, first, &mut bytes[..len])?;
         }
@@ -132,11 +136,14 @@ impl Operation {
     }
 
     fn write(&self, ctx: &mut Ctx<'_>, body: &mut Body<'_>, number: i128) -> Outcome {
-        let ((first, len, behind), mut bytes) = (self.position(), [0; 9]);
+        let (first, len, behind) = self.position();
+        let mut bytes = [0; 9];
         body.read(ctx, first, &mut bytes[..len])?;
-        let (mask, number) = (((1u128 << self.kind.bits) - 1) << behind, (number as u128) << behind);
+        let mask = ((1u128 << self.kind.bits) - 1) << behind;
+        let number = (number as u128) << behind;
         for (at, byte) in bytes[..len].iter_mut().rev().enumerate() {
-            let (mask, new) = ((mask >> (8 * at)) as u8, (number >> (8 * at)) as u8);
+            let mask = (mask >> (8 * at)) as u8;
+            let new = (number >> (8 * at)) as u8;
             *byte = *byte & !mask | new & mask;
         }
         body.write(ctx, first, &bytes[..len])

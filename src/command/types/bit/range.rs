@@ -61,9 +61,11 @@ fn visit(
         each(begins, bytes)
     };
     // The bytes at the borders are visited separately.
-    let (inner_start, inner_end) = (range.start.div_ceil(8) * 8, range.end / 8 * 8);
+    let inner_start = range.start.div_ceil(8) * 8;
+    let inner_end = range.end / 8 * 8;
     let border = |bit: u64| {
-        let (mut byte, mask) = ([0], inside(range, bit));
+        let mut byte = [0];
+        let mask = inside(range, bit);
         body.read(ctx, bit / 8, &mut byte)?;
         Ok::<_, Failure>([byte[0] & mask | outside & !mask])
     };
@@ -149,7 +151,8 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         [start] => Bounds { start: integer(start)?, ..Bounds::ALL },
         [start, end] => Bounds { start: integer(start)?, end: Some(integer(end)?), unit: 8 },
         [start, end, name] => {
-            let (start, unit) = (integer(start)?, unit(name)?);
+            let start = integer(start)?;
+            let unit = unit(name)?;
             Bounds { start, end: Some(integer(end)?), unit }
         }
         _ => return Err(Failure::SYNTAX),
@@ -164,7 +167,8 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         out.integer(-1);
         return Ok(());
     }
-    let (passed, mut found) = (if set { 0 } else { 0xff }, None);
+    let passed = if set { 0 } else { 0xff };
+    let mut found = None;
     visit(ctx, &body, &range, passed, &mut |first, bytes| match first_other(bytes, passed) {
         Some(at) => {
             found = Some(first + at as u64 * 8 + u64::from((bytes[at] ^ passed).leading_zeros()));

@@ -13,14 +13,17 @@ fn mask(offset: u64) -> u8 {
 }
 
 pub(super) fn setbit(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, offset) = (args[1], offset(args[2], None)?);
+    let key = args[1];
+    let offset = offset(args[2], None)?;
     let on = match parse_integer(args[3]) {
         Some(0) => false,
         Some(1) => true,
         _ => return Err(Failure::Text("ERR bit is not an integer or out of range")),
     };
     let mut body = Body::open_or_new(ctx, key)?;
-    let (at, mask, mut byte) = (offset / 8, mask(offset), [0]);
+    let at = offset / 8;
+    let mask = mask(offset);
+    let mut byte = [0];
     body.read(ctx, at, &mut byte)?;
     let old = byte[0] & mask != 0;
     if old != on || at >= body.len() {
@@ -36,7 +39,8 @@ pub(super) fn setbit(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
 }
 
 pub(super) fn getbit(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (offset, mut byte) = (offset(args[2], None)?, [0]);
+    let offset = offset(args[2], None)?;
+    let mut byte = [0];
     if let Some(body) = Body::open(ctx, args[1])? {
         body.read(ctx, offset / 8, &mut byte)?;
     }

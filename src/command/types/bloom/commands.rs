@@ -105,8 +105,11 @@ impl Parameters {
 }
 
 fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (error_rate, capacity) = (error_rate(args[2])?, bounded("capacity", args[3], 1, CAPACITY_MAX)?.into());
-    let (mut expansion, mut is_fixed, mut rest) = (None, false, args[4..].iter());
+    let error_rate = error_rate(args[2])?;
+    let capacity = bounded("capacity", args[3], 1, CAPACITY_MAX)?.into();
+    let mut expansion = None;
+    let mut is_fixed = false;
+    let mut rest = args[4..].iter();
     while let Some(option) = rest.next() {
         match &option.to_ascii_lowercase()[..] {
             b"nonscaling" => is_fixed = true,
@@ -268,7 +271,8 @@ fn debug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// The iterator is 0 before the parameters and after the end. In between it is the offset of the next byte, plus 1.
 fn scandump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (filter, iterator) = (BloomFilter::open(ctx, args[1])?.ok_or(NOT_FOUND)?, integer(args[2])?);
+    let filter = BloomFilter::open(ctx, args[1])?.ok_or(NOT_FOUND)?;
+    let iterator = integer(args[2])?;
     let chunk = if iterator == 0 { filter.chain.encode() } else { filter.read_chunk(ctx, iterator as u64 - 1)? };
     out.array(2);
     out.integer(match (iterator, chunk.len()) {
@@ -283,7 +287,9 @@ fn scandump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn loadchunk(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     const BAD_CHUNK: Failure =
         Failure::Text("ERR received bad data: pass each iterator and chunk of BF.SCANDUMP, in order");
-    let (key, iterator, chunk) = (args[1], integer(args[2])?, args[3]);
+    let key = args[1];
+    let iterator = integer(args[2])?;
+    let chunk = args[3];
     let mut filter = match BloomFilter::open(ctx, key)? {
         None if iterator == 1 => BloomFilter::new(ctx, key, Chain::decode(chunk).ok_or(BAD_CHUNK)?)?,
         None => return Err(NOT_FOUND),

@@ -97,7 +97,8 @@ impl BloomFilter {
 
     /// Returns whether the item was probably added.
     pub(super) fn contains(&self, ctx: &Ctx<'_>, item: &[u8]) -> Result<bool, Failure> {
-        let (hashes, prefix) = (Hashes::of(item), ctx.element_prefix(self.id));
+        let hashes = Hashes::of(item);
+        let prefix = ctx.element_prefix(self.id);
         'layers: for (start, layer) in self.chain.placed() {
             for (number, at, mask) in hashes.probes(start, *layer) {
                 let is_set = match self.changed.get(&number) {
@@ -169,7 +170,8 @@ impl BloomFilter {
 
     /// Changes a piece, and writes it if it then differs.
     fn change_piece(&self, ctx: &mut Ctx<'_>, number: u64, change: impl FnOnce(&mut [u8])) -> Outcome {
-        let (raw, mut piece) = (piece_key(ctx.element_prefix(self.id), number), [0; PIECE_BYTES as usize]);
+        let raw = piece_key(ctx.element_prefix(self.id), number);
+        let mut piece = [0; PIECE_BYTES as usize];
         let old: Value = ctx.element(&raw)?.unwrap_or_default();
         piece
             .get_mut(..old.len())
@@ -193,13 +195,16 @@ impl BloomFilter {
         let Some(end) = self.rest_of_layer(at).map(|rest| rest.end.min(at + CHUNK_BYTES)) else {
             return Ok(Vec::new());
         };
-        let (prefix, mut chunk) = (ctx.element_prefix(self.id), vec![0; (end - at) as usize]);
+        let prefix = ctx.element_prefix(self.id);
+        let mut chunk = vec![0; (end - at) as usize];
         let mut walk =
             ctx.elements(&piece_key(prefix, at / PIECE_BYTES), &piece_key(prefix, end.div_ceil(PIECE_BYTES)), false)?;
         while let Some((raw, piece)) = walk.next()? {
             let start = piece_start(raw).ok_or_else(|| damaged("an unknown piece of a Bloom filter"))?;
             let wanted = piece.iter().skip(at.saturating_sub(start) as usize);
-            chunk[start.saturating_sub(at) as usize..].iter_mut().zip(wanted).for_each(|(to, from)| *to = *from);
+            for (to, from) in chunk[start.saturating_sub(at) as usize..].iter_mut().zip(wanted) {
+                *to = *from;
+            }
         }
         Ok(chunk)
     }
@@ -210,7 +215,8 @@ impl BloomFilter {
             let offset = (at % PIECE_BYTES) as usize;
             let (part, rest) = chunk.split_at(chunk.len().min(PIECE_BYTES as usize - offset));
             self.change_piece(ctx, at / PIECE_BYTES, |piece| piece[offset..][..part.len()].copy_from_slice(part))?;
-            (at, chunk) = (at + part.len() as u64, rest);
+            at += part.len() as u64;
+            chunk = rest;
         }
         Ok(())
     }

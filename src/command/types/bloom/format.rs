@@ -99,11 +99,15 @@ impl Chain {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(128);
         put_u64(&mut out, self.items());
-        [self.layers.len() as u32, self.options, self.expansion].into_iter().for_each(|word| put_u32(&mut out, word));
+        for word in [self.layers.len() as u32, self.options, self.expansion] {
+            put_u32(&mut out, word);
+        }
         for layer in &self.layers {
             let words =
                 [layer.bits / 8, layer.bits, layer.items, layer.error_rate.to_bits(), layer.bits_per_item.to_bits()];
-            words.into_iter().for_each(|word| put_u64(&mut out, word));
+            for word in words {
+                put_u64(&mut out, word);
+            }
             put_u32(&mut out, layer.probes);
             put_u64(&mut out, layer.capacity);
             out.push(0);
@@ -114,7 +118,10 @@ impl Chain {
     /// Reads a payload; `None` if it is malformed, or has other options.
     pub fn decode(payload: &[u8]) -> Option<Chain> {
         let mut from = Decoder::new(payload);
-        let (items, count, options, expansion) = (from.u64()?, from.u32()? as usize, from.u32()?, from.u32()?);
+        let items = from.u64()?;
+        let count = from.u32()? as usize;
+        let options = from.u32()?;
+        let expansion = from.u32()?;
         if !(1..=LAYERS_MAX).contains(&count) || !matches!(options, SCALING | FIXED) {
             return None;
         }

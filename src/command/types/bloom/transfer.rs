@@ -24,7 +24,8 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     for (start, layer) in chain.placed() {
         put(&[Integer(layer.capacity), Double(layer.error_rate), Integer(layer.probes.into())])?;
         put(&[Double(layer.bits_per_item), Integer(layer.bits), Integer(0)])?;
-        let (len, mut at) = (layer.bits / 8, 0);
+        let len = layer.bits / 8;
+        let mut at = 0;
         while at < len {
             let part = &filter.read_chunk(ctx, start + at)?;
             put(&[Field::Bytes { len, at, part }])?;
@@ -37,7 +38,8 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
 
 pub(super) fn rewrite(ctx: &mut Ctx<'_>, key: &[u8], emit: Emit<'_>) -> Outcome {
     let Some(filter) = BloomFilter::open(ctx, key)? else { return Ok(()) };
-    let (mut chunk, mut end) = (filter.chain.encode(), 0);
+    let mut chunk = filter.chain.encode();
+    let mut end = 0;
     while !chunk.is_empty() {
         if chunk.iter().any(|byte| *byte != 0) {
             emit(&[b"BF.LOADCHUNK", key, (end + 1).to_string().as_bytes(), &chunk])?;

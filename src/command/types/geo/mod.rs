@@ -88,7 +88,8 @@ fn radius_keys(args: &[&[u8]], found: OnKey<'_>) {
     if args.len() > 1 {
         found(1, "RO access");
     }
-    let (mut at, mut target) = (OPTIONS_AT, None);
+    let mut at = OPTIONS_AT;
+    let mut target = None;
     while at + 1 < args.len() {
         if args[at].eq_ignore_ascii_case(b"store") || args[at].eq_ignore_ascii_case(b"storedist") {
             at += 1;
@@ -104,7 +105,8 @@ fn radius_keys(args: &[&[u8]], found: OnKey<'_>) {
 /// Parses a longitude and a latitude.
 fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, Failure> {
     let read = |text| parse_score(text).ok_or(Failure::NOT_FLOAT);
-    let (longitude, latitude) = (read(longitude)?, read(latitude)?);
+    let longitude = read(longitude)?;
+    let latitude = read(latitude)?;
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
         let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
         return Err(Failure::Message(text));

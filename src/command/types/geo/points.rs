@@ -7,7 +7,8 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
 pub(super) fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (mut options, mut rest) = (AddOptions::default(), &args[2..]);
+    let mut options = AddOptions::default();
+    let mut rest = &args[2..];
     while let [name, tail @ ..] = rest {
         match name.to_ascii_lowercase().as_slice() {
             b"nx" => options.only_absent = true,

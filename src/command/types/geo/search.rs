@@ -75,7 +75,8 @@ impl<'a> Query<'a> {
     }
 
     fn set_box(&mut self, width: &[u8], height: &[u8], name: &[u8]) -> Outcome {
-        let (width, height) = (length(width, "ERR need numeric width")?, length(height, "ERR need numeric height")?);
+        let width = length(width, "ERR need numeric width")?;
+        let height = length(height, "ERR need numeric height")?;
         if width < 0.0 || height < 0.0 {
             return Err(Failure::Text("ERR height or width cannot be negative"));
         }
@@ -121,7 +122,8 @@ impl<'a> Query<'a> {
     fn parse(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Outcome {
         let searches = kind.searches();
         let stores = matches!(kind, GeoCommand::Point { stores: true } | GeoCommand::Member { stores: true });
-        let (mut by_point, mut rest) = (None, Arguments(args));
+        let mut by_point = None;
+        let mut rest = Arguments(args);
         while let Some(name) = rest.word() {
             match name.to_ascii_lowercase().as_slice() {
                 b"withdist" => self.with_distance = true,
@@ -145,7 +147,8 @@ impl<'a> Query<'a> {
                 }
                 b"fromlonlat" if searches && by_point != Some(false) => {
                     by_point = Some(true);
-                    (self.middle, self.has_middle) = (Some(parse_point(rest.value()?, rest.value()?)?), true);
+                    self.middle = Some(parse_point(rest.value()?, rest.value()?)?);
+                    self.has_middle = true;
                 }
                 b"byradius" if searches && !matches!(self.shape, Some(Shape::Box(..))) => {
                     self.set_radius(rest.value()?, rest.value()?)?;

@@ -67,7 +67,9 @@ impl<'k> Hash<'k> {
         field: &[u8],
         decide: impl FnOnce(Option<Cell<'_>>) -> Result<MemberChange<'v>, Failure>,
     ) -> Outcome {
-        let (mut large, mut is_new, bytes_max) = (false, false, ctx.limit(Limit::HashBytes));
+        let mut large = false;
+        let mut is_new = false;
+        let bytes_max = ctx.limit(Limit::HashBytes);
         self.0.update(ctx, field, |old| {
             let change = decide(old)?;
             if let MemberChange::Put(cell) = &change {

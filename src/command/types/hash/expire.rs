@@ -66,7 +66,8 @@ pub(super) fn time(ctx: &Ctx<'_>, when: When, text: &[u8]) -> Result<u64, Failur
 
 /// Logs that `fields` expire `at` a time, or never, instead of the running command.
 pub(super) fn log_expiry(ctx: &mut Ctx<'_>, key: &[u8], at: Option<u64>, fields: &[&[u8]]) {
-    let (at, count) = (at.map(|at| at.to_string()), fields.len().to_string());
+    let at = at.map(|at| at.to_string());
+    let count = fields.len().to_string();
     let name: &[u8] = if at.is_some() { b"HPEXPIREAT" } else { b"HPERSIST" };
     let front = at.iter().map(String::as_bytes).chain([b"FIELDS", count.as_bytes()]);
     ctx.instead(&words(name, key, front.chain(fields.iter().copied())));
@@ -76,7 +77,8 @@ pub(super) fn log_expiry(ctx: &mut Ctx<'_>, key: &[u8], at: Option<u64>, fields:
 pub(super) fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let key = args[1];
     let mut hash = Hash::open(ctx, key)?;
-    let (now_ms, at) = (ctx.now_ms, time(ctx, when, args[2])?);
+    let now_ms = ctx.now_ms;
+    let at = time(ctx, when, args[2])?;
     let (conditions, rest) = conditions(&args[3..]);
     let fields = fields(ctx, rest, "ERR Parameter `numFields` should be greater than 0")?;
     out.array(fields.len());

@@ -76,7 +76,10 @@ pub(super) fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 pub(super) fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let hash = Hash::read(ctx, args[1])?;
     out.array(args.len() - 2);
-    args[2..].iter().try_for_each(|field| reply_value(ctx, hash.as_ref(), field, out))
+    for field in &args[2..] {
+        reply_value(ctx, hash.as_ref(), field, out)?;
+    }
+    Ok(())
 }
 
 pub(super) fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -13,9 +13,11 @@ use crate::command::{Failure, Outcome};
 use crate::resp::{Encoder, decimal};
 
 pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, increment) = (args[1], integer(args[3])?);
+    let key = args[1];
+    let increment = integer(args[3])?;
     let mut hash = Hash::open_or_new(ctx, key)?;
-    let (mut sum, mut text) = (0, [0; 20]);
+    let mut sum = 0;
+    let mut text = [0; 20];
     hash.update(ctx, args[2], |old| {
         let value = old.map_or(Some(0), |cell| parse_integer(cell.value));
         let value = value.ok_or(Failure::Text("ERR hash value is not an integer"))?;
@@ -29,12 +31,14 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
 }
 
 pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, increment) = (args[1], LongDouble::parse(args[3]).ok_or(Failure::NOT_FLOAT)?);
+    let key = args[1];
+    let increment = LongDouble::parse(args[3]).ok_or(Failure::NOT_FLOAT)?;
     if increment.is_infinite() {
         return Err(Failure::Text("ERR value is NaN or Infinity"));
     }
     let mut hash = Hash::open_or_new(ctx, key)?;
-    let (mut text, mut expiry) = (String::new(), None);
+    let mut text = String::new();
+    let mut expiry = None;
     hash.update(ctx, args[2], |old| {
         expiry = old.and_then(|cell| cell.expiry);
         let value = LongDouble::parse(old.map_or(b"0", |cell| cell.value));

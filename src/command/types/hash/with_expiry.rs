@@ -96,7 +96,8 @@ impl<'r, 'a> Request<'r, 'a> {
 }
 
 pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, request) = (args[1], Request::parse(ctx, &args[2..], true)?);
+    let key = args[1];
+    let request = Request::parse(ctx, &args[2..], true)?;
     let hash = Hash::open(ctx, key)?;
     let is_allowed = request.allows(ctx, hash.as_ref())?;
     out.integer(i64::from(is_allowed));
@@ -105,7 +106,8 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         return Ok(());
     }
     let mut hash = hash.unwrap_or_else(|| Hash::new(key));
-    let (pairs, mut expiring) = (request.items.as_chunks::<2>().0, BTreeMap::<u64, Vec<&[u8]>>::new());
+    let pairs = request.items.as_chunks::<2>().0;
+    let mut expiring = BTreeMap::<u64, Vec<&[u8]>>::new();
     let is_past = matches!(request.expiry, Some(FieldExpiry::At(at)) if at <= ctx.now_ms);
     for [field, value] in pairs {
         hash.update(ctx, field, |old| {
@@ -114,7 +116,9 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
                 Some(FieldExpiry::At(at)) => Some(at),
                 Some(FieldExpiry::Never) | None => None,
             };
-            expiry.into_iter().for_each(|at| expiring.entry(at).or_default().push(field));
+            if let Some(at) = expiry {
+                expiring.entry(at).or_default().push(field);
+            }
             Ok(if is_past { MemberChange::Remove } else { MemberChange::Put(Cell { value, expiry }) })
         })?;
     }
@@ -125,7 +129,9 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     if let Some(FieldExpiry::At(at)) = request.expiry {
         return save_expiry(ctx, Some(hash), key, Some(at), &expiring[&at]);
     }
-    expiring.iter().for_each(|(at, fields)| log_expiry(ctx, key, Some(*at), fields));
+    for (at, fields) in &expiring {
+        log_expiry(ctx, key, Some(*at), fields);
+    }
     hash.save(ctx)
 }
 
@@ -150,7 +156,8 @@ fn get_and_change(
     expiry: FieldExpiry,
     out: &mut Encoder,
 ) -> Outcome {
-    let (now_ms, mut changed) = (ctx.now_ms, Vec::new());
+    let now_ms = ctx.now_ms;
+    let mut changed = Vec::new();
     out.array(fields.len());
     for field in fields {
         let Some(hash) = &mut hash else {

@@ -18,7 +18,9 @@ pub(super) fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
             let mut registers = [0; REGISTERS];
             sketch.visit(&mut |number, value| registers[number] = value)?;
             out.array(REGISTERS);
-            registers.iter().for_each(|value| out.integer(i64::from(*value)));
+            for value in &registers {
+                out.integer(i64::from(*value));
+            }
         }
         b"decode" if sketch.is_dense() => return Err(Failure::Text("ERR HLL encoding is not sparse")),
         b"decode" => {
@@ -52,14 +54,19 @@ pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> O
     let failed = |what: String| Err(Failure::Message(format!("ERR TESTFAILED {what}")));
     let values: Vec<u8> = (0..REGISTERS).map(|_| ctx.random() as u8 & 63).collect();
     let mut registers = vec![0; REGISTERS * 6 / 8];
-    values.iter().enumerate().for_each(|(number, value)| set_register(&mut registers, number, *value));
+    for (number, value) in values.iter().enumerate() {
+        set_register(&mut registers, number, *value);
+    }
     for (number, value) in values.iter().enumerate() {
         let found = register(&registers, number);
         if found != *value {
             return failed(format!("Register {number} should be {value} but is {found}"));
         }
     }
-    let (seed, mut plain, mut sketch, mut checkpoint) = (ctx.random(), [0; REGISTERS], Sketch::default(), 1);
+    let seed = ctx.random();
+    let mut plain = [0; REGISTERS];
+    let mut sketch = Sketch::default();
+    let mut checkpoint = 1;
     for number in 1..=ELEMENTS {
         let element = (number ^ seed).to_string();
         let (at, run) = register_of(element.as_bytes());

@@ -40,7 +40,9 @@ pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
 /// Estimates the number of distinct elements.
 pub(super) fn count(registers: &[u8; REGISTERS]) -> u64 {
     let mut having = [0u32; 64];
-    registers.iter().for_each(|value| having[usize::from(*value)] += 1);
+    for value in registers {
+        having[usize::from(*value)] += 1;
+    }
     let all = REGISTERS as f64;
     let mut sum = all * tau((all - f64::from(having[RUN_BITS + 1])) / all);
     for with_value in having[1..=RUN_BITS].iter().rev() {
@@ -55,7 +57,8 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut weight, mut sum) = (1.0, x);
+    let mut weight = 1.0;
+    let mut sum = x;
     loop {
         x *= x;
         let before = sum;
@@ -72,7 +75,8 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut weight, mut sum) = (1.0, 1.0 - x);
+    let mut weight = 1.0;
+    let mut sum = 1.0 - x;
     loop {
         x = x.sqrt();
         let before = sum;

@@ -99,15 +99,18 @@ impl RegisterRun {
 
 /// Reads a dense register.
 pub fn register(registers: &[u8], number: usize) -> u8 {
-    let (at, shift) = (number * 6 / 8, number * 6 % 8);
+    let at = number * 6 / 8;
+    let shift = number * 6 % 8;
     let high = registers.get(at + 1).copied().unwrap_or(0);
     ((u16::from(high) << 8 | u16::from(registers[at])) >> shift) as u8 & 63
 }
 
 /// Sets a dense register.
 pub fn set_register(registers: &mut [u8], number: usize, value: u8) {
-    let (at, shift) = (number * 6 / 8, number * 6 % 8);
-    let (mask, value) = (63u16 << shift, u16::from(value) << shift);
+    let at = number * 6 / 8;
+    let shift = number * 6 % 8;
+    let mask = 63u16 << shift;
+    let value = u16::from(value) << shift;
     registers[at] = registers[at] & !(mask as u8) | value as u8;
     if shift > 2 {
         registers[at + 1] = registers[at + 1] & !((mask >> 8) as u8) | (value >> 8) as u8;

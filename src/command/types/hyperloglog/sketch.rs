@@ -79,11 +79,13 @@ impl Sketch {
 
     /// Lists the runs of a sparse value: the number of the first register, the range of the run's bytes, and the run.
     pub(super) fn runs(&self) -> impl Iterator<Item = (usize, Range<usize>, RegisterRun)> {
-        let (mut first, mut at) = (0, HEADER_BYTES);
+        let mut first = 0;
+        let mut at = HEADER_BYTES;
         std::iter::from_fn(move || {
             let run = RegisterRun::decode(&self.bytes[at..])?;
             let found = (first, at..at + run.bytes, run);
-            (first, at) = (first + run.len, at + run.bytes);
+            first += run.len;
+            at += run.bytes;
             Some(found)
         })
     }
@@ -92,21 +94,25 @@ impl Sketch {
     pub(super) fn visit(&self, each: &mut dyn FnMut(usize, u8)) -> Outcome {
         if self.is_dense() {
             let registers = &self.bytes[HEADER_BYTES..];
-            (0..REGISTERS).map(|number| (number, register(registers, number))).for_each(|(number, value)| {
+            for (number, value) in (0..REGISTERS).map(|number| (number, register(registers, number))) {
                 if value > 0 {
                     each(number, value);
                 }
-            });
+            }
             return Ok(());
         }
-        let (mut end, mut read) = (0, HEADER_BYTES);
+        let mut end = 0;
+        let mut read = HEADER_BYTES;
         for (first, range, run) in self.runs() {
-            (end, read) = (first + run.len, range.end);
+            end = first + run.len;
+            read = range.end;
             if end > REGISTERS {
                 break;
             }
             if run.value > 0 {
-                (first..end).for_each(|number| each(number, run.value));
+                for number in first..end {
+                    each(number, run.value);
+                }
             }
         }
         if (end, read) == (REGISTERS, self.bytes.len()) { Ok(()) } else { Err(CORRUPTED) }

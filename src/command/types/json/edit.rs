@@ -269,7 +269,8 @@ fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn trim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let path = Path::new(ctx, args[2])?;
-    let (start, stop) = (integer(args[3])?, integer(args[4])?);
+    let start = integer(args[3])?;
+    let stop = integer(args[4])?;
 
     edit_arrays(ctx, args[1], path, &[], out, &|document, array| {
         let len = document.len(array)?;

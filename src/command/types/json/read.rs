@@ -271,7 +271,8 @@ fn arrindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let path = Path::new(ctx, args[2])?;
     let wanted = text::compact(args[3])?.text;
     let bound = |at: usize| args.get(at).map_or(Ok(0), |text| integer(text));
-    let (start, stop) = (bound(4)?, bound(5)?);
+    let start = bound(4)?;
+    let stop = bound(5)?;
     let document = Document::open(ctx, args[1])?.ok_or(NO_PATH)?;
 
     let misses = Misses { key: None, path: Some(NO_PATH), only: Some((b'[', || expected("array"))) };

@@ -225,7 +225,8 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     text::check_size(text.len(), 1 + Summary::of_all(&pages).values)?;
 
     if old_parts.numbers > parts.numbers + SINGLE_DELETES_MAX {
-        let (low, high) = (parts.key(ctx, parts.numbers), parts.key(ctx, old_parts.numbers));
+        let low = parts.key(ctx, parts.numbers);
+        let high = parts.key(ctx, old_parts.numbers);
         ctx.delete_elements(&low, &high);
     } else {
         for number in parts.numbers..old_parts.numbers {

@@ -55,7 +55,9 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
     if (span.weight == 0) != (header.encoding == Encoding::Raw) {
         report(format!("{span:?} of a list that is {:?}", header.encoding));
     }
-    let (mut locations, mut counts, mut weight) = (Vec::new(), BTreeMap::new(), WEIGHT_EMPTY);
+    let mut locations = Vec::new();
+    let mut counts = BTreeMap::new();
+    let mut weight = WEIGHT_EMPTY;
     value.visit_elements(|raw, stored| match (ElementPosition::parse(raw), parse_count(raw, stored)) {
         (Some(location), _) => {
             locations.push(location);

@@ -69,7 +69,9 @@ impl Span {
     /// Finds the location of an index, which must exist.
     pub(super) fn locate(&self, ctx: &Ctx<'_>, index: u64) -> Result<Located, Failure> {
         assert!(index < self.len, "index {index} of {}", self.len);
-        let (mut left, mut position, mut passed) = (index, self.first, 0);
+        let mut left = index;
+        let mut position = self.first;
+        let mut passed = 0;
         if self.uneven > 0 {
             if let Some(located) = self.near_end(ctx, index)? {
                 return Ok(located);
@@ -117,9 +119,10 @@ impl Span {
 
     /// Finds the location of the element that follows `before` others from a position on.
     fn nth(&self, ctx: &Ctx<'_>, position: u64, before: u64) -> Result<ElementPosition, Failure> {
-        let (low, high) =
-            (self.key(ctx, ElementPosition::at(position)), self.key_behind(ctx, ElementPosition::last(self.last)));
-        let (mut left, mut found) = (before, None);
+        let low = self.key(ctx, ElementPosition::at(position));
+        let high = self.key_behind(ctx, ElementPosition::last(self.last));
+        let mut left = before;
+        let mut found = None;
         self.walk_keys(ctx, &low, &high, End::Left, &mut |location, _| {
             if left == 0 {
                 found = Some(location);
@@ -155,7 +158,8 @@ impl Span {
     /// Inserts an element before the one at `index`, which must not be the first. Space is kept beside the neighbour `pivot`.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, index: u64, pivot: End, item: Vec<u8>) -> Outcome {
         let location = loop {
-            let (low, high) = (self.locate(ctx, index - 1)?.location, self.locate(ctx, index)?.location);
+            let low = self.locate(ctx, index - 1)?.location;
+            let high = self.locate(ctx, index)?.location;
             match between(low, high, pivot, self.limits.fraction) {
                 Some(location) => break location,
                 None => self.spread(ctx, low.position / self.limits.stretch)?,
@@ -171,8 +175,10 @@ impl Span {
     /// Spreads the elements of a stretch evenly.
     fn spread(&mut self, ctx: &mut Ctx<'_>, stretch: u64) -> Outcome {
         let (low, high) = self.positions(stretch);
-        let (from, to) = (self.key(ctx, ElementPosition::at(low)), self.key_behind(ctx, ElementPosition::last(high)));
-        let (mut locations, mut items) = (Vec::new(), Vec::new());
+        let from = self.key(ctx, ElementPosition::at(low));
+        let to = self.key_behind(ctx, ElementPosition::last(high));
+        let mut locations = Vec::new();
+        let mut items = Vec::new();
         self.walk_keys(ctx, &from, &to, End::Left, &mut |location, item| {
             locations.push(location);
             items.push(item.to_vec());
@@ -239,7 +245,9 @@ mod tests {
     #[test]
     fn hundreds_fit_beside_a_pivot_and_32_in_the_worst_order() {
         for (pivot, expected) in [(End::Right, 1626), (End::Left, 846)] {
-            let (mut low, mut high, mut count) = (ElementPosition::at(7), ElementPosition::at(8), 0);
+            let mut low = ElementPosition::at(7);
+            let mut high = ElementPosition::at(8);
+            let mut count = 0;
             while let Some(location) = between(low, high, pivot, 16) {
                 assert!(low < location && location < high, "{low:?} {location:?} {high:?}");
                 *(if pivot == End::Right { &mut low } else { &mut high }) = location;
@@ -247,9 +255,11 @@ mod tests {
             }
             assert_eq!(count, expected);
         }
-        let (mut high, mut count) = (ElementPosition::at(8), 0);
+        let mut high = ElementPosition::at(8);
+        let mut count = 0;
         while let Some(location) = between(ElementPosition::at(7), high, End::Right, 16) {
-            (high, count) = (location, count + 1);
+            high = location;
+            count += 1;
         }
         assert_eq!(count, 32);
     }

@@ -176,7 +176,8 @@ pub(super) fn pop_many(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
 /// Logs a pop from one of several keys as one from `key`, which replicas older than `LMPOP` know too.
 pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from: End, count: u64) {
     if ctx.is_logged() {
-        let (name, count): (&[u8], _) = (if from == End::Left { b"LPOP" } else { b"RPOP" }, count.to_string());
+        let name: &[u8] = if from == End::Left { b"LPOP" } else { b"RPOP" };
+        let count = count.to_string();
         let words = [name, key, count.as_bytes()];
         ctx.instead(if count == "1" { &words[..2] } else { &words });
     }

@@ -223,8 +223,15 @@ impl<'k> List<'k> {
         }
         let Form::Split(span) = &mut self.form else { unreachable!("it was split above") };
         self.weight.add(items.iter().copied());
-        OpenEnds::change(ctx, span.id, |ends| items.iter().for_each(|item| ends.end_mut(end).push((*item).into())));
-        items.iter().try_for_each(|item| span.push(ctx, end, item))
+        OpenEnds::change(ctx, span.id, |ends| {
+            for item in items {
+                ends.end_mut(end).push((*item).into());
+            }
+        });
+        for item in items {
+            span.push(ctx, end, item)?;
+        }
+        Ok(())
     }
 
     /// Visits `count` elements from an end, and removes them.
@@ -430,7 +437,8 @@ impl<'k> List<'k> {
 
     /// Rewrites a split list, packed if it is small. The old elements are deleted with their id.
     fn rewrite(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        let (count, mut items) = (self.len(), Vec::new());
+        let count = self.len();
+        let mut items = Vec::new();
         self.range(ctx, 0, count, End::Left, &mut |item| items.push(item.to_vec()))?;
         *self = List { expiry: self.expiry, ..List::new_with(self.key, self.limits) };
         self.push(ctx, End::Right, &items.iter().map(Vec::as_slice).collect::<Vec<_>>())

@@ -34,7 +34,8 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (start, stop) = (integer(args[2])?, integer(args[3])?);
+    let start = integer(args[2])?;
+    let stop = integer(args[3])?;
     let list = List::open(ctx, args[1])?;
     let found = list.as_ref().and_then(|list| Some((list, within(start, stop, list.len())?)));
     let Some((list, (from, to))) = found else {
@@ -74,7 +75,8 @@ fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.integer(0);
         return Ok(());
     };
-    let (mut index, mut pivot) = (0, None);
+    let mut index = 0;
+    let mut pivot = None;
     list.walk(ctx, 0, End::Left, &mut |item| {
         if item == args[3] {
             pivot = Some(index);
@@ -111,7 +113,8 @@ fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (start, stop) = (integer(args[2])?, integer(args[3])?);
+    let start = integer(args[2])?;
+    let stop = integer(args[3])?;
     out.ok();
     let Some(mut list) = List::open(ctx, args[1])? else { return Ok(()) };
     let (from, to) = within(start, stop, list.len()).unwrap_or((0, 0));
@@ -159,7 +162,10 @@ impl Search {
 
     /// Lists the requested indexes.
     fn run(&self, ctx: &Ctx<'_>, list: &List<'_>, wanted: &[u8]) -> Result<Vec<u64>, Failure> {
-        let (len, mut found, mut skip, mut compared) = (list.len(), Vec::new(), self.skip, 0);
+        let len = list.len();
+        let mut found = Vec::new();
+        let mut skip = self.skip;
+        let mut compared = 0;
         let count = self.count.unwrap_or(1);
         let start = if self.from == End::Left { 0 } else { len - 1 };
         list.walk(ctx, start, self.from, &mut |item| {
@@ -192,6 +198,8 @@ fn lpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         None if found.is_empty() => out.null(),
         None => {}
     }
-    found.iter().for_each(|&index| out.integer(index as i64));
+    for &index in &found {
+        out.integer(index as i64);
+    }
     Ok(())
 }

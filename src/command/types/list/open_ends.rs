@@ -84,7 +84,9 @@ impl OpenEnd {
     /// Replaces the elements. `items` has the innermost first.
     pub(super) fn fill(&mut self, items: Vec<Box<[u8]>>) {
         *self = OpenEnd::default();
-        items.into_iter().for_each(|item| self.push(item));
+        for item in items {
+            self.push(item);
+        }
     }
 
     /// Adds an element outside of the others. If there are too many, the innermost are dropped.

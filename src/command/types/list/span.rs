@@ -151,7 +151,8 @@ impl Span {
         match end {
             End::Left => {
                 let next = self.locate(ctx, count)?;
-                let (low, high) = (self.key(ctx, ElementPosition::at(self.first)), self.key(ctx, next.location));
+                let low = self.key(ctx, ElementPosition::at(self.first));
+                let high = self.key(ctx, next.location);
                 let even = next.stored.is_none() && next.passed == 0;
                 self.delete(ctx, &low, &high, even.then_some(self.first), count)?;
                 let stretch = next.location.position / self.limits.stretch;
@@ -163,8 +164,8 @@ impl Span {
             }
             End::Right => {
                 let next = self.locate(ctx, self.len - count - 1)?;
-                let (low, high) =
-                    (self.key_behind(ctx, next.location), self.key_behind(ctx, ElementPosition::last(self.last)));
+                let low = self.key_behind(ctx, next.location);
+                let high = self.key_behind(ctx, ElementPosition::last(self.last));
                 let even = next.stored.is_none() && next.passed == self.uneven;
                 self.delete(ctx, &low, &high, even.then_some(next.location.position + 1), count)?;
                 let stretch = next.location.position / self.limits.stretch;
@@ -182,12 +183,13 @@ impl Span {
 
     /// Removes all elements. The next push continues after them.
     pub(super) fn clear(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        let (low, high) =
-            (self.key(ctx, ElementPosition::at(self.first)), self.key_behind(ctx, ElementPosition::last(self.last)));
+        let low = self.key(ctx, ElementPosition::at(self.first));
+        let high = self.key_behind(ctx, ElementPosition::last(self.last));
         self.delete(ctx, &low, &high, Some(self.first).filter(|_| self.uneven == 0), self.len)?;
         let stretches = (self.first / self.limits.stretch, self.last / self.limits.stretch + 1);
         self.forget_counts(ctx, stretches.0, stretches.1, self.uneven)?;
-        (self.first, self.len) = (self.last + 1, 0);
+        self.first = self.last + 1;
+        self.len = 0;
         Ok(())
     }
 

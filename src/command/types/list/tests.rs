@@ -51,12 +51,13 @@ fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, st
         Step::Push(end, numbers) => {
             let items: Vec<Vec<u8>> = numbers.iter().map(|number| item(*number)).collect();
             list.push(ctx, *end, &items.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
-            items
-                .into_iter()
-                .for_each(|item| if *end == End::Left { model.push_front(item) } else { model.push_back(item) });
+            for item in items {
+                if *end == End::Left { model.push_front(item) } else { model.push_back(item) }
+            }
         }
         Step::Pop(end, count) => {
-            let (count, mut found) = (index(*count) + 1, Vec::new());
+            let count = index(*count) + 1;
+            let mut found = Vec::new();
             list.pop(ctx, *end, count as u64, &mut |item| found.push(item.to_vec()))?;
             let pop = |_| if *end == End::Left { model.pop_front() } else { model.pop_back() };
             assert_eq!(found, (0..count).filter_map(pop).collect::<Vec<_>>());
@@ -76,7 +77,8 @@ fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, st
             model.insert(index(*at) + usize::from(*side == End::Right), item(*number));
         }
         Step::Remove(number, from, count) => {
-            let (item, count) = (item(*number), usize::from(*count % 40) + 1);
+            let item = item(*number);
+            let count = usize::from(*count % 40) + 1;
             let mut found: Vec<usize> = (0..len).filter(|at| model[*at] == item).collect();
             if *from == End::Right {
                 found.reverse();
@@ -84,7 +86,9 @@ fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, st
             found.truncate(count);
             assert_eq!(list.remove(ctx, &item, *from, count as u64)?, found.len() as u64);
             found.sort_unstable();
-            found.iter().rev().for_each(|at| drop(model.remove(*at)));
+            for at in found.iter().rev() {
+                model.remove(*at);
+            }
         }
     }
     Ok(())
@@ -111,7 +115,9 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
         // What is read here stays in memory for the next steps.
         let some = (list.len() / 3 + 1) as usize;
         for range in [0..some, model.len() - some..model.len(), some / 2..some] {
-            let (index, count, mut found) = (range.start as u64, range.len() as u64, Vec::new());
+            let index = range.start as u64;
+            let count = range.len() as u64;
+            let mut found = Vec::new();
             list.range_again(ctx, index, count, &mut |item| found.push(item.to_vec()))?;
             assert_eq!(found, model.range(range).cloned().collect::<Vec<_>>());
         }

@@ -73,7 +73,8 @@ impl Seen {
     }
 
     fn elements(&mut self, value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
-        let (kind, payload) = (value.header.kind, value.payload);
+        let kind = value.header.kind;
+        let payload = value.payload;
         value.check_count(report)?;
         if format::decode_removed(payload).is_none() {
             report(format!("unknown payload {payload:?}"));

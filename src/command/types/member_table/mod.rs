@@ -377,7 +377,8 @@ impl<'k> Table<'k> {
 
     /// Converts the packed members into elements under a new id.
     fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        let (id, mut size) = (ctx.new_id(self.key)?, 0);
+        let id = ctx.new_id(self.key)?;
+        let mut size = 0;
         for entry in self.entries() {
             let PackedMember { member, cell, .. } = entry?;
             let mut raw = ctx.element_key(id);
@@ -409,7 +410,8 @@ impl<'k> Table<'k> {
         let old = stored.as_ref().map(|stored| element(kind, &raw[SORT_KEY_AT..], stored)).transpose()?;
         let old = old.map(|(_, cell)| cell);
         let mut value = Vec::new();
-        let (change, old) = (decide(old)?.with_value(old, &mut value), old.map(|cell| cell.expiry));
+        let change = decide(old)?.with_value(old, &mut value);
+        let old = old.map(|cell| cell.expiry);
         let new = match change {
             MemberChange::Keep | MemberChange::Expire(_) => return Ok(()),
             MemberChange::Remove if old.is_none() => return Ok(()),
@@ -468,8 +470,10 @@ impl<'k> Table<'k> {
 
     /// Rewrites a worn table: packed, or under a new id. A table with very large values stays as it is for now.
     fn write_anew(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        let (kind, timed) = (self.header.kind, self.header.fields.is_some());
-        let (mut payload, mut len) = (Vec::new(), 0);
+        let kind = self.header.kind;
+        let timed = self.header.fields.is_some();
+        let mut payload = Vec::new();
+        let mut len = 0;
         self.walk(ctx, 0, &mut |_, member, cell| {
             format::put_packed(&mut payload, kind, timed, member, cell);
             len += 1;
@@ -501,8 +505,8 @@ impl<'k> Table<'k> {
     /// Counts the members that are not hidden.
     pub(in crate::command) fn shown_len(&self, ctx: &Ctx<'_>) -> Result<u64, Failure> {
         let Some(((id, mut size), now_ms)) = self.header.split.zip(self.hidden_until) else { return self.len() };
-        let (low, high) =
-            (time_key(ctx, id, self.header.fields.unwrap_or(0), &[]), time_key(ctx, id, now_ms.saturating_add(1), &[]));
+        let low = time_key(ctx, id, self.header.fields.unwrap_or(0), &[]);
+        let high = time_key(ctx, id, now_ms.saturating_add(1), &[]);
         if let Some(hidden) = ctx.count_elements(&low, &high) {
             return Ok(size - hidden);
         }
@@ -523,7 +527,8 @@ impl<'k> Table<'k> {
         self.changed = true;
         let Some((id, size)) = self.header.split else { return self.remove_due_packed(ctx) };
         let mut due = Found::default();
-        let (low, high) = (time_key(ctx, id, next, &[]), time_key(ctx, id, now_ms.saturating_add(1), &[]));
+        let low = time_key(ctx, id, next, &[]);
+        let high = time_key(ctx, id, now_ms.saturating_add(1), &[]);
         let mut walk = ctx.elements(&low, &high, false)?;
         while due.len() < limit
             && let Some((raw, _)) = walk.next()?
@@ -553,7 +558,9 @@ impl<'k> Table<'k> {
         if due.len() as u64 > ctx.internal_limit("cmd.times_deleted", SINGLE_DELETES_MAX) {
             ctx.delete_elements(&low, &[due.get(due.len() - 1), &[0]].concat());
         } else {
-            due.iter().for_each(|raw| ctx.delete_element(raw));
+            for raw in due.iter() {
+                ctx.delete_element(raw);
+            }
         }
         self.header.fields = next_time(ctx, id, next)?;
         Ok(due.len())

@@ -133,7 +133,10 @@ impl Table<'_> {
             return (0..count).try_for_each(|_| self.pop(ctx, chances, popped));
         }
         self.draw_distinct(ctx, chances, count, &mut |member, _| popped.push(member))?;
-        popped.iter().try_for_each(|member| self.remove_known(ctx, member))
+        for member in popped.iter() {
+            self.remove_known(ctx, member)?;
+        }
+        Ok(())
     }
 
     /// Returns a sample with at least one member.

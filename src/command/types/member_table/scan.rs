@@ -26,7 +26,8 @@ pub(in crate::command) fn scan<'k>(
     open: impl FnOnce(&mut Ctx<'_>, &'k [u8]) -> Result<Option<Table<'k>>, Failure>,
 ) -> Outcome {
     let cursor = parse_cursor(args[2]).ok_or(Failure::Text("ERR invalid cursor"))?;
-    let (mut next, mut found) = (0, Found::default());
+    let mut next = 0;
+    let mut found = Found::default();
     if let Some(table) = open(ctx, args[1])? {
         let options = Options::parse(&args[3..], table.header().kind)?;
         if let Ok(cursor) = u32::try_from(cursor) {
@@ -76,7 +77,9 @@ impl<'a> Options<'a> {
     fn collect(&self, ctx: &Ctx<'_>, table: &Table<'_>, cursor: u32, found: &mut Found) -> Result<i64, Failure> {
         let split = table.header().split.is_some();
         let end = table.scan_end(ctx, cursor, self.count)?;
-        let (mut next, mut last, mut examined) = (end.map_or(0, i64::from), cursor, 0);
+        let mut next = end.map_or(0, i64::from);
+        let mut last = cursor;
+        let mut examined = 0;
         let bytes_max = ctx.collected().scan_bytes_max();
         table.walk_below(ctx, cursor, end, &mut |hash, member, cell| {
             let is_full = examined >= self.count || (examined > 0 && found.bytes() >= bytes_max);

@@ -168,7 +168,9 @@ impl Found {
 
     /// Replies with each string.
     pub(in crate::command) fn reply(&self, out: &mut Encoder) {
-        self.iter().for_each(|found| out.bulk(found));
+        for found in self.iter() {
+            out.bulk(found);
+        }
     }
 }
 
@@ -192,7 +194,8 @@ impl<'t> Ordered<'t> {
     /// # Errors
     /// The store fails.
     pub(in crate::command) fn all(ctx: &'t Ctx<'_>, sets: &[&'t Table<'_>]) -> Result<Vec<Ordered<'t>>, Failure> {
-        let (mut walks, mut packed) = (Vec::new(), Vec::new());
+        let mut walks = Vec::new();
+        let mut packed = Vec::new();
         for set in sets {
             let Some((id, _)) = set.header.split else {
                 for entry in set.entries() {
@@ -203,7 +206,8 @@ impl<'t> Ordered<'t> {
                 }
                 continue;
             };
-            let (mut prefix, mut high) = (ctx.element_key(id), ctx.element_key(id));
+            let mut prefix = ctx.element_key(id);
+            let mut high = ctx.element_key(id);
             prefix.push(format::MEMBERS);
             high.push(format::TIMES);
             let walk = ctx.elements(&prefix, &high, false)?;

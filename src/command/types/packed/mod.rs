@@ -68,7 +68,8 @@ pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
 /// Searches a payload in which each member is followed by `further` items. Returns the offset of `wanted`, or else the number of members.
 #[inline]
 fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
-    let (mut rest, mut count) = (payload, 0);
+    let mut rest = payload;
+    let mut count = 0;
     while !rest.is_empty() {
         let at = payload.len() - rest.len();
         let member = take_item(&mut rest).ok_or_else(cut_short)?;
@@ -150,7 +151,9 @@ mod tests {
     #[test]
     fn items_come_back_and_damage_is_an_error() {
         let mut payload = Vec::new();
-        [&b"a"[..], b"", b"long"].iter().for_each(|item| put(&mut payload, item));
+        for item in &[&b"a"[..], b"", b"long"] {
+            put(&mut payload, item);
+        }
         assert_eq!(items(&payload).map(|item| item.expect("whole")).collect::<Vec<_>>(), [&b"a"[..], b"", b"long"]);
         payload.pop();
         let mut cut = items(&payload).skip(2);

@@ -145,7 +145,9 @@ fn difference(mut first: Vec<Ordered<'_>>, mut others: Vec<Ordered<'_>>, visit: 
 
 /// Returns the members of the result, unless they take more memory than a command may.
 fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<Found, Failure> {
-    let (mut found, mut counted, collected) = (Found::default(), Ok(()), ctx.collected().clone());
+    let mut found = Found::default();
+    let mut counted = Ok(());
+    let collected = ctx.collected().clone();
     combine(ctx, how, keys, &mut |member| {
         found.push(member);
         counted = collected.add(member.len());
@@ -166,7 +168,8 @@ pub(super) fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE`.
 pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.reads(true);
-    let (key, found) = (args[1], collect(ctx, how, &args[2..])?);
+    let key = args[1];
+    let found = collect(ctx, how, &args[2..])?;
     ctx.reads(false);
     let mut set = Set::new(key);
     for member in found.iter() {
@@ -183,7 +186,8 @@ pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &
 }
 
 pub(super) fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (mut limit, mut rest) = (0, Arguments(&args[2..]));
+    let mut limit = 0;
+    let mut rest = Arguments(&args[2..]);
     let keys = rest.take(at_least(args[1], 1, "ERR numkeys should be greater than 0")?);
     let keys = keys.ok_or(Failure::Text("ERR Number of keys can't be greater than number of args"))?;
     while let Some(name) = rest.word() {

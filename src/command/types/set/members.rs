@@ -41,7 +41,9 @@ pub(super) fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 }
 
 pub(super) fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (from, to, member) = (args[1], args[2], args[3]);
+    let from = args[1];
+    let to = args[2];
+    let member = args[3];
     let mut moved = false;
     if let Some(mut source) = Set::open(ctx, from)? {
         let mut target = Set::open(ctx, to)?.unwrap_or_else(|| Set::new(to));

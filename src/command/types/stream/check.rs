@@ -100,7 +100,8 @@ impl Inside {
         if counts != (group.consumers, group.pending) {
             report(format!("{counts:?} consumers and pending entries, recorded {group:?}"));
         }
-        let (mut owned, mut counts) = (BTreeSet::new(), BTreeMap::<u64, u64>::new());
+        let mut owned = BTreeSet::new();
+        let mut counts = BTreeMap::<u64, u64>::new();
         for (&(round, id), pending) in &self.pending {
             if round != group.round || id > group.top {
                 report(format!("{id} is pending in round {round} of {group:?}"));

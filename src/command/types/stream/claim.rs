@@ -135,7 +135,8 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     group.head.last = group.head.last.max(last);
     let now_ms = claim.now_ms(ctx);
     group.see_consumer(ctx, args[1], claim.consumer, now_ms)?;
-    let (start, mut told) = (out.len(), 0);
+    let start = out.len();
+    let mut told = 0;
     for id in ids {
         told += usize::from(claim.claim(ctx, &stream, &mut group, id, out)? == Claimed::Yes);
     }
@@ -147,7 +148,9 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let min_idle = min_idle(args[4], Failure::Text("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
     let from = Id::parse_start(args[5])?;
-    let (mut count, mut just_ids, mut rest) = (100, false, Arguments(&args[6..]));
+    let mut count = 100;
+    let mut just_ids = false;
+    let mut rest = Arguments(&args[6..]);
     while let Some(name) = rest.word() {
         match name.to_ascii_lowercase().as_slice() {
             b"count" => {
@@ -162,7 +165,9 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let claim = Claim { consumer: args[3], min_idle, time: ctx.now_ms, count: None, force: false, just_ids };
     group.see_consumer(ctx, args[1], claim.consumer, claim.time)?;
     out.array(3);
-    let (start, mut told, mut deleted) = (out.len(), 0, Vec::new());
+    let start = out.len();
+    let mut told = 0;
+    let mut deleted = Vec::new();
     let mut candidates = Candidates { next: Some(from), attempts: count.saturating_mul(ATTEMPTS), found: Vec::new() };
     while (told + deleted.len()) < count as usize
         && let Some(id) = candidates.take(ctx, &group, count - (told + deleted.len()) as u64)?
@@ -179,7 +184,9 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.array(told);
     });
     out.array(deleted.len());
-    deleted.iter().for_each(|id| id.reply(out));
+    for id in &deleted {
+        id.reply(out);
+    }
     group.log(ctx, args[1]);
     group.store(ctx)
 }

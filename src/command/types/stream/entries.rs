@@ -75,22 +75,29 @@ impl NewId {
 }
 
 fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, mut rest) = (args[1], &args[2..]);
-    let (mut trim, mut creates, mut new_id, mut is_idempotent) = (Trim::default(), true, None, false);
+    let key = args[1];
+    let mut rest = &args[2..];
+    let mut trim = Trim::default();
+    let mut creates = true;
+    let mut new_id = None;
+    let mut is_idempotent = false;
     while let [word, tail @ ..] = rest {
         if word.eq_ignore_ascii_case(b"nomkstream") {
-            (creates, rest) = (false, tail);
+            creates = false;
+            rest = tail;
         } else if let Some(tail) = trim.option(rest)? {
             rest = tail;
         } else if let Some(tail) = idempotent::option(ctx, rest)? {
-            (is_idempotent, rest) = (true, tail);
+            is_idempotent = true;
+            rest = tail;
         } else {
-            (new_id, rest) = (Some(NewId::parse(word)?), tail);
+            new_id = Some(NewId::parse(word)?);
+            rest = tail;
             break;
         }
     }
     trim.validate(ctx, false)?;
-    let new_id = new_id.filter(|_| !rest.is_empty() && rest.len() % 2 == 0);
+    let new_id = new_id.filter(|_| !rest.is_empty() && rest.len().is_multiple_of(2));
     let new_id = new_id.ok_or(Failure::Text("ERR wrong number of arguments for 'xadd' command"))?;
     if matches!(new_id, NewId::Given(Id::MIN)) {
         return Err(Failure::Text("ERR The ID specified in XADD must be greater than 0-0"));
@@ -117,7 +124,8 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let text = id.to_string();
         ctx.instead(&words(b"XADD", key, std::iter::once(text.as_bytes()).chain(rest.iter().copied())));
     } else if ctx.is_logged() && !matches!(new_id, NewId::Given(_)) {
-        let (text, mut logged) = (id.to_string(), args.to_vec());
+        let text = id.to_string();
+        let mut logged = args.to_vec();
         logged[args.len() - rest.len() - 1] = text.as_bytes();
         ctx.instead(&logged);
     }
@@ -157,7 +165,9 @@ pub(super) fn reply_range(
     count: Option<u64>,
     out: &mut Encoder,
 ) -> Result<usize, Failure> {
-    let (start, mut told, mut outcome) = (out.len(), 0, Ok(()));
+    let start = out.len();
+    let mut told = 0;
+    let mut outcome = Ok(());
     stream.walk(ctx, range, backward, &mut |id, value| {
         outcome = reply_entry(out, id, value);
         told += 1;
@@ -171,7 +181,8 @@ pub(super) fn reply_range(
 fn xrange(ctx: &mut Ctx<'_>, args: &[&[u8]], backward: bool, out: &mut Encoder) -> Outcome {
     let (start, end) = if backward { (args[3], args[2]) } else { (args[2], args[3]) };
     let range = (Id::parse_start(start)?, Id::parse_end(end)?);
-    let (mut count, mut rest) = (None, Arguments(&args[4..]));
+    let mut count = None;
+    let mut rest = Arguments(&args[4..]);
     while let Some(name) = rest.word() {
         if !name.eq_ignore_ascii_case(b"count") {
             return Err(Failure::SYNTAX);
@@ -205,7 +216,8 @@ fn xdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (mut trim, mut rest) = (Trim::default(), &args[2..]);
+    let mut trim = Trim::default();
+    let mut rest = &args[2..];
     while !rest.is_empty() {
         rest = trim.option(rest)?.ok_or(Failure::SYNTAX)?;
     }
@@ -228,7 +240,8 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let last = Id::parse(args[2], 0)?;
-    let (mut added, mut deleted) = (None, Id::MIN);
+    let mut added = None;
+    let mut deleted = Id::MIN;
     let mut rest = Arguments(&args[3..]);
     while let Some(name) = rest.word() {
         match name.to_ascii_lowercase().as_slice() {

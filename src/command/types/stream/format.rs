@@ -115,8 +115,12 @@ impl Payload {
     /// Returns the bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(PAYLOAD_BYTES);
-        [self.last, self.first, self.deleted].into_iter().for_each(|id| put_id(&mut out, id));
-        [self.added, self.next_group, self.groups].into_iter().for_each(|number| put_u64(&mut out, number));
+        for id in [self.last, self.first, self.deleted] {
+            put_id(&mut out, id);
+        }
+        for number in [self.added, self.next_group, self.groups] {
+            put_u64(&mut out, number);
+        }
         out
     }
 
@@ -137,8 +141,12 @@ impl Group {
         put_id(&mut out, self.last);
         put_u64(&mut out, self.read.unwrap_or(NONE));
         put_id(&mut out, self.top);
-        [self.pending, self.consumers, self.next_consumer].into_iter().for_each(|number| put_u64(&mut out, number));
-        [self.round, self.removed].into_iter().for_each(|number| put_u32(&mut out, number));
+        for number in [self.pending, self.consumers, self.next_consumer] {
+            put_u64(&mut out, number);
+        }
+        for number in [self.round, self.removed] {
+            put_u32(&mut out, number);
+        }
         put_long_name(&mut out, name);
         out
     }
@@ -167,7 +175,9 @@ impl Consumer {
     pub fn encode(&self, name: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(32);
         let numbers = [self.number, self.seen, self.active.unwrap_or(NONE), self.pending];
-        numbers.into_iter().for_each(|number| put_u64(&mut out, number));
+        for number in numbers {
+            put_u64(&mut out, number);
+        }
         put_long_name(&mut out, name);
         out
     }
@@ -224,7 +234,8 @@ impl Pending {
     /// Decodes a value; `None` if it is malformed.
     pub fn decode(value: &[u8]) -> Option<Pending> {
         let mut decoder = Decoder::new(value);
-        let (time, count) = (decoder.u64()?, decoder.u64()?);
+        let time = decoder.u64()?;
+        let count = decoder.u64()?;
         Some(Pending { time, count, consumer: decoder.rest().to_vec() })
     }
 }
@@ -245,7 +256,9 @@ impl Keys {
         let mut raw = Vec::with_capacity(self.prefix.len() + 48);
         raw.extend_from_slice(&self.prefix);
         raw.push(part);
-        rest.iter().for_each(|bytes| raw.extend_from_slice(bytes));
+        for bytes in rest {
+            raw.extend_from_slice(bytes);
+        }
         raw
     }
 
@@ -287,13 +300,15 @@ impl Keys {
 
     /// Returns the key of a pending entry.
     pub fn pending(&self, group: &Group, id: Id) -> Vec<u8> {
-        let (number, round) = (group.number.to_be_bytes(), group.round.to_be_bytes());
+        let number = group.number.to_be_bytes();
+        let round = group.round.to_be_bytes();
         self.key(INSIDE_GROUPS, &[&number, &[PENDING], &round, &sorted(id)])
     }
 
     /// Returns the key that lists an entry under the consumer that owns it.
     pub fn owned(&self, group: &Group, consumer: u64, id: Id) -> Vec<u8> {
-        let (number, round) = (group.number.to_be_bytes(), group.round.to_be_bytes());
+        let number = group.number.to_be_bytes();
+        let round = group.round.to_be_bytes();
         self.key(INSIDE_GROUPS, &[&number, &[OWNED], &round, &consumer.to_be_bytes(), &sorted(id)])
     }
 
@@ -351,7 +366,9 @@ fn inside(raw: &[u8]) -> Option<(u8, &[u8])> {
 pub fn encode_entry(fields: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::with_capacity(10 + fields.iter().map(|field| field.len() + 2).sum::<usize>());
     put_varint(&mut out, fields.len() as u64 / 2);
-    fields.iter().for_each(|field| put_slice(&mut out, field));
+    for field in fields {
+        put_slice(&mut out, field);
+    }
     out
 }
 
@@ -379,13 +396,16 @@ impl Names {
         let Some((count @ 1.., fields)) = decode_entry(entry) else { return Names::default() };
         let mut names = Vec::new();
         put_varint(&mut names, count as u64);
-        fields.step_by(2).for_each(|name| put_slice(&mut names, name));
+        for name in fields.step_by(2) {
+            put_slice(&mut names, name);
+        }
         if names.len() <= NAMES_BYTES_MAX { Names(names) } else { Names::default() }
     }
 
     /// Returns an entry without its names; `None` if it has other ones.
     pub(super) fn omit(&self, entry: &[u8]) -> Option<Vec<u8>> {
-        let ((_, names), (_, mut fields)) = (decode_entry(&self.0)?, decode_entry(entry)?);
+        let (_, names) = decode_entry(&self.0)?;
+        let (_, mut fields) = decode_entry(entry)?;
         let mut values = Vec::with_capacity(entry.len());
         values.push(0);
         for name in names {
@@ -398,10 +418,13 @@ impl Names {
     /// Writes a stored entry with its names to `entry`; `None` if it has them already.
     pub(super) fn restore<'e>(&self, stored: &[u8], entry: &'e mut Vec<u8>) -> Option<&'e [u8]> {
         let [0, _, ..] = stored else { return None };
-        let ((count, names), (_, values)) = (decode_entry(&self.0)?, decode_entry(stored)?);
+        let (count, names) = decode_entry(&self.0)?;
+        let (_, values) = decode_entry(stored)?;
         entry.clear();
         put_varint(entry, count as u64);
-        names.zip(values).flat_map(<[_; 2]>::from).for_each(|item| put_slice(entry, item));
+        for item in names.zip(values).flat_map(<[_; 2]>::from) {
+            put_slice(entry, item);
+        }
         Some(entry)
     }
 }

@@ -59,7 +59,8 @@ impl<'g> Group<'g> {
     }
 
     fn with(stream: &Stream<'_>, name: &'g [u8], head: format::Group) -> Group<'g> {
-        let (keys, consumers) = (stream.keys.clone(), BTreeMap::new());
+        let keys = stream.keys.clone();
+        let consumers = BTreeMap::new();
         Group { name, head, keys, consumers, done: Done::new(&head) }
     }
 
@@ -84,7 +85,8 @@ impl<'g> Group<'g> {
     /// # Errors
     /// The store fails.
     pub(super) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        let (removed, pending) = (u64::from(self.head.removed), self.head.pending);
+        let removed = u64::from(self.head.removed);
+        let pending = self.head.pending;
         let removed_max = ctx.internal_limit("cmd.group_removed", REMOVED_MAX);
         if removed > 4 * pending + removed_max && pending <= REWRITTEN_MAX {
             self.begin_round(ctx)?;
@@ -104,8 +106,11 @@ impl<'g> Group<'g> {
             left.push((id, pending));
             ControlFlow::Continue(())
         })?;
-        self.keys.round(&self.head).iter().for_each(|(low, high)| ctx.delete_elements(low, high));
-        (self.head.round, self.head.removed) = (next, 0);
+        for (low, high) in &self.keys.round(&self.head) {
+            ctx.delete_elements(low, high);
+        }
+        self.head.round = next;
+        self.head.removed = 0;
         planted!(ctx, "cmd_group_rewritten_short" => let left = left.into_iter().skip(1).collect());
         for (id, pending) in left {
             if let Some(owner) = pending.owner() {
@@ -163,10 +168,14 @@ impl<'g> Group<'g> {
     pub(super) fn remove_consumer(&mut self, ctx: &mut Ctx<'_>, name: &[u8]) -> Result<Option<u64>, Failure> {
         let Some(&mut consumer) = self.consumer(ctx, name)? else { return Ok(None) };
         if consumer.pending == self.head.pending {
-            self.keys.round(&self.head).iter().for_each(|(low, high)| ctx.delete_elements(low, high));
+            for (low, high) in &self.keys.round(&self.head) {
+                ctx.delete_elements(low, high);
+            }
         } else {
             let ids = self.owned(ctx, &consumer, Id::MIN, None)?;
-            ids.iter().for_each(|id| ctx.delete_element(&self.keys.pending(&self.head, *id)));
+            for id in &ids {
+                ctx.delete_element(&self.keys.pending(&self.head, *id));
+            }
             let (low, high) = (Id::MIN, Id::MAX);
             let low = self.keys.owned(&self.head, consumer.number, low);
             ctx.delete_elements(&low, &behind(self.keys.owned(&self.head, consumer.number, high)));
@@ -278,7 +287,8 @@ impl<'g> Group<'g> {
         if self.head.pending == 0 || from > to {
             return Ok(());
         }
-        let (low, high) = (self.keys.pending(&self.head, from), behind(self.keys.pending(&self.head, to)));
+        let low = self.keys.pending(&self.head, from);
+        let high = behind(self.keys.pending(&self.head, to));
         let mut walk = ctx.elements(&low, &high, false)?;
         for _ in 0..self.head.pending {
             let Some((raw, value)) = walk.next()? else { break };
@@ -298,7 +308,8 @@ impl<'g> Group<'g> {
         if self.head.pending == 0 {
             return Ok(None);
         }
-        let (low, high) = (self.keys.pending(&self.head, Id::MIN), self.keys.pending(&self.head, self.head.top));
+        let low = self.keys.pending(&self.head, Id::MIN);
+        let high = self.keys.pending(&self.head, self.head.top);
         let mut walk = ctx.elements(&low, &behind(high), true)?;
         let last = walk.next()?.map(|(raw, _)| parse_pending(raw).ok_or_else(unknown));
         Ok(last.transpose()?.map(|(_, id)| id))
@@ -359,7 +370,8 @@ pub(super) fn open<'k>(
     {
         return Ok((stream, group));
     }
-    let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
+    let key = String::from_utf8_lossy(key);
+    let name = String::from_utf8_lossy(name);
     Err(Failure::Message(format!("NOGROUP No such key '{key}' or consumer group '{name}'{location}")))
 }
 

@@ -41,14 +41,16 @@ fn help_xgroup(_: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// Returns the error for invalid arguments of a subcommand.
 pub(super) fn malformed(args: &[&[u8]]) -> Failure {
-    let (container, name) = (String::from_utf8_lossy(args[0]).to_uppercase(), String::from_utf8_lossy(args[1]));
+    let container = String::from_utf8_lossy(args[0]).to_uppercase();
+    let name = String::from_utf8_lossy(args[1]);
     let name: String = name.chars().take(128).collect();
     Failure::Message(format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."))
 }
 
 /// Returns the error for a missing group.
 pub(super) fn no_group(key: &[u8], name: &[u8]) -> Failure {
-    let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
+    let key = String::from_utf8_lossy(key);
+    let name = String::from_utf8_lossy(name);
     Failure::Message(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"))
 }
 
@@ -73,7 +75,8 @@ struct Options {
 
 impl Options {
     fn parse(args: &[&[u8]], creates: bool) -> Result<Options, Failure> {
-        let (mut options, mut rest) = (Options::default(), Arguments(&args[5..]));
+        let mut options = Options::default();
+        let mut rest = Arguments(&args[5..]);
         while let Some(name) = rest.word() {
             match name.to_ascii_lowercase().as_slice() {
                 b"mkstream" if creates => options.makes_stream = true,

@@ -197,7 +197,11 @@ impl<'k> Stream<'k> {
             return Ok(0);
         }
         match cut.singles {
-            Some(ids) => ids.iter().for_each(|id| ctx.delete_element(&self.keys.entry(*id))),
+            Some(ids) => {
+                for id in &ids {
+                    ctx.delete_element(&self.keys.entry(*id));
+                }
+            }
             None => {
                 let end = match cut.first {
                     Some(first) => self.keys.entry(first),
@@ -224,7 +228,8 @@ impl<'k> Stream<'k> {
         if self.len == 0 || stays.includes(0, self.head.first) {
             return Ok(Cut { count: 0, first: Some(self.head.first), singles: None });
         }
-        let (low, high) = (self.keys.entry(self.head.first), behind(self.keys.entry(self.head.last)));
+        let low = self.keys.entry(self.head.first);
+        let high = behind(self.keys.entry(self.head.last));
         let id_of = |raw: &[u8]| parse_entry(raw).ok_or_else(|| damaged("an unknown element of a stream"));
         if ctx.is_in_place() {
             let before = stays.id.and_then(|id| ctx.count_elements(&low, &self.keys.entry(id)));
@@ -232,7 +237,8 @@ impl<'k> Stream<'k> {
             let first = ctx.nth_element(&low, &high, false, count).map(|raw| id_of(&raw)).transpose()?;
             return Ok(Cut { count, first, singles: (count == 1).then(|| vec![self.head.first]) });
         }
-        let (mut upward, mut downward) = (ctx.elements(&low, &high, false)?, None);
+        let mut upward = ctx.elements(&low, &high, false)?;
+        let mut downward = None;
         let mut singles = Vec::new();
         let mut first = None;
         let singles_max = ctx.internal_limit("cmd.entries_deleted", SINGLES_MAX) as usize;
@@ -252,7 +258,8 @@ impl<'k> Stream<'k> {
             }
             let last = downward.as_mut().map_or(Ok(None), |walk| walk.next())?;
             let Some((raw, _)) = last else { return Err(shorter()) };
-            let (id, before) = (id_of(raw)?, self.len - 1 - (number - singles_max as u64));
+            let id = id_of(raw)?;
+            let before = self.len - 1 - (number - singles_max as u64);
             if !stays.includes(before, id) {
                 return Ok(Cut { count: before + 1, first, singles: None });
             }

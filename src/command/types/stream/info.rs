@@ -149,7 +149,8 @@ fn export_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
         progress(out, stream, group);
         number(out, "pel-count", group.head.pending);
         out.bulk(b"pending");
-        let (start, mut told) = (out.len(), 0);
+        let start = out.len();
+        let mut told = 0;
         group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
             out.array(4);
             id.reply(out);

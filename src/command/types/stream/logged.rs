@@ -54,7 +54,8 @@ impl Done {
                 ctx.instead(&[&b"XACK"[..], key, name].into_iter().chain(ids).collect::<Vec<_>>());
                 continue;
             };
-            let (time, count) = (time.to_string(), count.to_string());
+            let time = time.to_string();
+            let count = count.to_string();
             let options = [&b"TIME"[..], time.as_bytes(), b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"];
             let claim = [&b"XCLAIM"[..], key, name, consumer, b"0"].into_iter().chain(ids).chain(options);
             ctx.instead(&claim.collect::<Vec<_>>());

@@ -44,11 +44,15 @@ pub(super) fn may_fill(ctx: &Ctx<'_>, count: u64, fields: &[&[u8]]) -> bool {
 
 /// Counts the entries of the first node, up to `count_max`.
 pub(super) fn first_len(ctx: &Ctx<'_>, stream: &Stream<'_>, count_max: u64) -> Result<u64, Failure> {
-    let (count_max, bytes_max, first) = (count_max.min(entries_max(ctx)), bytes_max(ctx), stream.head.first);
+    let count_max = count_max.min(entries_max(ctx));
+    let bytes_max = bytes_max(ctx);
+    let first = stream.head.first;
     if bytes_max == u64::MAX {
         return Ok(count_max);
     }
-    let (mut count, mut bytes, mut first_names) = (0, NODE_BYTES, Vec::new());
+    let mut count = 0;
+    let mut bytes = NODE_BYTES;
+    let mut first_names = Vec::new();
     stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, value| {
         let Some((_, fields)) = decode_entry(value) else { return ControlFlow::Break(()) };
         let names = || fields.clone().step_by(2);

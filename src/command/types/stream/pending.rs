@@ -65,7 +65,9 @@ impl Returned {
             b"fatal" => |_| i64::MAX as u64,
             _ => return Err(Failure::Text("ERR mode must be SILENT, FAIL, or FATAL")),
         };
-        let (mut ids, mut count, mut force) = (None, None, false);
+        let mut ids = None;
+        let mut count = None;
+        let mut force = false;
         while let Some(name) = rest.word() {
             let unknown =
                 || Failure::Message(format!("ERR Unrecognized XNACK option '{}'", String::from_utf8_lossy(name)));
@@ -87,7 +89,8 @@ impl Returned {
 
 fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (stream, mut group) = open(ctx, args[1], args[2], "")?;
-    let (request, mut returned) = (Returned::parse(args[3], Arguments(&args[4..]))?, 0);
+    let request = Returned::parse(args[3], Arguments(&args[4..]))?;
+    let mut returned = 0;
     for id in request.ids {
         let old = group.pending(ctx, id)?;
         if old.is_some() || request.force && stream.get(ctx, id)?.is_some() {
@@ -141,7 +144,9 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
     let asked = Asked::parse(&args[3..])?;
     let (_, mut group) = open(ctx, args[1], args[2], "")?;
-    let (start, now_ms, mut told) = (out.len(), ctx.now_ms, 0);
+    let start = out.len();
+    let now_ms = ctx.now_ms;
+    let mut told = 0;
     let mut answer = |id: Id, pending: &Pending| {
         if pending.is_idle_for(asked.min_idle, now_ms) {
             out.array(4);
@@ -196,7 +201,8 @@ fn summary(ctx: &Ctx<'_>, group: &Group<'_>, out: &mut Encoder) -> Outcome {
     };
     first.reply(out);
     last.reply(out);
-    let (start, mut told) = (out.len(), 0);
+    let start = out.len();
+    let mut told = 0;
     group.walk_consumers(ctx, &mut |name, consumer| {
         if consumer.pending > 0 {
             out.array(2);

@@ -271,7 +271,8 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// Returns the milliseconds until an entry of these streams may have been pending for `min_idle` in the group `name`.
 fn until_idle(ctx: &mut Ctx<'_>, keys: &[&[u8]], name: &[u8], min_idle: u64) -> Result<u64, Failure> {
-    let (now_ms, mut longest) = (ctx.now_ms, 0);
+    let now_ms = ctx.now_ms;
+    let mut longest = 0;
     for key in keys {
         let (_, group) = open(ctx, key, name, WHERE)?;
         group.walk(ctx, (Id::MIN, Id::MAX), &mut |_, pending| {
@@ -296,9 +297,11 @@ struct GroupReader<'r> {
 impl GroupReader<'_> {
     /// Delivers new entries to the consumer. Returns false if there are none.
     fn deliver(&mut self, ctx: &mut Ctx<'_>, out: &mut Encoder) -> Result<bool, Failure> {
-        let (start, count) = (out.len(), self.asked.count.unwrap_or(u64::MAX));
+        let start = out.len();
+        let count = self.asked.count.unwrap_or(u64::MAX);
         let claimed = self.asked.min_idle.map_or(Ok(0), |min_idle| self.claim_idle(ctx, min_idle, count, out))?;
-        let (mut ids, mut outcome) = (Vec::new(), Ok(()));
+        let mut ids = Vec::new();
+        let mut outcome = Ok(());
         if let Some(from) = self.group.head.last.next().filter(|_| claimed < count) {
             self.stream.walk(ctx, (from, Id::MAX), false, &mut |id, value| {
                 outcome = match self.asked.min_idle {
@@ -332,7 +335,9 @@ impl GroupReader<'_> {
 
     /// Gives the consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with each. Returns their number.
     fn claim_idle(&mut self, ctx: &mut Ctx<'_>, min_idle: u64, count: u64, out: &mut Encoder) -> Result<u64, Failure> {
-        let (now_ms, mut idle, mut claimed) = (ctx.now_ms, Vec::new(), 0);
+        let now_ms = ctx.now_ms;
+        let mut idle = Vec::new();
+        let mut claimed = 0;
         self.group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
             idle.extend(pending.is_idle_for(min_idle, now_ms).then_some((pending.delivered_ms(), id)));
             ControlFlow::Continue(())

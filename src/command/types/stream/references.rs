@@ -95,7 +95,8 @@ impl<'n> Groups<'n> {
         for (group, has_changed) in self.0.iter_mut().filter(|(group, _)| only.is_none_or(|only| only == group.name)) {
             if let Some(pending) = group.pending(ctx, id)? {
                 group.release(ctx, id, &pending)?;
-                (*has_changed, was_pending) = (true, true);
+                *has_changed = true;
+                was_pending = true;
             }
         }
         Ok(was_pending)
@@ -103,10 +104,11 @@ impl<'n> Groups<'n> {
 
     /// Saves and logs the changed groups of the stream at `key`.
     pub(super) fn store(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        self.0.into_iter().filter(|(_, has_changed)| *has_changed).try_for_each(|(mut group, _)| {
+        for (mut group, _) in self.0.into_iter().filter(|(_, has_changed)| *has_changed) {
             group.log(ctx, key);
-            group.store(ctx)
-        })
+            group.store(ctx)?;
+        }
+        Ok(())
     }
 }
 
@@ -121,7 +123,8 @@ pub(super) fn log_removed(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) {
 /// Parses the option and `IDS numids id ..`, in any order.
 fn parse<'r, 'a>(mut rest: Arguments<'r, 'a>) -> Result<(References, &'r [&'a [u8]]), Failure> {
     const MISCOUNTED: Failure = Failure::Text("ERR The `numids` parameter must match the number of arguments");
-    let (mut references, mut ids) = (None, None);
+    let mut references = None;
+    let mut ids = None;
     while let Some(word) = rest.word() {
         if word.eq_ignore_ascii_case(b"ids") {
             let count = at_least(rest.value()?, 1, "ERR Number of IDs must be a positive integer")?;
@@ -143,7 +146,9 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
         (Some(stream), None) => stream,
         (Some(stream), Some(name)) if Group::open(ctx, &stream, name)?.is_some() => stream,
         _ => {
-            ids.iter().for_each(|_| out.integer(NOT_FOUND));
+            for _ in ids {
+                out.integer(NOT_FOUND);
+            }
             return Ok(());
         }
     };
@@ -151,7 +156,8 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
         References::Keep => group.map(<[u8]>::to_vec).into_iter().collect(),
         _ => Groups::names(ctx, &stream)?,
     };
-    let (mut groups, mut removed) = (Groups::open(ctx, &stream, &names)?, Vec::new());
+    let mut groups = Groups::open(ctx, &stream, &names)?;
+    let mut removed = Vec::new();
     for id in Id::parse_all(ids)? {
         if group.is_some() && !groups.acknowledge(ctx, group, id)? {
             out.integer(NOT_FOUND);

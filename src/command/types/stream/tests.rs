@@ -180,7 +180,8 @@ impl Receiver for Told {
 
 /// Exports a stream, imports its pieces into another one, and compares both.
 fn rebuild(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
-    let (mut told, mut again) = (Told::default(), Told::default());
+    let mut told = Told::default();
+    let mut again = Told::default();
     export(ctx, args[1], &mut told)?;
     told.1.put(ctx, args[2])?;
     export(ctx, args[2], &mut again)?;
@@ -286,7 +287,9 @@ fn pieces_that_do_not_go_together_are_refused() {
     ];
     let run: CommandFn = |ctx, args, _| {
         let mut parts = Parts::default();
-        CASES[args[1].len()].0.iter().for_each(|piece| _ = parts.gather(*piece));
+        for piece in CASES[args[1].len()].0.iter() {
+            parts.gather(*piece);
+        }
         parts.put(ctx, b"k")
     };
     let mut client = Counted::new();

@@ -123,7 +123,8 @@ impl Importer for Parts {
 
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         self.bytes = 0;
-        let (parts, before) = (std::mem::take(&mut self.parts), std::mem::take(&mut self.group));
+        let parts = std::mem::take(&mut self.parts);
+        let before = std::mem::take(&mut self.group);
         let mut stream = match Stream::open(ctx, key)? {
             Some(stream) => stream,
             None => Stream::new(ctx, key)?,
@@ -139,7 +140,8 @@ impl Importer for Parts {
                     stream.head.last = *id;
                 }
                 Part::State(state) => {
-                    (stream.head.last, stream.head.deleted) = (state.last.into(), state.max_deleted.into());
+                    stream.head.last = state.last.into();
+                    stream.head.deleted = state.max_deleted.into();
                     stream.head.added = state.added;
                 }
                 Part::Group { name, last, read } => {

@@ -129,12 +129,15 @@ impl Trim {
         logs_effect: bool,
     ) -> Result<u64, Failure> {
         let Some(keep) = self.keep else { return Ok(0) };
-        let (len, mut later) = (stream.len, Vec::new());
+        let len = stream.len;
+        let mut later = Vec::new();
         let front = if self.references.is_some_and(|references| references != References::Keep) {
             let names = Groups::names(ctx, stream)?;
             let mut groups = Groups::open(ctx, stream, &names)?;
             let leaving = self.find_leaving(ctx, stream, keep, &groups)?;
-            leaving.pending.iter().try_for_each(|id| groups.acknowledge(ctx, None, *id).map(drop))?;
+            for id in &leaving.pending {
+                groups.acknowledge(ctx, None, *id)?;
+            }
             groups.store(ctx, stream.key)?;
             later = leaving.later;
             stream.trim(ctx, Stays::after(leaving.front))?
@@ -169,7 +172,8 @@ impl Trim {
         keep: Keep,
         added: Option<&[&[u8]]>,
     ) -> Result<u64, Failure> {
-        let (len, limit) = (stream.len, self.removed_max(ctx));
+        let len = stream.len;
+        let limit = self.removed_max(ctx);
         let leaving = match keep {
             Keep::Length(length) => len.saturating_sub(length),
             // Stop counting at the limit, since the entries beyond it stay in any case.
@@ -196,8 +200,11 @@ impl Trim {
         keep: Keep,
         groups: &Groups<'_>,
     ) -> Result<Leaving, Failure> {
-        let (respects, limit) = (self.references == Some(References::Respect), self.removed_max(ctx));
-        let (mut leaving, mut has_skipped, mut failure) = (Leaving::default(), false, None);
+        let respects = self.references == Some(References::Respect);
+        let limit = self.removed_max(ctx);
+        let mut leaving = Leaving::default();
+        let mut has_skipped = false;
+        let mut failure = None;
         stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, _| {
             let removed = leaving.front + leaving.later.len() as u64;
             if keep.stays(stream.len).includes(removed, id) || removed == limit || respects && groups.have_unread(id) {

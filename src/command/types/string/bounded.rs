@@ -178,7 +178,8 @@ fn increx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mut Encoder) -> Outcome {
     let parse = |name: &str, text| N::parse(text).ok_or_else(|| Failure::Message(format!("ERR {name} {}", N::INVALID)));
-    let (increment, zero) = (parse("Increment", options.increment.unwrap_or(b"1"))?, N::stored(b"0")?);
+    let increment = parse("Increment", options.increment.unwrap_or(b"1"))?;
+    let zero = N::stored(b"0")?;
     let (least, greatest) = N::limits();
     let low = options.low.map_or(Ok(least), |text| parse("LBOUND", text))?;
     let high = options.high.map_or(Ok(greatest), |text| parse("UBOUND", text))?;
@@ -196,7 +197,9 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
         Some(sum) if !sum.is_below(low) && !high.is_below(sum) => sum,
         _ if !options.saturates => {
             ctx.instead_nothing();
-            [value, zero].into_iter().for_each(|number| number.reply(out));
+            for number in [value, zero] {
+                number.reply(out);
+            }
             return Ok(());
         }
         Some(sum) if sum.is_below(low) => low,
@@ -204,7 +207,9 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
         _ => high,
     };
     let applied = sum.checked_sub(value).ok_or(Failure::Text("ERR applied increment would overflow"))?;
-    [sum, applied].into_iter().for_each(|number| number.reply(out));
+    for number in [sum, applied] {
+        number.reply(out);
+    }
     let new_expiry = match at {
         Some(at) if expiry.is_none() || !options.only_first_expiry => NewExpiry::At(at),
         _ if options.persists => NewExpiry::None,

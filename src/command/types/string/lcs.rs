@@ -32,7 +32,8 @@ struct Options {
 
 impl Options {
     fn parse(args: &[&[u8]]) -> Result<Options, Failure> {
-        let (mut options, mut rest) = (Options::default(), Arguments(args));
+        let mut options = Options::default();
+        let mut rest = Arguments(args);
         while let Some(name) = rest.word() {
             match name.to_ascii_lowercase().as_slice() {
                 b"len" => options.len = true,
@@ -85,14 +86,17 @@ type Match = (usize, usize, usize);
 
 /// Traces the table back. Returns the subsequence, and its substrings from the last to the first.
 fn trace(table: &Table, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
-    let (mut i, mut j) = (a.len(), b.len());
-    let (mut common, mut matches) = (Vec::new(), Vec::<Match>::new());
+    let mut i = a.len();
+    let mut j = b.len();
+    let mut common = Vec::new();
+    let mut matches = Vec::<Match>::new();
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
             common.push(a[i - 1]);
             // A substring that begins right after this byte grows by it.
             let after = matches.pop_if(|(in_a, in_b, _)| (*in_a, *in_b) == (i, j)).map_or(0, |(.., len)| len);
-            (i, j) = (i - 1, j - 1);
+            i -= 1;
+            j -= 1;
             matches.push((i, j, after + 1));
         } else if table.at(i - 1, j) > table.at(i, j - 1) {
             i -= 1;

@@ -41,14 +41,16 @@ fn check_length(start: u64, added: usize) -> Outcome {
 }
 
 fn append(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, added) = (args[1], args[2]);
+    let key = args[1];
+    let added = args[2];
     let Some(object) = ctx.get(key)? else {
         ctx.put_string(key, Encoding::ByValue, None, &[added])?;
         ctx.note(key, Class::String, "append");
         out.integer(added.len() as i64);
         return Ok(());
     };
-    let (text, expiry) = (Text::of(&object)?, object.header().expiry);
+    let text = Text::of(&object)?;
+    let expiry = object.header().expiry;
     let len = text.len();
     check_length(len, added.len())?;
     match text {
@@ -67,7 +69,8 @@ fn append(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, part) = (args[1], args[3]);
+    let key = args[1];
+    let part = args[3];
     let start = u64::try_from(integer(args[2])?).map_err(|_| Failure::Text("ERR offset is out of range"))?;
     let mut body = Body::open_or_new(ctx, key)?;
     if !part.is_empty() {

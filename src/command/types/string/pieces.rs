@@ -150,7 +150,8 @@ impl Pieces {
         if from >= to {
             return Ok(());
         }
-        let (first, last) = (self.split(from).0, self.split(to - 1).0);
+        let first = self.split(from).0;
+        let last = self.split(to - 1).0;
         let mut at = from;
         let mut visit_piece = |number: u32, piece: &[u8]| {
             let start = u64::from(number) * PIECE_BYTES as u64;

@@ -168,7 +168,8 @@ fn long_strings_are_no_numbers() {
 
 #[test]
 fn pieces_are_wide_once_all_nodes_know_that_and_until_a_part_changes() {
-    let (mut client, mut value) = (Counted::new(), bytes(100_000, 0));
+    let mut client = Counted::new();
+    let mut value = bytes(100_000, 0);
     let common = Arc::<Common>::default();
     client.databases = Databases::open_part(client.store.clone(), 2, common.clone(), 0..SLOTS).unwrap();
     for (version, pieces) in [(6, 25), (7, 4)] {

@@ -84,7 +84,9 @@ pub(in crate::command) fn counted_pairs<'r, 'a>(args: &'r [&'a [u8]]) -> Result<
 
 fn counted_keys(args: &[&[u8]], found: OnKey<'_>) {
     let count = counted_pairs(args).map_or(0, |(pairs, _)| pairs.len());
-    (0..count).for_each(|number| found(2 + 2 * number, "OW update"));
+    for number in 0..count {
+        found(2 + 2 * number, "OW update");
+    }
 }
 
 /// The effect of a write on the key's expiry.
@@ -211,7 +213,8 @@ fn get(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, value) = (args[1], args[2]);
+    let key = args[1];
+    let value = args[2];
     if args.len() == 3 {
         put(ctx, key, value, NewExpiry::None)?;
         out.ok();

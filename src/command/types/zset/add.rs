@@ -102,7 +102,9 @@ pub(in crate::command) fn add(
     pairs: &[(f64, &[u8])],
     out: &mut Encoder,
 ) -> Outcome {
-    let (mut added, mut updated, mut last) = (0, 0, None);
+    let mut added = 0;
+    let mut updated = 0;
+    let mut last = None;
     let mut zset = Zset::open_or_new(ctx, key)?;
     zset.expect_members(pairs.len())?;
     for &(given, member) in pairs {

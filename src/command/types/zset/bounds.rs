@@ -48,7 +48,10 @@ fn hexadecimal(text: &[u8]) -> Option<f64> {
         Some(at) => (&text[..at], std::str::from_utf8(&text[at + 1..]).ok()?.parse::<i32>().ok()?),
         None => (text, 0),
     };
-    let (mut value, mut scale, mut seen, mut point) = (0u64, 0i32, false, false);
+    let mut value = 0u64;
+    let mut scale = 0i32;
+    let mut seen = false;
+    let mut point = false;
     for &digit in digits {
         if digit == b'.' && !point {
             point = true;
@@ -118,7 +121,8 @@ pub(super) enum Part {
 
 impl<'a> Bounds<'a> {
     pub(super) fn scores(min: &[u8], max: &[u8]) -> Result<Bounds<'a>, Failure> {
-        let ((min, above), (max, below)) = (score_bound(min)?, score_bound(max)?);
+        let (min, above) = score_bound(min)?;
+        let (max, below) = score_bound(max)?;
         let low = if above { past_score(min) } else { from_score(min) };
         let high = if below { from_score(max) } else { past_score(max) };
         Ok(Bounds::Scores(low, high))
@@ -142,7 +146,8 @@ impl<'a> Bounds<'a> {
             Bounds::Scores(low, high) => return Ok(Part::SortKeys(low, high)),
             Bounds::Names(min, max) => (min, max),
         };
-        let (mut shared, mut last) = (0.0, 0.0);
+        let mut shared = 0.0;
+        let mut last = 0.0;
         if matches!(min, Name::Member(..)) || matches!(max, Name::Member(..)) {
             zset.walk(Span::ranks(0, 1, false), &mut |score, _| shared = score)?;
             zset.walk(Span::ranks(0, 1, true), &mut |score, _| last = score)?;
@@ -200,7 +205,8 @@ impl Name<'_> {
 /// Finds a range of members in a set whose scores differ. The result is exact if the scores rise with the members. Otherwise it is the
 /// result of the same search as in Redis.
 fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part, Failure> {
-    let (mut begins, mut ends) = (false, false);
+    let mut begins = false;
+    let mut ends = false;
     zset.walk(Span::ranks(0, 1, false), &mut |_, member| begins = !max.is_passed(member))?;
     zset.walk(Span::ranks(0, 1, true), &mut |_, member| ends = min.is_reached(member))?;
     if !begins || !ends {
@@ -220,7 +226,8 @@ fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part,
             return Ok(rank);
         }
         while low < high {
-            let (middle, mut found) = (low + (high - low) / 2, false);
+            let middle = low + (high - low) / 2;
+            let mut found = false;
             zset.walk(Span::ranks(middle, 1, false), &mut |_, member| found = wanted(member))?;
             (low, high) = if found { (low, middle) } else { (middle + 1, high) };
         }

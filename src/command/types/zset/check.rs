@@ -50,7 +50,9 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
             }
         }
         let sort_keys: Vec<_> = here.into_iter().map(|(at, _)| at.clone()).collect();
-        sort_keys.iter().for_each(|at| drop(entries.remove(at)));
+        for at in &sort_keys {
+            entries.remove(at);
+        }
         from.clone_from(end);
     }
     if !members.is_empty() || !entries.is_empty() || from != LAST {
@@ -72,7 +74,9 @@ struct Stored {
 }
 
 fn read(set: &StoredValue<'_>, report: &mut Report<'_>) -> Result<Stored> {
-    let (mut members, mut entries, mut fences) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut members = BTreeMap::new();
+    let mut entries = BTreeMap::new();
+    let mut fences = Vec::new();
     set.visit_elements(|key, value| {
         let known = match format::part_of(key) {
             Some(Part::Member) => format::parse_member(key, value).map(|(_, name, score)| {

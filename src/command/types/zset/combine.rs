@@ -217,7 +217,9 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
 /// Computes the result, in order.
 fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>) -> Result<Vec<ScoredMember>, Failure> {
     let aggregate = request.aggregate;
-    request.inputs.iter_mut().for_each(|input| input.is_counted = aggregate == Aggregate::Count);
+    for input in &mut request.inputs {
+        input.is_counted = aggregate == Aggregate::Count;
+    }
     if how != SetOperation::Difference {
         // Add up the scores in the order of Redis, since sums are rounded.
         request.inputs.sort_by_key(|input| input.len);
@@ -257,7 +259,9 @@ fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encode
     let with_scores = request.with_scores;
     let found = combine(ctx, how, request)?;
     out.array(entries_len(found.len(), with_scores, out.protocol));
-    found.iter().for_each(|(score, name)| reply_entry(*score, name, with_scores, out));
+    for (score, name) in &found {
+        reply_entry(*score, name, with_scores, out);
+    }
     Ok(())
 }
 

@@ -228,7 +228,9 @@ pub(super) fn read_sort_key<'k>(sort_key: &'k [u8], value: &'k [u8]) -> Option<(
 /// Returns the value of a fence.
 pub fn fence_value(page: Page) -> Vec<u8> {
     let mut value = Vec::with_capacity(12);
-    [page.number, page.live, page.dead].into_iter().for_each(|number| put_u32(&mut value, number));
+    for number in [page.number, page.live, page.dead] {
+        put_u32(&mut value, number);
+    }
     value
 }
 

@@ -253,8 +253,8 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// Replaces the content with these entries, which are in order, and chooses the form.
     pub(super) fn fill(&mut self, entries: &[(f64, &[u8])]) -> Outcome {
         let lengths = || entries.iter().map(|(_, name)| name.len());
-        let (bytes, longest) =
-            (lengths().map(|len| varint_len(len as u64) + len + 9).sum(), lengths().max().unwrap_or(0));
+        let bytes = lengths().map(|len| varint_len(len as u64) + len + 9).sum();
+        let longest = lengths().max().unwrap_or(0);
         self.grow(entries.len() as u64, longest);
         if self.fits(bytes, entries.len() as u64, longest) {
             self.body = Body::Packed(Packed::of(entries, bytes));
@@ -265,10 +265,13 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Replaces the content with an element for each of these entries, which are in order.
     fn split(&mut self, entries: &[(f64, &[u8])]) -> Outcome {
-        let (id, size) = (self.ctx.new_id(self.key)?, entries.len() as u64);
+        let id = self.ctx.new_id(self.key)?;
+        let size = entries.len() as u64;
         self.body = if self.ctx.is_in_place() {
             let ranked = Ranked::new(self.ctx, id);
-            entries.iter().for_each(|(score, name)| ranked.set(self.ctx, name, None, *score));
+            for (score, name) in entries {
+                ranked.set(self.ctx, name, None, *score);
+            }
             Body::Ranked(ranked, size)
         } else {
             Body::Pages(Pages::write(self.ctx, id, entries), size)
@@ -299,7 +302,11 @@ impl<'a, 'c> Zset<'a, 'c> {
     pub(super) fn remove(&mut self, entries: &[ScoredMember]) -> Outcome {
         let left = self.len().checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
         match &mut self.body {
-            Body::Packed(packed) => entries.iter().try_for_each(|(_, name)| packed.remove(name))?,
+            Body::Packed(packed) => {
+                for (_, name) in entries {
+                    packed.remove(name)?;
+                }
+            }
             // If the set becomes empty, its elements are deleted as a range instead.
             Body::Pages(_, size) | Body::Ranked(_, size) if left == 0 => *size = 0,
             Body::Pages(pages, size) => {

@@ -25,7 +25,8 @@ impl Zset<'_, '_> {
     /// Visits the entries of a span, until `visit` breaks off.
     pub(super) fn visit(&mut self, mut span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         loop {
-            let (mut told, mut run) = (0, None);
+            let mut told = 0;
+            let mut run = None;
             self.visit_stored(span, &mut |score, name| {
                 if is_in_run(name) {
                     run = Some(run_of(score, name));
@@ -35,17 +36,21 @@ impl Zset<'_, '_> {
                 visit(score, name)
             })?;
             let Some(run) = run else { return Ok(()) };
-            (span.skip, span.limit) = (span.skip + told, span.limit - told);
+            span.skip += told;
+            span.limit -= told;
             let told = self.visit_run(span, &run, visit)?;
             let Some(told) = told.filter(|told| *told < span.limit) else { return Ok(()) };
-            (span.skip, span.limit) = (span.skip + told, span.limit - told);
+            span.skip += told;
+            span.limit -= told;
         }
     }
 
     /// Visits the part of a span that lies in the current run. Returns the number of entries, or `None` if `visit` broke off.
     fn visit_run(&mut self, span: Span<'_>, run: &[u8], visit: &mut Visit<'_>) -> Result<Option<u64>, Failure> {
-        let (entries, start) = (self.run(run)?, self.count_before(run)?);
-        let (low, high) = (self.count_before(span.low)?, self.count_before(span.high)?);
+        let entries = self.run(run)?;
+        let start = self.count_before(run)?;
+        let low = self.count_before(span.low)?;
+        let high = self.count_before(span.high)?;
         let end = start + entries.len() as u64;
         let (from, to) = if span.backward { (low, high - span.skip) } else { (low + span.skip, high) };
         let wanted = &entries[(from.max(start) - start) as usize..(to.min(end) - start) as usize];

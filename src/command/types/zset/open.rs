@@ -38,7 +38,8 @@ impl OpenPage {
 
     fn bound(&mut self) {
         if self.bytes > BYTES_MAX {
-            (self.entries, self.bytes) = (None, 0);
+            self.entries = None;
+            self.bytes = 0;
         }
     }
 

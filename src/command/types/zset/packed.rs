@@ -132,7 +132,8 @@ impl Packed {
 
     /// Visits the entries of a span.
     pub(super) fn walk(&self, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
-        let (skip, limit) = (span.skip as usize, usize::try_from(span.limit).unwrap_or(usize::MAX));
+        let skip = span.skip as usize;
+        let limit = usize::try_from(span.limit).unwrap_or(usize::MAX);
         let mut reversed = Vec::with_capacity(if span.backward { self.len } else { 0 });
         let mut within = 0;
         for pair in pairs(self.items.bytes(), 0) {

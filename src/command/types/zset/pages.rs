@@ -139,7 +139,8 @@ impl Pages {
             return Ok(count + u64::from(page.live));
         }
         let start = directory.start(at).to_vec();
-        let (from, to) = (self.keys.entry(page.number, &start), self.keys.entry(page.number, sort_key));
+        let from = self.keys.entry(page.number, &start);
+        let to = self.keys.entry(page.number, sort_key);
         let mut walk = ctx.elements(&from, &to, false)?;
         while walk.next()?.is_some() {
             count += 1;
@@ -172,7 +173,8 @@ impl Pages {
     pub(super) fn walk(&mut self, ctx: &mut Ctx<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         let Some((mut at, mut skip)) = self.begin(ctx, &span)? else { return Ok(()) };
         let directory = self.directory.as_ref().expect("begin has loaded it");
-        let (mut left, by_rank) = (span.limit, span.skip > 0);
+        let mut left = span.limit;
+        let by_rank = span.skip > 0;
         let mut is_first = true;
         while left > 0 {
             let (end, page) = directory.get(at);
@@ -181,7 +183,8 @@ impl Pages {
             let low = if by_rank && is_first && !span.backward { start } else { max(start, span.low) };
             let high = if by_rank && is_first && span.backward { end } else { min(end, span.high) };
             is_first = false;
-            let (from, to) = (self.keys.entry(page.number, low), self.keys.entry(page.number, max(low, high)));
+            let from = self.keys.entry(page.number, low);
+            let to = self.keys.entry(page.number, max(low, high));
             let mut walk = ctx.elements(&from, &to, span.backward)?;
             while left > 0
                 && let Some((key, value)) = walk.next()?
@@ -261,7 +264,9 @@ impl Pages {
             members::put(ctx, &self.keys, score, name);
             return Ok(());
         });
-        self.directory().kept_of(page.number).for_each(|open| open.insert(&sort_key, format::long(name)));
+        for open in self.directory().kept_of(page.number) {
+            open.insert(&sort_key, format::long(name));
+        }
         members::put(ctx, &self.keys, score, name);
         Ok(())
     }
@@ -317,7 +322,8 @@ impl Pages {
     fn split(&mut self, ctx: &mut Ctx<'_>, at: At, sort_key: &[u8]) -> Result<At, Failure> {
         let page = self.directory().get(at).1;
         let entries = self.read(ctx, at, page)?;
-        let (first, last) = (&entries[0].0, &entries[entries.len() - 1].0);
+        let first = &entries[0].0;
+        let last = &entries[entries.len() - 1].0;
         let number = self.new_page()?;
         let new = Page { number, live: 0, dead: 0 };
         if sort_key < &first[..] {
@@ -341,9 +347,9 @@ impl Pages {
     /// Writes entries to another page. Returns their number.
     fn move_to(&mut self, ctx: &mut Ctx<'_>, page: u32, entries: &[PageEntry]) -> u32 {
         self.directory().close(page);
-        entries
-            .iter()
-            .for_each(|(sort_key, value)| ctx.set_element(&self.keys.entry(page, sort_key), Some(&value[..])));
+        for (sort_key, value) in entries {
+            ctx.set_element(&self.keys.entry(page, sort_key), Some(&value[..]));
+        }
         entries.len() as u32
     }
 
@@ -376,10 +382,14 @@ impl Pages {
             self.vacate(ctx, page.number, FIRST);
             return self.empty(ctx, at);
         }
-        sort_keys.iter().for_each(|sort_key| ctx.delete_element(&self.keys.entry(page.number, sort_key)));
-        self.directory()
-            .kept_of(page.number)
-            .for_each(|open| sort_keys.iter().for_each(|sort_key| open.remove(sort_key)));
+        for sort_key in sort_keys {
+            ctx.delete_element(&self.keys.entry(page.number, sort_key));
+        }
+        for open in self.directory().kept_of(page.number) {
+            for sort_key in sort_keys {
+                open.remove(sort_key);
+            }
+        }
         let page = Page { live, dead: page.dead + gone, ..page };
         if live <= SPARSE && self.join(ctx, at, page)? {
             return Ok(());

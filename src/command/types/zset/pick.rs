@@ -65,7 +65,8 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
     }
     let ranks = distinct(&mut chances, told, len);
     if told > len / PICK_STEPS {
-        let (mut rank, mut wanted) = (0, ranks.iter().copied().peekable());
+        let mut rank = 0;
+        let mut wanted = ranks.iter().copied().peekable();
         return zset.walk(Span::ALL, &mut |score, name| {
             if wanted.next_if_eq(&rank).is_some() {
                 reply_entry(score, name, with_scores, out);
@@ -73,9 +74,10 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
             rank += 1;
         });
     }
-    ranks.into_iter().try_for_each(|rank| {
-        zset.walk(Span::ranks(rank, 1, false), &mut |score, name| reply_entry(score, name, with_scores, out))
-    })
+    for rank in ranks {
+        zset.walk(Span::ranks(rank, 1, false), &mut |score, name| reply_entry(score, name, with_scores, out))?;
+    }
+    Ok(())
 }
 
 /// Draws `count` different numbers below `end`. All combinations have the same probability.
@@ -95,11 +97,14 @@ fn distinct(chances: &mut Chances, count: u64, end: u64) -> BTreeSet<u64> {
 fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let cursor = parse_cursor(args[2]).ok_or(Failure::Text("ERR invalid cursor"))?;
     // Scores are strings here in both protocols.
-    let (mut next, mut count, mut found) = (0, 0, Encoder::new(Protocol::Resp2));
+    let mut next = 0;
+    let mut count = 0;
+    let mut found = Encoder::new(Protocol::Resp2);
     let bytes_max = ctx.collected().scan_bytes_max();
     if let Some(zset) = Zset::open(ctx, args[1])? {
         let options = ScanOptions::parse(&args[3..], Kind::Zset)?;
-        let (mut last, mut examined) = (None, 0);
+        let mut last = None;
+        let mut examined = 0;
         let mut visit = |hash: Option<u32>, score: f64, name: &[u8]| {
             if hash.is_some() && (examined >= options.count || found.len() >= bytes_max) && hash != last {
                 return ControlFlow::Break(());

@@ -93,7 +93,8 @@ impl Query<'_> {
 
 /// Parses `min max` or `start stop`, and the options after them.
 fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Query<'a>, Options), Failure> {
-    let (mut limit, mut rest) = ((0, -1), Arguments(&args[2..]));
+    let mut limit = (0, -1);
+    let mut rest = Arguments(&args[2..]);
     while let Some(name) = rest.word() {
         match name.to_ascii_lowercase().as_slice() {
             b"withscores" if !stores => options.with_scores = true,
@@ -126,7 +127,8 @@ fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Q
 fn range(ctx: &mut Ctx<'_>, args: &[&[u8]], by: Option<By>, backward: Option<bool>, out: &mut Encoder) -> Outcome {
     let options = Options { by, backward, with_scores: false };
     let (query, options) = parse(&args[2..], options, false)?;
-    let (mut found, mut count) = (Encoder::new(out.protocol), 0);
+    let mut found = Encoder::new(out.protocol);
+    let mut count = 0;
     if let Some(mut zset) = Zset::open(ctx, args[1])? {
         query.run(&mut zset, options.backward == Some(true), &mut |score, name| {
             count += 1;

@@ -36,7 +36,8 @@ impl Ranked {
 
     /// Visits the entries of a span.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
-        let (mut from, mut to) = (self.keys.entry(RANKED_PAGE, span.low), self.keys.entry(RANKED_PAGE, span.high));
+        let mut from = self.keys.entry(RANKED_PAGE, span.low);
+        let mut to = self.keys.entry(RANKED_PAGE, span.high);
         if span.skip > 0 {
             let Some(first) = ctx.nth_element(&from, &to, span.backward, span.skip) else { return Ok(()) };
             if span.backward { to = [first, vec![0]].concat() } else { from = first }
@@ -82,12 +83,16 @@ impl Ranked {
         {
             ctx.delete_elements(&from, &to);
         } else {
-            entries.iter().for_each(|entry| ctx.delete_element(&key_of(entry)));
+            for entry in entries {
+                ctx.delete_element(&key_of(entry));
+            }
         }
         for entries in entries.chunks(TOGETHER) {
             let members: Vec<_> = entries.iter().map(|(_, name)| self.keys.member(name)).collect();
             ctx.warm_elements(&members);
-            members.iter().for_each(|member| ctx.delete_element(member));
+            for member in &members {
+                ctx.delete_element(member);
+            }
         }
     }
 }

@@ -61,7 +61,10 @@ fn zscore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn zmscore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let zset = Zset::open(ctx, args[1])?;
     out.array(args.len() - 2);
-    args[2..].iter().try_for_each(|member| reply_score(zset.as_ref(), member, out))
+    for member in &args[2..] {
+        reply_score(zset.as_ref(), member, out)?;
+    }
+    Ok(())
 }
 
 /// `ZRANK`, or `ZREVRANK` if `from_end`.

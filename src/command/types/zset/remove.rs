@@ -97,7 +97,9 @@ fn zpop(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) ->
         }
         _ => {
             out.array(entries_len(popped.len(), true, out.protocol));
-            popped.iter().for_each(|(score, name)| reply_entry(*score, name, true, out));
+            for (score, name) in &popped {
+                reply_entry(*score, name, true, out);
+            }
         }
     }
     Ok(())
@@ -113,7 +115,8 @@ fn zmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 /// Logs a pop from one of several keys as one from `key`, which replicas older than `ZMPOP` know too.
 pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from_end: bool, count: u64) {
     if ctx.is_logged() {
-        let (name, count): (&[u8], _) = (if from_end { b"ZPOPMAX" } else { b"ZPOPMIN" }, count.to_string());
+        let name: &[u8] = if from_end { b"ZPOPMAX" } else { b"ZPOPMIN" };
+        let count = count.to_string();
         ctx.instead(&[name, key, count.as_bytes()]);
     }
 }

@@ -51,7 +51,8 @@ struct Compacted {
 impl<E: Env> Core<E> {
     /// Runs `compaction`. The caller has reserved its inputs.
     pub(in crate::lsm) fn compact(&self, compaction: &Compaction<E>) -> Result<()> {
-        let (begun, job) = (self.env.now(), self.events.next_job());
+        let begun = self.env.now();
+        let job = self.events.next_job();
         self.events.tell(|| Event::CompactionBegun {
             job,
             keyspace: compaction.tree.name.clone(),
@@ -67,7 +68,8 @@ impl<E: Env> Core<E> {
         });
         self.events.tell(|| {
             let Compacted { bytes_read, bytes_written } = compacted.as_ref().copied().unwrap_or_default();
-            let (duration, error) = (self.env.now().since(begun), compacted.as_ref().err().cloned());
+            let duration = self.env.now().since(begun);
+            let error = compacted.as_ref().err().cloned();
             Event::CompactionEnded { job, bytes_read, bytes_written, duration, error }
         });
         compacted.map(|_| ())
@@ -75,7 +77,8 @@ impl<E: Env> Core<E> {
 
     fn run_compaction(&self, compaction: &Compaction<E>, begun: Mono) -> Result<Compacted> {
         let Compaction { tree, output_level, work, .. } = compaction;
-        let (from, tables) = (compaction.inputs().next().map(|(level, _)| level), compaction.inputs().count());
+        let from = compaction.inputs().next().map(|(level, _)| level);
+        let tables = compaction.inputs().count();
         let span = tracing::debug_span!("compaction", keyspace = tree.name, from, to = output_level, tables, ?work);
         let _entered = span.entered();
         match work {
@@ -103,7 +106,8 @@ impl<E: Env> Core<E> {
     /// Returns the change that replaces the inputs with `added`.
     fn change(&self, compaction: &Compaction<E>, added: Vec<(usize, Arc<Table<E>>)>) -> Change<E> {
         let removed = compaction.inputs().map(|(level, table)| (level, table.info().file_no)).collect();
-        let (tree, values) = (Arc::clone(&compaction.tree), Vec::new());
+        let tree = Arc::clone(&compaction.tree);
+        let values = Vec::new();
         Change { tree, removed, added, values, flushed: Vec::new(), filtered_after: None, ingested: None }
     }
 
@@ -217,7 +221,10 @@ fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options:
 
 impl<'a, E: Env> Outputs<'a, E> {
     fn new(core: &'a Core<E>, compaction: &'a Compaction<E>) -> Outputs<'a, E> {
-        let (first_key, last_key, done, numbers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let first_key = Vec::new();
+        let last_key = Vec::new();
+        let done = Vec::new();
+        let numbers = Vec::new();
         let options = compaction.tree.options();
         let fragments = Fragments::default();
         let is_cold = options.is_cold(compaction.output_level, compaction.version.levels().len());
@@ -267,7 +274,8 @@ impl<'a, E: Env> Outputs<'a, E> {
     }
 
     fn write_all(&mut self) -> Result<Option<SeqNum>> {
-        let (core, compaction) = (self.core, self.compaction);
+        let core = self.core;
+        let compaction = self.compaction;
         let readers = core.readers();
         planted!(core.env, "compaction_ignores_snapshots" => let readers = readers[readers.len() - 1..].to_vec());
         let ranges = self.ranges(&readers.iter().map(|at| at.seq).collect::<Vec<_>>());
@@ -280,14 +288,16 @@ impl<'a, E: Env> Outputs<'a, E> {
         let filtering = filter.map(|filter| Filtering { filter, level: compaction.output_level, after });
         // Without merges there is no need to keep the memtables alive.
         let current = compaction.tree.merged_by().map(|_| compaction.tree.current());
-        let (merger, values) = (compaction.tree.merger(), Arc::clone(compaction.version.values()));
+        let merger = compaction.tree.merger();
+        let values = Arc::clone(compaction.version.values());
         let below = Below::new(&compaction.version);
         let mut rewrite = Rewrite::new(&core.env, readers, ranges, merger, filtering, values).between(
             |key, run| below.expiry(key, run),
             |key| current.as_ref().is_some_and(|current| compaction.has_newer(current, key)),
         );
         let mut iter = self.merged();
-        let (mut seen, mut written) = (0u64, 0u64);
+        let mut seen = 0u64;
+        let mut written = 0u64;
         iter.seek_to_first()?;
         while iter.valid() {
             seen += 1;

@@ -47,7 +47,8 @@ impl LevelSizes {
         let last = held.len() - 1;
         // In a tree written with other options, the largest level will become the last one.
         let largest = held[1..].iter().copied().max().expect("there are two levels at least");
-        let (mut base, mut size) = (last, largest);
+        let mut base = last;
+        let mut size = largest;
         while base > 1 && size > options.level_bytes_base {
             base -= 1;
             size /= options.level_size_multiplier;

@@ -146,7 +146,8 @@ impl<E: Env> Core<E> {
             if manifest.position().1 >= needed.lsn {
                 return Ok(());
             }
-            let (last_seq, wal_lsn) = (Some(needed.seq), Some(needed.lsn));
+            let last_seq = Some(needed.seq);
+            let wal_lsn = Some(needed.lsn);
             self.commit_edit(&mut manifest, &VersionEdit { last_seq, wal_lsn, ..VersionEdit::default() }, |_| {})
         })?;
         self.truncate_log()?;

@@ -129,7 +129,8 @@ fn top_with_deletes<E: Env>(
 
 /// Returns whether the tombstones of `tables` pay for reading all of them.
 fn deletes_much<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>) -> bool {
-    let (mut deleted_bytes, mut read_bytes) = (0u64, 0);
+    let mut deleted_bytes = 0u64;
+    let mut read_bytes = 0;
     for table in tables {
         deleted_bytes = deleted_bytes.saturating_add(deleted_by_table(table));
         read_bytes += table.info().file_bytes;
@@ -249,7 +250,8 @@ pub(super) fn push_down<E: Env>(
 
 /// Returns true if `table` hides as many bytes as its compaction into the next level writes, or a fifth of that for [`IDLE_PERCENT`].
 fn hides_much<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
-    let (hidden, info) = (table.hidden_bytes(), table.info());
+    let hidden = table.hidden_bytes();
+    let info = table.info();
     if hidden == 0 || level + 1 == of.version.levels().len() {
         return false;
     }
@@ -378,7 +380,8 @@ pub(in crate::lsm) fn build<E: Env>(
     upper: Vec<Arc<Table<E>>>,
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
-    let (version, options) = (of.version, &*of.options);
+    let version = of.version;
+    let options = &*of.options;
     let low = upper.iter().map(|table| table.info().low()).min()?;
     let high = upper.iter().map(|table| table.info().high()).max_by(|a, b| a.compare(*b))?;
     let output_level = of.output_of(level);
@@ -408,7 +411,8 @@ pub(super) fn check_newer_stays<E: Env>(version: &Version<E>, taken: &[Arc<Table
     for table in version.levels()[0].iter().filter(stays) {
         let older =
             taken.iter().find(|taken| taken.info().meets(table.info()) && taken.info().seq_max > table.info().seq_max);
-        let (file_no, older) = (table.info().file_no, older.map(|older| older.info().file_no));
+        let file_no = table.info().file_no;
+        let older = older.map(|older| older.info().file_no);
         assert!(older.is_none(), "table {older:?} leaves level 0 before {file_no}, which is older");
     }
 }

@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn compactions_wait_for_flushes_and_not_the_other_way_round() {
-        let (start, second) = (Mono::default(), Duration::from_secs(1));
+        let start = Mono::default();
+        let second = Duration::from_secs(1);
         let mut paid = Paid { flushes: start, all: start };
         assert_eq!(paid.add(Writer::Compaction, 3 * second, start), start.after(3 * second));
         assert_eq!(paid.add(Writer::Flush, second, start), start.after(second));

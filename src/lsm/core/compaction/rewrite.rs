@@ -90,7 +90,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let times: Vec<u64> = readers.iter().map(|at| at.time).collect();
         planted!(env, "ttl_dropped_under_snapshot" => let times = vec![times[times.len() - 1]; times.len()]);
         let retention = Retention::new(readers.into_iter().map(|at| at.seq).collect(), ranges);
-        let (has_filtered, run) = (Cell::new(false), OperandRun::default());
+        let has_filtered = Cell::new(false);
+        let run = OperandRun::default();
         let below = Box::new(|_: &[u8], _: &[Operand]| Expiry::until(u64::MAX));
         let newer = Box::new(|_: &[u8]| false);
         Rewrite { env, retention, times, merger, filtering, has_filtered, values, below, newer, run }
@@ -139,7 +140,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
         if tag.kind() == ValueKind::Expired || (expires(tag) && ttl::has_expired(value, self.times[stripe])) {
             self.env.reached("lsm.ttl_dropped");
             expired = ttl::format::decode(value).map(|(expiry, _)| expiry);
-            (tag, value) = (Tag::new(tag.seq(), ValueKind::Delete), &[]);
+            tag = Tag::new(tag.seq(), ValueKind::Delete);
+            value = &[];
         }
         let decision = self.retention.judge(key, tag, || bottom);
         let same_key = key == self.run.key;
@@ -223,7 +225,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
     /// Merges the run onto a value that may still expire, and writes the result with the same expiry time. Returns false if an operand
     /// outlives the value, or if the operator cannot merge them.
     fn become_expiring(&mut self, base: Read<'_>, bottom: bool, out: Out<'_>) -> Result<bool> {
-        let ((key, tag, stored), run) = (base, &self.run.operands);
+        let (key, tag, stored) = base;
+        let run = &self.run.operands;
         let Some((expiry, value)) = ttl::format::decode(stored) else { return Ok(false) };
         if run.is_empty() || !run.iter().all(|operand| operand.goes_with(expiry)) {
             return Ok(false);
@@ -235,7 +238,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
             return Ok(false);
         };
         self.env.reached("lsm.merge_combined");
-        let (tag, stored) = (Tag::new(run[0].seq, ValueKind::PutTtl), ttl::format::with_time(expiry, &merged));
+        let tag = Tag::new(run[0].seq, ValueKind::PutTtl);
+        let stored = ttl::format::with_time(expiry, &merged);
         self.emit((key, tag, &stored), self.run.stripe, bottom, out)?;
         self.run.clear();
         Ok(true)
@@ -295,7 +299,8 @@ impl OperandRun {
             self.is_parted &= self.key == key;
             self.key.clear();
             self.key.extend_from_slice(key);
-            (self.stripe, self.bottom) = (stripe, bottom);
+            self.stripe = stripe;
+            self.bottom = bottom;
         }
         self.bytes += operand.value.len();
         self.operands.push(operand);

@@ -55,7 +55,8 @@ impl<E: Env> RunningCompactions<E> {
 
     /// Registers `compaction` as running.
     pub(in crate::lsm) fn take(&mut self, compaction: &Compaction<E>) {
-        let (keyspace, level) = (compaction.tree.id, compaction.output_level);
+        let keyspace = compaction.tree.id;
+        let level = compaction.output_level;
         let inputs: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
         assert!(!inputs.iter().any(|table| self.has(table.info().file_no)), "two compactions share an input");
         let output_level = (compaction.work != Work::Drop && level > 0).then_some(level);

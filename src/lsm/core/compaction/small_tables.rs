@@ -33,12 +33,14 @@ pub(super) fn find<E: Env, T>(
 ) -> Option<T> {
     let small_bytes = SMALL_BYTES.min(options.table_bytes / 4);
     let count_min = 2 * options.l0_compaction_files.max(2);
-    let (levels, bytes_of) = (version.levels(), |table: &Arc<Table<E>>| table.info().file_bytes);
+    let levels = version.levels();
+    let bytes_of = |table: &Arc<Table<E>>| table.info().file_bytes;
     (1..levels.len()).find_map(|level| {
         let is_long = |tables: &&[Arc<Table<E>>]| tables.len() >= count_min;
         let mut left: Vec<_> = levels[level].split(|table| bytes_of(table) >= small_bytes).filter(is_long).collect();
         while let Some(tables) = left.pop() {
-            let (low, high) = (tables[0].info().low(), tables[tables.len() - 1].info().high());
+            let low = tables[0].info().low();
+            let high = tables[tables.len() - 1].info().high();
             let below = levels.get(level + 1).map_or(0, |_| bytes(version.overlapping(level + 1, low, high)));
             let total = bytes(tables);
             let parts = match tables.iter().position(|table| 2 * bytes_of(table) > total) {

@@ -145,7 +145,8 @@ mod tests {
             for l0_compaction_files in 1..l0_stall_files {
                 let options = Options { l0_compaction_files, l0_stall_files, ..Options::default() };
                 options.validate().unwrap();
-                let (alike_min, runs_max) = (l0_compaction_files.max(2), runs_max(&options));
+                let alike_min = l0_compaction_files.max(2);
+                let runs_max = runs_max(&options);
                 let sizes: Vec<u64> = (0..l0_stall_files as u32).map(|age| 3u64.pow(age)).collect();
                 assert!(
                     choices(&sizes, alike_min, runs_max).next().is_some(),
@@ -177,7 +178,8 @@ mod tests {
     fn each_byte_is_written_a_few_times() {
         // Simulate the picker for data without overwritten keys.
         for (flushes, most) in [(1_000, 5), (10_000, 7)] {
-            let (mut runs, mut written): (Vec<u64>, u64) = (Vec::new(), 0);
+            let mut runs: Vec<u64> = Vec::new();
+            let mut written: u64 = 0;
             for _ in 0..flushes {
                 runs.insert(0, 1);
                 while let Some(picked) = Some(&runs).filter(|runs| runs.len() >= 4).and_then(|runs| best(runs, 12)) {

@@ -87,7 +87,8 @@ impl<E: Env> HeldLocks<E> {
         let wanted = LockKey { keyspace, key: key.to_vec() };
         let Some((key, held)) = self.held.get_key_value(&wanted) else { return };
         if held.read.is_none() {
-            let (key, before) = (Arc::clone(key), *held);
+            let key = Arc::clone(key);
+            let before = *held;
             self.held.insert(Arc::clone(&key), Held { read: Some(seq), ..before });
             self.log.push(Change { key, before: Some(before) });
         }

@@ -210,7 +210,8 @@ impl<E: Env> LockTable<E> {
     /// Returns true if `me` is part of a cycle of waiting transactions. The graph is locked and contains `me`.
     fn closes_a_circle(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, me: u64) -> bool {
         planted!(self.env, "txn_deadlock_unseen" => return false);
-        let (mut seen, mut next) = (BTreeSet::new(), vec![me]);
+        let mut seen = BTreeSet::new();
+        let mut next = vec![me];
         while let Some(transaction) = next.pop() {
             let Some(key) = waiting.get(&transaction) else { continue };
             let blockers = self.stripe(key).get(key).map_or_else(Vec::new, |lock| lock.blockers(transaction));
@@ -231,7 +232,11 @@ impl<E: Env> LockTable<E> {
         let mut stripe = self.stripe(key);
         let Some(lock) = stripe.get_mut(key) else { return };
         match keep {
-            Some(mode) => lock.holders.iter_mut().filter(|(holder, _)| *holder == me).for_each(|held| held.1 = mode),
+            Some(mode) => {
+                for held in lock.holders.iter_mut().filter(|(holder, _)| *holder == me) {
+                    held.1 = mode;
+                }
+            }
             None => lock.holders.retain(|(holder, _)| *holder != me),
         }
         lock.give_on();

@@ -93,7 +93,10 @@ impl<E: Env> Validation<E> {
 
     /// Fails if a keyspace was dropped, because that needs no commit.
     fn check_there(&self) -> Result<()> {
-        self.reads.trees.values().try_for_each(|(tree, _)| tree.check_there())
+        for (tree, _) in self.reads.trees.values() {
+            tree.check_there()?;
+        }
+        Ok(())
     }
 
     fn run(&self, core: &Core<E>) -> Result<()> {

@@ -10,7 +10,8 @@ impl Statistics {
     /// Prints the distribution of the bytes, if there is more than the engine's directory and tables.
     fn show_files(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.cold_bytes() > 0 {
-            let (cold, all) = (self.cold_bytes() as f64 / MIB, self.table_bytes() as f64 / MIB);
+            let cold = self.cold_bytes() as f64 / MIB;
+            let all = self.table_bytes() as f64 / MIB;
             writeln!(f, "directories: {:.2} MiB in the engine's, {cold:.2} MiB in the cold one", all - cold)?;
         }
         for KeyStatistics { key, tables, log_segments } in self.keys.iter().filter(|_| self.is_encrypted()) {
@@ -18,7 +19,8 @@ impl Statistics {
             writeln!(f, "{key}: {tables} tables, {log_segments} segments of the log")?;
         }
         if self.value_files > 0 {
-            let (live, garbage) = (self.value_bytes as f64 / MIB, self.value_garbage_bytes as f64 / MIB);
+            let live = self.value_bytes as f64 / MIB;
+            let garbage = self.value_garbage_bytes as f64 / MIB;
             writeln!(f, "values: {} files with {live:.2} MiB alive, {garbage:.2} MiB garbage", self.value_files)?;
         }
         Ok(())
@@ -168,7 +170,8 @@ mod tests {
         let levels = vec![LevelStatistics { files: 3, ..LevelStatistics::default() }; 7];
         let error = Some("no space".to_owned());
         let statistics = Statistics { levels, gets: 71, background_error: error, ..Statistics::default() }.summed();
-        let (line, lines) = (format!("{statistics:?}"), format!("{statistics:#?}"));
+        let line = format!("{statistics:?}");
+        let lines = format!("{statistics:#?}");
         assert!(lines.lines().count() <= 24 && line.len() < 600, "{lines}");
         for part in ["gets: 71", "sstable_count: 21", "no space"] {
             assert!(line.contains(part), "{line}");

@@ -71,13 +71,15 @@ impl WriteBatch {
     /// Sets `key` to `value`, which expires `ttl` after the commit; see [`Engine::put_with_ttl`](crate::lsm::Engine::put_with_ttl).
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) {
         let value = ttl::format::encode(ttl, value.as_ref());
-        let (keyspace, kind) = (DEFAULT_KEYSPACE, ValueKind::PutTtl);
+        let keyspace = DEFAULT_KEYSPACE;
+        let kind = ValueKind::PutTtl;
         self.push(Operation { keyspace, kind, key: key.as_ref(), value: &value });
     }
 
     /// Merges `operand` onto the value of `key`; see [`Engine::merge`](crate::lsm::Engine::merge).
     pub fn merge(&mut self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) {
-        let (key, value) = (key.as_ref(), operand.as_ref());
+        let key = key.as_ref();
+        let value = operand.as_ref();
         self.push(Operation { keyspace: DEFAULT_KEYSPACE, kind: ValueKind::Merge, key, value });
     }
 
@@ -138,7 +140,8 @@ impl WriteBatch {
 
     #[cold]
     fn over_limit(&self, operation: &Operation<'_>) -> Error {
-        let (key, value) = (operation.key.len(), operation.value.len());
+        let key = operation.key.len();
+        let value = operation.value.len();
         if operation.kind == ValueKind::RangeDelete && key.max(value) > KEY_BYTES_MAX {
             return Error::invalid_argument(format_args!(
                 "a range from a key of {key} bytes to one of {value} bytes (at most {KEY_BYTES_MAX} each)"
@@ -223,7 +226,9 @@ impl WriteBatch {
     }
 
     fn time_merges(&mut self, now: u64) -> Result<()> {
-        let (engine, keyspaces, merged) = (self.engine.clone(), self.keyspaces.clone(), self.merged.clone());
+        let engine = self.engine.clone();
+        let keyspaces = self.keyspaces.clone();
+        let merged = self.merged.clone();
         let operations = Vec::with_capacity(self.operations.len() + self.len() * ttl::format::EXPIRY_BYTES);
         let mut timed = WriteBatch { operations, engine, keyspaces, merged, ..WriteBatch::default() };
         for operation in self.iter() {

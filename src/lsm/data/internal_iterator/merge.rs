@@ -74,8 +74,12 @@ impl MergingIterator {
     pub fn new(children: Vec<Box<dyn InternalIterator>>) -> MergingIterator {
         let passed_covered = children.iter().find_map(|child| child.passed_covered()).cloned();
         let heap = Vec::with_capacity(if children.len() > 1 { children.len() } else { 0 });
-        let (prefix, ties, pivot) = (Vec::new(), Cell::new(0), Vec::new());
-        let (backward, error, values) = (false, None, None);
+        let prefix = Vec::new();
+        let ties = Cell::new(0);
+        let pivot = Vec::new();
+        let backward = false;
+        let error = None;
+        let values = None;
         MergingIterator { children, heap, prefix, ties, backward, error, pivot, values, passed_covered }
     }
 

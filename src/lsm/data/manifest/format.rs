@@ -372,7 +372,8 @@ fn decode_added(decoder: &mut Decoder<'_>) -> Option<(usize, TableInfo)> {
 fn decode_ranges(decoder: &mut Decoder<'_>) -> Option<RangeInfo> {
     let count = decoder.varint()?;
     let mut key = || decoder.slice().filter(|key| key.len() <= KEY_BYTES_MAX).map(<[u8]>::to_vec);
-    let (begin, end) = (key()?, key()?);
+    let begin = key()?;
+    let end = key()?;
     (count > 0 && ends_behind(&end, &begin)).then_some(RangeInfo { count, begin, end })
 }
 
@@ -423,7 +424,8 @@ impl FileHeader {
             return Err((0, "manifest header checksum"));
         }
         let stored = get_u32(header, 8).unwrap_or(0);
-        let (version, encrypted) = (stored & !ENCRYPTED, stored & ENCRYPTED != 0);
+        let version = stored & !ENCRYPTED;
+        let encrypted = stored & ENCRYPTED != 0;
         match version {
             VERSION_1..=VERSION if version == VERSION || !encrypted => Ok(FileHeader { version, encrypted }),
             _ => Err((8, "manifest of an unknown format version")),
@@ -541,7 +543,8 @@ pub fn parts(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Vec<Part> {
         parts.push(part(0, bytes.len().min(begin), Err(what)));
     }
     let version = FileHeader::decode(bytes, file_no).map_or(VERSION, |header| header.version);
-    let (mut at, mut bad_from) = (begin, begin);
+    let mut at = begin;
+    let mut bad_from = begin;
     let what = "no good record";
     while at < bytes.len() {
         let Some((payload, next)) = record_at(bytes, file_no, at) else {
@@ -553,7 +556,8 @@ pub fn parts(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Vec<Part> {
         }
         let edit = decode_payload(payload, at as u64, version, key);
         parts.push(part(at, next.min(bytes.len()), edit));
-        (at, bad_from) = (next, next);
+        at = next;
+        bad_from = next;
     }
     if bad_from < bytes.len() {
         parts.push(part(bad_from, bytes.len(), Err(what)));

@@ -101,9 +101,14 @@ impl<E: Env> Manifest<E> {
             let _ = env.disk().remove(&path);
         })?;
         let position = (state.last_seq.unwrap_or_default(), state.wal_lsn.unwrap_or_default());
-        let (end, settled, is_spoilt, failed) = (bytes.len() as u64, state.settled, false, None);
+        let end = bytes.len() as u64;
+        let settled = state.settled;
+        let is_spoilt = false;
+        let failed = None;
         let env = env.clone();
-        let (file_bytes, first_end, orphans) = (end, end, None);
+        let file_bytes = end;
+        let first_end = end;
+        let orphans = None;
         let manifest = Manifest {
             env,
             path,
@@ -139,8 +144,13 @@ impl<E: Env> Manifest<E> {
         let synced = file.sync(SyncKind::All).and_then(|()| env.disk().sync_dir(dir)).and_then(|()| file.len());
         let end = synced.map_err(|error| Error::io("sync", &path, error))?;
         orphans.retain(|orphan| *orphan != path);
-        let (env, key, is_spoilt, orphans, failed) = (env.clone(), None, true, Some(orphans), None);
-        let (file_bytes, first_end) = (end, end);
+        let env = env.clone();
+        let key = None;
+        let is_spoilt = true;
+        let orphans = Some(orphans);
+        let failed = None;
+        let file_bytes = end;
+        let first_end = end;
         Ok(Manifest {
             env,
             path,

@@ -123,7 +123,9 @@ impl AnyMemtable {
     /// Adds a few entries, which are no range tombstones. Other threads may do so meanwhile, but must not call [`insert`](Self::insert).
     pub(in crate::lsm) fn insert_shared(&self, entries: &[NewEntry<'_>], relax: &dyn Fn()) {
         let Entries::Wide(table) = &self.entries else { unreachable!("the leader has checked the memtable") };
-        entries.iter().for_each(|(key, ..)| self.ranges.before_entry(key));
+        for (key, ..) in entries {
+            self.ranges.before_entry(key);
+        }
         table.insert_shared(entries, relax);
     }
 

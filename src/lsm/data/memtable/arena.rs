@@ -144,8 +144,11 @@ impl Arena {
                 return (number << OFFSET_BITS, start);
             }
             let (number, start) = self.new_chunk(chunks, chunk_bytes);
-            (chunks.shared, chunks.shared_start) = (number, start.as_ptr());
-            (chunks.free, chunks.free_bytes, gap) = (start.as_ptr(), chunk_bytes, 0);
+            chunks.shared = number;
+            chunks.shared_start = start.as_ptr();
+            chunks.free = start.as_ptr();
+            chunks.free_bytes = chunk_bytes;
+            gap = 0;
         }
         self.bytes.0.store(self.bytes() + gap + bytes, Ordering::Relaxed);
         // SAFETY: `gap + bytes` is at most `free_bytes`, so both sums stay within the chunk or one past its end.

@@ -151,7 +151,9 @@ mod tests {
     fn no_key_is_missed_and_few_others_pass() {
         let filter = MemtableFilter::new(1 << 20);
         let entries = (1 << 20) / 130u64;
-        (0..entries).for_each(|number| filter.insert(&number.to_be_bytes()));
+        for number in 0..entries {
+            filter.insert(&number.to_be_bytes());
+        }
         assert!((0..entries).all(|number| filter.may_contain(&number.to_be_bytes())));
         let passed = (entries..11 * entries).filter(|number| filter.may_contain(&number.to_be_bytes())).count() as u64;
         assert!(passed * 100 < 3 * 10 * entries, "{passed} of {} strangers pass", 10 * entries);

@@ -228,7 +228,8 @@ impl SkipList {
         // Header and links are aligned because the allocation and their sizes are.
         unsafe {
             let node = self.arena.alloc(bytes).cast::<Node>().as_ptr();
-            let (key_len, value_len) = (target.key.len() as u32, value.len() as u32);
+            let key_len = target.key.len() as u32;
+            let value_len = value.len() as u32;
             node.write(Node { head: target.head, tag: target.tag, key_len, value_len, height });
             let links = node.add(1).cast::<Link>();
             for level in 0..height {
@@ -449,8 +450,9 @@ mod tests {
     fn the_same_inserts_give_the_same_list() {
         let run = || {
             let list = SkipList::new();
-            (0..1000u64)
-                .for_each(|seq| list.insert(format!("{}", hash64(&[seq as u8], seq)).as_bytes(), put(seq), b"v"));
+            for seq in 0..1000u64 {
+                list.insert(format!("{}", hash64(&[seq as u8], seq)).as_bytes(), put(seq), b"v");
+            }
             (list.bytes(), list.height.load(Ordering::Relaxed))
         };
         assert_eq!(run(), run());
@@ -488,7 +490,8 @@ mod tests {
         let inserted = Arc::new(AtomicUsize::new(0));
         let readers: Vec<_> = (0..2)
             .map(|reader: u64| {
-                let (list, inserted) = (list.clone(), inserted.clone());
+                let list = list.clone();
+                let inserted = inserted.clone();
                 std::thread::spawn(move || {
                     let mut rounds = 0u64;
                     loop {
@@ -502,7 +505,8 @@ mod tests {
                         if rounds.is_multiple_of(256) {
                             let mut iter = list.iter();
                             iter.seek_to_first().unwrap();
-                            let (mut seen, mut last) = (0, None::<(Vec<u8>, Tag)>);
+                            let mut seen = 0;
+                            let mut last = None::<(Vec<u8>, Tag)>;
                             while iter.valid() {
                                 let here = (iter.key().to_vec(), iter.tag());
                                 assert_eq!(iter.value(), value_of(&here.0, here.1.seq().0));
@@ -526,6 +530,8 @@ mod tests {
             list.insert(&key, put(number + 1), &value_of(&key, number + 1));
             inserted.store(number as usize + 1, Ordering::Release);
         }
-        readers.into_iter().for_each(|reader| reader.join().unwrap());
+        for reader in readers {
+            reader.join().unwrap();
+        }
     }
 }

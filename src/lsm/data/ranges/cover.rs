@@ -84,7 +84,8 @@ impl Cover {
         self.low.extend_from_slice(all.low);
         self.high.clear();
         self.high.extend_from_slice(all.high);
-        (self.newest, self.known) = (all.newest, true);
+        self.newest = all.newest;
+        self.known = true;
     }
 }
 
@@ -103,7 +104,8 @@ impl Newer {
     /// Returns the key ranges written under `tombstone`. Keys recorded after the first call are too new for this reader.
     fn under(&mut self, tombstone: SeqNum) -> &[Stretch] {
         if self.of != tombstone {
-            (self.of, self.stretches) = (tombstone, self.rewritten.under(tombstone));
+            self.of = tombstone;
+            self.stretches = self.rewritten.under(tombstone);
         }
         &self.stretches
     }
@@ -154,14 +156,19 @@ pub(in crate::lsm) fn uncovered(
         layers.extend(own);
         cursors.push((inner, above..layers.len(), rewritten));
     }
-    let (layers, all): (Arc<[Layer]>, _) = (layers.into(), Arc::new(AtomicUsize::new(0)));
+    let layers: Arc<[Layer]> = layers.into();
+    let all = Arc::new(AtomicUsize::new(0));
     let wrap = |(inner, own, rewritten): (Box<dyn InternalIterator>, Range<usize>, Option<Arc<Rewritten>>)| {
         if own.end == 0 {
             return inner;
         }
-        let (above, own) = (Cover::new(&layers, 0..own.start), Cover::new(&layers, own));
+        let above = Cover::new(&layers, 0..own.start);
+        let own = Cover::new(&layers, own);
         let newer = rewritten.map(|rewritten| Newer { rewritten, of: SeqNum(0), stretches: Vec::new() });
-        let (limits, passed, passed_in_all, ended) = (Arc::clone(&limits), 0, Arc::clone(&all), false);
+        let limits = Arc::clone(&limits);
+        let passed = 0;
+        let passed_in_all = Arc::clone(&all);
+        let ended = false;
         Box::new(Uncovered { inner, above, own, newer, passed, passed_in_all, ended, limits, shown_backward }) as _
     };
     cursors.into_iter().map(wrap).collect()
@@ -196,7 +203,8 @@ impl Uncovered {
     /// Moves forward past an entry that is covered by the same source.
     fn pass_forward(&mut self) -> Result<()> {
         self.passed += 1;
-        let (own, key) = (&self.own, self.inner.key());
+        let own = &self.own;
+        let key = self.inner.key();
         if !ends_behind(&self.limits.high, key) {
             self.ended = true;
             return Ok(());
@@ -220,7 +228,8 @@ impl Uncovered {
     /// Moves backward past an entry that is covered by the same source.
     fn pass_backward(&mut self) -> Result<()> {
         self.passed += 1;
-        let (own, key) = (&self.own, self.inner.key());
+        let own = &self.own;
+        let key = self.inner.key();
         if key < self.limits.low.as_slice() {
             self.ended = true;
             return Ok(());
@@ -394,14 +403,18 @@ mod tests {
         for kind in [MemtableKind::Wide, MemtableKind::SkipList] {
             let memtable = AnyMemtable::new(&StdEnv, kind, 1 << 20);
             let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
-            (0..10_000).for_each(|number| put(number, 1 + number));
+            for number in 0..10_000 {
+                put(number, 1 + number);
+            }
             delete(&memtable, 100..9_900, 10_001);
             put(20, 10_002);
             for backward in [false, true] {
                 let (found, moves) = shown(&memtable, 10_002, backward);
                 assert!(found.len() == 201 && moves < 201 + 20, "{moves} moves for {} entries", found.len());
             }
-            (5_000..5_003).for_each(|number| put(number, number + 5_003));
+            for number in 5_000..5_003 {
+                put(number, number + 5_003);
+            }
             for backward in [false, true] {
                 let (found, moves) = shown(&memtable, 10_005, backward);
                 assert!(found.len() == 204 && moves < 204 + 40, "{moves} moves for {} entries", found.len());
@@ -420,10 +433,14 @@ mod tests {
     fn who_walks_a_part_passes_nothing_beside_it() {
         let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
         let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
-        (0..10_000).for_each(|number| put(number, 1 + number));
+        for number in 0..10_000 {
+            put(number, 1 + number);
+        }
         delete(&memtable, 0..10_000, 10_001);
         // Write more keys than there are stretches, so that the entries between some of them are skipped one by one.
-        (0..100).for_each(|number| put(number * 100, 10_002 + number));
+        for number in 0..100 {
+            put(number * 100, 10_002 + number);
+        }
         for part in 0..99 {
             let (low, high) = (key(part * 100), key(part * 100 + 1));
             let (mut cursor, moves) = walk(&memtable, 20_000, Limits { low: low.clone(), high: high.clone() });

@@ -43,7 +43,9 @@ pub fn encode(out: &mut Vec<u8>, fragments: &[Fragment]) {
         put_slice(out, &fragment.begin);
         put_slice(out, &fragment.end);
         put_varint(out, fragment.seqs.len() as u64);
-        fragment.seqs.iter().for_each(|seq| put_varint(out, seq.0));
+        for seq in &fragment.seqs {
+            put_varint(out, seq.0);
+        }
     }
 }
 
@@ -133,7 +135,8 @@ mod tests {
             |fragments| fragments[1].seqs = vec![SeqNum(0)],
         ];
         for (number, break_it) in breaks.iter().enumerate() {
-            let (mut broken, mut bytes) = (fragments(), Vec::new());
+            let mut broken = fragments();
+            let mut bytes = Vec::new();
             break_it(&mut broken);
             encode(&mut bytes, &broken);
             assert!(decode(&bytes).is_err(), "break {number}");

@@ -106,12 +106,15 @@ impl RangeTombstones {
                     high -= 1;
                     nodes[high].push(one.seq);
                 }
-                (low, high) = (low / 2, high / 2);
+                low /= 2;
+                high /= 2;
             }
         }
         // From the root down.
         let mut newest: Vec<SeqNum> = nodes.iter().map(|seqs| seqs.first().copied().unwrap_or_default()).collect();
-        (2..newest.len()).for_each(|node| newest[node] = newest[node].max(newest[node / 2]));
+        for node in 2..newest.len() {
+            newest[node] = newest[node].max(newest[node / 2]);
+        }
         newest.drain(..leaves);
         RangeTombstones { all, bounds, leaves, nodes, newest }
     }
@@ -229,7 +232,8 @@ impl RangeTombstones {
 pub(in crate::lsm) fn set_of(fragments: &[Fragment]) -> Option<RangeTombstones> {
     let mut all = Vec::new();
     for fragment in fragments {
-        let (begin, end): (Arc<[u8]>, Arc<[u8]>) = (fragment.begin.as_slice().into(), fragment.end.as_slice().into());
+        let begin: Arc<[u8]> = fragment.begin.as_slice().into();
+        let end: Arc<[u8]> = fragment.end.as_slice().into();
         let one = |seq: &SeqNum| Tombstone { begin: Arc::clone(&begin), end: Arc::clone(&end), seq: *seq };
         all.extend(fragment.seqs.iter().map(one));
     }

@@ -110,7 +110,8 @@ impl BlockBuilder {
 
     /// Appends the block to `out` and empties the builder.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
-        let (count, prefix_len) = (self.entries.len(), self.prefix_len);
+        let count = self.entries.len();
+        let prefix_len = self.prefix_len;
         assert!((1..=usize::from(u16::MAX)).contains(&count), "block of {count} entries");
         let suffix_len_max = (0..count).map(|at| self.key(at).len() - prefix_len).max().unwrap_or(0);
         let width = suffix_len_max.min(HEAD_BYTES_MAX);
@@ -131,7 +132,8 @@ impl BlockBuilder {
             let offset =
                 u16::try_from(out.len() - entries_at).expect("entries of a block begin within its first 64 KiB");
             set_u16(out, offsets_at + 2 * at, offset);
-            let (entry, suffix) = (&self.entries[at], &self.key(at)[prefix_len..]);
+            let entry = &self.entries[at];
+            let suffix = &self.key(at)[prefix_len..];
             put_u64(out, entry.tag.to_u64());
             put_varint(out, suffix.len() as u64);
             out.extend_from_slice(&suffix[width.min(suffix.len())..]);
@@ -402,7 +404,8 @@ impl<'a> Block<'a> {
         if self.bytes[5..HEADER_BYTES] != [0; 3] || self.entry_start(0)? != self.entries_at() {
             return Err("the block's header or first entry is not as this version writes it");
         }
-        let (mut key, mut before) = (Vec::new(), None::<(Vec<u8>, Tag)>);
+        let mut key = Vec::new();
+        let mut before = None::<(Vec<u8>, Tag)>;
         for at in 0..self.len() {
             let (tag, _) = self.read(at, &mut key)?;
             if before.as_ref().is_some_and(|(last, last_tag)| compare((last, *last_tag), (&key, tag)).is_ge()) {
@@ -467,7 +470,8 @@ mod tests {
         for ((key, packed), value) in model {
             builder.add(key, tag(*packed), value);
         }
-        let (mut out, estimated) = (Vec::new(), builder.estimated_bytes());
+        let mut out = Vec::new();
+        let estimated = builder.estimated_bytes();
         builder.finish(&mut out);
         assert!(out.len() <= estimated + model.len() * 9 && builder.is_empty());
         out
@@ -546,9 +550,11 @@ mod tests {
     fn a_jumbo_entry_fits() {
         let mut builder = BlockBuilder::default();
         let value = vec![3; 1 << 20];
-        let (key, tag) = ([b'k'; KEY_BYTES_MAX], Tag::new(SeqNum(1), ValueKind::Put));
+        let key = [b'k'; KEY_BYTES_MAX];
+        let tag = Tag::new(SeqNum(1), ValueKind::Put);
         builder.add(&key, tag, &value);
-        let (mut out, mut single) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut single = Vec::new();
         builder.finish(&mut out);
         BlockBuilder::single(&key, hash64(&key, 0), tag, &value, &mut single);
         assert_eq!(out, single);

@@ -261,7 +261,8 @@ impl<E: Env> TableBuilder<E> {
     /// entry.
     fn add_first(&mut self) -> Result<()> {
         let first = self.ranges.first().expect("a table has an entry or a range tombstone");
-        let (key, seq) = (first.begin.clone(), first.seqs[0]);
+        let key = first.begin.clone();
+        let seq = first.seqs[0];
         self.add(&key, Tag::new(seq, ValueKind::Delete), &[])
     }
 
@@ -309,9 +310,12 @@ impl<E: Env> TableBuilder<E> {
         };
         let smallest = self.smallest.take().expect("set with the first entry");
         let largest = (take(&mut self.last_key), self.last_tag);
-        let (keyspace, ingested_after, values) = (self.keyspace.take(), self.ingested_after, self.values.to_vec());
+        let keyspace = self.keyspace.take();
+        let ingested_after = self.ingested_after;
+        let values = self.values.to_vec();
         let expiries = take(&mut self.expiring).finish();
-        let (hidden_bytes, last_expired) = (self.hidden_bytes, self.last_expired);
+        let hidden_bytes = self.hidden_bytes;
+        let last_expired = self.last_expired;
         let parts =
             Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes, last_expired };
         let properties = self.put_part(|_, out| parts.encode(out));

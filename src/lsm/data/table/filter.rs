@@ -152,7 +152,9 @@ impl Filter {
     #[inline]
     pub(super) fn warm(&self, hash: u64) {
         let block = self.bytes.as_ptr().wrapping_add(HEADER_BYTES + block_of(hash, self.blocks) * BLOCK_BYTES);
-        [0, 64, 128, 192, BLOCK_BYTES - 1].into_iter().for_each(|at| prefetch(block.wrapping_add(at)));
+        for at in [0, 64, 128, 192, BLOCK_BYTES - 1] {
+            prefetch(block.wrapping_add(at));
+        }
     }
 
     /// Returns the filter's memory in bytes.
@@ -169,7 +171,9 @@ mod tests {
 
     fn filter(keys: u64, bits_per_key: u8) -> Filter {
         let mut builder = FilterBuilder::default();
-        (0..keys).for_each(|key| builder.add(hash64(format!("key{key:08}").as_bytes(), 0)));
+        for key in 0..keys {
+            builder.add(hash64(format!("key{key:08}").as_bytes(), 0));
+        }
         let mut out = Vec::new();
         builder.finish(bits_per_key, &mut out);
         assert_eq!(out.len(), builder.bytes(bits_per_key));

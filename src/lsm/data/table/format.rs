@@ -325,12 +325,20 @@ impl Footer {
 
     fn parse(bytes: &[u8], version: FormatVersion) -> Option<Footer> {
         let mut d = Decoder::new(bytes);
-        let (file_no, data_bytes) = (d.u64()?, d.u64()?);
+        let file_no = d.u64()?;
+        let data_bytes = d.u64()?;
         let mut handle = || Some(BlockHandle { offset: d.u64()?, bytes: d.u64()? });
-        let (filter, index, range_tombstones, properties) = (handle()?, handle()?, handle()?, handle()?);
-        let (entries, tombstones, raw_bytes) = (d.u64()?, d.u64()?, d.u64()?);
-        let (seq_min, seq_max) = (SeqNum(d.u64()?), SeqNum(d.u64()?));
-        let (blocks, filter_bits_per_key) = (d.u64()?, d.u32()?);
+        let filter = handle()?;
+        let index = handle()?;
+        let range_tombstones = handle()?;
+        let properties = handle()?;
+        let entries = d.u64()?;
+        let tombstones = d.u64()?;
+        let raw_bytes = d.u64()?;
+        let seq_min = SeqNum(d.u64()?);
+        let seq_max = SeqNum(d.u64()?);
+        let blocks = d.u64()?;
+        let filter_bits_per_key = d.u32()?;
         Some(Footer {
             file_no,
             data_bytes,
@@ -452,7 +460,9 @@ impl Properties {
         }
         if let Some(Expiries { count, half, last }) = self.expiries {
             field.clear();
-            [count, half, last].into_iter().for_each(|number| put_varint(&mut field, number));
+            for number in [count, half, last] {
+                put_varint(&mut field, number);
+            }
             put_varint(out, PROPERTY_EXPIRIES);
             put_slice(out, &field);
         }
@@ -476,9 +486,15 @@ impl Properties {
     /// The check that failed.
     pub fn decode(bytes: &[u8]) -> Result<Properties, Damage> {
         let mut decoder = Decoder::new(bytes);
-        let (mut smallest, mut largest, mut keyspace, mut last_id) = (None, None, None, 0);
-        let (mut ingested_after, mut values, mut expiries) = (None, Vec::new(), None);
-        let (mut hidden_bytes, mut last_expired) = (0, 0);
+        let mut smallest = None;
+        let mut largest = None;
+        let mut keyspace = None;
+        let mut last_id = 0;
+        let mut ingested_after = None;
+        let mut values = Vec::new();
+        let mut expiries = None;
+        let mut hidden_bytes = 0;
+        let mut last_expired = 0;
         while !decoder.is_empty() {
             let id = decoder.varint().ok_or("a property has no id")?;
             let field = decoder.slice().ok_or("a property ends early")?;

@@ -81,20 +81,27 @@ impl IndexBuilder {
     /// Appends the index.
     pub fn finish(&self, out: &mut Vec<u8>) {
         let keys: Vec<&[u8]> = (0..self.entries.len()).map(|at| self.entry(at).0).collect();
-        let (first, last) = (keys.first().copied().unwrap_or_default(), keys.last().copied().unwrap_or_default());
+        let first = keys.first().copied().unwrap_or_default();
+        let last = keys.last().copied().unwrap_or_default();
         let prefix_len = first.iter().zip(last).take_while(|(a, b)| a == b).count();
         put_u32(out, u32::try_from(keys.len()).expect("a table has less than 2^32 blocks"));
         put_u16(out, u16::try_from(prefix_len).expect("bounded by KEY_BYTES_MAX"));
         put_u16(out, 0);
         out.extend_from_slice(&first[..prefix_len]);
-        self.entries.iter().for_each(|entry| put_u64(out, entry.2));
-        self.entries.iter().for_each(|entry| put_u64(out, entry.1.to_u64()));
+        for entry in &self.entries {
+            put_u64(out, entry.2);
+        }
+        for entry in &self.entries {
+            put_u64(out, entry.1.to_u64());
+        }
         let mut end = 0;
         for key in &keys {
             end += key.len() - prefix_len;
             put_u32(out, u32::try_from(end).expect("an index is less than 4 GiB"));
         }
-        keys.iter().for_each(|key| out.extend_from_slice(&key[prefix_len..]));
+        for key in &keys {
+            out.extend_from_slice(&key[prefix_len..]);
+        }
     }
 }
 
@@ -152,7 +159,9 @@ impl Index {
 
     fn parse(bytes: &[u8], first_offset: u64) -> Option<Index> {
         let mut d = Decoder::new(bytes);
-        let (count, prefix_len, zero) = (d.u32()? as usize, usize::from(d.u16()?), d.u16()?);
+        let count = d.u32()? as usize;
+        let prefix_len = usize::from(d.u16()?);
+        let zero = d.u16()?;
         let prefix = d.take(prefix_len)?.into();
         if count == 0 || zero != 0 || d.rest().len() / ENTRY_BYTES < count {
             return None;
@@ -161,7 +170,8 @@ impl Index {
         let tags = column(count, || d.u64().and_then(Tag::from_u64))?;
         let suffix_ends = column(count, || d.u32())?;
         let suffixes = d.rest();
-        let (mut heads, mut start) = (Vec::with_capacity(count), 0);
+        let mut heads = Vec::with_capacity(count);
+        let mut start = 0;
         for end in &suffix_ends {
             let suffix = suffixes.get(start..*end as usize)?;
             if prefix_len + suffix.len() > KEY_BYTES_MAX {

@@ -210,10 +210,13 @@ impl<E: Env> TableIterator<E> {
 
     /// Counts a move to block `at` for the read-ahead.
     fn note_move(&mut self, at: usize) {
-        let (next, before) = (at == self.block_at + 1, at + 1 == self.block_at);
+        let next = at == self.block_at + 1;
+        let before = at + 1 == self.block_at;
         let is_neighbour = !self.block.is_empty() && (next || before);
         if !is_neighbour || before != self.backward {
-            (self.moves, self.ahead_bytes, self.backward) = (0, AHEAD_BYTES_MIN, before);
+            self.moves = 0;
+            self.ahead_bytes = AHEAD_BYTES_MIN;
+            self.backward = before;
         }
         self.moves = self.moves.saturating_add(u32::from(is_neighbour));
     }
@@ -233,7 +236,8 @@ impl<E: Env> TableIterator<E> {
         // If the read fails, nothing counts as read ahead.
         let mut ahead = std::mem::take(&mut self.ahead);
         self.table.read_stored_into(stretch, &mut ahead)?;
-        (self.ahead, self.ahead_offset) = (ahead, stretch.offset);
+        self.ahead = ahead;
+        self.ahead_offset = stretch.offset;
         self.ahead_bytes = (self.ahead_bytes * 2).min(ahead_bytes_max(&self.table));
         self.take_ahead(handle).expect("just read")
     }

@@ -145,7 +145,8 @@ impl TableInfo {
 impl TableInfo {
     /// Sets the sequence number of every entry to `seq`.
     fn give(&mut self, seq: SeqNum) {
-        (self.seq_min, self.seq_max) = (seq, seq);
+        self.seq_min = seq;
+        self.seq_max = seq;
         for (_, tag) in [&mut self.smallest, &mut self.largest] {
             *tag = Tag::new(seq, tag.kind());
         }

@@ -80,7 +80,8 @@ impl<E: Env> Table<E> {
         let stretch = |keys: &[InBlock<'_>]| keys[0].place.block;
         let begin = stretch(blocks[0]).offset;
         let joined = |pair: &&[&[InBlock<'_>]]| {
-            let (one, next) = (stretch(pair[0]), stretch(pair[1]));
+            let one = stretch(pair[0]);
+            let next = stretch(pair[1]);
             next.offset - one.end() <= GAP_BYTES_MAX && next.end() - begin <= JOINED_BYTES_MAX
         };
         1 + blocks.windows(2).take_while(joined).count()
@@ -95,7 +96,8 @@ impl<E: Env> Table<E> {
             return search(blocks[0], &self.read_block(blocks[0][0].place.block, true)?);
         };
         self.reached("lsm.multi_get_joined");
-        let (begin, end) = (first[0].place.block.offset, last[0].place.block.end());
+        let begin = first[0].place.block.offset;
+        let end = last[0].place.block.end();
         let stored = self.read_stored(BlockHandle { offset: begin, bytes: end - begin })?;
         for keys in blocks {
             let handle = keys[0].place.block;

@@ -230,7 +230,8 @@ impl<E: Env> Table<E> {
 
     /// As [`verify`](Self::verify). `before` gets the end of each data block before its read, and may delay or end the check.
     pub(in crate::lsm) fn verify_paced(&self, before: &mut dyn FnMut(u64) -> Result<()>) -> Result<TableInfo> {
-        let (file, path) = (&self.file, self.path.as_path());
+        let file = &self.file;
+        let path = self.path.as_path();
         let (footer, version, footer_offset) =
             self.mark.watched(0, || read_footer(file, path, self.parts.info.file_no))?;
         let header = read_key_header(file, path, &footer, footer_offset)?;
@@ -495,9 +496,11 @@ fn read_parts(
             set_of(&fragments).map(Arc::new)
         }
     };
-    let (file_bytes, key_id) = (footer_offset + FOOTER_BYTES as u64, seal.key.map_or(0, |key| key.header().key_id));
-    let (expiries, hidden_bytes, last_expired) =
-        (properties.expiries, properties.hidden_bytes, properties.last_expired);
+    let file_bytes = footer_offset + FOOTER_BYTES as u64;
+    let key_id = seal.key.map_or(0, |key| key.header().key_id);
+    let expiries = properties.expiries;
+    let hidden_bytes = properties.hidden_bytes;
+    let last_expired = properties.last_expired;
     let info = footer.info(file_bytes, key_id, properties, ranges.as_ref().map(|ranges| ranges.info()));
     Ok(Parts { info, resident, blocks: footer.blocks as usize, ranges, expiries, hidden_bytes, last_expired })
 }

@@ -281,7 +281,8 @@ impl<E: Env> Salvage<E> {
             }
         };
         let known_end = self.footer.as_ref().map(|footer| footer.data_bytes);
-        let (mut at, mut in_data) = (0, true);
+        let mut at = 0;
+        let mut in_data = true;
         while let Some(len) = self.seal().find_end(&bytes[at..], at as u64) {
             let handle = BlockHandle { offset: at as u64, bytes: len as u64 };
             in_data &= known_end.is_none_or(|end| handle.offset < end);
@@ -338,7 +339,9 @@ impl Walk {
         };
         let mut first = Vec::new();
         if let (Some(open), Ok(_)) = (self.open.take(), block.read(0, &mut first)) {
-            problems[open..].iter_mut().for_each(|problem| problem.before = Some(first.clone()));
+            for problem in &mut problems[open..] {
+                problem.before = Some(first.clone());
+            }
         }
         let mut last = Vec::new();
         if let Ok((tag, _)) = block.read(block.len() - 1, &mut last) {

@@ -224,7 +224,8 @@ mod tests {
         let key = key();
         for key in [None, Some(&key)] {
             for used in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd] {
-                let (mut stored, seal) = (vec![0; 40], Seal::new(3, key));
+                let mut stored = vec![0; 40];
+                let seal = Seal::new(3, key);
                 seal.seal_stored(&mut stored, 0, 0, used, 1 << 30);
                 assert!(seal.unseal(&stored, 0).unwrap_err().contains("impossible"));
             }

@@ -87,7 +87,8 @@ fn some_entries(count: u64) -> Entries {
 fn any_options() -> impl Strategy<Value = TableOptions> {
     let compression =
         prop::sample::select(vec![Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd]);
-    let (sizes, bits) = (prop::sample::select(vec![64usize, 100, 300, 4096]), prop::sample::select(vec![0u8, 1, 15]));
+    let sizes = prop::sample::select(vec![64usize, 100, 300, 4096]);
+    let bits = prop::sample::select(vec![0u8, 1, 15]);
     (sizes, compression, bits, any::<bool>()).prop_map(|(block_bytes, compression, filter_bits_per_key, encrypted)| {
         TableOptions { block_bytes, compression, filter_bits_per_key, encryption: encrypted.then(ring) }
     })
@@ -216,8 +217,8 @@ fn jumbo_entries_have_a_block_each_and_are_not_copied() {
             assert!(iter.key() == key && iter.value() == value);
             iter.next().unwrap();
         }
-        let (first, second) =
-            (table.get(b"b", SeqNum(9)).unwrap().unwrap().1, table.get(b"b", SeqNum(9)).unwrap().unwrap().1);
+        let first = table.get(b"b", SeqNum(9)).unwrap().unwrap().1;
+        let second = table.get(b"b", SeqNum(9)).unwrap().unwrap().1;
         assert_eq!(first.as_ptr(), second.as_ptr(), "both are slices of the cached block");
     }
 }
@@ -322,7 +323,8 @@ fn blocks_that_changed_positions_are_refused() {
         &entries,
     );
     let table = open(&path, 0).unwrap();
-    let (first, second) = (blocks(&table)[1], blocks(&table)[2]);
+    let first = blocks(&table)[1];
+    let second = blocks(&table)[2];
     assert_eq!(first.bytes, second.bytes);
     let mut bytes = std::fs::read(&path).unwrap();
     let (a, b) = (first.offset as usize, second.offset as usize);

@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn steps_of_the_wall_clock_change_nothing_while_the_engine_is_open() {
-        let (env, clock) = (TestEnv::below(), Clock::default());
+        let env = TestEnv::below();
+        let clock = Clock::default();
         assert_eq!((clock.now(&env), clock.to_record(&env)), (0, (None, None)), "no value expires");
         env.set_wall(10 * SECOND);
         let mut recorded = None;

@@ -79,7 +79,9 @@ mod tests {
 
     fn of(times: impl Iterator<Item = u64>) -> Option<Expiries> {
         let mut sample = Sample::default();
-        times.for_each(|time| sample.note(&time.to_le_bytes()));
+        for time in times {
+            sample.note(&time.to_le_bytes());
+        }
         assert!(sample.times.len() <= SAMPLE_MAX);
         sample.finish()
     }

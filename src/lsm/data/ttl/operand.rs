@@ -92,7 +92,8 @@ pub(in crate::lsm) fn join_alike(
     mut join: impl FnMut(Vec<(Tag, Value)>) -> Vec<(Tag, Value)>,
 ) -> Vec<Operand> {
     let plain = |operand: Operand| (Tag::new(operand.seq, ValueKind::Merge), operand.value);
-    let (mut joined, mut operands) = (Vec::new(), operands.peekable());
+    let mut joined = Vec::new();
+    let mut operands = operands.peekable();
     while let Some(first) = operands.next() {
         let mut time = first.time;
         let mut alike = vec![plain(first)];

@@ -36,8 +36,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 /// Returns the entries of the steps, newest first, the time of each step, and the value and expiry time of the key after each step.
 fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
-    let (mut now, mut entries, mut times) = (100, Entries::new(), Vec::new());
-    let (mut held, mut after): (Held, Vec<_>) = (None, Vec::new());
+    let mut now = 100;
+    let mut entries = Entries::new();
+    let mut times = Vec::new();
+    let mut held: Held = None;
+    let mut after: Vec<_> = Vec::new();
     for (seq, step) in (1u8..).zip(steps) {
         let letter = char::from(b'a' + seq - 1).to_string();
         let (Step::Put(passes) | Step::Delete(passes) | Step::Expire(passes, _) | Step::Merge(passes)) = step;
@@ -86,7 +89,8 @@ fn read(layers: &[Entries], at: ReadPoint) -> [Option<String>; 2] {
 /// Rewrites `layers` into one, for `readers`. There are no newer layers if `top` is set, and no older ones if `bottom` is set. A value in older
 /// layers expires as `below` tells.
 fn rewritten(layers: &[Entries], readers: &[ReadPoint], top: bool, bottom: bool, below: Expiry) -> Entries {
-    let (mut iter, mut written) = (iterator(layers), Entries::new());
+    let mut iter = iterator(layers);
+    let mut written = Entries::new();
     let mut rewrite =
         Rewrite::new(&StdEnv, readers.to_vec(), None, merger(), None, Arc::default()).between(|_, _| below, |_| !top);
     let mut out = |(key, tag, value): Read<'_>| {

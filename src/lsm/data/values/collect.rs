@@ -37,7 +37,8 @@ pub(in crate::lsm) struct WastefulFile {
 
 impl<E: Env> Live<E> {
     fn is_collected(&self, urgency: Urgency) -> bool {
-        let (garbage, all) = (self.garbage_bytes(), self.file.info().record_bytes());
+        let garbage = self.garbage_bytes();
+        let all = self.file.info().record_bytes();
         match urgency {
             Urgency::Spare => garbage > all / 2,
             Urgency::Asked { key_id } => garbage > all / 2 || self.file.key_id() != key_id,

@@ -216,7 +216,8 @@ impl<E: Env> ValueFile<E> {
     /// The first damage, or an error of `see`.
     pub fn records(&self, see: SeeRecord<'_>) -> Result<()> {
         let footer = self.check_ends()?;
-        let (mut at, mut seen) = (HEADER_BYTES as u64, 0);
+        let mut at = HEADER_BYTES as u64;
+        let mut seen = 0;
         while at < footer.end {
             let damaged = |damage: Damage| Error::corruption(&self.path, at, damage);
             let stretch = self.read(at, LENGTH_BYTES)?;
@@ -288,8 +289,12 @@ impl<E: Env> ValueFileWriter<E> {
         let file = env.disk().open(path, OpenMode::CreateNew).map_err(|error| Error::io("create", path, error))?;
         let mut buffer = Vec::new();
         put_header(&mut buffer, file_no, key.as_ref().map(FileKey::header));
-        let (env, path, payload) = (env.clone(), path.to_path_buf(), Vec::new());
-        let (backoff, buffer_offset, records) = (Backoff::default(), 0, 0);
+        let env = env.clone();
+        let path = path.to_path_buf();
+        let payload = Vec::new();
+        let backoff = Backoff::default();
+        let buffer_offset = 0;
+        let records = 0;
         Ok(ValueFileWriter {
             env,
             file,

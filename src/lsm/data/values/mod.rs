@@ -228,7 +228,8 @@ impl<E: Env> ValueFiles<E> {
         let mut sums: BTreeMap<u64, ValueUse> = BTreeMap::new();
         for used in tables.flat_map(|table| &table.values) {
             let sum = sums.entry(used.file_no).or_insert(ValueUse { file_no: used.file_no, ..ValueUse::default() });
-            (sum.records, sum.bytes) = (sum.records + used.records, sum.bytes + used.bytes);
+            sum.records += used.records;
+            sum.bytes += used.bytes;
         }
         let known: BTreeMap<u64, ValueUse> = self.0.iter().map(|(file_no, of)| (*file_no, of.used)).collect();
         let differs = |file_no: &&u64| sums.get(file_no) != known.get(file_no);

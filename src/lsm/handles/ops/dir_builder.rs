@@ -79,7 +79,8 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         match entries.iter().find(|entry| !is_nothing(entry) && !entry.belongs_to_volume()) {
             None => Ok(fresh),
             Some(entry) => {
-                let (dir, name) = (dir.display(), entry.name.display());
+                let dir = dir.display();
+                let name = entry.name.display();
                 Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; name a new directory")))
             }
         }
@@ -124,7 +125,8 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
     pub(super) fn finish(&self, file_no: u64, edit: &VersionEdit) -> Result<()> {
         assert_eq!(edit.wal_lsn, Some(Lsn(0)), "the log begins here");
         drop(Manifest::create(self.env, self.dir, file_no, edit, self.keys)?);
-        let (disk, path) = (self.env.disk(), self.dir.join(INCOMPLETE));
+        let disk = self.env.disk();
+        let path = self.dir.join(INCOMPLETE);
         match disk.remove(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", &path, error)),
             _ => {}

@@ -98,7 +98,8 @@ impl<E: Env> Core<E> {
         self.check_running()?;
         tree.check_there()?;
         let values = Separator::new(self, tree.options(), Arc::default(), Default::default());
-        let (tables, numbers) = (Vec::new(), Vec::new());
+        let tables = Vec::new();
+        let numbers = Vec::new();
         let mut staged = Staged { core: self, tree, builder: None, last_key: None, values, tables, numbers };
         let written = staged.write(entries).and_then(|()| staged.values.finish()).and_then(|()| self.sync_dir(false));
         let Staged { builder, tables, mut numbers, values, .. } = staged;
@@ -228,12 +229,14 @@ impl<E: Env> Core<E> {
             // A stalled writer needed a compaction. Its outputs may go where these tables would, so retry.
             return Ok(Step::Again(tables));
         }
-        let (before, count) = (leader.last_seq, tables.len() as u64);
+        let before = leader.last_seq;
+        let count = tables.len() as u64;
         if before.0 + count >= SeqNum::MAX.0 {
             return Err(Error::invalid_argument("sequence numbers are used up"));
         }
         self.resolve_last_ingest(leader)?;
-        let (end, seq) = (self.append_nothing(SeqNum(before.0 + 1), count)?, SeqNum(before.0 + count));
+        let end = self.append_nothing(SeqNum(before.0 + 1), count)?;
+        let seq = SeqNum(before.0 + count);
         let show = || self.show_ingested(tree, seq);
         leader.is_settled = false;
         self.use_numbers(leader, seq);
@@ -360,7 +363,8 @@ impl<E: Env> Staged<'_, E> {
         let options = self.tree.options();
         let builder_bytes_max = self.core.budget().map_or(u64::MAX, |budget| budget.builder_bytes());
         for (at, (key, value)) in entries.into_iter().enumerate() {
-            let (key, value) = (key.as_ref(), value.as_ref());
+            let key = key.as_ref();
+            let value = value.as_ref();
             self.check(key, value)?;
             if at.is_multiple_of(256) {
                 self.core.check_running()?;
@@ -384,7 +388,8 @@ impl<E: Env> Staged<'_, E> {
 
     fn check(&self, key: &[u8], value: &[u8]) -> Result<()> {
         if key.len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
-            let (key, value) = (key.len(), value.len());
+            let key = key.len();
+            let value = value.len();
             return Err(Error::invalid_argument(format_args!(
                 "a key of {key} bytes (at most {KEY_BYTES_MAX}) with a value of {value} bytes (at most {VALUE_BYTES_MAX})"
             )));
@@ -401,7 +406,8 @@ impl<E: Env> Staged<'_, E> {
 
     fn builder(&mut self) -> Result<&mut TableBuilder<E>> {
         if self.builder.is_none() {
-            let (core, tree) = (self.core, self.tree);
+            let core = self.core;
+            let tree = self.tree;
             let number = core.new_file_number();
             self.numbers.push(number);
             // Use the options of the last level, because most ingested tables go there.

@@ -110,7 +110,9 @@ impl<E: Env> LiveFiles<E> {
     pub(super) fn as_edit(&self) -> VersionEdit {
         let mut trees = self.trees.clone();
         let tables = trees.iter_mut().flat_map(|tree| &mut tree.added);
-        tables.for_each(|(_, info)| info.is_cold = false);
+        for (_, info) in tables {
+            info.is_cold = false;
+        }
         VersionEdit {
             next_file: Some(self.next_file + 1),
             last_seq: Some(self.position.seq),

@@ -61,7 +61,8 @@ impl<E: Env> PinnedFiles<'_, E> {
 
     /// Returns name and content of the MANIFEST, of `CURRENT`, and of the file that explains a mark.
     pub(crate) fn manifest(&self) -> Vec<(String, Vec<u8>)> {
-        let (core, number) = (self.engine.core(), self.live.next_file);
+        let core = self.engine.core();
+        let number = self.live.next_file;
         let key = FileKey::create(&core.env, core.options.encryption.as_ref(), FileKind::Manifest, number);
         let manifest = encode_file(number, &self.live.as_edit(), key.as_ref());
         let mut files =

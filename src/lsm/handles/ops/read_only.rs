@@ -358,7 +358,9 @@ impl<E: Env> ReadOnly<E> {
     /// Returns sizes of all keyspaces and counters of this view's reads. The writer's counters are not known here.
     #[inline(never)]
     pub fn statistics(&self) -> Statistics {
-        let (seen, cache, counters) = (self.seen(), &self.inner.cache, &self.inner.counters);
+        let seen = self.seen();
+        let cache = &self.inner.cache;
+        let counters = &self.inner.counters;
         let trees: Vec<_> = seen.all().collect();
         let (value_files, value_bytes, value_garbage_bytes) = sum_values(&trees);
         let full = || trees.iter().flat_map(|current| &current.immutables);
@@ -418,7 +420,8 @@ struct ScanContext<'a, E: Env> {
 impl<E: Env> ScanContext<'_, E> {
     /// Continues the scan that has found `known`, if only the log has grown. Returns `None` if a whole scan has to decide.
     fn continued(&self, known: &Seen<E>, last: ScanEnd<E>) -> Option<Scan<E>> {
-        let (ScanEnd { manifest, mut replayed, chain, end }, wal_dir) = (last, self.dir.join(WAL_DIR));
+        let ScanEnd { manifest, mut replayed, chain, end } = last;
+        let wal_dir = self.dir.join(WAL_DIR);
         if !is_unchanged(self.env, self.dir, manifest) {
             return None;
         }
@@ -426,7 +429,9 @@ impl<E: Env> ScanContext<'_, E> {
         let before = beside_entries(&replayed);
         let end = chain.replay_after(end, &mut |frame| replayed.apply(self.env, frame, self.options, &wal_dir)).ok()?;
         let at = ReadPoint { seq: replayed.seen(), time: known.clock.now(self.env) };
-        let (trees, names, clock) = (Arc::clone(&known.trees), Arc::clone(&known.names), Arc::clone(&known.clock));
+        let trees = Arc::clone(&known.trees);
+        let names = Arc::clone(&known.names);
+        let clock = Arc::clone(&known.clock);
         let seen = Seen { trees, names, at, clock, log_keys: chain.key_ids() };
         (beside_entries(&replayed) == before).then(|| (seen, Some(ScanEnd { manifest, replayed, chain, end })))
     }
@@ -436,7 +441,8 @@ impl<E: Env> ScanContext<'_, E> {
         let mut pause = PAUSE_MIN;
         // The MANIFEST in force before the scan. It is read only after a scan whose failure a change would explain.
         let mut before = None;
-        let (mut last, mut has_changed) = (None, false);
+        let mut last = None;
+        let mut has_changed = false;
         for _ in 0..ATTEMPTS {
             let looked = self.once();
             if let Ok((seen, false)) = looked {
@@ -465,7 +471,8 @@ impl<E: Env> ScanContext<'_, E> {
         if let Some(error) = last.take_if(|error| !has_changed && lacks_file(error)) {
             return Err(error);
         }
-        let (dir, last) = (self.dir.display(), last.map_or_else(String::new, |error| error.to_string()));
+        let dir = self.dir.display();
+        let last = last.map_or_else(String::new, |error| error.to_string());
         let what = format!("{dir} changed under each of {ATTEMPTS} looks, try again; the last one met: {last}");
         Err(Error::wrap(ErrorKind::WouldBlock, io::Error::other(what)))
     }
@@ -486,7 +493,8 @@ impl<E: Env> ScanContext<'_, E> {
             found.list_cold(self.env, cold)?;
         }
         let (tables, files) = self.known.map(|known| (known.tables(), known.values())).unwrap_or_default();
-        let (table, values) = (|number| tables.get(&number).cloned(), |number| files.get(&number).cloned());
+        let table = |number| tables.get(&number).cloned();
+        let values = |number| files.get(&number).cloned();
         let known = Known { table: &table, values: &values };
         let mut versions = BTreeMap::new();
         for (keyspace, tree) in &durable.trees {
@@ -508,8 +516,8 @@ impl<E: Env> ScanContext<'_, E> {
         let clock = before.map_or_else(|| Arc::new(Clock::new(self.env, replayed.clock)), Arc::clone);
         let at = ReadPoint { seq: replayed.seen(), time: clock.now(self.env) };
         let log_keys = log.as_ref().map(|(chain, _)| chain.key_ids()).unwrap_or_default();
-        let (seen, has_ingest) =
-            (Seen { trees: Arc::new(trees), names, at, clock, log_keys }, replayed.ingested.is_some());
+        let seen = Seen { trees: Arc::new(trees), names, at, clock, log_keys };
+        let has_ingest = replayed.ingested.is_some();
         let end = log.zip(durable.file).filter(|_| !replayed.is_unsettled());
         Ok(((seen, end.map(|((chain, end), manifest)| ScanEnd { manifest, replayed, chain, end })), has_ingest))
     }

@@ -188,7 +188,9 @@ impl<E: Env> Engine<E> {
         let snapshot = engine.snapshot();
         let reads = Arc::new(Mutex::<E, _>::new(ReadSet::new(bytes_max)));
         let holdings = pessimistic.then(|| HeldLocks::new(&engine.own().locks, lock_timeout));
-        let (writes, dead, savepoints) = (WriteSet::default(), BTreeMap::new(), Vec::new());
+        let writes = WriteSet::default();
+        let dead = BTreeMap::new();
+        let savepoints = Vec::new();
         Transaction { engine, snapshot, writes, dead, changes: SeqNum(0), reads, savepoints, holdings }
     }
 }
@@ -349,7 +351,8 @@ impl<E: Env> Transaction<E> {
     /// [limit](crate::base::limits), or if the transaction would take more memory than [`TransactionOptions::bytes_max`]. In a pessimistic
     /// transaction also as [`get_for_update`](Transaction::get_for_update). After an error the transaction is unchanged.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        let (key, value) = (key.as_ref(), value.as_ref());
+        let key = key.as_ref();
+        let value = value.as_ref();
         let operation = Operation { keyspace: DEFAULT_KEYSPACE, kind: ValueKind::Put, key, value };
         self.write(&self.default_tree().clone(), operation)
     }
@@ -359,7 +362,8 @@ impl<E: Env> Transaction<E> {
     /// # Errors
     /// As [`put`](Transaction::put), and if the keyspace was dropped or belongs to another engine.
     pub fn put_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        let (key, value) = (key.as_ref(), value.as_ref());
+        let key = key.as_ref();
+        let value = value.as_ref();
         let operation = Operation { keyspace: keyspace.id(), kind: ValueKind::Put, key, value };
         self.write(self.tree_of(keyspace)?, operation)
     }
@@ -369,7 +373,8 @@ impl<E: Env> Transaction<E> {
     /// # Errors
     /// As [`put`](Transaction::put).
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
-        let (key, value) = (key.as_ref(), &[][..]);
+        let key = key.as_ref();
+        let value = &[][..];
         let operation = Operation { keyspace: DEFAULT_KEYSPACE, kind: ValueKind::Delete, key, value };
         self.write(&self.default_tree().clone(), operation)
     }
@@ -379,7 +384,8 @@ impl<E: Env> Transaction<E> {
     /// # Errors
     /// As [`put_in`](Transaction::put_in).
     pub fn delete_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<()> {
-        let (key, value) = (key.as_ref(), &[][..]);
+        let key = key.as_ref();
+        let value = &[][..];
         let operation = Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value };
         self.write(self.tree_of(keyspace)?, operation)
     }
@@ -389,7 +395,8 @@ impl<E: Env> Transaction<E> {
     /// # Errors
     /// As [`put`](Transaction::put).
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
-        let (keyspace, kind) = (DEFAULT_KEYSPACE, ValueKind::PutTtl);
+        let keyspace = DEFAULT_KEYSPACE;
+        let kind = ValueKind::PutTtl;
         let value = ttl::format::encode(ttl, value.as_ref());
         let operation = Operation { keyspace, kind, key: key.as_ref(), value: &value };
         self.write(&self.default_tree().clone(), operation)
@@ -480,7 +487,9 @@ impl<E: Env> Transaction<E> {
         if self.writes.len() > savepoint.operations {
             self.writes.truncate(savepoint.operations);
             // Keys return that its deletes had hidden. Living iterators go on with the old stretches.
-            self.dead.values_mut().for_each(|dead| *dead = Arc::new(SkipRanges::new()));
+            for dead in self.dead.values_mut() {
+                *dead = Arc::new(SkipRanges::new());
+            }
         }
         if let Some(holdings) = &mut self.holdings {
             holdings.truncate(savepoint.locks);
@@ -664,7 +673,9 @@ impl<E: Env> Transaction<E> {
         let plain: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).filter(is_plain).collect();
         let committed = core.get_many(tree, &plain, Some(&self.snapshot))?;
         let mut reads = self.reads.lock();
-        plain.iter().try_for_each(|key| reads.cover(tree, key, Edge::Through(key)))?;
+        for key in &plain {
+            reads.cover(tree, key, Edge::Through(key))?;
+        }
         drop(reads);
         let mut committed = committed.into_iter();
         let value = |key: &K| match is_plain(&key.as_ref()) {
@@ -720,10 +731,12 @@ impl<E: Env> Transaction<E> {
             Arc::new(Recorded { reads: Arc::clone(&self.reads), tree: Arc::clone(tree) });
         planted!(core.env, "txn_range_end_unrecorded" => let recorder = read_set::without_ends(recorder));
         let merger = if self.writes.merges(tree.id) { tree.given_merger() } else { tree.merger() };
-        let (at, writes) = (self.snapshot.at(), self.writes.view(tree.id));
+        let at = self.snapshot.at();
+        let writes = self.writes.view(tree.id);
         let mut notes = tree.notes(at.seq);
         if let Some(writes) = writes.clone() {
-            let (shared, own) = (notes.map(|notes| notes.stretches), Arc::clone(&self.dead[&tree.id]));
+            let shared = notes.map(|notes| notes.stretches);
+            let own = Arc::clone(&self.dead[&tree.id]);
             let hints =
                 OwnHints { writes, has_ranges: self.writes.has_ranges(tree.id), shared, own, changes: self.changes };
             notes = Some(SkipRangeReader { stretches: Arc::new(hints), sees: at.seq });

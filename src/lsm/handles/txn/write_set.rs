@@ -84,7 +84,11 @@ impl WriteSet {
         };
         match (self.views.entry(operation.keyspace).or_default().get_mut(), &replaced) {
             (Some(view), Replaced::Key(_)) => view.insert(operation),
-            (Some(view), Replaced::Range(covered, _)) => covered.iter().for_each(|(key, _)| view.remove(key)),
+            (Some(view), Replaced::Range(covered, _)) => {
+                for (key, _) in covered {
+                    view.remove(key);
+                }
+            }
             (None, _) => {}
         }
         self.untidy |= !matches!(&replaced, Replaced::Key(None))
@@ -103,7 +107,9 @@ impl WriteSet {
     pub(super) fn view(&self, keyspace: u32) -> Option<WriteView> {
         let build = || {
             let mut view = WriteView::default();
-            self.index[&keyspace].values().for_each(|at| view.insert(self.batch.operation_at(*at)));
+            for at in self.index[&keyspace].values() {
+                view.insert(self.batch.operation_at(*at));
+            }
             view
         };
         Some(self.views.get(&keyspace)?.get_or_init(build).clone())
@@ -161,7 +167,9 @@ impl WriteSet {
                 (Some(view), Replaced::Key(Some(before))) => view.insert(self.batch.operation_at(*before)),
                 (Some(view), Replaced::Key(None)) => view.remove(operation.key),
                 (Some(view), Replaced::Range(covered, _)) => {
-                    covered.iter().for_each(|(_, at)| view.insert(self.batch.operation_at(*at)));
+                    for (_, at) in covered {
+                        view.insert(self.batch.operation_at(*at));
+                    }
                 }
                 (None, _) => {}
             }
@@ -224,7 +232,8 @@ mod tests {
     type Raw = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
     fn written(raw: &Raw) -> WriteSet {
-        let (mut writes, engine) = (WriteSet::default(), Arc::default());
+        let mut writes = WriteSet::default();
+        let engine = Arc::default();
         for (key, value) in raw {
             writes.push(&engine, operation(key, value.as_deref())).unwrap();
         }
@@ -251,11 +260,14 @@ mod tests {
             |at| if at < COUNT / 2 { (2 * at, 2 * at + 1) } else { (2 * at - COUNT + 1, 2 * at - COUNT + 2) },
         ];
         for shape in shapes {
-            let (mut writes, engine) = (WriteSet::default(), Arc::default());
+            let mut writes = WriteSet::default();
+            let engine = Arc::default();
             for at in 0..COUNT {
                 let (begin, end) = shape(at);
-                let (begin, end) = (format!("{begin:06}"), format!("{end:06}"));
-                let (key, value) = (begin.as_bytes(), end.as_bytes());
+                let begin = format!("{begin:06}");
+                let end = format!("{end:06}");
+                let key = begin.as_bytes();
+                let value = end.as_bytes();
                 writes.push(&engine, Operation { keyspace: 0, kind: ValueKind::RangeDelete, key, value }).unwrap();
             }
             // A rollback restores the merged ranges one by one, so count them as its steps.

@@ -83,7 +83,8 @@ impl WriteView {
 
     /// Returns the write that is nearest to `bound` among those on its `side`.
     fn nearest(&self, bound: Bound<&[u8]>, side: Ordering) -> Option<&Write> {
-        let (mut link, mut found) = (&self.root, None);
+        let mut link = &self.root;
+        let mut found = None;
         while let Some(node) = link {
             let is_within = match bound {
                 Bound::Unbounded => true,

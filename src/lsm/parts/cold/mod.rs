@@ -90,7 +90,8 @@ impl ColdStorage {
 
     /// Checks every field against its range.
     pub(in crate::lsm) fn validate(&self, levels_max: usize) -> Result<()> {
-        let (dir, levels) = (self.dir.display(), self.levels);
+        let dir = self.dir.display();
+        let levels = self.levels;
         if !self.dir.is_absolute() || self.dir.to_str().is_none() {
             return Err(Error::invalid_argument(format_args!(
                 "Options::cold.dir is {dir}, must be an absolute path in UTF-8"
@@ -218,9 +219,11 @@ impl<E: Env> Pair<E> {
             io::ErrorKind::WouldBlock => Error::locked_by(&cold.dir, &error),
             _ => Error::io("lock", &cold.dir, error),
         })?;
-        let (own, theirs) = (Said::read(env, dir)?, Said::read(env, &cold.dir)?);
+        let own = Said::read(env, dir)?;
+        let theirs = Said::read(env, &cold.dir)?;
         check(env, dir, &own, &cold.dir, &theirs, named)?;
-        let (own, theirs) = (own.mark(), theirs.mark());
+        let own = own.mark();
+        let theirs = theirs.mark();
         let known = own.as_ref().or(theirs.as_ref()).map(|mark| mark.pair);
         let pair = known.unwrap_or_else(|| env.rand_u64());
         let mark = |other: &Path| Mark { pair, levels: cold.levels, other: other.to_path_buf() };
@@ -231,11 +234,12 @@ impl<E: Env> Pair<E> {
 
     /// Writes both files `COLD`, durably. Must be called before a table is written to the cold directory.
     pub(in crate::lsm) fn settle(&self, env: &E) -> Result<()> {
-        self.marks.iter().try_for_each(|(dir, mark)| {
+        for (dir, mark) in &self.marks {
             let path = dir.join(COLD);
             let written = write_file_atomic(env.disk(), &path, mark.encode().as_bytes());
-            written.map_err(|error| Error::io("write", &path, error))
-        })
+            written.map_err(|error| Error::io("write", &path, error))?;
+        }
+        Ok(())
     }
 }
 
@@ -292,7 +296,9 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
         && theirs.other != dir
         && has_original(env, theirs)
     {
-        let (original, dir, cold) = (theirs.other.display(), dir.display(), cold.display());
+        let original = theirs.other.display();
+        let dir = dir.display();
+        let cold = cold.display();
         return Err(Error::invalid_argument(format_args!(
             "{dir} is a copy of {original}, whose cold directory {cold} is: it cannot serve both. Make a checkpoint to have a copy, or remove \
              {original} if it is not needed any more"
@@ -311,7 +317,9 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
         None => Ok(()),
         Some(_) if damage.is_some() => damage.map_or(Ok(()), Err),
         Some(entry) => {
-            let (cold, name, dir) = (cold.display(), entry.name.display(), dir.display());
+            let cold = cold.display();
+            let name = entry.name.display();
+            let dir = dir.display();
             Err(Error::invalid_argument(format_args!(
                 "the cold directory {cold} holds {name}, which the engine in {dir} knows nothing of: name an empty directory"
             )))
@@ -328,7 +336,8 @@ fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
 
 /// Returns the error for a directory `cold` that belongs to another engine.
 fn foreign(cold: &Path, theirs: &Mark) -> Error {
-    let (cold, other) = (cold.display(), theirs.other.display());
+    let cold = cold.display();
+    let other = theirs.other.display();
     Error::invalid_argument(format_args!(
         "the cold directory {cold} belongs to another engine, last in {other}: name this one's, or an empty directory. If that engine is \
          gone, so may be what is in {cold}"

@@ -97,9 +97,16 @@ pub struct Cursor {
 
 impl Cursor {
     pub(in crate::lsm) fn new(iter: MergingIterator, view: ReadView, bounds: Bounds) -> Cursor {
-        let (key, origin, value, operands) = (Vec::new(), Vec::new(), Value::default(), Vec::new());
-        let (direction, loaded) = (Direction::Forward, OnceCell::new());
-        let (valid, is_ref, failed, passing) = (false, false, None, TombstoneRun::default());
+        let key = Vec::new();
+        let origin = Vec::new();
+        let value = Value::default();
+        let operands = Vec::new();
+        let direction = Direction::Forward;
+        let loaded = OnceCell::new();
+        let valid = false;
+        let is_ref = false;
+        let failed = None;
+        let passing = TombstoneRun::default();
         Cursor {
             iter,
             view,
@@ -337,7 +344,8 @@ impl Cursor {
             return Err(error.clone());
         }
         if self.is_ref {
-            (self.is_ref, self.loaded) = (false, OnceCell::new());
+            self.is_ref = false;
+            self.loaded = OnceCell::new();
         }
         let moved = movement(self);
         if let Err(error) = &moved {
@@ -430,9 +438,11 @@ impl Cursor {
     fn pass_forward(&mut self, mut skip: bool) -> Result<()> {
         self.direction = Direction::Forward;
         self.valid = false;
-        let (mut skips, mut newer) = (0, Newer::default());
+        let mut skips = 0;
+        let mut newer = Newer::default();
         while self.iter.valid() {
-            let (key, tag) = (self.iter.key(), self.iter.tag());
+            let key = self.iter.key();
+            let tag = self.iter.tag();
             if skip && same(key, &self.key) {
                 skips += 1;
                 if skips > SKIPS_MAX {
@@ -456,13 +466,15 @@ impl Cursor {
                 self.valid = true;
                 return Ok(());
             } else if tag.kind() == ValueKind::PutRef {
-                (self.valid, self.is_ref) = (true, true);
+                self.valid = true;
+                self.is_ref = true;
                 return Ok(());
             } else if tag.kind().is_merge() {
                 if self.merge_forward()? {
                     return Ok(());
                 }
-                (skip, skips) = (true, 0);
+                skip = true;
+                skips = 0;
                 continue;
             } else if tag.kind() != ValueKind::Delete && self.keep_alive() {
                 return Ok(());
@@ -470,7 +482,8 @@ impl Cursor {
                 let key = self.iter.key();
                 self.key.clear();
                 self.key.extend_from_slice(key);
-                (skip, skips) = (true, 0);
+                skip = true;
+                skips = 0;
                 if self.passing.is_time(&self.key, true)
                     && let Some((_, high)) = self.known_dead(true)
                 {
@@ -493,7 +506,8 @@ impl Cursor {
         self.key.clear();
         self.key.extend_from_slice(self.iter.key());
         self.operands.clear();
-        let (mut base, mut expiry) = (None, None);
+        let mut base = None;
+        let mut expiry = None;
         while self.iter.valid() && self.iter.key() == self.key.as_slice() {
             let tag = self.iter.tag();
             if !self.view.shows(tag) {
@@ -501,7 +515,8 @@ impl Cursor {
             } else if tag.kind().is_merge() {
                 self.operands.push(Operand::of(tag, self.iter.value_owned()));
             } else {
-                (base, expiry) = (self.base()?, self.expiry());
+                base = self.base()?;
+                expiry = self.expiry();
                 break;
             }
             self.iter.next()?;
@@ -541,7 +556,9 @@ impl Cursor {
     #[cold]
     fn keep_alive(&mut self) -> bool {
         let Some(value) = self.stored() else { return false };
-        (self.direction, self.value, self.valid) = (Direction::Merged, value, true);
+        self.direction = Direction::Merged;
+        self.value = value;
+        self.valid = true;
         self.is_ref = self.iter.tag().kind().is_ref();
         self.key.clear();
         self.key.extend_from_slice(self.iter.key());
@@ -586,12 +603,15 @@ impl Cursor {
         let kind = self.iter.tag().kind();
         let has_value = if kind.is_merge() {
             let has_value = self.merge_forward()?;
-            (self.direction, self.valid, self.is_ref) = (Direction::Backward, false, false);
+            self.direction = Direction::Backward;
+            self.valid = false;
+            self.is_ref = false;
             has_value
         } else {
             let value = self.stored();
             let has_value = value.is_some();
-            (self.value, self.is_ref) = (value.unwrap_or_default(), has_value && kind.is_ref());
+            self.value = value.unwrap_or_default();
+            self.is_ref = has_value && kind.is_ref();
             has_value
         };
         self.seek_before_key()?;
@@ -612,8 +632,10 @@ impl Cursor {
         self.direction = Direction::Backward;
         self.valid = false;
         // The kind of the newest version so far, and the versions below the collected operands.
-        let (mut found, mut below) = (None, Below::default());
-        let (mut versions, mut newer) = (0, Newer::default());
+        let mut found = None;
+        let mut below = Below::default();
+        let mut versions = 0;
+        let mut newer = Newer::default();
         while self.iter.valid() {
             if found.is_some() && self.iter.key() != self.key.as_slice() {
                 if found != Some(ValueKind::Delete) {
@@ -627,7 +649,8 @@ impl Cursor {
                     continue;
                 }
             }
-            let (key, tag) = (self.iter.key(), self.iter.tag());
+            let key = self.iter.key();
+            let tag = self.iter.tag();
             if key < self.bounds.low.as_slice() {
                 break;
             }
@@ -635,7 +658,8 @@ impl Cursor {
                 if found.is_none() {
                     self.key.clear();
                     self.key.extend_from_slice(key);
-                    (versions, below) = (0, Below::default());
+                    versions = 0;
+                    below = Below::default();
                 }
                 versions += 1;
                 if versions > SKIPS_MAX {

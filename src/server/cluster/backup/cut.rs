@@ -72,7 +72,9 @@ impl Marks {
 /// Draws the number of a cut.
 fn draw() -> CutId {
     let mut id = Vec::new();
-    (0..2).for_each(|_| put_u64(&mut id, HostEnv.rand_u64()));
+    for _ in 0..2 {
+        put_u64(&mut id, HostEnv.rand_u64());
+    }
     id.try_into().expect("16 bytes")
 }
 
@@ -83,7 +85,9 @@ fn number_of(id: &CutId) -> u64 {
 
 pub(super) fn encode_groups(groups: &[usize]) -> Vec<u8> {
     let mut out = Vec::new();
-    groups.iter().for_each(|group| put_u32(&mut out, *group as u32));
+    for group in groups {
+        put_u32(&mut out, *group as u32);
+    }
     out
 }
 
@@ -109,7 +113,8 @@ impl Cluster {
 
     /// Answers a request for a step of a cut; `None` if it is not understood.
     pub(crate) async fn answer_step(&self, request: &[u8]) -> Option<Outcome> {
-        let ((step, id), (sender, marked)) = (request.split_first()?, oneshot::channel());
+        let (step, id) = request.split_first()?;
+        let (sender, marked) = oneshot::channel();
         self.take_step(*step, id, move |groups| _ = sender.send(groups)).then_some(())?;
         let groups = timeout(MARK_TIME, marked).await.ok().and_then(Result::ok).unwrap_or_default();
         Some(Outcome::Done(encode_groups(&groups).into()))
@@ -198,12 +203,14 @@ impl Cluster {
 
     /// Connects to the other nodes before any reply is held. Returns the function that asks them all for a step of a cut.
     async fn connect_for(&self, id: CutId) -> impl Fn(u8) + Sync {
-        let (mut queues, mut released) = (Vec::new(), Vec::new());
+        let mut queues = Vec::new();
+        let mut released = Vec::new();
         for node in self.links.members().others() {
             if self.links.version(node) < VERSION_WITH_GOSSIP {
                 released.push(node);
             } else if let Ok(mut requester) = self.links.requester(node).await {
-                let ((queue, mut steps), marks) = (mpsc::unbounded_channel(), self.marks.clone());
+                let (queue, mut steps) = mpsc::unbounded_channel();
+                let marks = self.marks.clone();
                 queues.push(queue);
                 self.links.spawn("cut", async move {
                     while let Some(step) = steps.recv().await {
@@ -215,16 +222,19 @@ impl Cluster {
             }
         }
         move |step| {
-            queues.iter().for_each(|queue| _ = queue.send(step));
-            released
-                .iter()
-                .for_each(|node| self.links.ask(*node, FrameKind::Ask, encode_ask(number_of(&id), step, &id)));
+            for queue in queues.iter() {
+                queue.send(step);
+            }
+            for node in &released {
+                self.links.ask(*node, FrameKind::Ask, encode_ask(number_of(&id), step, &id));
+            }
         }
     }
 
     /// Asks all leaders to mark a cut. Returns them, if all groups were marked in time.
     async fn mark(&self, id: CutId, ask_others: &(impl Fn(u8) + Sync)) -> Option<Markers> {
-        let (marks, own) = (self.marks.clone(), self.number);
+        let marks = self.marks.clone();
+        let own = self.number;
         *marks.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
         ask_others(MARK);
         self.node.mark_cut(id, move |groups| marks.note(number_of(&id), own, groups));

@@ -91,7 +91,9 @@ impl Cluster {
             let stores = decode_groups(groups).into_iter().map(|group| self.node.take_cut(*id, group));
             Some((stores.collect::<Option<Vec<_>>>()?, *compresses == 1))
         });
-        let (now_ms, replies, runtime) = (self.now_ms(), to.clone(), Host::current());
+        let now_ms = self.now_ms();
+        let replies = to.clone();
+        let runtime = Host::current();
         let reply = move |outcome| runtime.block_on(replies.send(outcome)).map_err(|_| Error::closed());
         let started = taken.ok_or("it no longer has the cut".to_owned()).and_then(|(stores, compresses)| {
             let send = move || {

@@ -85,7 +85,8 @@ impl BootstrapListener {
         config: &Config,
         named: &mut Introductions,
     ) -> Result<(), ServerError> {
-        let (dir, applicant) = (NodeDir::within(&config.data_dir), applicant(commands, config, &self.guard)?);
+        let dir = NodeDir::within(&config.data_dir);
+        let applicant = applicant(commands, config, &self.guard)?;
         let mut joining: Option<(ListedNode, Attempt<'_>)> = None;
         loop {
             let seed = joining.as_ref().map(|(seed, _)| seed.clone());
@@ -139,7 +140,8 @@ async fn answer_request(
         let own = config.own_address(reached)?;
         applicant.check_reach(&own, &other).map(|()| own)
     };
-    let (invitation, again) = (std::str::from_utf8(&data).ok().map(ListedNode::parse), Outcome::Elsewhere(NodeId(0)));
+    let invitation = std::str::from_utf8(&data).ok().map(ListedNode::parse);
+    let again = Outcome::Elsewhere(NodeId(0));
     let answered = match (kind, read_application(Program::Server, &data), invitation) {
         (RequestKind::Join, ..) if !is_trusted => Err(UNPROVEN.into()),
         (RequestKind::Join, Some((token, other)), _)

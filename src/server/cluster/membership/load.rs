@@ -120,7 +120,8 @@ fn restore(
     members: &NodeList,
     progress: Progress<'_>,
 ) -> Result<(), ServerError> {
-    let (target, guard) = (config.value(setting::BACKUP_TARGET), guard_of(config)?);
+    let target = config.value(setting::BACKUP_TARGET);
+    let guard = guard_of(config)?;
     let applicant = applicant(commands, config, &guard)?;
     let ask = |node| run_blocking(|| Host::current().block_on(applicant.has_data_at(members.node(node))));
     let repository = Repository::connect(HostEnv, &target, keys(&HostEnv, &config.key_file)?, || false)?;
@@ -163,7 +164,8 @@ fn found(
     progress: Progress<'_>,
 ) -> Result<(), ServerError> {
     let groups = groups_in(&NodeDir::within(&config.data_dir), config)?;
-    let (new, dir) = (config.data_dir.join(NEW_DIR), NodeDir::within(&config.data_dir).0);
+    let new = config.data_dir.join(NEW_DIR);
+    let dir = NodeDir::within(&config.data_dir).0;
 
     NodeDir::new(&new).clear(&[])?;
     note_groups(&NodeDir::new(&new), groups)?;
@@ -187,11 +189,14 @@ fn fill(
     source: &Found,
     progress: Progress<'_>,
 ) -> Result<Loaded> {
-    let (common, count) = (Arc::<Common>::default(), if groups > 1 { 1 } else { config.databases });
+    let common = Arc::<Common>::default();
+    let count = if groups > 1 { 1 } else { config.databases };
     let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
-    setting::LIMITS.iter().for_each(|(setting, limit)| limits.set(*limit, config.value(*setting)));
+    for (setting, limit) in setting::LIMITS {
+        limits.set(*limit, config.value(*setting));
+    }
     setting::adopt_for_modules(config, databases[0].module_settings());
     let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
     let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, progress);
@@ -214,7 +219,9 @@ fn fill(
 
 /// Moves the libraries of functions from the first group, where a load puts them, to the meta group, which all nodes have.
 fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
-    let ((low, high), mut puts, mut deletes) = (function_keys(), WriteBatch::new(), WriteBatch::new());
+    let (low, high) = function_keys();
+    let mut puts = WriteBatch::new();
+    let mut deletes = WriteBatch::new();
     let mut walk = from.walk(&low, &high, false)?;
     while let Some(key) = walk.key().map(<[u8]>::to_vec) {
         puts.put(&key, walk.value()?);
@@ -254,7 +261,8 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
         ));
     }
     let is_log = |dir: &Path| HostEnv.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
-    let (log, dump) = (path.join(config.value(setting::APPENDDIRNAME)), path.join(&config.dbfilename));
+    let log = path.join(config.value(setting::APPENDDIRNAME));
+    let dump = path.join(&config.dbfilename);
     match (manifest(&entries).is_some(), is_log(&log), exists(&dump)) {
         (true, ..) => open_log(config, path),
         (_, true, false) => open_log(config, &log),

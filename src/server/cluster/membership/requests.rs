@@ -22,7 +22,9 @@ impl Cluster {
         data: &[u8],
         is_open: &mut bool,
     ) -> Result<(), ReplyError> {
-        let (cluster, request, mut was_open) = (self.clone(), data.to_vec(), *is_open);
+        let cluster = self.clone();
+        let request = data.to_vec();
+        let mut was_open = *is_open;
         let asked =
             self.block_on(async move { (cluster.request_change(kind, &request, &mut was_open).await, was_open) });
         let changed;
@@ -66,7 +68,8 @@ impl Cluster {
     /// It cannot be reached, or refuses; the text says why.
     pub(crate) fn invite(&self, address: &ListedNode) -> Result<(), ReplyError> {
         let own = self.links.members().node(self.number).to_string();
-        let (links, to) = (self.links.clone(), address.clone());
+        let links = self.links.clone();
+        let to = address.clone();
         let invited = async move { links.requester_at(&to).await?.ask(RequestKind::Invite, own.as_bytes()).await };
         Err(ReplyError::because(match self.block_on(invited).ok_or("ERR this node has ended")? {
             Ok(Outcome::Done(_)) => return Ok(()),

@@ -234,8 +234,9 @@ impl NodeSettings for Config {
 
     fn new_address(&self, place: &NodeAddresses, own: &ListedNode) -> Result<Option<ListedNode>, ServerError> {
         // The operator may have changed the entry of one of the first nodes.
-        let (first, listed, at) =
-            (parse_nodes(&place.admission.list)?, self.listed_nodes()?, place.admission.own.0 as usize - 1);
+        let first = parse_nodes(&place.admission.list)?;
+        let listed = self.listed_nodes()?;
+        let at = place.admission.own.0 as usize - 1;
         let entry = listed.get(at).filter(|entry| listed.len() == first.len() && **entry != first[at]);
         if let Some(entry) = entry.filter(|entry| !place.was_here || entry.ip().is_none() || self.is_here(entry)) {
             return Ok(Some(entry.clone()));
@@ -261,7 +262,8 @@ impl Cluster {
         }
         let Ok(guard) = guard_of(config) else { return };
         let Ok(applicant) = applicant(commands, config, &guard) else { return };
-        let (began, mut has_told) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut has_told = false;
         while let Err(why) = applicant.find_own().await {
             let is_outsider =
                 !dir.has_cluster() && applicant.is_outsider(&names, began.elapsed() > OUTSIDER_TIME).await;
@@ -278,7 +280,8 @@ impl Cluster {
     /// Looks up the name of this node again and again, if it has one. A name server may learn of a new address late.
     pub(crate) async fn follow_own_name(self: Arc<Self>, config: Arc<Config>) {
         while self.links.members().node(self.number).ip().is_none() {
-            let (members, config) = (self.links.members(), config.clone());
+            let members = self.links.members();
+            let config = config.clone();
             match unblock("look-up", move || own_ip(&members, &config)).await {
                 Ok(ip) if !ip.is_empty() => *self.own_ip.lock() = ip,
                 _ => {}
@@ -300,7 +303,9 @@ mod tests {
     /// Returns settings of a node in the test network: `db1` to `db3` have the addresses 10.0.0.1 to 10.0.0.3.
     fn config(settings: &[(&str, &str)]) -> Config {
         let mut config = Config::default();
-        settings.iter().for_each(|(name, value)| config.set(name, value).unwrap());
+        for (name, value) in settings {
+            config.set(name, value).unwrap();
+        }
         config
     }
 
@@ -396,7 +401,8 @@ mod tests {
     #[test]
     fn a_cluster_that_nobody_reaches_is_refused() {
         let list = ("cluster-nodes", "db1:6379,db2:6379,db3:6379");
-        let (secret, bind) = (("cluster-secret-file", "secret"), ("bind", "10.0.0.1"));
+        let secret = ("cluster-secret-file", "secret");
+        let bind = ("bind", "10.0.0.1");
         let check = |settings: &[(&str, &str)]| {
             let config = config(settings);
             config.check_reach(&read("10.0.0.1", &config).unwrap())
@@ -425,7 +431,9 @@ mod tests {
         let list = format!("db1:6379,{before},db3:6379");
         let admission = Admission { own: NodeId(2), cluster: 7, groups: 32, list, nodes };
         let mut config = Config::default();
-        [("bind", "0.0.0.0")].iter().chain(settings).for_each(|(name, value)| config.set(name, value).unwrap());
+        for (name, value) in [("bind", "0.0.0.0")].iter().chain(settings) {
+            config.set(name, value).unwrap();
+        }
         NodeAddresses { admission, was_here }.members(&config).unwrap().node(NodeId(2)).to_string()
     }
 
@@ -443,8 +451,8 @@ mod tests {
         for (address, was_here) in
             [("db1:6379", false), ("db9:6379", false), ("203.0.113.2:6379", false), ("203.0.113.9:6379", true)]
         {
-            let (nodes, list) =
-                (vec![(NodeId(4), address.to_owned(), String::new())], "db1:6379,203.0.113.2:6379,db3:6379".to_owned());
+            let nodes = vec![(NodeId(4), address.to_owned(), String::new())];
+            let list = "db1:6379,203.0.113.2:6379,db3:6379".to_owned();
             let addresses = NodeAddresses::after_joining(
                 Program::Server,
                 Admission { own: NodeId(4), cluster: 7, groups: 32, list, nodes },

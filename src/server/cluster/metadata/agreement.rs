@@ -36,7 +36,8 @@ impl Cluster {
 
     /// Lists the settings in which connected nodes differ from this one, each with those nodes.
     pub(crate) fn differing_settings(&self) -> BTreeMap<String, BTreeSet<NodeId>> {
-        let (mut reports, mut differing) = (self.reports(), BTreeMap::<_, BTreeSet<_>>::new());
+        let mut reports = self.reports();
+        let mut differing = BTreeMap::<_, BTreeSet<_>>::new();
         let own = reports.remove(&self.number).unwrap_or_default().settings;
         for (node, status) in reports {
             let differs = |(name, checksum): &(String, u32)| own.get(name).is_some_and(|own| own != checksum);

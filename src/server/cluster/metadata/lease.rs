@@ -97,15 +97,20 @@ impl Cluster {
 
     /// Renews the lease of this node again and again.
     pub(crate) async fn keep_lease(self: Arc<Self>) {
-        let (mut connection, mut had_majority) = (None, false);
+        let mut connection = None;
+        let mut had_majority = false;
         loop {
             if !std::mem::replace(&mut had_majority, self.has_majority()) && had_majority {
                 *self.lease.missed_at.lock() = None;
             }
             // The patience of clients begins with the end of the lease, not with the first of them.
             self.lease_state();
-            let (began, way, mut request) = (HostEnv.now(), self.way_to_meta_leader(), Vec::new());
-            [self.number.0, self.known_revision()].iter().for_each(|number| put_u64(&mut request, *number));
+            let began = HostEnv.now();
+            let way = self.way_to_meta_leader();
+            let mut request = Vec::new();
+            for number in &[self.number.0, self.known_revision()] {
+                put_u64(&mut request, *number);
+            }
             let asked = async { self.ask_once(way?, RequestKind::Lease, &request, &mut connection, &mut false).await };
             let outcome = tokio::select! {
                 biased;
@@ -146,7 +151,8 @@ impl Cluster {
     /// Waits until no node holds a lease on a revision before that of `metadata`, which was committed under `lead`.
     pub(crate) async fn outlast_leases(&self, metadata: &ClusterMetadata, lead: LeaderTerm) {
         planted!(HostEnv, "cluster_acknowledged_before_leases" => return);
-        let (committed_at, since) = (HostEnv.now(), self.lease.grants.lock().since(lead));
+        let committed_at = HostEnv.now();
+        let since = self.lease.grants.lock().since(lead);
         loop {
             let requests = self.lease.grants.lock().requests.clone();
             let may_hold = |node: &NodeId| {

@@ -70,7 +70,8 @@ impl Cluster {
         settings: &[(&str, String)],
         mut request: impl FnMut(&ClusterMetadata) -> Result<Option<Vec<u8>>, ReplyError>,
     ) -> Result<(), ReplyError> {
-        let (refusal, mut is_open) = (|why: &str| ReplyError::because(why), false);
+        let refusal = |why: &str| ReplyError::because(why);
+        let mut is_open = false;
         let mut attempt = |is_open: &mut bool| {
             // An empty request changes nothing, and brings this node's copy up to date.
             self.ask_meta_leader(kind, &[], is_open)?;
@@ -102,7 +103,8 @@ impl Cluster {
         change: &dyn Fn() -> Result<WriteBatch, ReplyError>,
     ) -> Result<(), ReplyError> {
         self.compare_and_set(RequestKind::Libraries, &[], |metadata| {
-            let (batch, mut request) = (change()?, Vec::new());
+            let batch = change()?;
+            let mut request = Vec::new();
             put_u64(&mut request, metadata.libraries);
             request.extend(begin_entry());
             for write in batch.iter() {
@@ -136,8 +138,12 @@ impl Cluster {
         metadata: &ClusterMetadata,
         data: &dyn Store,
     ) -> crate::Result<()> {
-        self.events().iter().for_each(|events| events.settings_changed(&metadata.settings));
-        metadata.users.iter().for_each(|users| self.adopt_users(users));
+        for events in &self.events() {
+            events.settings_changed(&metadata.settings);
+        }
+        for users in &metadata.users {
+            self.adopt_users(users);
+        }
         self.adopt_settings(metadata, before.is_none());
         self.common.set_cluster_version(metadata.version.min(self.links.own_version()));
         if !self.has_one_group() && before.is_none_or(|before| before.libraries != metadata.libraries) {

@@ -110,7 +110,8 @@ impl Cluster {
         while is_pending {
             sleep(PAUSE).await;
             if self.lease_state() == LeaseState::Held && self.known_metadata().is_some() {
-                let (cluster, history) = (self.clone(), config.sources.password_history.clone());
+                let cluster = self.clone();
+                let history = config.sources.password_history.clone();
                 is_pending = !matches!(unblock("password", move || cluster.share_password(&history)).await, Ok(Ok(())));
             }
         }

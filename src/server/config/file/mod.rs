@@ -91,7 +91,8 @@ fn text<'b>(bytes: &'b [u8], name: &str) -> Result<&'b str, ServerError> {
 /// # Errors
 /// The file cannot be read, or a setting is wrong. The message names the place and the solution.
 pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str) -> Result<Config, ServerError> {
-    let (path, is_stream) = (Path::new(name), source::is_stream(name));
+    let path = Path::new(name);
+    let is_stream = source::is_stream(name);
     let bytes = if is_stream { source::read_stream(name) } else { read_file(env.disk(), path) };
     let bytes = bytes.map_err(|error| failure!("--config: cannot read {name}: {error}"))?;
     let bytes = plain::lines(&bytes).map_err(|why| failure!("{name}: {why}"))?;
@@ -167,10 +168,8 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
 /// Returns `config` with only the users that its own file has to hold, and the names of included users that have changed or were deleted.
 /// `file` has the settings as the files have them now.
 fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
-    let (current, usual) = (
-        with_default(config.sources.users.clone(), config.requirepass.reveal()),
-        default_alone(config.requirepass.reveal()),
-    );
+    let current = with_default(config.sources.users.clone(), config.requirepass.reveal());
+    let usual = default_alone(config.requirepass.reveal());
     let is_written = |name: &Vec<u8>| {
         current.get(name) == file.sources.included_users.get(name).or(config.sources.included_users.get(name))
     };

@@ -78,7 +78,9 @@ fn with_line_feeds(mut text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     let is_lone = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
     if (0..text.len()).any(|at| is_lone(&text, at)) {
         let text = text.to_mut();
-        (0..text.len()).filter(|at| is_lone(text, *at)).collect::<Vec<_>>().into_iter().for_each(|at| text[at] = b'\n');
+        for at in (0..text.len()).filter(|at| is_lone(text, *at)).collect::<Vec<_>>() {
+            text[at] = b'\n';
+        }
     }
     text
 }
@@ -95,7 +97,9 @@ fn odd_end(line: &[u8]) -> Option<&'static str> {
     }
     // The line of a user has no comment. In TOML, `user` is a key like any other.
     let is_user = line.strip_prefix(b"user ").is_some_and(|rest| !rest.trim_ascii_start().starts_with(b"="));
-    let (mut quote, mut is_escaped, mut is_comment) = (None, false, false);
+    let mut quote = None;
+    let mut is_escaped = false;
+    let mut is_comment = false;
     // An odd end within a value, until the next visible character.
     let mut recent = None;
     let line = String::from_utf8_lossy(line.trim_ascii_end());

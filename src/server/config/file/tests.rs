@@ -232,7 +232,8 @@ fn a_rewrite_keeps_comments_and_order() {
 #[test]
 fn a_rewrite_leaves_included_users_to_their_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (main, shared) = (dir.path().join("redis.conf"), dir.path().join("shared.conf"));
+    let main = dir.path().join("redis.conf");
+    let shared = dir.path().join("shared.conf");
     fs::write(&shared, "user app on nopass\nsave 5 5\n").unwrap();
     fs::write(&main, format!("include {}\n", shared.display())).unwrap();
     let start = || read(&StdEnv, &COMMANDS, main.to_str().unwrap()).unwrap();
@@ -266,7 +267,8 @@ fn a_rewritten_toml_file_keeps_comments_and_order() {
 
 #[test]
 fn a_rewrite_leaves_a_file_that_the_next_start_reads() {
-    let (conf, toml) = ("port 6379\n", "[server]\nport = 6379\n");
+    let conf = "port 6379\n";
+    let toml = "[server]\nport = 6379\n";
     // TOML keeps the separator as it is. In front of `#` it would seem to begin a line with a comment.
     for (text, value, is_written) in
         [(conf, "a\u{2029}#b", true), (toml, "a\u{2029}b", true), (toml, "a\u{2029}#b", false)]

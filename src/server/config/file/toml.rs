@@ -134,10 +134,10 @@ pub(super) fn rewritten(
     for (section, value) in document.get_ref() {
         let DeValue::Table(table) = value.get_ref() else { continue };
         if section.get_ref() == USERS && before.sources.users != config.sources.users {
-            table.iter().for_each(|(name, rules)| {
+            for (name, rules) in table {
                 ends.push((USERS, rules.span().end));
                 edits.extend(edit_user(old, config, name.get_ref(), name.span(), rules.span()));
-            });
+            }
         }
         for (key, value) in table {
             let Some(parameter) = parameter_of(section.get_ref(), key.get_ref()) else { continue };
@@ -175,7 +175,9 @@ pub(super) fn rewritten(
     // Apply edits from the end, so that earlier offsets stay valid.
     edits.sort_by_key(|(span, _)| span.start);
     let mut new = old.to_owned();
-    edits.iter().rev().for_each(|(span, text)| new.replace_range(span.clone(), text));
+    for (span, text) in edits.iter().rev() {
+        new.replace_range(span.clone(), text);
+    }
     if !new_sections.is_empty() && !new.is_empty() && !new.ends_with('\n') {
         new.push('\n');
     }

@@ -162,7 +162,9 @@ pub const PARAMETERS: &[Parameter] =
 
 const fn joined<const LEN: usize>(parts: &[&[Parameter]]) -> [Parameter; LEN] {
     let mut all = [parts[0][0]; LEN];
-    let (mut part, mut first, mut at) = (0, 0, 0);
+    let mut part = 0;
+    let mut first = 0;
+    let mut at = 0;
     while at < LEN {
         if at - first == parts[part].len() {
             first = at;

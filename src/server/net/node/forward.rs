@@ -219,7 +219,9 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
             Host::spawn("refuse", async move { _ = wire.write_all(crate::server::net::listener::TOO_MANY).await });
             return;
         };
-        user.into_iter().for_each(|user| registration.client.set_certified_user(user.to_owned()));
+        if let Some(user) = user {
+            registration.client.set_certified_user(user.to_owned());
+        }
         registration.client.set_route(Route { has_tls, is_passed_on: true, is_at_node: false });
         match (lead, leader) {
             (Some(lead), _) => {
@@ -257,7 +259,8 @@ async fn forward<IO>(cluster: &Cluster, client: &Client, first: Vec<u8>, io: IO,
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let ((mut from_client, mut to_client), (mut from_leader, mut to_leader)) = (split(io), split(wire));
+    let (mut from_client, mut to_client) = split(io);
+    let (mut from_leader, mut to_leader) = split(wire);
     let up = async {
         let sent = async {
             to_leader.write_all(&first).await?;

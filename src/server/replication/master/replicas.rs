@@ -294,16 +294,16 @@ impl Replication {
 
     /// Refuses writes while fewer replicas than `min-replicas-to-write` follow closely.
     fn judge_replicas(&self, config: &Config) {
-        let (wanted, lag_max) =
-            (config.value(setting::MIN_REPLICAS_TO_WRITE), config.value(setting::MIN_REPLICAS_MAX_LAG));
+        let wanted = config.value(setting::MIN_REPLICAS_TO_WRITE);
+        let lag_max = config.value(setting::MIN_REPLICAS_MAX_LAG);
         let lacks = wanted > 0 && lag_max > 0 && self.replicas.count_good(self.env.now(), lag_max) < wanted;
         self.backend.databases().set_lacks_replicas(lacks && self.cluster.is_none());
     }
 
     /// Closes the replicas that have fallen too far behind. They go on from the backlog if it reaches back that far.
     fn close_lagging_replicas(&self, config: &Config) {
-        let (limit, bytes_min) =
-            (config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas(), config.value(setting::REPL_BACKLOG_SIZE));
+        let limit = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas();
+        let bytes_min = config.value(setting::REPL_BACKLOG_SIZE);
         let written = self.backend.databases().stream().written();
         for link in self.replicas.online() {
             let waiting = written.saturating_sub(link.sent.load(Ordering::Relaxed));
@@ -318,7 +318,9 @@ impl Replication {
     /// # Errors
     /// The key file cannot be read.
     pub(crate) fn prepare_stream(self: &Arc<Self>) -> Result<(), ServerError> {
-        let (databases, replication, config) = (self.backend.databases(), Arc::downgrade(self), self.config());
+        let databases = self.backend.databases();
+        let replication = Arc::downgrade(self);
+        let config = self.config();
         if config.logs_writes() && self.cluster.is_none() {
             // Servers with their data in memory may share a directory, and each holds the lock of its append-only file.
             let dir = config.data_dir.join(match config.engine {
@@ -386,7 +388,8 @@ impl Replication {
     /// Writes the fields of `INFO replication` about replicas.
     #[rustfmt::skip]
     pub(crate) fn report_replicas(&self, run_id: &str, list: &mut FigureList) {
-        let (now, config) = (self.env.now(), self.config());
+        let now = self.env.now();
+let config = self.config();
         let replicas: Vec<Arc<ReplicaLink>> = self.replicas.all.lock().values().cloned().collect();
         list.gauge("connected_slaves", replicas.len(), "Connected replicas.");
         if config.value(setting::MIN_REPLICAS_TO_WRITE) > 0 {
@@ -400,7 +403,9 @@ impl Replication {
                 SyncPhase::Online => "online",
             };
             let lag = if link.phase() == SyncPhase::Online { link.silent_seconds(now) } else { 0 };
-            let (address, port, acked) = (link.address(), link.port, link.acked.load(Ordering::Relaxed));
+            let address = link.address();
+let port = link.port;
+let acked = link.acked.load(Ordering::Relaxed);
             let parts = [("ip", address.into()), ("port", port.into()), ("state", state.into()), ("offset", acked.into()), ("lag", lag.into())];
             list.field(format!("slave{number}"), Parts(parts.into()));
         }

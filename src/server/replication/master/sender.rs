@@ -159,7 +159,8 @@ struct Sender<'s, IO> {
 impl<IO: AsyncWrite> Sender<'_, IO> {
     /// Sends until the stream ends for this replica.
     async fn run(&mut self, request: SyncRequest) -> Result<(), ServerError> {
-        let (databases, id) = (self.replication.backend.databases().clone(), self.replication.new_stream_id());
+        let databases = self.replication.backend.databases().clone();
+        let id = self.replication.new_stream_id();
         if self.options.wants_snapshot_only && !databases.stream().is_on() {
             let snapshot = on_thread(move || databases.freeze(0)).await?;
             return self.send_snapshot(request, snapshot, id, StreamPosition::default(), None).await;
@@ -234,14 +235,16 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         position: StreamPosition,
         reader: Option<&Reader<HostEnv>>,
     ) -> Result<(), ServerError> {
-        let (replication, began) = (self.replication.clone(), self.replication.env.now());
+        let replication = self.replication.clone();
+        let began = self.replication.env.now();
         replication.replicas.full.add(1);
         let was_refusing = replication.backend.refuses_writes();
         if !request.is_sync {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
         }
-        let (snapshot, parts, created) =
-            (Arc::new(snapshot), self.options.parts, replication.env.wall().millis() / 1000);
+        let snapshot = Arc::new(snapshot);
+        let parts = self.options.parts;
+        let created = replication.env.wall().millis() / 1000;
         let is_valkey = self.options.is_valkey;
         let write = move |sink| {
             dump::save_for_replica_as::<HostEnv>(&snapshot, parts, is_valkey, (id, position), created, sink)

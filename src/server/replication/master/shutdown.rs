@@ -40,7 +40,8 @@ impl Replication {
     /// # Errors
     /// `SHUTDOWN ABORT` has ended the wait. The error is the text of the reply.
     pub(crate) fn await_replicas(&self) -> Result<(), ReplyError> {
-        let (databases, pending) = (self.backend.databases(), &self.pending_shutdown.0);
+        let databases = self.backend.databases();
+        let pending = &self.pending_shutdown.0;
         let seconds = self.settings.value(setting::SHUTDOWN_TIMEOUT).as_secs();
         if seconds == 0 || !self.has_lagging_replicas() {
             return Ok(());

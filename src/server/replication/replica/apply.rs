@@ -44,8 +44,8 @@ fn execute(replication: &Replication, args: &[&[u8]]) -> Result<(), String> {
     let Some(Dispatch::Session(handler)) = command.map(|command| command.run) else {
         return Err("it is unknown".to_owned());
     };
-    let (sessions, mut out) =
-        (replication.backend.scripts.sessions().ok_or("the server ends")?, Encoder::new(Protocol::Resp2));
+    let sessions = replication.backend.scripts.sessions().ok_or("the server ends")?;
+    let mut out = Encoder::new(Protocol::Resp2);
     sessions.call(&mut GuestCall { handler, args, client: Client::guest(), db: 0, messages: None, out: &mut out });
     match out.bytes().strip_prefix(b"-") {
         Some(text) => Err(String::from_utf8_lossy(text).trim_end().to_owned()),
@@ -78,7 +78,8 @@ impl Applier {
         copy: Option<AnnouncedCopy>,
         master: MasterCondition,
     ) -> Result<(), ServerError> {
-        let (replication, status) = (&self.replication, &self.status);
+        let replication = &self.replication;
+        let status = &self.status;
         let mut targets: Vec<_> = members.iter().map(|member| member.target(replication)).collect();
         let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| self.explain(&error))?;
         if targets.is_empty() {
@@ -143,13 +144,18 @@ impl Applier {
 
     /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read already.
     fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
-        let (replication, spool, began, offset) =
-            (&self.replication, self.spool.clone(), self.replication.env.now(), copy.offset);
+        let replication = &self.replication;
+        let spool = self.spool.clone();
+        let began = self.replication.env.now();
+        let offset = copy.offset;
         if replication.flushes_before_copy() {
-            targets.iter().try_for_each(|target| self.flush(target, &copy))?;
+            for target in targets.iter() {
+                self.flush(target, &copy)?;
+            }
         }
         let damaged = replication.damaged_tables();
-        let (all, mut parts) = (self.status.targets(replication), 0_u64);
+        let all = self.status.targets(replication);
+        let mut parts = 0_u64;
         let mut tick = || {
             parts += 1;
             if parts.is_multiple_of(PARTS_UNCONFIRMED_MAX) {
@@ -197,7 +203,8 @@ impl Applier {
         mut applier: StreamApplier<'_, HostEnv>,
         mut buffer: Vec<u8>,
     ) -> Result<(), ServerError> {
-        let (mut others, mut is_first) = (Others::default(), true);
+        let mut others = Others::default();
+        let mut is_first = true;
         while !applier.is_over() {
             let mut other = |args: &[&[u8]]| match args[0].eq_ignore_ascii_case(b"function") {
                 true => self.change_libraries(args),
@@ -310,7 +317,8 @@ impl Applier {
 
     /// Ends the link at a command that has failed here. If the data differs from the master's, it is copied anew.
     fn stop_at(&self, failed: &Diverged, offset: u64) -> ServerError {
-        let (Diverged { command, error }, replication) = (failed, &self.replication.replica);
+        let Diverged { command, error } = failed;
+        let replication = &self.replication.replica;
         if !failed.is_of_data() {
             return failure!("'{command}' before offset {offset} cannot be applied: {error}");
         }

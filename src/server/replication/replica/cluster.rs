@@ -67,7 +67,8 @@ pub(super) async fn run(replication: Arc<Replication>, cluster: Arc<Cluster>) {
         let (number, master) = replication.replica.current();
         let pause = if master.is_some() { CHECK_INTERVAL } else { CHECK_INTERVAL_IDLE };
         if number > 0 {
-            let (replication, cluster) = (replication.clone(), cluster.clone());
+            let replication = replication.clone();
+            let cluster = cluster.clone();
             let reconcile = move || {
                 links.reconcile(&replication, &cluster, number, master);
                 links
@@ -128,7 +129,8 @@ fn open(replication: &Arc<Replication>, groups: Vec<LinkMember>, master: Master)
         Some(LinkMember { group, term: replication.backend.groups()[group].next_term(term)? })
     };
     let status = Arc::new(LinkStatus::new(groups.into_iter().filter_map(begin).collect()));
-    let (replication, kept) = (replication.clone(), status.clone());
+    let replication = replication.clone();
+    let kept = status.clone();
     let task = Task::spawn("link", async move { keep_link(&replication, &kept, &master).await });
     RunningLink { status, task }
 }
@@ -149,8 +151,9 @@ impl Replication {
     pub(crate) fn adopt_order(&self, settings: &BTreeMap<String, String>) {
         let (Some(cluster), Some(order)) = (&self.cluster, settings.get(SETTING)) else { return };
         let (number, master) = order.split_once(' ').unwrap_or((order, ""));
-        let (number, master, before) =
-            (number.parse().unwrap_or(0), SettingValue::parse(master).unwrap_or(None), self.replica.current().1);
+        let number = number.parse().unwrap_or(0);
+        let master = SettingValue::parse(master).unwrap_or(None);
+        let before = self.replica.current().1;
         if self.replica.begin(number, master.clone(), self.env.now()) {
             if master != before {
                 log_master(master.as_ref());
@@ -161,10 +164,13 @@ impl Replication {
 
     /// Writes an order into the groups that this node leads. Returns those that are under it, and whether these are all.
     fn obey(&self, cluster: &Cluster, number: u64, master: Option<&Master>) -> (Vec<LinkMember>, bool) {
-        let (mut obeying, mut are_all, mut begins) = (Vec::new(), true, false);
+        let mut obeying = Vec::new();
+        let mut are_all = true;
+        let mut begins = false;
         for (group, databases) in self.backend.groups().iter().enumerate() {
             let Some(lead) = cluster.lead(group) else { continue };
-            let (term, followed) = (databases.term(), databases.follows());
+            let term = databases.term();
+            let followed = databases.follows();
             // The term belongs to the leadership only if that has lasted.
             let obeyed =
                 if cluster.lead(group) == Some(lead) { databases.obey(term, number, master) } else { Ok(None) };

@@ -67,9 +67,14 @@ pub(crate) async fn run(replication: Arc<Replication>) {
 
 /// Connects to a master again and again.
 pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkStatus>, master: &Master) -> Infallible {
-    let (waiting, members) = (replication.clone(), status.clone());
+    let waiting = replication.clone();
+    let members = status.clone();
     // A client's last write may still be under way.
-    let await_batches = move || members.targets(&waiting).iter().for_each(|target| target.databases.await_batches());
+    let await_batches = move || {
+        for target in &members.targets(&waiting) {
+            target.databases.await_batches();
+        }
+    };
     let _ = unblock("link", await_batches).await;
     let mut pause = PAUSE_MIN;
     loop {
@@ -164,7 +169,9 @@ impl Link<'_> {
         let known = if repairs { None } else { replica::common_state(&mut targets)? };
         self.status.keep(&targets);
         let known = known.filter(|_| !self.status.wants_copy.load(Ordering::Relaxed));
-        known.iter().for_each(|(position, _)| self.status.set_offsets(position.offset, position.offset));
+        for (position, _) in &known {
+            self.status.set_offsets(position.offset, position.offset);
+        }
         let (host, port) = self.master;
         let connected = timeout(
             self.silence_max(),
@@ -222,7 +229,9 @@ impl Link<'_> {
         let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
         let closing = Closing(spool.clone());
         let (ended, mut end) = oneshot::channel();
-        let (replication, status, runtime) = (self.replication.clone(), self.status.clone(), Host::current());
+        let replication = self.replication.clone();
+        let status = self.status.clone();
+        let runtime = Host::current();
         let applier = Applier { replication, status, spool: spool.clone(), runtime };
         let run = move || drop(ended.send(applier.run(&members, copy, condition)));
         self.replication.env.spawn("aikv-replica", run).map_err(|error| failure!("cannot start a thread: {error}"))?;
@@ -313,7 +322,9 @@ impl Transfer<'_> {
         mut input: Vec<u8>,
     ) -> Result<Infallible, ServerError> {
         let (mut reader, mut writer) = tokio::io::split(stream);
-        let (replication, status, spool) = (self.replication, self.status, self.spool);
+        let replication = self.replication;
+        let status = self.status;
+        let spool = self.spool;
         let mut beat = Interval::new(BEAT);
         let mut tail = Vec::new();
         self.take(&input, &mut tail);
@@ -390,7 +401,8 @@ impl Transfer<'_> {
         }
         let read = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed).to_string();
         let status = self.status;
-        let (applied, durable) = (read(&status.applied), read(&status.durable));
+        let applied = read(&status.applied);
+        let durable = read(&status.durable);
         let mut out = Vec::new();
         let words = ["REPLCONF", "ACK", &applied, "FACK", &durable];
         put_command(&mut out, if self.replication.config().logs_writes() { &words } else { &words[..3] });

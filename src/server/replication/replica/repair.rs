@@ -55,9 +55,13 @@ impl ReplicaRepair {
 
     fn end(&self) {
         let mut state = self.state.lock();
-        (state.next, state.replaced, state.history.ended_ms, state.repairs) =
-            (None, None, HostEnv.wall().0 / 1000, state.repairs + 1);
-        [&self.lacks_space, &self.wants_copy].iter().for_each(|flag| flag.store(false, Ordering::Relaxed));
+        state.next = None;
+        state.replaced = None;
+        state.history.ended_ms = HostEnv.wall().0 / 1000;
+        state.repairs += 1;
+        for flag in &[&self.lacks_space, &self.wants_copy] {
+            flag.store(false, Ordering::Relaxed);
+        }
         tracing::info!("the repair is complete: the damaged files are deleted");
     }
 }

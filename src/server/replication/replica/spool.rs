@@ -61,7 +61,8 @@ struct SpoolFile {
 impl SpoolFile {
     /// Creates a file, unless the disk has too little space beside the `file_bytes` of other ones.
     fn create(path: &Path, file_bytes: u64) -> io::Result<Option<SpoolFile>> {
-        let (disk, dir) = (HostEnv.disk(), path.parent().expect("a file is in a directory"));
+        let disk = HostEnv.disk();
+        let dir = path.parent().expect("a file is in a directory");
         disk.create_dir_all(dir)?;
         let share = disk.free_space(dir)?.saturating_add(file_bytes) / SPACE_PARTS;
         // Larger files for a larger spool keep their number low.
@@ -79,7 +80,9 @@ impl Spool {
     /// Creates an empty spool. Without a path all bytes stay in memory.
     pub(super) fn new(path: Option<PathBuf>) -> Spool {
         // Ignore the result: a file is there only if an earlier process has left it.
-        path.iter().for_each(|path| drop(HostEnv.disk().remove(path)));
+        for path in &path {
+            let _ = HostEnv.disk().remove(path);
+        }
         let state = State { path, ..State::default() };
         Spool { state: Mutex::new(state), filled: Condvar::<HostEnv>::default(), taken: Notify::new() }
     }
@@ -113,7 +116,8 @@ impl Spool {
     pub(super) fn clear(&self) {
         let mut state = self.state.lock();
         state.chunks.clear();
-        (state.memory_bytes, state.file_bytes) = (0, 0);
+        state.memory_bytes = 0;
+        state.file_bytes = 0;
     }
 
     /// Returns whether the link may read on.
@@ -142,7 +146,8 @@ impl Spool {
                 to.extend_from_slice(&chunk);
             }
             Some(Chunk::File(mut file)) => {
-                let (start, part) = (to.len(), (file.end - file.start).min(CHUNK_BYTES as u64));
+                let start = to.len();
+                let part = (file.end - file.start).min(CHUNK_BYTES as u64);
                 to.resize(start + part as usize, 0);
                 file.file.read_exact_at(&mut to[start..], file.start)?;
                 file.start += part;
@@ -198,7 +203,8 @@ mod tests {
     /// Pushes twice the memory in pieces, and returns whether the link had to stop, and the bytes that come out.
     fn passed_on(path: Option<PathBuf>) -> (bool, Vec<u8>) {
         let spool = Spool::new(path);
-        let (mut has_stopped, mut all) = (false, Vec::new());
+        let mut has_stopped = false;
+        let mut all = Vec::new();
         for number in 0..2 * MEMORY_BYTES_MAX / CHUNK_BYTES {
             has_stopped |= !spool.has_space();
             spool.push(&[number as u8; CHUNK_BYTES]);

@@ -103,7 +103,8 @@ impl ReplicaState {
         }
         self.has_master.store(master.is_some(), Ordering::Relaxed);
         self.is_emptied.fetch_and(master.is_some(), Ordering::Relaxed);
-        let (repaired, was_up) = (following.repaired, master.is_some() && following.was_linked());
+        let repaired = following.repaired;
+        let was_up = master.is_some() && following.was_linked();
         *following = Following { term, master, links: Vec::new(), partial_since: Some(now), repaired, was_up };
         drop(following);
         self.changed.notify_waiters();
@@ -181,7 +182,8 @@ impl ReplicaState {
         let following = self.following.lock();
         let Some((host, port)) = &following.master else { return false };
         let (link, phase) = following.slowest();
-        let (now, config) = (replication.env.now(), replication.config());
+        let now = replication.env.now();
+let config = replication.config();
         let is_up = phase.state == LinkState::Up;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let heard = match phase.state {
@@ -200,7 +202,8 @@ impl ReplicaState {
         list.field("slave_read_repl_offset", read(&link.received));
         list.gauge("slave_repl_offset", read(&link.applied), "Offset up to which the stream of the master is applied.").labelled(&master);
         if is_copying {
-            let (all, copied) = (phase.copy_bytes.unwrap_or(0), read(&link.copied_bytes));
+            let all = phase.copy_bytes.unwrap_or(0);
+let copied = read(&link.copied_bytes);
             list.field("master_sync_total_bytes", all);
             list.field("master_sync_read_bytes", copied);
             list.field("master_sync_left_bytes", all.saturating_sub(copied));
@@ -234,7 +237,8 @@ impl Replication {
     pub(crate) fn lag(&self) -> Option<&'static str> {
         let following = self.replica.following.lock();
         following.master.as_ref()?;
-        let ((link, phase), was_linked) = (following.slowest(), following.was_linked());
+        let (link, phase) = following.slowest();
+        let was_linked = following.was_linked();
         drop(following);
         let left = link.received.load(Ordering::Relaxed).saturating_sub(link.applied.load(Ordering::Relaxed));
         match phase.state {
@@ -322,7 +326,8 @@ impl Replication {
         }
         let config = self.config();
         let history = self.backend.databases().stream_history()?;
-        let (is_known, known) = (history.is_some(), history.and_then(|history| history.master));
+        let is_known = history.is_some();
+        let known = history.and_then(|history| history.master);
         let master = config.value(setting::REPLICAOF).or(known.filter(|_| config.sources.origin.is_none()));
         if master.is_some() || is_known {
             let id = ReplicationId::random(|| self.env.rand_u64());

@@ -54,14 +54,18 @@ struct Reader<'t> {
 
 /// Parses a text with a single value.
 pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
-    let (settings, text) = (begin(call)?, call.text(1)?);
+    let settings = begin(call)?;
+    let text = call.text(1)?;
     let mut reader = Reader { text, at: 0, buffer: call.buffer, began: 1, invalid_numbers: settings.read_invalid };
-    let (stack, open, mut token) = (&mut call.stack, &mut call.json.open, reader.next());
+    let stack = &mut call.stack;
+    let open = &mut call.json.open;
+    let mut token = reader.next();
     loop {
         match token {
             Token::ObjectBegin | Token::ArrayBegin => {
                 if open.len() >= settings.read_depth {
-                    let (depth, at) = (open.len() + 1, reader.began);
+                    let depth = open.len() + 1;
+                    let at = reader.began;
                     return Err(format!("Found too many nested data structures ({depth}) at character {at}"));
                 }
                 if let Some((table, next)) = reader.push_table(stack, token)? {

@@ -10,7 +10,9 @@ use crate::server::script::stack::{Item, Stack, TOP};
 /// Writes its argument.
 pub(super) fn encode(call: &mut Call<'_>) -> Outcome {
     let settings = &begin(call)?;
-    let (stack, open, out) = (&mut call.stack, &mut call.json.open, &mut *call.buffer);
+    let stack = &mut call.stack;
+    let open = &mut call.json.open;
+    let out = &mut *call.buffer;
     stack.push_copy(1);
     write_value(settings, stack, open, out)?;
     while let Some(last) = open.last_mut() {
@@ -70,7 +72,8 @@ fn write_value(settings: &Settings, stack: &mut Stack, open: &mut Vec<Open>, out
 /// Returns the length of the topmost table if it is an array.
 fn array_len(settings: &Settings, stack: &mut Stack) -> Outcome<Option<c_int>> {
     const SPARSE: &str = "Cannot serialise table: excessively sparse array";
-    let (mut max, mut items) = (0, 0);
+    let mut max = 0;
+    let mut items = 0;
     stack.push_nil();
     while stack.next_entry() {
         stack.pop();
@@ -78,7 +81,8 @@ fn array_len(settings: &Settings, stack: &mut Stack) -> Outcome<Option<c_int>> {
             stack.pop();
             return Ok(None);
         };
-        (max, items) = (key.max(max), items + 1);
+        max = key.max(max);
+        items += 1;
     }
     let ratio = settings.sparse_ratio;
     if ratio > 0 && max > settings.sparse_safe && max > items * ratio {
@@ -118,7 +122,8 @@ fn write_number(settings: &Settings, number: f64, out: &mut Vec<u8>) -> Outcome 
         return Ok(());
     }
     // The shortest text of a number is also the rounded one, unless it has more digits or C would use an exponent.
-    let (start, digits) = (out.len(), settings.digits.min(f64::DIGITS as usize));
+    let start = out.len();
+    let digits = settings.digits.min(f64::DIGITS as usize);
     let written = match Item::Number(number).integer() {
         Some(whole) if whole != 0 => write!(out, "{whole}"),
         _ => write!(out, "{number}"),

@@ -60,7 +60,8 @@ mod tests {
         });
         beside_another(move |seen| run_blocking(|| until(seen)));
         beside_another(|seen| {
-            let (lock, changed) = (Mutex::<StdEnv, _>::new(()), Condvar::<StdEnv>::default());
+            let lock = Mutex::<StdEnv, _>::new(());
+            let changed = Condvar::<StdEnv>::default();
             while !seen.load(Ordering::SeqCst) {
                 changed.wait_for(&mut lock.lock(), LONG);
             }
@@ -68,7 +69,9 @@ mod tests {
         beside_another(|seen| {
             let store = MemoryStore::<StdEnv>::new();
             let mut writes = WriteBatch::new();
-            (0..1000_u32).for_each(|key| writes.put(key.to_be_bytes(), b""));
+            for key in 0..1000_u32 {
+                writes.put(key.to_be_bytes(), b"");
+            }
             store.write(&mut writes).unwrap();
             let store = YieldingStore(Arc::new(store));
             let mut walk = store.walk(&[0], &[1], false).unwrap();

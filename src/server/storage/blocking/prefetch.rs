@@ -103,7 +103,9 @@ mod tests {
 
     /// Prefetches three keys from a device that answers during the turn of another task. Returns the probes and their results.
     async fn probes_beside_a_device() -> Vec<(u8, bool)> {
-        let (prefetcher, has_answered, probes) = (Prefetcher::default(), Cell::new(false), RefCell::new(Vec::new()));
+        let prefetcher = Prefetcher::default();
+        let has_answered = Cell::new(false);
+        let probes = RefCell::new(Vec::new());
         let prefetch = |key: &u8| {
             let is_there = *key == 2 || has_answered.get();
             probes.borrow_mut().push((*key, is_there));

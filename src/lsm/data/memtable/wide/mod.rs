@@ -131,7 +131,8 @@ impl WideTable {
     /// If a node splits meanwhile, a search may go astray, which costs only its prefetch.
     pub(super) fn expect_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let (root, height) = unpack(self.root.load(Ordering::Acquire));
-        let (mut searches, mut len) = ([(root, &[][..]); EXPECTED_TOGETHER_MAX], 0);
+        let mut searches = [(root, &[][..]); EXPECTED_TOGETHER_MAX];
+        let mut len = 0;
         for (search, key) in searches.iter_mut().zip(keys) {
             self.expect(key);
             search.1 = key;
@@ -140,7 +141,8 @@ impl WideTable {
         for _ in 0..height {
             for (address, key) in &mut searches[..len] {
                 let inner = self.store.inner(writer::inner_at(*address));
-                let (order, target) = (inner.keys.order(), Target { key, tag: Tag::seek(SeqNum::MAX) });
+                let order = inner.keys.order();
+                let target = Target { key, tag: Tag::seek(SeqNum::MAX) };
                 let at = inner.keys.rank(&self.store, order, head(key, inner.skip), &target, Count::UpTo);
                 *address = inner.child(order, at);
                 self.store.prefetch_node(*address);

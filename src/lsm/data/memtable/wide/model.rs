@@ -34,10 +34,13 @@ fn explore(planted: Planted, before: &'static [&str], during: &'static [&str], r
     model.check(move || {
         counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let table = Arc::new(WideTable::build(None, planted));
-        before.iter().enumerate().for_each(|(seq, key)| insert(&table, key, seq));
+        for (seq, key) in before.iter().enumerate() {
+            insert(&table, key, seq);
+        }
         let returned = Arc::new(Counter::new(0));
         let writer = loom::thread::spawn({
-            let (table, returned) = (table.clone(), returned.clone());
+            let table = table.clone();
+            let returned = returned.clone();
             move || {
                 for (number, key) in during.iter().enumerate() {
                     insert(&table, key, before.len() + number);
@@ -93,24 +96,32 @@ const ALL: [Reader; 4] = [get_last, get_largest, walk_forwards, walk_backwards];
 
 #[test]
 fn a_leaf_with_room() {
-    ALL.iter().for_each(|read| check(&["c"], &["b", "a"], *read));
+    for read in ALL.iter() {
+        check(&["c"], &["b", "a"], *read);
+    }
 }
 
 #[test]
 fn the_root_leaf_is_split() {
-    ALL.iter().for_each(|read| check(&["d", "b", "f"], &["c", "e"], *read));
+    for read in ALL.iter() {
+        check(&["d", "b", "f"], &["c", "e"], *read);
+    }
 }
 
 #[test]
 fn the_last_leaf_gets_a_neighbour() {
-    ALL.iter().for_each(|read| check(&["a", "b", "c"], &["d", "e"], *read));
+    for read in ALL.iter() {
+        check(&["a", "b", "c"], &["d", "e"], *read);
+    }
 }
 
 #[test]
 fn a_leaf_between_others_is_split() {
     // The leaves are a b | c d e | g h with the same long prefix, which the middle one skips.
     const FILLED: &[&str] = &["prefix/a", "prefix/c", "prefix/g", "prefix/b", "prefix/h", "prefix/d", "prefix/e"];
-    ALL.iter().for_each(|read| check(FILLED, &["prefix/da"], *read));
+    for read in ALL.iter() {
+        check(FILLED, &["prefix/da"], *read);
+    }
 }
 
 #[test]
@@ -132,28 +143,37 @@ fn a_lookup_that_stops_at_the_end_of_a_leaf_misses_entries() {
 fn a_range_with_its_own_prefix_is_split_off() {
     // The left half of the last leaf is replaced by a leaf that skips a prefix, while the target lies in the right half.
     const FILLED: &[&str] = &["k/aaaaaa", "k/bbbbb1", "k/bbbbb2", "k/bbbbb3", "k/bbbbb4"];
-    ALL.iter().for_each(|read| check(FILLED, &["k/bbbbb5", "k/bbbbb35"], *read));
+    for read in ALL.iter() {
+        check(FILLED, &["k/bbbbb5", "k/bbbbb35"], *read);
+    }
 }
 
 #[test]
 fn an_inner_node_is_split() {
     const FILLED: &[&str] = &["c", "g", "k", "o", "a", "e", "i", "m", "q", "b", "d"];
-    ALL.iter().for_each(|read| check(FILLED, &["da", "ca"], *read));
+    for read in ALL.iter() {
+        check(FILLED, &["da", "ca"], *read);
+    }
 }
 
 #[test]
 fn the_last_inner_node_gets_a_neighbour() {
     const FILLED: &[&str] = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
-    ALL.iter().for_each(|read| check(FILLED, &["m"], *read));
+    for read in ALL.iter() {
+        check(FILLED, &["m"], *read);
+    }
 }
 
 /// Runs two writers with one key each. Each then reads: it must find its own key, however far the other one is.
 fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2]) {
     let mut model = loom::model::Builder::new();
-    (model.max_branches, model.preemption_bound) = (20_000, Some(2));
+    model.max_branches = 20_000;
+    model.preemption_bound = Some(2);
     model.check(move || {
         let table = Arc::new(WideTable::build(None, planted));
-        before.iter().enumerate().for_each(|(seq, key)| insert(&table, key, seq));
+        for (seq, key) in before.iter().enumerate() {
+            insert(&table, key, seq);
+        }
         let add = move |table: &Arc<WideTable>, key: &str| {
             let entry = (key.as_bytes(), Tag::new(SeqNum(99), ValueKind::Put), key.as_bytes());
             table.insert_shared(&[entry], &loom::thread::yield_now);
@@ -163,7 +183,9 @@ fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2
         let first = loom::thread::spawn(move || add(&theirs, keys[0]));
         add(&table, keys[1]);
         first.join().unwrap();
-        ALL.iter().for_each(|read| read(&table, &[before, &keys].concat()));
+        for read in ALL.iter() {
+            read(&table, &[before, &keys].concat());
+        }
     });
 }
 

@@ -148,7 +148,8 @@ impl BlankEntry<'_> {
     #[inline]
     pub(super) fn fill(self, target: &Target<'_>, value: &[u8]) -> Ref<Header> {
         assert!(target.key.len() + value.len() == self.bytes);
-        let (key_len, value_len) = (target.key.len() as u32, value.len() as u32);
+        let key_len = target.key.len() as u32;
+        let value_len = value.len() as u32;
         // SAFETY: all writes stay within the allocation, which no other thread can reach. The header is aligned because the allocation is.
         unsafe {
             self.start.cast::<Header>().write(Header { tag: target.tag, key_len, value_len });

@@ -80,7 +80,8 @@ mod tests {
     #[test]
     fn behaves_like_a_vector_of_slots() {
         for seed in 0..200u64 {
-            let (mut order, mut model) = (Permutation::default(), Vec::new());
+            let mut order = Permutation::default();
+            let mut model = Vec::new();
             for len in 0..SLOTS_MAX {
                 let at = (hash64(&[len as u8], seed) % (len as u64 + 1)) as usize;
                 order = order.with(at);

@@ -32,7 +32,9 @@ impl WideTable {
         }
         for (&(key, tag, value), place) in entries.iter().zip(places.into_iter().flatten()) {
             let target = Target { key, tag };
-            self.filter.iter().for_each(|filter| filter.insert_shared(key));
+            for filter in &self.filter {
+                filter.insert_shared(key);
+            }
             let entry = place.fill(&target, value);
             while !self.add_to_leaf(&target, entry, relax) && !Writer::wait(self, relax).split_for(&target, entry) {}
         }
@@ -42,7 +44,8 @@ impl WideTable {
     fn add_to_leaf(&self, target: &Target<'_>, entry: Ref<Header>, relax: &dyn Fn()) -> bool {
         let leaf = self.store.leaf(self.leaf_of(target, Count::UpTo));
         let _held = leaf.latch.lock(relax);
-        let (order, head) = (leaf.keys.order(), head(target.key, leaf.skip));
+        let order = leaf.keys.order();
+        let head = head(target.key, leaf.skip);
         if order.len() < WIDTH {
             // SAFETY: the latch excludes other writers of this leaf, and `order` was loaded under it.
             unsafe { leaf.insert(order, self.position_for(leaf, order, head, target), head, entry) };

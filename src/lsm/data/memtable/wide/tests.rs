@@ -70,7 +70,8 @@ impl Pair {
     fn insert(&mut self, shape: Shape, draw: &mut Draw) {
         let seq = self.keys.len() as u64 + 1;
         let kind = if draw.below(8) == 0 { ValueKind::Delete } else { ValueKind::Put };
-        let (key, tag) = (shape.key(draw, seq), Tag::new(SeqNum(seq), kind));
+        let key = shape.key(draw, seq);
+        let tag = Tag::new(SeqNum(seq), kind);
         let value = vec![seq as u8; draw.below(20) as usize];
         self.wide.insert(&key, tag, &value);
         self.list.insert(&key, tag, &value);
@@ -86,7 +87,8 @@ impl Pair {
     }
 
     fn agree_on_everything(&self) {
-        let (mut wide, mut list) = (self.wide.iter(), self.list.iter());
+        let mut wide = self.wide.iter();
+        let mut list = self.list.iter();
         for backwards in [false, true] {
             let start = |iter: &mut dyn InternalIterator| {
                 if backwards { iter.seek_to_last() } else { iter.seek_to_first() }.unwrap();
@@ -158,7 +160,9 @@ fn agrees_with_the_skip_list_when_deep() {
     for shape in SHAPES {
         let mut draw = Draw(7 << 40);
         let mut pair = Pair { wide: Arc::default(), list: Arc::default(), keys: Vec::new() };
-        (0..12_000).for_each(|_| pair.insert(shape, &mut draw));
+        for _ in 0..12_000 {
+            pair.insert(shape, &mut draw);
+        }
         let (_, height) = unpack(pair.wide.root.load(Ordering::Relaxed));
         assert!(height >= 3, "{shape:?}: height {height}");
         pair.agree_on_everything();
@@ -168,7 +172,8 @@ fn agrees_with_the_skip_list_when_deep() {
 #[test]
 fn takes_little_more_memory_than_the_skip_list() {
     for shape in [Shape::Scattered, Shape::Ascending] {
-        let (wide, list) = (WideTable::new(), SkipList::new());
+        let wide = WideTable::new();
+        let list = SkipList::new();
         let mut draw = Draw(3);
         for seq in 1..=20_000 {
             let key = shape.key(&mut draw, seq);
@@ -213,7 +218,8 @@ fn value_of(key: &[u8], seq: u64) -> Vec<u8> {
 fn walk_whole(table: &Arc<WideTable>, backwards: bool) -> u64 {
     let mut iter = table.iter();
     if backwards { iter.seek_to_last() } else { iter.seek_to_first() }.unwrap();
-    let (mut seen, mut last) = (0, None::<(Vec<u8>, Tag)>);
+    let mut seen = 0;
+    let mut last = None::<(Vec<u8>, Tag)>;
     while iter.valid() {
         let here = (iter.key().to_vec(), iter.tag());
         assert_eq!(iter.value(), value_of(&here.0, here.1.seq().0));
@@ -263,7 +269,8 @@ fn readers_miss_nothing_while_one_writes() {
     };
     let readers: Vec<_> = (0..2)
         .map(|reader| {
-            let (table, inserted) = (table.clone(), inserted.clone());
+            let table = table.clone();
+            let inserted = inserted.clone();
             std::thread::spawn(move || read(table, inserted, reader))
         })
         .collect();
@@ -272,14 +279,17 @@ fn readers_miss_nothing_while_one_writes() {
         table.insert(&key, put(number + 1), &value_of(&key, number + 1));
         inserted.store(number as usize + 1, Plain::Release);
     }
-    readers.into_iter().for_each(|reader| reader.join().unwrap());
+    for reader in readers {
+        reader.join().unwrap();
+    }
 }
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "a test of real threads")]
 fn several_writers_lose_no_entry() {
     for shape in SHAPES {
-        let (table, mut draw) = (Arc::new(WideTable::with_filter(1 << 16)), Draw(7));
+        let table = Arc::new(WideTable::with_filter(1 << 16));
+        let mut draw = Draw(7);
         let keys: Vec<_> = (0..6000).map(|inserted| shape.key(&mut draw, inserted)).collect();
         let mut entries: Vec<_> = keys.iter().zip(1..).map(|(key, seq)| (&key[..], put(seq), &key[..])).collect();
         let next = AtomicUsize::new(0);
@@ -289,7 +299,11 @@ fn several_writers_lose_no_entry() {
                 assert!(lot.iter().all(|(key, tag, value)| table.get(key, tag.seq()) == Some((*tag, *value))));
             }
         };
-        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(write))));
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(write);
+            }
+        });
         entries.sort_by(|a, b| compare((a.0, a.1), (b.0, b.1)));
         let mut iter = table.iter();
         iter.seek_to_first().unwrap();

@@ -119,7 +119,8 @@ impl<'t> Writer<'t> {
     pub(super) fn split_for(&self, target: &Target<'_>, entry: Ref<Header>) -> bool {
         let (path, at) = self.descend(target);
         let leaf = self.store.leaf(at);
-        let (order, head) = (leaf.keys.order(), head(target.key, leaf.skip));
+        let order = leaf.keys.order();
+        let head = head(target.key, leaf.skip);
         if order.len() == WIDTH {
             self.split_leaf(&path, at, self.table.position_for(leaf, order, head, target), (head, entry));
         }
@@ -152,7 +153,8 @@ impl<'t> Writer<'t> {
         if order.len() == WIDTH || order.len() == 0 {
             return false;
         }
-        let (last, head) = (order.len() - 1, head(target.key, 0));
+        let last = order.len() - 1;
+        let head = head(target.key, 0);
         assert!(leaf.skip == 0, "the last leaf has a range without an end");
         let behind = match leaf.keys.head(order, last).cmp(&head) {
             Order::Equal => self.entry(leaf.keys.entry(order, last)).compare(target) == Order::Less,
@@ -216,7 +218,9 @@ impl<'t> Writer<'t> {
         if from == to {
             return;
         }
-        items.iter().for_each(|item| self.store.prefetch_entry(item.1));
+        for item in items.iter() {
+            self.store.prefetch_entry(item.1);
+        }
         for item in items {
             item.0 = head(self.entry(item.1).key(), to);
         }
@@ -241,7 +245,8 @@ impl<'t> Writer<'t> {
     fn split_leaf(&self, path: &Path, at: Ref<Leaf>, position: usize, new: Item) {
         let leaf = self.store.leaf(at);
         let mut items = self.items(&leaf.keys, leaf.keys.order(), position, new);
-        let (next, fences) = (leaf.next(), self.fences(path, path.height));
+        let next = leaf.next();
+        let fences = self.fences(path, path.height);
         let is_last = next.is_none();
         let cut = if is_last && position == WIDTH { WIDTH } else { items.len().div_ceil(2) };
         let separator = items[cut].1;

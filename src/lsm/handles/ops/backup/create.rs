@@ -152,7 +152,9 @@ impl<E: Env> Core<E> {
         tables: Vec<TableFile>,
         values: Vec<TableFile>,
     ) -> Result<()> {
-        let (created, seq, manifest_no) = (self.env.wall().0, live.seq, live.next_file);
+        let created = self.env.wall().0;
+        let seq = live.seq;
+        let manifest_no = live.next_file;
         let manifest = Manifest { created, seq, log, tables, values, manifest_no, state: live.as_edit() };
         let path = store.manifest_path(number);
         let key = FileKey::create(&self.env, self.options.encryption.as_ref(), FileKind::Manifest, manifest_no);
@@ -165,7 +167,8 @@ impl<E: Env> Core<E> {
     /// Returns the checksums of the tables for the planted bug `backup_manifest_first`, which writes the manifest before the tables.
     fn checksums(&self, live: &LiveFiles<E>) -> Result<Vec<TableFile>> {
         let file = |table: &Arc<Table<E>>| {
-            let (file_no, bytes) = (table.info().file_no, table.info().file_bytes);
+            let file_no = table.info().file_no;
+            let bytes = table.info().file_bytes;
             Ok(TableFile { file_no, bytes, crc: checksum(&self.env, table.path(), bytes)? })
         };
         let mut tables: Vec<TableFile> = live.tables().map(file).collect::<Result<_>>()?;
@@ -175,7 +178,8 @@ impl<E: Env> Core<E> {
 
     fn value_checksums(&self, live: &LiveFiles<E>) -> Result<Vec<TableFile>> {
         let file = |file: &Arc<ValueFile<E>>| {
-            let (file_no, bytes) = (file.info().file_no, file.info().file_bytes);
+            let file_no = file.info().file_no;
+            let bytes = file.info().file_bytes;
             Ok(TableFile { file_no, bytes, crc: checksum(&self.env, file.path(), bytes)? })
         };
         let mut files: Vec<TableFile> = live.values().map(file).collect::<Result<_>>()?;
@@ -235,7 +239,8 @@ impl<E: Env> Core<E> {
         let mut tables = Vec::new();
         for table in live.tables() {
             self.check_open()?;
-            let (file_no, bytes) = (table.info().file_no, table.info().file_bytes);
+            let file_no = table.info().file_no;
+            let bytes = table.info().file_bytes;
             // If the directory has no table with this number, the copy yields the checksum.
             let known = match there.iter().any(|there| there.file_no == file_no) {
                 true => Some(TableFile { file_no, bytes, crc: checksum(&self.env, table.path(), bytes)? }),
@@ -258,7 +263,8 @@ impl<E: Env> Core<E> {
     }
 
     fn copy_table(&self, store: &Store<'_, E>, table: &Table<E>) -> Result<TableFile> {
-        let (file_no, bytes) = (table.info().file_no, table.info().file_bytes);
+        let file_no = table.info().file_no;
+        let bytes = table.info().file_bytes;
         let temporary = store.temporary_path(file_no);
         let mut crc = Crc64::new();
         copy(&self.env, table.path(), &temporary, bytes, &mut |piece| crc.update(piece))?;

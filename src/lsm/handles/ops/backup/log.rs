@@ -97,11 +97,13 @@ pub(super) fn read_log<E: Env>(
     if bytes != log.bytes {
         return Err(damaged((bytes.min(log.bytes), "the log has another length than its backup says")));
     }
-    let (mut crc, mut records) = (Crc64::new(), 0);
+    let mut crc = Crc64::new();
+    let mut records = 0;
     let header: [u8; LOG_HEADER_BYTES] = read(&file, path, 0)?;
     let encrypted = check_log_header(&header, number).map_err(damaged)?;
     crc.update(&header);
-    let (mut offset, mut key) = (LOG_HEADER_BYTES as u64, None);
+    let mut offset = LOG_HEADER_BYTES as u64;
+    let mut key = None;
     if encrypted {
         let stored: [u8; KEY_HEADER_BYTES] = read(&file, path, offset)?;
         let header = KeyHeader::decode(&stored, number).map_err(|what| damaged((offset, what)))?;

@@ -62,7 +62,9 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     let _lock = store.lock()?;
     let numbers = store.numbers()?;
     let (old, kept) = numbers.split_at(numbers.len().saturating_sub(keep));
-    let (mut tables, mut values, mut logs) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut tables = BTreeSet::new();
+    let mut values = BTreeSet::new();
+    let mut logs = BTreeSet::new();
     for number in kept {
         let manifest = store.read(*number)?;
         tables.extend(manifest.tables.iter().map(|table| (table.file_no, table.crc)));

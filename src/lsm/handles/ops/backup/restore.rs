@@ -86,7 +86,8 @@ fn restore_dir<E: Env>(
     target: &Path,
     keys: Option<&KeyRing>,
 ) -> Result<RestoreReport> {
-    let (dir, target) = (env.disk().absolute(dir), env.disk().absolute(target));
+    let dir = env.disk().absolute(dir);
+    let target = env.disk().absolute(target);
     let store = Store::new(env, &dir);
     let newest = || match store.numbers()?.last() {
         Some(number) => Ok(*number),
@@ -121,7 +122,8 @@ fn restore_table<E: Env>(
     fresh: &EngineDirBuilder<'_, E>,
     keys: Option<&KeyRing>,
 ) -> Result<()> {
-    let (from, to) = (store.table_path(table), table_path(fresh.dir(), table.file_no));
+    let from = store.table_path(table);
+    let to = table_path(fresh.dir(), table.file_no);
     let mut crc = Crc64::new();
     let copied = copy(store.env, &from, &to, table.bytes, &mut |piece| crc.update(piece));
     if copied.is_ok() && crc.value() == table.crc {
@@ -139,7 +141,8 @@ fn restore_values<E: Env>(
     fresh: &EngineDirBuilder<'_, E>,
     keys: Option<&KeyRing>,
 ) -> Result<()> {
-    let (from, to) = (store.value_path(file), value_path(fresh.dir(), file.file_no));
+    let from = store.value_path(file);
+    let to = value_path(fresh.dir(), file.file_no);
     let mut crc = Crc64::new();
     copy(store.env, &from, &to, file.bytes, &mut |piece| crc.update(piece))?;
     if crc.value() == file.crc {

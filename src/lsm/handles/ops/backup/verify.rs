@@ -83,8 +83,11 @@ pub fn verify_in<E: Env>(env: &E, dir: impl AsRef<Path>, keys: Option<&KeyRing>)
 fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<VerifyReport> {
     let store = Store::new(env, dir);
     let mut report = VerifyReport::default();
-    let (mut named, mut tables, mut logs) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let (mut named_values, mut values) = (BTreeSet::new(), BTreeSet::new());
+    let mut named = BTreeSet::new();
+    let mut tables = BTreeSet::new();
+    let mut logs = BTreeSet::new();
+    let mut named_values = BTreeSet::new();
+    let mut values = BTreeSet::new();
     for number in store.numbers()? {
         let Some(outline) = report.note(store.read(number)) else { continue };
         named.extend(outline.tables);

@@ -63,7 +63,10 @@ impl Ingests {
 
 impl Told {
     fn by_log<E: Env>(env: &E, wal_dir: &Path, keys: Option<&KeyRing>) -> Result<Told> {
-        let (mut first, mut last, mut next, mut is_whole) = (None, SeqNum(0), None, true);
+        let mut first = None;
+        let mut last = SeqNum(0);
+        let mut next = None;
+        let mut is_whole = true;
         match env.disk().list(wal_dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Told { whole_from: None, last }),
             listed => listed.map_err(|error| Error::io("list", wal_dir, error))?,

@@ -88,7 +88,8 @@ impl fmt::Display for RepairReport {
         }
         self.lost.iter().try_for_each(|lost| write!(f, "\n  {lost}"))?;
         for gap in &self.log_gaps {
-            let (file, offset) = (gap.file.display(), gap.offset);
+            let file = gap.file.display();
+            let offset = gap.offset;
             write!(f, "\n  {file}: offset {offset}: {}; log positions {} to {}", gap.what, gap.from, gap.to)?;
         }
         for (first, last) in &self.lost_seqs {

@@ -59,7 +59,8 @@ pub(super) struct SavedTree {
 
 impl SavedTree {
     fn of(tree: &ReplayedTree, merge: bool) -> SavedTree {
-        let (name, merge_operator) = (tree.name.clone(), tree.merge_operator.clone());
+        let name = tree.name.clone();
+        let merge_operator = tree.merge_operator.clone();
         SavedTree { name, merge_operator, merge, ..SavedTree::default() }
     }
 }
@@ -99,7 +100,8 @@ impl DamageScan {
         options: &Options,
         report: &mut RepairReport,
     ) -> Result<DamageScan> {
-        let (dir, entries) = (dirs.main, dirs.list(env)?);
+        let dir = dirs.main;
+        let entries = dirs.list(env)?;
         let kinds: Vec<FileType> =
             entries.iter().filter(|entry| !entry.is_dir).map(|entry| FileType::parse(&entry.name)).collect();
         let has_log = entries.iter().any(|entry| entry.is_dir && entry.name == WAL_DIR);
@@ -293,7 +295,9 @@ impl DamageScan {
                 "{nameless}: no keyspace is named, so the default one has their entries. Early versions named none in tables of any keyspace"
             ));
         }
-        self.trees.values_mut().for_each(|tree| tree.merge = true);
+        for tree in self.trees.values_mut() {
+            tree.merge = true;
+        }
         Ok(())
     }
 
@@ -339,7 +343,8 @@ impl DamageScan {
         }
         let flushed = self.flushed();
         let mut last = flushed;
-        let (mut lost, mut seqs) = (Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut seqs = Vec::new();
         let gaps = salvage(env, &wal_dir, options.encryption.as_ref(), &mut |frame| {
             for record in records_of(frame) {
                 match record {

@@ -93,7 +93,8 @@ impl State {
         let durable = Edits::replay(&edits).ok().and_then(|edits| ManifestContents::of(edits, number));
         self.exact = durable.is_some();
         self.removed = removed(env, &edits);
-        (self.manifest, self.durable) = (number, durable);
+        self.manifest = number;
+        self.durable = durable;
         Ok(self.exact)
     }
 
@@ -128,7 +129,8 @@ impl State {
         while !edits.is_empty() {
             if let Some(durable) = Edits::replay(&edits).ok().and_then(|edits| ManifestContents::of(edits, number)) {
                 self.removed = removed(env, &edits);
-                (self.manifest, self.durable) = (number, Some(durable));
+                self.manifest = number;
+                self.durable = Some(durable);
                 return Ok(true);
             }
             edits.pop();

@@ -45,7 +45,8 @@ impl<E: Env> SavedValues<E> {
     pub(super) fn describe(&self, report: &mut RepairReport) {
         for (file, damage) in self.files.values() {
             if let Some(error) = damage {
-                let (file, what) = (file.path().to_path_buf(), error.to_string());
+                let file = file.path().to_path_buf();
+                let what = error.to_string();
                 report.lost.push(Lost { file, what, ..Lost::default() });
             }
         }

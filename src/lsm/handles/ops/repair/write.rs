@@ -62,7 +62,8 @@ pub(super) fn write<E: Env>(
     let values = SavedValues::open(env, dir, options.encryption.as_ref())?;
     let mut work = Work { env, dir, dirs, options, next_file: look.next_file, temporary: Vec::new(), values, report };
     let mut operations = if look.log_is_good { Operations::new() } else { work.read_log(&mut look)? };
-    let (last_seq, log_is_good) = (look.last_seq, look.log_is_good);
+    let last_seq = look.last_seq;
+    let log_is_good = look.log_is_good;
     // If the MANIFEST is lost, assume that merges were written for the given operator, and that values may expire.
     let given = options.merge_operator.as_ref().filter(|_| !look.exact).map(|operator| operator.name().to_owned());
     let clock = look.clock.or((!look.exact || !log_is_good).then_some(Reading::begin(0)));
@@ -95,7 +96,9 @@ pub(super) fn write<E: Env>(
         trees,
         mark: look.mark.clone(),
     };
-    work.dirs.all().try_for_each(|dir| work.sync_dir(dir))?;
+    for dir in work.dirs.all() {
+        work.sync_dir(dir)?;
+    }
     work.keep_current(manifest_no)?;
     planted!(env, "repair_moves_log_first" => if !log_is_good { work.set_log_aside(manifest_no)? });
     drop(Manifest::create(env, dir, manifest_no, &edit, options.encryption.as_ref())?);
@@ -137,7 +140,8 @@ impl<E: Env> Work<'_, E> {
         if self.env.disk().list(&wal_dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(operations);
         }
-        let (kind, bytes_max) = (self.options.memtable, self.options.memtable_bytes);
+        let kind = self.options.memtable;
+        let bytes_max = self.options.memtable_bytes;
         let mut last = SeqNum(0);
         let mut keep = |seq: SeqNum, operation: Operation<'_>| {
             let keyspace = operation.keyspace;
@@ -190,7 +194,8 @@ impl<E: Env> Work<'_, E> {
             }
         }
         for memtable in operations {
-            let (mut iter, ranges) = (memtable.iter(), memtable.ranges());
+            let mut iter = memtable.iter();
+            let ranges = memtable.ranges();
             let written = self.write_sorted(keyspace, tree, (&mut iter, ranges), 0, u64::MAX)?;
             added.extend(written);
         }
@@ -220,7 +225,8 @@ impl<E: Env> Work<'_, E> {
             Err(_) if self.is_missing(&path)? => return Ok(None),
             Err(error) => return Err(error),
         };
-        let (mut builder, mut key) = (None, Vec::new());
+        let mut builder = None;
+        let mut key = Vec::new();
         salvage.blocks(&mut |_, block| {
             for at in 0..block.len() {
                 let Ok((tag, value)) = block.read(at, &mut key) else { return Ok(()) };
@@ -267,7 +273,8 @@ impl<E: Env> Work<'_, E> {
                 self.temporary.extend(number);
             }
             if let Some(number) = number {
-                let (path, keys) = (self.dirs.table(number), self.options.encryption.as_ref());
+                let path = self.dirs.table(number);
+                let keys = self.options.encryption.as_ref();
                 let opened = Table::open(self.env, &path, number, keys, BlockCache::new(0))?.with_seq(table.seq);
                 let table = Arc::new(opened);
                 ranges.extend(table.ranges().cloned());
@@ -293,7 +300,9 @@ impl<E: Env> Work<'_, E> {
         let mut left = Fragments::of_all(ranges.iter().map(|set| &**set));
         iter.seek_to_first()?;
         while iter.valid() {
-            let (key, tag, value) = (&iter.key().to_vec()[..], iter.tag(), iter.value().to_vec());
+            let key = &iter.key().to_vec()[..];
+            let tag = iter.tag();
+            let value = iter.value().to_vec();
             iter.next()?;
             let is_combined = tag.kind().is_merge() && precedes_result(iter, key, tag)?;
             let last = builder.as_ref().and_then(TableBuilder::last_key);
@@ -320,13 +329,16 @@ impl<E: Env> Work<'_, E> {
             last.add_ranges(left.take_before(None).0);
             added.push((level, self.finish(last)?));
         }
-        added.iter().for_each(|(_, info)| self.wrote(info));
+        for (_, info) in &added {
+            self.wrote(info);
+        }
         Ok(added)
     }
 
     /// Saves a copy of CURRENT before it is replaced.
     fn keep_current(&self, manifest_no: u64) -> Result<()> {
-        let (lost, path) = (self.lost_dir(self.dir)?, self.dir.join(CURRENT));
+        let lost = self.lost_dir(self.dir)?;
+        let path = self.dir.join(CURRENT);
         let listed = self.env.disk().list(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
         if let Some(current) = listed.iter().find(|entry| entry.name == CURRENT) {
             link_or_copy(self.env, &path, &lost.join(format!("{CURRENT}-{manifest_no:06}")), current.bytes)?;

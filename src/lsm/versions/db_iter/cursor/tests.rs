@@ -61,7 +61,8 @@ fn any_number_of_queues_skip_their_tombstones() {
     const QUEUES: u32 = 40;
     let mut queues = Counted::new();
     for job in 0..300 * QUEUES {
-        let (queue, key) = (job % QUEUES, (job % QUEUES) << 16 | job);
+        let queue = job % QUEUES;
+        let key = (job % QUEUES) << 16 | job;
         queues.write(key, ValueKind::Put);
         let mut cursor = queues.cursor_within(queues.seq, Bounds::from_prefix(&(queue as u16).to_be_bytes()));
         cursor.seek_to_first().unwrap();
@@ -76,7 +77,9 @@ fn any_number_of_queues_skip_their_tombstones() {
 #[test]
 fn pieces_of_a_stretch_are_joined_again() {
     let mut queue = Counted::new();
-    (0..2000).for_each(|job| queue.write(2 * job, ValueKind::Delete));
+    for job in 0..2000 {
+        queue.write(2 * job, ValueKind::Delete);
+    }
     queue.write(5000, ValueKind::Put);
     for job in 0..1000 {
         let key = job * 7919 % 2000 * 2 + 1;
@@ -93,7 +96,9 @@ fn who_takes_one_end_again_and_again_does_not_pass_what_is_gone() {
     const COUNT: u32 = 5000;
     for from_front in [true, false] {
         let mut queue = Counted::new();
-        (0..COUNT).for_each(|key| queue.write(key, ValueKind::Put));
+        for key in 0..COUNT {
+            queue.write(key, ValueKind::Put);
+        }
         for taken in 0..COUNT {
             let mut cursor = queue.cursor(queue.seq);
             if from_front { cursor.seek_to_first() } else { cursor.seek_to_last() }.unwrap();
@@ -122,7 +127,9 @@ fn who_takes_one_end_again_and_again_does_not_pass_what_is_gone() {
 fn who_takes_the_first_range_again_and_again_does_not_pass_what_is_gone() {
     const COUNT: u32 = 2000;
     let mut ranges = Counted::new();
-    (0..4 * COUNT).for_each(|key| ranges.write(key, ValueKind::Put));
+    for key in 0..4 * COUNT {
+        ranges.write(key, ValueKind::Put);
+    }
     for taken in 0..COUNT {
         let mut cursor = ranges.cursor(ranges.seq);
         cursor.seek_to_first().unwrap();
@@ -130,7 +137,8 @@ fn who_takes_the_first_range_again_and_again_does_not_pass_what_is_gone() {
         let moves = ranges.moves();
         assert!(moves < 200, "{moves} moves after {taken} were taken");
         ranges.seq += 1;
-        let (tag, end) = (Tag::new(SeqNum(ranges.seq), ValueKind::RangeDelete), (4 * taken + 4).to_be_bytes());
+        let tag = Tag::new(SeqNum(ranges.seq), ValueKind::RangeDelete);
+        let end = (4 * taken + 4).to_be_bytes();
         ranges.memtable.insert(&(4 * taken).to_be_bytes(), tag, &end);
     }
 }
@@ -138,11 +146,16 @@ fn who_takes_the_first_range_again_and_again_does_not_pass_what_is_gone() {
 #[test]
 fn what_was_passed_in_one_direction_is_no_news_in_the_other() {
     let mut counted = Counted::new();
-    (0..300).for_each(|key| counted.write(key, ValueKind::Put));
+    for key in 0..300 {
+        counted.write(key, ValueKind::Put);
+    }
     counted.seq += 1;
-    let (tag, end) = (Tag::new(SeqNum(counted.seq), ValueKind::RangeDelete), 250u32.to_be_bytes());
+    let tag = Tag::new(SeqNum(counted.seq), ValueKind::RangeDelete);
+    let end = 250u32.to_be_bytes();
     counted.memtable.insert(&50u32.to_be_bytes(), tag, &end);
-    (260..300).step_by(2).for_each(|key| counted.write(key, ValueKind::Delete));
+    for key in (260..300).step_by(2) {
+        counted.write(key, ValueKind::Delete);
+    }
     let left: Vec<u32> = (0..50).chain(250..260).chain((261..300).step_by(2)).collect();
     for _ in 0..3 {
         let mut cursor = counted.cursor(counted.seq);
@@ -169,7 +182,9 @@ fn what_was_passed_in_one_direction_is_no_news_in_the_other() {
 fn backward_the_many_versions_of_a_key_are_passed_by_seeking() {
     let mut counted = Counted::new();
     counted.write(1, ValueKind::Put);
-    (0..1000).for_each(|_| counted.write(2, ValueKind::Put));
+    for _ in 0..1000 {
+        counted.write(2, ValueKind::Put);
+    }
     counted.write(3, ValueKind::Put);
     let mut cursor = counted.cursor(1002);
     cursor.seek_to_last().unwrap();
@@ -203,8 +218,12 @@ fn many_versions_decide_alike_in_both_directions() {
     for last in [&[Put][..], &[Delete], &[Merge], &[Merge, Merge], &[Delete, Merge], &[Put, Merge, Merge]] {
         let mut counted = Counted::new();
         counted.write(1, Put);
-        (0..20).for_each(|_| counted.write(2, Put));
-        last.iter().for_each(|kind| counted.write(2, *kind));
+        for _ in 0..20 {
+            counted.write(2, Put);
+        }
+        for kind in last {
+            counted.write(2, *kind);
+        }
         counted.write(3, Put);
         let walk = |first: fn(&mut Cursor) -> Result<()>, step: fn(&mut Cursor) -> Result<()>| {
             let mut cursor = counted.cursor(counted.seq);

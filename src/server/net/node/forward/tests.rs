@@ -49,14 +49,18 @@ impl Nodes {
         let are_free = |first: &u16| (*first..first + 9).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
         let first = (first..first + 200).step_by(9).find(are_free).unwrap();
         let list = [0, 3, 6].map(|at| format!("127.0.0.1:{}@{}", first + at, first + at + 1)).join(",");
-        let (dir, _entered) = (tempfile::tempdir().unwrap(), runtime.enter());
+        let dir = tempfile::tempdir().unwrap();
+        let _entered = runtime.enter();
         let start = |port: u16| {
-            let (mut config, own) = (Config::default(), dir.path().join(port.to_string()));
+            let mut config = Config::default();
+            let own = dir.path().join(port.to_string());
             let (port, node_port) = (port.to_string(), (port + 2).to_string());
             let names =
                 ["dir", "port", "cluster-sentinel-port", "cluster-nodes", "cluster-groups", "notify-keyspace-events"];
             let values = [own.to_str().unwrap(), &port, &node_port, &list, "1", "KA"];
-            names.into_iter().zip(values).for_each(|(name, value)| config.set(name, value).unwrap());
+            for (name, value) in names.into_iter().zip(values) {
+                config.set(name, value).unwrap();
+            }
             Server::start(config).unwrap()
         };
         let servers = [0, 3, 6].map(|at| start(first + at)).into();
@@ -81,8 +85,12 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        self.servers.iter().for_each(|server| server.stop());
-        self.servers.iter().for_each(|server| self.runtime.block_on(server.stopped()));
+        for server in &self.servers {
+            server.stop();
+        }
+        for server in &self.servers {
+            self.runtime.block_on(server.stopped());
+        }
     }
 }
 
@@ -128,10 +136,13 @@ fn a_write_without_a_majority_has_no_event() {
     for bug in ["", "cluster_event_before_commit"] {
         let nodes = Nodes::start(23_200, bug);
         let leader = nodes.leader();
-        let (mut listener, mut writer) = (Client::of(leader), Client::of(leader));
+        let mut listener = Client::of(leader);
+        let mut writer = Client::of(leader);
         assert!(listener.ask("SUBSCRIBE __keyspace@0__:key", ":1").contains("subscribe"));
         assert_eq!(writer.ask("PING", "PONG"), "+PONG\r\n");
-        nodes.other_than(leader).for_each(|server| cluster(server).node.halt());
+        for server in nodes.other_than(leader) {
+            cluster(server).node.halt();
+        }
         assert_eq!(writer.ask("SET key value", "OK"), "", "the outcome is unknown");
         assert_eq!(listener.ask("PING", "set").contains("set"), !bug.is_empty());
     }
@@ -153,7 +164,9 @@ fn keys_expire_by_the_clock_of_the_majority() {
                 Reading::now::<crate::HostEnv>(),
             )
         };
-        (4..9).for_each(|node| drop(note(node)));
+        for node in 4..9 {
+            note(node);
+        }
         assert!(server.now_ms().abs_diff(clock_ms::<crate::HostEnv>() - behind_ms) < HOUR_MS / 2);
     }
 }
