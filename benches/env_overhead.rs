@@ -131,6 +131,7 @@ fn appends(criterion: &mut Criterion) {
     let options = LogOptions { segment_bytes: FILE_BYTES, ..LogOptions::default() };
     let (log, _) = Log::open(StdEnv, &dir.path().join("log"), options, &mut |_| Ok(())).unwrap();
     let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts: &[PAYLOAD] };
+
     for frames in GROUPS {
         let mut group = criterion.benchmark_group("append_128_bytes");
         group.throughput(Throughput::Elements(frames));
@@ -143,6 +144,7 @@ fn appends(criterion: &mut Criterion) {
                 by_hand.write_out();
             });
         });
+
         group.bench_function(named("generic"), |bencher| {
             bencher.iter(|| {
                 for _ in 0..frames {
@@ -151,6 +153,7 @@ fn appends(criterion: &mut Criterion) {
                 generic.write_out();
             });
         });
+
         group.bench_function(named("log"), |bencher| {
             bencher.iter(|| {
                 for _ in 0..frames {

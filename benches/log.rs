@@ -57,6 +57,7 @@ fn sync(dir: &Path) {
         let mut theirs = Vec::new();
         let mut ratios = Vec::new();
         let mut at = 0;
+
         for turn in 0..TURNS + 1 {
             let mut times = [Vec::new(), Vec::new()];
             for _ in 0..SYNCS_A_TURN {
@@ -69,6 +70,7 @@ fn sync(dir: &Path) {
                 times[1].push(begun.elapsed());
                 at += frame.len() as u64;
             }
+
             let [log, raw] = times.map(|mut times| micros(&mut times));
             if turn > 0 {
                 ours.push(log);
@@ -76,6 +78,7 @@ fn sync(dir: &Path) {
                 ratios.push(log / raw);
             }
         }
+
         let ours = median(&mut ours);
         let theirs = median(&mut theirs);
         let ratio = median(&mut ratios);
@@ -101,6 +104,7 @@ fn groups(dir: &Path) {
                     });
                 }
             });
+
             let after = log.stats();
             if turn > 0 {
                 let records = (after.appends - before.appends) as f64;
@@ -108,6 +112,7 @@ fn groups(dir: &Path) {
                 rates.push(records / begun.elapsed().as_secs_f64());
             }
         }
+
         let share = median(&mut shares);
         let rate = median(&mut rates);
         println!("groups of {threads}: {share:.2} of the threads share a sync (goal 0.90), {rate:.0} records/s");
@@ -127,10 +132,12 @@ fn stream_log(dir: &Path, record: &[u8], count: u64, index: bool, recycle: bool)
         log.truncate_before(log.end()).unwrap();
         log.prepare_spare().unwrap();
     }
+
     let begun = Instant::now();
     for _ in 0..count {
         append(&log, record);
     }
+
     log.write_out().unwrap();
     let written = begun.elapsed().as_secs_f64();
     log.sync_to(log.end()).unwrap();
@@ -151,6 +158,7 @@ fn stream_raw(dir: &Path, record: &[u8], count: u64) -> (f64, f64) {
             unsynced = 0;
         }
     }
+
     let written = begun.elapsed().as_secs_f64();
     file.sync_data().unwrap();
     (written, begun.elapsed().as_secs_f64())
@@ -174,6 +182,7 @@ fn streams(dir: &Path) {
                 }
             }
         }
+
         let rates = rows.map(|row| row.map(|mut values| median(&mut values)));
         let names = ["bare", "log", "log with index", "log over spares"];
         for (name, [written, durable]) in names.iter().zip(&rates) {

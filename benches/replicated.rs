@@ -111,6 +111,7 @@ fn node(dir: &str, number: usize) {
             println!("{}", times(|| timed_put(|| db.put("watched", VALUE).unwrap())));
             continue;
         }
+
         let (what, callers) = line.split_once(' ').unwrap();
         let call = |key: &[u8]| match what {
             "put" => db.put(key, VALUE).unwrap(),
@@ -247,6 +248,7 @@ impl Etcd {
             (":authority", HOST),
             ("content-type", "application/grpc"),
         ];
+
         let literal = |(name, value): (&str, &str)| {
             [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
         };
@@ -339,6 +341,7 @@ fn start_etcd(program: &str, dir: &Path) -> Nodes {
         command.arg("--data-dir").arg(dir.join(format!("etcd{node}")));
         command
     });
+
     let serves = |node| Etcd::connect(node).and_then(|mut etcd| etcd.call(true, b"ready")).unwrap_or(false);
     let has_started = (0..100).any(|_| {
         (0..3).all(serves) || {
@@ -370,6 +373,7 @@ fn compare_watches(own: &mut Nodes) {
         let mut etcd = Etcd::connect(writer).unwrap();
         note(1, times(|| timed_put(|| assert!(etcd.call(true, b"watched").unwrap()))), arrivals.join().unwrap());
     }
+
     for delays in &mut delays {
         delays.sort_unstable();
     }
@@ -494,6 +498,7 @@ fn main() {
     {
         return node(dir, number);
     }
+
     let Ok(program) = std::env::var("ETCD") else { return println!("skipped: set ETCD to the program etcd") };
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut etcd = start_etcd(&program, dir.path());
@@ -508,6 +513,7 @@ fn main() {
         compare_calls(&mut own, &mut etcd);
         compare_watches(&mut own);
     }
+
     println!("\n| | `Replicated` | etcd | ratio |\n|---|--:|--:|--:|");
     compare_locks(&mut own, &mut etcd);
     compare_renewals(&mut own, &mut etcd);

@@ -56,6 +56,7 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
         number += 1;
         table.insert(&scattered(number), tag(number), &VALUE);
     }
+
     println!("{name}: {} bytes an entry", table.bytes() / 1_000_000);
     let mut draw = Draw(1);
     group.bench_function("get random of 1M", |b| {
@@ -65,6 +66,7 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
         b.iter(|| table.get(&scattered((1 << 40) + draw.below(1 << 30)), SeqNum::MAX).is_none())
     });
     let mut iter = table.iter();
+
     for backwards in [false, true] {
         let start = |iter: &mut M::Iter| if backwards { iter.seek_to_last() } else { iter.seek_to_first() }.unwrap();
         start(&mut iter);
@@ -78,12 +80,14 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
             })
         });
     }
+
     group.bench_function("insert random above 1M", |b| {
         b.iter(|| {
             number += 1;
             table.insert(&scattered(number), tag(number), &VALUE);
         })
     });
+
     let ascending = M::default();
     let mut last = 0;
     group.bench_function("insert ascending", |b| {
@@ -105,6 +109,7 @@ fn memtables(c: &mut Criterion) {
         number += 1;
         map.insert(scattered(number), VALUE);
     }
+
     let mut draw = Draw(1);
     group.bench_function("get random of 1M", |b| {
         b.iter(|| map.get(&scattered(1 + draw.below(1_000_000))).map(|v| v[0]))
@@ -127,6 +132,7 @@ fn block(c: &mut Criterion) {
         builder.add(&key(number), tag(5), &VALUE);
         numbers.push(number);
     }
+
     let mut bytes = Vec::new();
     builder.finish(&mut bytes);
     let mut draw = Draw(1);
@@ -137,6 +143,7 @@ fn block(c: &mut Criterion) {
             block.get(&key, hash64(&key, 0), Tag::seek(SeqNum::MAX)).unwrap().unwrap().1.len()
         })
     });
+
     group.bench_function("seek", |b| {
         b.iter(|| {
             let key = key(1_000_000 + draw.below(13 * numbers.len() as u64));
@@ -151,6 +158,7 @@ fn index_and_filter(c: &mut Criterion) {
     for number in 0..16_384 {
         index.add(&key(number * 1000), tag(1), (number + 1) * 4096);
     }
+
     let mut bytes = Vec::new();
     index.finish(&mut bytes);
     let index = Index::decode(bytes.into(), 16_384 * 4096).unwrap();
@@ -163,6 +171,7 @@ fn index_and_filter(c: &mut Criterion) {
     for number in 0..600_000 {
         filter.add(hash64(&key(number), 0));
     }
+
     let mut bytes = Vec::new();
     filter.finish(15, &mut bytes);
     let filter = Filter::decode(bytes.into()).unwrap();
@@ -185,6 +194,7 @@ fn table(c: &mut Criterion) {
         for number in 0..ENTRIES {
             builder.add(&key(number * 7), tag(1), &VALUE).unwrap();
         }
+
         builder.finish().unwrap();
         let mut group = c.benchmark_group(format!("table {compression:?}"));
         let mut draw = Draw(1);
@@ -198,6 +208,7 @@ fn table(c: &mut Criterion) {
                 b.iter(|| table.get(&key(draw.below(ENTRIES) * 7), SeqNum::MAX).unwrap().unwrap().1.len())
             });
         }
+
         let table = open(256 << 20);
         let mut cursor = table.iter(true);
         group.bench_function("seek cached", |b| {

@@ -22,6 +22,7 @@ fn main() -> aidb::Result<()> {
         );
         return Ok(());
     };
+
     let dir = std::env::temp_dir().join("aidb-aof-s3");
     // Remove the files of an earlier run.
     let _ = std::fs::remove_dir_all(&dir);
@@ -31,6 +32,7 @@ fn main() -> aidb::Result<()> {
     if let Some(endpoint) = arguments.next() {
         s3 = s3.allow_http(endpoint.starts_with("http://")).endpoint(endpoint);
     }
+
     let storage = Arc::new(S3ArchiveStorage::new(s3.build()?)?);
     let archive = ArchiveConfig { local_segments: 0, ..ArchiveConfig::new(storage) };
     let config = AofConfig::builder().segment_bytes(1 << 20).archive(archive).compression_level(3).build()?;
@@ -39,6 +41,7 @@ fn main() -> aidb::Result<()> {
     for number in 1..=5000 {
         let _ticket = aof.append(format!("measurement {number:0500}").as_bytes())?;
     }
+
     aof.seal()?;
     // A failed upload is retried. The next call returns the error once, and `background_errors` keeps it.
     let waits = |status| matches!(status, SegmentStatus::Sealed | SegmentStatus::UploadIntent);
@@ -48,6 +51,7 @@ fn main() -> aidb::Result<()> {
         }
         std::thread::sleep(Duration::from_millis(50));
     }
+
     for segment in aof.segments().iter().filter(|segment| !segment.archived_key.is_empty()) {
         println!("{}: {} of {} bytes", segment.archived_key, segment.archived_bytes, segment.original_bytes);
     }

@@ -84,6 +84,7 @@ fn main() -> aidb::Result<()> {
                 (0..10).try_for_each(|_| shop.sell(item))
             })
         });
+
         while shop.log.next_id() <= 100 {
             std::thread::yield_now();
         }

@@ -35,6 +35,7 @@ fn work(db: &DB, thread: u64, pessimistic: bool) -> aidb::Result<u64> {
         if from == to {
             continue;
         }
+
         loop {
             let options = TransactionOptions { pessimistic, ..TransactionOptions::default() };
             let mut transaction = db.transaction(options);
@@ -58,6 +59,7 @@ fn main() -> aidb::Result<()> {
     for number in 0..ACCOUNTS {
         db.put(account(number), "1000")?;
     }
+
     for pessimistic in [false, true] {
         let again = std::thread::scope(|scope| {
             let db = &db;
@@ -67,6 +69,7 @@ fn main() -> aidb::Result<()> {
         let kind = if pessimistic { "pessimistic" } else { "optimistic" };
         println!("{kind} transfers: {again} were run again");
     }
+
     // A transaction sees all accounts at one moment.
     let audit = db.transaction(TransactionOptions::default());
     let total: i64 =

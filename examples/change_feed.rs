@@ -62,11 +62,13 @@ impl Shop {
                 let _ticket = self.feed.append_if(id, self.fence, &message.value)?;
             }
         }
+
         // Messages stay in the outbox until the log is durable.
         self.feed.flush()?;
         if stop == Stop::AfterAppend {
             return Ok(());
         }
+
         let mut sent = WriteBatch::new();
         for message in &messages {
             sent.delete_in(&self.outbox, &message.key);
@@ -89,6 +91,7 @@ fn follow(follower: &DB, feed: &Aof, stop: Stop) -> aidb::Result<()> {
         batch.put("done", record.id.to_be_bytes());
         follower.write(batch)?;
     }
+
     // The only follower needs these records no more. The log frees their space in whole segments.
     feed.truncate_before(number(follower.get("done")?.as_deref()) + 1).map(|_| ())
 }
@@ -102,6 +105,7 @@ fn main() -> aidb::Result<()> {
         for item in ["pear", "apple", "pear", "plum", "pear"] {
             shop.sell(item)?;
         }
+
         shop.relay(stop)?;
         follow(&follower, &shop.feed, stop)?;
         if stop == Stop::Never {

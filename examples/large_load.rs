@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         // Remove the files of an earlier run.
         let _ = std::fs::remove_dir_all(&dir);
     }
+
     match run(keys, &dir) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -86,6 +87,7 @@ fn write(db: &DB, keys: u64, generation: impl Fn(u64) -> Option<u8>) -> Result<(
             db.write_opt(std::mem::take(&mut batch), options)?;
         }
     }
+
     db.write_opt(batch, options)?;
     db.persist(Durability::Sync)?;
     Ok(())
@@ -101,6 +103,7 @@ fn verify_scan(db: &DB, keys: u64) -> Result<()> {
         check(number, cursor.value()?)?;
         cursor.next()?;
     }
+
     if cursor.valid() {
         return Err(format!("a key that nobody wrote: {}", cursor.key().escape_ascii()).into());
     }

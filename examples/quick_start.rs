@@ -26,6 +26,7 @@ fn main() -> aidb::Result<()> {
         let entry = entry?;
         println!("{} = {}", String::from_utf8_lossy(&entry.key), String::from_utf8_lossy(&entry.value));
     }
+
     db.close()?;
     println!("The database stays in {}.", dir.display());
     Ok(())

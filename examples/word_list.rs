@@ -30,6 +30,7 @@ fn main() -> ExitCode {
         // Remove the files of an earlier run.
         let _ = std::fs::remove_dir_all(&dir);
     }
+
     match run(&words, &dir) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

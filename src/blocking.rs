@@ -140,6 +140,7 @@ impl<T: Clone + Send + 'static> Offloaded<T> {
                 let _ = reply.send(done);
             })
         }));
+
         let unanswered = Unanswered(&self.abandoned);
         let done = replied.await.expect("every queued write is run");
         std::mem::forget(unanswered);
@@ -255,6 +256,7 @@ pub(crate) mod tests {
         for _ in 0..10 * THREADS_MAX {
             abandon(tokio::task::unconstrained(steps.call(call)));
         }
+
         drop(held);
         drop(steps.threads.acquire_many(THREADS_MAX as u32).await);
         assert_eq!(target.lock().len(), THREADS_MAX);

@@ -213,6 +213,7 @@ mod tests {
         for number in 0..100u8 {
             engine.put([b'a', number], [number]).await.unwrap();
         }
+
         engine.delete([b'a', 7]).await.unwrap();
         engine.put("b", "outside of the prefix").await.unwrap();
         assert_eq!(engine.get([b'a', 7]).await.unwrap(), None);
@@ -250,6 +251,7 @@ mod tests {
                 _ => engine.db().put([key], "newer").unwrap(),
             }
         }
+
         abandon(engine.put("last", "newer"));
         drop(engine);
         let all = LSMStorageEngine::open(dir.path()).await.unwrap().scan("").await.unwrap();

@@ -104,6 +104,7 @@ fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     if source.text.strip_prefix("//! Layer ").is_some_and(|rest| !rest.starts_with(&format!("{}:", layer.number))) {
         offences.push(format!("{}: {module} is in layer {}", source.path, layer.number));
     }
+
     for (number, line) in source.text.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
         for (at, _) in line.match_indices("crate::") {
             let named: String = line[at + 7..].chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
@@ -176,6 +177,7 @@ fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -
     let upwards = "super::".repeat(path.matches('/').count() + usize::from(!path.ends_with("mod.rs")));
     let product = source.text.split("\nmod tests {").next().unwrap();
     let mut offences = Vec::new();
+
     for (number, line) in product.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
         for rest in [&root, &upwards].into_iter().flat_map(|root| line.split(root.as_str()).skip(1)) {
             // A list in braces names several.
@@ -246,6 +248,7 @@ fn around_the_host(source: &Source) -> Vec<String> {
     if source.path.ends_with("tests.rs") || source.path.contains("/tests/") {
         return Vec::new();
     }
+
     // Generic code names the system as its default.
     let is_generic = !source.path.starts_with("src/server");
     let of_tokio = ["time", "net", "task", "spawn", "runtime", "signal"].map(|part| format!("tokio::{part}"));
@@ -276,6 +279,7 @@ fn planted_forms(source: &Source) -> Vec<String> {
         } else {
             function
         };
+
         let passes_on = line.contains(".planted(name)") && (function == "planted" || line.contains("|name|"));
         let is_statement = line.trim_start().starts_with("planted!(");
         let is_other = (line.contains(".planted(") && !passes_on) || (line.contains("planted!(") && !is_statement);
@@ -611,6 +615,7 @@ fn every_corpus_file_is_used() {
     let mut is_named =
         |word: String| *known.entry(word).or_insert_with_key(|word: &String| code.contains(word.as_str()));
     let mut offences = Vec::new();
+
     for path in files("corpus") {
         let parts: Vec<&str> = path.split('/').collect();
         let used = match parts[1] {

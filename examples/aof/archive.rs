@@ -20,6 +20,7 @@ pub(crate) fn run() -> aidb::Result<()> {
     for number in 1..=10_000 {
         let _ticket = aof.append(format!("measurement {number:0500}").as_bytes())?;
     }
+
     // Seal the active segment, so that it can be archived too.
     aof.seal()?;
 
@@ -31,6 +32,7 @@ pub(crate) fn run() -> aidb::Result<()> {
     {
         std::thread::sleep(Duration::from_millis(20));
     }
+
     for segment in aof.segments() {
         let kept = if segment.archived_bytes > 0 {
             format!(", {} bytes archived", segment.archived_bytes)

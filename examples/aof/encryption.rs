@@ -24,6 +24,7 @@ pub(crate) fn run() -> aidb::Result<()> {
         let archive = ArchiveConfig::new(Arc::new(storage));
         AofConfig::builder().encryption(keys).archive(archive).compression_level(9).build()
     };
+
     let log = dir.join("log");
 
     let (aof, _) = Aof::open(StdEnv, &log, config(KeyRing::new(1, [old])?)?)?;

@@ -29,6 +29,7 @@ fn main() -> aidb::Result<ExitCode> {
         eprintln!("There is no topic {unknown}. Choose from: {}.", names.join(", "));
         return Ok(ExitCode::from(2));
     }
+
     for (name, run) in TOPICS {
         if chosen.is_empty() || chosen.iter().any(|chosen| chosen == name) {
             println!("--- {name}");

@@ -10,6 +10,7 @@ pub(crate) fn run() -> aidb::Result<()> {
     for number in 0..10_000 {
         let _ticket = aof.append(format!("order {number}").as_bytes())?;
     }
+
     aof.append_sync(b"the last one")?;
 
     // A flush is a write and a sync; histograms count each of them.
@@ -22,12 +23,14 @@ pub(crate) fn run() -> aidb::Result<()> {
         flushes.records_flushed,
         flushes.bytes_flushed
     );
+
     println!(
         "flush time: {:?} to {:?}, half of them within {} us",
         flushes.flush_time_shortest,
         flushes.flush_time_longest,
         flushes.flush_nanos.percentile(50.0) / 1000
     );
+
     let performance = aof.performance_metrics();
     println!("{performance:?}\n");
 

@@ -20,6 +20,7 @@ pub(crate) fn run() -> aidb::Result<()> {
             }
             Ok::<(), aidb::Error>(())
         });
+
         for number in 1..=5 {
             aof.append_sync(format!("line {number}").as_bytes())?;
             std::thread::sleep(Duration::from_millis(50));

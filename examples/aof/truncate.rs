@@ -19,6 +19,7 @@ pub(crate) fn run() -> aidb::Result<()> {
     for number in 0..10_000 {
         let _ticket = aof.append(format!("{number:01000}").as_bytes())?;
     }
+
     aof.flush()?;
     println!("{} segments, records {}..{}", aof.segments().len(), aof.first_id(), aof.next_id());
 

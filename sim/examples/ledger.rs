@@ -36,11 +36,13 @@ impl<E: Env> Ledger<E> {
         if from == to || left < amount {
             return Ok(false);
         }
+
         let mut batch = WriteBatch::new();
         batch.put(from, (left - amount).to_le_bytes());
         if self.env.planted("debit_apart_from_credit") {
             self.engine.write(std::mem::replace(&mut batch, WriteBatch::new()))?;
         }
+
         batch.put(to, (more + amount).to_le_bytes());
         batch.put(format!("entry {name}"), amount.to_le_bytes());
         self.engine.write(batch)?;

@@ -55,6 +55,7 @@ fn main() {
         let ns = start.elapsed().as_nanos() as u64 / outcome.steps;
         println!("switching 1 in {one_in:>2}: {ns} ns a step, {} events, {:?}", outcome.events, outcome.violation);
     }
+
     let start = Instant::now();
     let mut crashes = 0;
     let mut steps = 0;
@@ -66,6 +67,7 @@ fn main() {
         crashes += outcome.crashes;
         steps += outcome.steps;
     }
+
     let seconds = start.elapsed().as_secs_f64();
     println!(
         "2000 runs: {:.0} runs/s, {:.0} crashes/s, {:.0} ns a step",

@@ -136,6 +136,7 @@ fn operate<S, T>(
     if delay > 0 {
         world.block_for(me, delay, Reason::Archive);
     }
+
     world.land(op);
     let exists = world.archive.borrow().objects.contains_key(key);
     let fault = world.core.borrow_mut().faults.remote(op, kind, exists);
@@ -148,6 +149,7 @@ fn operate<S, T>(
         world.switch_point(me);
         return Err(failed(kind, key, "no answer"));
     }
+
     crash_if(&world, crash, |fault| !fault.strikes_behind());
     let result = match fault {
         Some(Fault::RemoteFail) => Err(failed(kind, key, "service unavailable")),
@@ -243,6 +245,7 @@ impl ArchiveStorage for SimArchive {
             }
             Ok(bytes)
         };
+
         let put = |state: &mut ArchiveState, bytes: &Vec<u8>, fault: Option<Fault>| {
             if let Some(Fault::RemoteConflict { foreign, salt }) = fault {
                 if foreign {
@@ -252,6 +255,7 @@ impl ArchiveStorage for SimArchive {
                 }
                 return Ok(PutOutcome::Exists);
             }
+
             if state.objects.contains_key(key) {
                 return Ok(PutOutcome::Exists);
             }
@@ -347,6 +351,7 @@ mod tests {
             at(6, Fault::RemoteRot { salt: 1 }),
             at(7, Fault::RemoteGone),
         ];
+
         told(plan, |harness| {
             harness.run_process(|_| {
                 put("failed", b"x").unwrap_err();
@@ -358,6 +363,7 @@ mod tests {
                 assert_ne!(SimArchive.read("lost", 0..1).unwrap_or_default(), b"x");
                 assert_eq!(SimArchive.head("late").unwrap(), None);
             });
+
             let objects = SimArchive.objects();
             assert_eq!(objects.keys().collect::<Vec<_>>(), ["damaged", "lost"]);
             assert_ne!(objects["damaged"], b"four");

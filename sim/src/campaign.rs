@@ -82,10 +82,12 @@ impl Totals {
         for mark in marks {
             *self.marks.entry(mark.clone()).or_default() += 1;
         }
+
         let kinds: BTreeSet<&'static str> = fired.iter().map(fault_kind).collect();
         for kind in kinds {
             *self.faults.entry(kind.into()).or_default() += 1;
         }
+
         if violation.is_some() {
             self.failures.push(finished(case, run));
         }
@@ -177,6 +179,7 @@ fn run_all(
             stop.fetch_or(is_late || totals.failures.len() >= campaign.failures_max.max(1), Ordering::Relaxed);
         }
     };
+
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..campaign.jobs.max(1)).map(|_| scope.spawn(work)).collect();
         let mut told = Instant::now();
@@ -191,10 +194,12 @@ fn run_all(
                 progress(Progress { done, of, failures, elapsed: start.elapsed() });
             }
         }
+
         for worker in workers {
             worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         }
     });
+
     let mut totals = std::mem::take(&mut *locked());
     totals.failures.sort_by_key(|case| case.world.seed);
     totals.took = start.elapsed();
@@ -277,6 +282,7 @@ pub fn enumerate(
         let totals = Totals { runs: 1, failures: vec![finished(&calm, &base)], ..Totals::default() };
         return Enumeration { ios, totals, ..Enumeration::default() };
     }
+
     let ways = CRASHES.len() as u64 * 2;
     let crash = |io: u64, way: u64, salt: u64| {
         let after = way % 2 == 1;
@@ -285,6 +291,7 @@ pub fn enumerate(
             Some(mode) => FaultEvent::power_loss(io, after, Loss { mode, salt: crate::roll(seed, "enum", salt) }),
         }
     };
+
     let with = |events: Vec<FaultEvent>| {
         let mut case = calm.clone();
         case.world.plan = FaultPlan::Explicit(events);
@@ -308,6 +315,7 @@ pub fn enumerate(
             };
             return with(vec![FaultEvent { at: At::Io(io), fault }]);
         }
+
         let number = number - single;
         let point = number / (RECOVERY_IOS * 2);
         let behind = number % (RECOVERY_IOS * 2) / 2;
@@ -317,6 +325,7 @@ pub fn enumerate(
         let second = (ways.1 & !1) | (number % 2);
         with(vec![crash(first, ways.0, number), crash(first + 1 + behind, second, number ^ 1 << 40)])
     };
+
     let all = 0..single + doubles + failing;
     let taken: Vec<u64> = match campaign.part {
         None => all.collect(),
@@ -379,6 +388,7 @@ pub fn mutants(
             results.lock().expect("no thread panics with the lock").push(mutant);
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 0..campaign.jobs.max(1) {
             scope.spawn(work);

@@ -96,6 +96,7 @@ impl Case {
         if number > 0 && draw("schedule", 2) == 0 {
             world.schedule = crate::Schedule::BySeed;
         }
+
         if let crate::FaultPlan::Explicit(events) = &mut world.plan
             && number % 2 == 1
         {

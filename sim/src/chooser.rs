@@ -133,6 +133,7 @@ impl Chooser {
             Source::Bytes(bytes) => bytes_below(bytes, n),
             Source::Answers(answers) => answers.next().filter(|value| *value < n).unwrap_or(0),
         };
+
         if n > 1
             && let Some(recorded) = &mut self.recorded
         {

@@ -116,6 +116,7 @@ impl FaultConfig {
         if draw(8) == 0 {
             return config;
         }
+
         if draw(8) != 0 {
             config.crash = Rate::one_in([20, 50, 100, 300, 1000][draw(5) as usize]);
             config.crashes_max = 1 + draw(6);
@@ -123,6 +124,7 @@ impl FaultConfig {
             let modes = [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage, LossMode::Nothing];
             config.loss_modes = modes.into_iter().filter(|_| draw(2) == 0).collect();
         }
+
         let mut some = |one_in: u64, rates: [u32; 3]| {
             if draw(one_in) == 0 { Rate::one_in(rates[draw(3) as usize]) } else { Rate(0) }
         };

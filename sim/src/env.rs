@@ -282,10 +282,12 @@ impl Env for SimEnv {
         if !core.faults.config.buggify {
             return false;
         }
+
         let seed = world.seed();
         if !roll(seed, site, 0).is_multiple_of(4) {
             return false;
         }
+
         let call = core.buggify_call(site);
         let fires = roll(seed, site, call).is_multiple_of(4);
         core.event(Event::Buggify, hash64(site.as_bytes(), 0), u64::from(fires));
@@ -300,6 +302,7 @@ impl Env for SimEnv {
         if !world.core.borrow().faults.config.low_limits {
             return usual;
         }
+
         let low = roll(world.seed(), name, 0);
         // A quarter of the limits keep their usual value, so that low limits also meet usual ones.
         if low.is_multiple_of(4) {

@@ -303,6 +303,7 @@ impl FaultEvent {
             At::Second(index) => (8, index),
             At::End => (9, 0),
         };
+
         let what = match self.fault {
             Fault::Crash { power, after, loss } => {
                 (10 + u64::from(power) * 2 + u64::from(after), loss.salt ^ loss.mode as u64)
@@ -533,6 +534,7 @@ impl Faults {
         for event in explicit.iter().chain(&config.also) {
             listed.entry(event.at).or_default().push(event.fault);
         }
+
         Faults {
             config: config.faults.clone(),
             seeded: config.plan == FaultPlan::Seeded,
@@ -615,6 +617,7 @@ impl Faults {
         if listed.is_some() || self.crashes >= self.config.crashes_max || !self.hits(self.config.crash, site, index) {
             return listed;
         }
+
         let mut salted = Salted::new(site.wrapping_add(index));
         let power = salted.below(100) < u64::from(self.config.crash_power_percent);
         let after = salted.below(2) == 1;
@@ -699,6 +702,7 @@ impl Faults {
         if self.hits(self.config.misdirected, self.sites.misdirected, restart) {
             faults.push(Fault::Misdirected { salt: salt(self.sites.misdirected) });
         }
+
         if self.hits(self.config.lost_write, self.sites.lost_write, restart) {
             faults.push(Fault::LostWrite { salt: salt(self.sites.lost_write) });
         }
@@ -747,6 +751,7 @@ impl Faults {
             Fault::RemoteRot { .. } => exists && kind == Read,
             _ => false,
         };
+
         let at = At::Remote(op);
         let config = &self.config;
         let salt = |which: usize| roll_at(self.sites.remote[which] ^ 1, op);
@@ -759,6 +764,7 @@ impl Faults {
             (config.remote_gone, Fault::RemoteGone),
             (config.remote_rot, Fault::RemoteRot { salt: salt(6) }),
         ];
+
         let listed = self.listed(at, possible);
         let fault = listed.or_else(|| {
             let hit = |(which, (rate, fault)): (usize, &(Rate, Fault))| {

@@ -60,6 +60,7 @@ impl Fiber {
                 }
                 body();
             };
+
             match catch_unwind(AssertUnwindSafe(run)) {
                 Ok(()) => Came::Returned,
                 Err(payload) if payload.is::<Killed>() => Came::Returned,

@@ -49,6 +49,7 @@ impl Harness {
         if self.incarnations() > 0 {
             self.world.damage_at_rest();
         }
+
         let env = self.world.begin(0);
         let incarnation = env.incarnation();
         let main = self.world.spawn(0, "main".to_owned(), Box::new(move || main(env)));
@@ -207,16 +208,19 @@ pub fn run(config: &WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
     if world.core.borrow().faults.keeps_history() {
         world.disks[0].borrow_mut().keep_history();
     }
+
     let mut harness = Harness { world: Rc::clone(&world), leak_check: config.leak_check, state: 0 };
     if catch_unwind(AssertUnwindSafe(|| body(&mut harness))).is_err() {
         let message = world::take_body_panic().unwrap_or_else(|| "a panic without a message".to_owned());
         world.violate(Violation::BODY, message);
     }
+
     let (alone, nodes) = world.disks.split_first().expect("a world has a disk");
     let mut state_hash = mix(mix(harness.state, alone.borrow().state_hash()), world.archive.borrow().state_hash());
     for disk in nodes.iter().filter(|disk| disk.borrow().is_used()) {
         state_hash = mix(state_hash, disk.borrow().state_hash());
     }
+
     let violation = world.violation.borrow_mut().take();
     let mut core = world.core.borrow_mut();
     let outcome = Outcome {
@@ -237,6 +241,7 @@ pub fn run(config: &WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
         draws: core.chooser.take_recorded(),
         trace: std::mem::take(&mut core.trace.events),
     };
+
     drop(core);
     drop(entered);
     outcome

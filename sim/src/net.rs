@@ -102,6 +102,7 @@ impl SimNet {
             core.event_named(Event::Send, mix(link, arrivals.len() as u64), hash64(&bytes, 0), || {
                 format!("{} bytes to {to}", bytes.len())
             });
+
             for ns in arrivals {
                 network.sent += 1;
                 let frame = Message { from: self.address, bytes: bytes.clone() };
@@ -133,10 +134,12 @@ impl SimNet {
                     core.event(Event::Receive, u64::from(frame.from), hash64(&frame.bytes, 0));
                     return Some(frame);
                 }
+
                 if until.is_some_and(|until| until <= core.now_ns) {
                     core.event(Event::Receive, 0, 0);
                     return None;
                 }
+
                 network.receivers.insert(self.address, me);
                 core.begin_wait(me);
                 if let Some(next) = due.into_iter().chain(until).min() {

@@ -44,12 +44,14 @@ impl World {
                 let process = core.started[usize::from(node)];
                 core.event(Event::Crash, process, u64::from(crash.loss.is_some()));
             }
+
             if let Some(loss) = crash.loss {
                 self.lose_power(node, loss);
             }
             self.close_sockets(node, crash.loss.is_some());
             let mut core = self.core.borrow_mut();
             core.crashed[usize::from(node)] = Some(crash.loss.is_some());
+
             // A joining thread checks again whether its target has ended.
             core.wake_all(|reason| matches!(reason, Reason::Node { .. } | Reason::Join { .. }));
         }
@@ -73,6 +75,7 @@ impl SimEnv {
         world.core.borrow_mut().crashed[usize::from(node)] = None;
         let main = world.spawn(node, format!("node {node}"), Box::new(move || main(env)));
         let mut deadline = None;
+
         loop {
             let (now, main_ended) = {
                 let mut core = world.core.borrow_mut();
@@ -84,10 +87,12 @@ impl SimEnv {
                 }
                 (core.now_ns, core.threads[main as usize].state == State::Ended)
             };
+
             if !main_ended {
                 world.block(me, Reason::Join { fiber: main });
                 continue;
             }
+
             let deadline = *deadline.get_or_insert(now + LINGER_NS);
             if now >= deadline {
                 let alive = world.core.borrow().describe_alive();

@@ -79,6 +79,7 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
         b: 0,
         note,
     });
+
     let mut known: Map<String, usize> = Map::default();
     let mut before = 0;
     for (at, event) in outcome.trace.iter().chain(&verdict).enumerate() {
@@ -87,12 +88,14 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
             run.threads.resize(run.threads.len().max(number + 1), "");
             run.threads[number] = &event.note;
         }
+
         if matches!(event.event, Event::Told | Event::Violation) {
             run.annotations.push(at);
         }
         if matches!(event.event, Event::Start | Event::Finish | Event::Crash) {
             run.lines.push(at);
         }
+
         run.after.push(event.ns.saturating_sub(before));
         before = event.ns.max(before);
         run.who.push(event.fiber.map_or(0, |fiber| fiber + 1));
@@ -102,6 +105,7 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
             run.texts.len() - 1
         }));
     }
+
     run.story.extend(verdict.is_some().then_some(outcome.trace.len()));
     // Within a script the browser interprets only the end of the element, which begins with this character.
     let data = serde_json::to_string(&run).expect("numbers and texts become JSON").replace('<', "\\u003c");

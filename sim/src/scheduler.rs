@@ -183,6 +183,7 @@ impl Core {
                 Policy::Explicit { switches, next: 0 }
             }
         };
+
         Core {
             seed,
             trace: Trace::new(config.record_trace),
@@ -257,6 +258,7 @@ impl Core {
         if self.runnable.is_empty() {
             return None;
         }
+
         let calm = if yields { Some(0) } else { None };
         let Some(position) = self.decide(me, calm) else {
             if yields {
@@ -264,10 +266,12 @@ impl Core {
             }
             return None;
         };
+
         let to = self.take_runnable(position);
         if Some(position) != calm {
             self.record(to);
         }
+
         self.threads[me as usize].state = State::Runnable;
         self.runnable.push(me);
         self.chosen = Some(to);
@@ -347,6 +351,7 @@ impl Core {
         if self.runnable.is_empty() {
             return None;
         }
+
         self.points += 1;
         let position = match &mut self.policy {
             Policy::Calm => 0,
@@ -463,11 +468,13 @@ impl Core {
         if waiting.is_empty() {
             return None;
         }
+
         waiting.sort_unstable();
         if !all {
             let which = self.faults.notified(waiting.len());
             waiting = vec![waiting[which]];
         }
+
         for (_, fiber) in &waiting {
             let thread = &mut self.threads[*fiber as usize];
             thread.queued = None;
@@ -582,6 +589,7 @@ impl Core {
             thread.state = State::Ended;
             thread.queued = None;
         }
+
         for node in (0..=NODES_MAX as u8).filter(|node| is_dead(*node)) {
             self.held[usize::from(node)] = None;
         }

@@ -62,6 +62,7 @@ fn clause(text: &str) -> String {
             bare.to_owned()
         };
         let word = plain + end;
+
         // A list of values is one value.
         if !(word.starts_with(SOMETHING) && words.last().is_some_and(|last| last == SOMETHING)) {
             words.push(word);

@@ -159,6 +159,7 @@ impl<T: Trial> Shrinker<T> {
         let [FaultEvent { at: At::Io(struck), fault: Fault::Crash { power, loss, .. } }] = crashes[..] else {
             return false;
         };
+
         for io in (0..*struck + 1).rev().take(200) {
             for after in [false, true] {
                 let mut aimed = candidate.clone();

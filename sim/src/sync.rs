@@ -95,6 +95,7 @@ impl Lock {
             mode == Mode::Read && core.writers_first && core.writer_waits(lock)
         };
         let mut waited = 0;
+
         while (is_kept_out() || !self.take(mode, me + 1)) && !world.killing() {
             waited = 1;
             let reason = match mode {
@@ -134,6 +135,7 @@ impl Lock {
             // Dying fibers skip unavailable locks, and later release locks that they never took: the word must not underflow.
             self.word.store(word.saturating_sub(1), Relaxed);
         }
+
         let Caller::Fiber(world, me) = caller() else { return };
         let lock = number(&self.number, &world);
         let mut core = world.core.borrow_mut();
@@ -244,6 +246,7 @@ impl SimCondvar {
             }
             spurious.is_some_and(|spurious| timeout_ns.is_none_or(|timeout| spurious < timeout))
         };
+
         lock_api::MutexGuard::unlocked(guard, || {
             while world.core.borrow().threads[me as usize].queued.is_some() {
                 world.block(me, Reason::Condvar { condvar });

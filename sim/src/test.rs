@@ -172,11 +172,13 @@ impl Test {
                 return outcome.violation.is_some().then(|| report(name, &trial.finished(&outcome), None, view));
             }
         };
+
         let (world, faults, violation) = seeds.map(world).find_map(|world| {
             let outcome = run(&world);
             outcome.violation.map(|violation| (world, outcome.fired.len(), violation))
         })?;
         let seed = world.seed;
+
         // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
         eprintln!("seed {seed} fails, and is being shrunk: {violation}");
         Some(match smaller(&Tried { world, run, violation: None }, self.shrink_runs) {
@@ -200,6 +202,7 @@ fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<
             harness.set_crashes(false);
             harness.set_faults(false);
         }
+
         match part(harness, program, &known) {
             (Exit::Violated, _) => return,
             (Exit::Finished, Some(Ok(()))) => break,
@@ -214,10 +217,12 @@ fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<
             _ => {}
         }
     }
+
     if roll(seed, "power loss at the end", 0).is_multiple_of(2) {
         let loss = harness.loss(u64::MAX);
         harness.power_loss(loss);
     }
+
     harness.set_crashes(false);
     harness.set_faults(false);
     harness.annotate(|| "the check".into());
@@ -291,6 +296,7 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
         }
         (false, None) => text.push_str("  with:\n"),
     }
+
     for event in &events {
         let _ = writeln!(text, "    {event}");
     }
@@ -299,6 +305,7 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
     {
         let _ = writeln!(text, "  and {} switches between threads", switches.len());
     }
+
     let short = name.rsplit("::").next().unwrap_or(name);
     let file = |suffix: &str| PathBuf::from("failures").join(format!("{short}-{seed}.{suffix}"));
     let traced = (trial.run)(&WorldConfig { record_trace: true, ..trial.world.clone() });
@@ -306,12 +313,14 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
     if traced.hash != (trial.run)(&trial.world).hash {
         let _ = writeln!(text, "{DIFFERS}");
     }
+
     if was_called_from_outside() {
         let _ = writeln!(
             text,
             "  A thread of the program was started with std::thread, which the simulator cannot run: use env.spawn."
         );
     }
+
     let kept = Kept { format: FORMAT, test: name.to_owned(), world: trial.world.clone() };
     match kept.write(&file("json")).and_then(|()| write(&file("html"), &(view.page)(name, &traced))) {
         Ok(()) => {

@@ -228,6 +228,7 @@ fn correct_condvar_never_loses_a_wakeup() {
                     assert_eq!(items.remove(0), wanted);
                 }
             });
+
             for item in 0..10 {
                 queue.0.lock().push(item);
                 queue.1.notify_one();
@@ -288,6 +289,7 @@ fn spinning_threads_make_progress_under_every_schedule() {
         Schedule::Priority { changes: 2, horizon: 100 },
         Schedule::Explicit(vec![]),
     ];
+
     for schedule in schedules {
         let outcome = process(&WorldConfig { schedule, ..WorldConfig::calm(2) }, |env| {
             let done = Rc::new(Cell::new(false));
@@ -442,6 +444,7 @@ fn destructor_that_waits_for_ever_is_a_violation_and_no_hang() {
             }
         }
     }
+
     // Use a separate thread: the fiber is abandoned while it unwinds, and this OS thread counts as panicking from then on.
     let config = WorldConfig { also: vec![FaultEvent::process_crash(0, false)], ..WorldConfig::calm(0) };
     let run = move || {

@@ -70,6 +70,7 @@ impl Pulse {
              The test program ends here.\n  replay:  {}={seed} cargo test {test}\n",
             crate::REPLAY
         );
+
         // Do not use a macro: a test's captured output is shown when it has ended, and this test does not end.
         let _ = std::io::stderr().write_all(text.as_bytes());
     }

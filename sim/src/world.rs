@@ -120,6 +120,7 @@ pub(crate) fn caller() -> Caller {
             }
         }
     });
+
     if give_up {
         fiber::suspend_for_good();
     }
@@ -139,6 +140,7 @@ pub(crate) fn note_panic(message: String) -> bool {
         eprintln!("seed {}: a destructor panics while its process is killed", world.seed);
         return false;
     }
+
     match world.running.get() {
         None => current::BODY_PANIC.set(Some(message)),
         Some(fiber) if world.catching.borrow().contains(&fiber) && world.core.try_borrow_mut().is_ok() => {
@@ -278,6 +280,7 @@ impl World {
         if let Some(pulse) = &self.pulse {
             pulse.step();
         }
+
         let (switch, stop) = {
             let mut core = self.core.borrow_mut();
             if let Some((ns, reason)) = core.falls_behind(me) {
@@ -394,11 +397,13 @@ impl World {
                 }
                 None => {}
             }
+
             let mut core = self.core.borrow_mut();
             let main_ended = core.threads[main as usize].state == State::Ended;
             if main_ended && deadline.is_none() {
                 deadline = Some(core.now_ns + LINGER_NS);
             }
+
             let late = deadline.is_some_and(|deadline| core.now_ns > deadline) || core.out_of_steps();
             let next = if late { None } else { core.next() };
             if let Some(next) = next {
@@ -406,6 +411,7 @@ impl World {
                 self.resume(next);
                 continue;
             }
+
             let alive = core.live.len();
             let text = core.describe_alive();
             let livelock = core.out_of_steps();
@@ -413,6 +419,7 @@ impl World {
             if alive == 0 || (main_ended && !leak_check) {
                 return Exit::Finished;
             }
+
             let kind = match (livelock, main_ended) {
                 (true, _) => Violation::LIVELOCK,
                 (false, true) => Violation::LEAK,
@@ -431,22 +438,26 @@ impl World {
             thread.state = State::Running;
             thread.fiber.take().expect("a thread that can run has a fiber")
         };
+
         self.running.set(Some(id));
         if let Some(pulse) = &self.pulse {
             pulse.runs(id);
         }
+
         let came = fiber.resume();
         self.running.set(None);
         if came == Came::Suspended && !self.panicking.get() {
             self.core.borrow_mut().threads[id as usize].fiber = Some(fiber);
             return;
         }
+
         if came == Came::Suspended {
             self.violate(Violation::DROP_BLOCKS, format!("a destructor of thread {id} waits while its thread unwinds"));
             fiber.leak();
         } else {
             fiber.recycle();
         }
+
         self.panicking.set(false);
         self.dying_ops.set(0);
         let mut core = self.core.borrow_mut();
@@ -457,6 +468,7 @@ impl World {
         if panicked {
             core.stop = Some(Stop::Violation);
         }
+
         core.wake_all(|reason| reason == Reason::Join { fiber: id });
         let node = core.threads[id as usize].node;
         if node > 0 && !core.is_alive(node) {
@@ -487,6 +499,7 @@ impl World {
                 fiber.recycle();
             }
         }
+
         self.panicking.set(false);
         self.killing.set(false);
         self.core.borrow_mut().forget(dies);

@@ -96,6 +96,7 @@ fn frames_come_back_and_no_file_shows_them() {
     for file in env.files() {
         assert!(!env.read(&file).windows(6).any(|bytes| bytes == b"secret"), "{}", file.display());
     }
+
     assert_eq!((header_of(&env, 1).key_id, header_of(&env, 1).version), (1, FormatVersion::V2));
     drop(log);
     env.lose_power();
@@ -144,6 +145,7 @@ fn keys_rotate_at_an_open_and_old_segments_keep_theirs() {
         assert!(keys.is_sorted() && *keys.last().unwrap() == current && keys[0] == 1, "{keys:?}");
         env.lose_power();
     }
+
     // Once the last segment with an old key is gone, the key is not needed.
     let (log, found) = open(&env, Some(ring(4, &[1, 2, 3, 4]))).unwrap();
     assert!(found == all);
@@ -163,6 +165,7 @@ fn a_plain_log_becomes_encrypted_from_the_next_segment_on() {
         if closed {
             log.close().unwrap();
         }
+
         drop(log);
         for _ in 0..3 {
             env.lose_power();
@@ -259,6 +262,7 @@ fn a_crash_at_any_operation_of_three_lives_loses_nothing() {
                     break;
                 }
             }
+
             env.lose_power();
             let found = open(&env, full()).unwrap_or_else(|error| panic!("crash at {at}, power {power}: {error}")).1;
             let whole = found.iter().zip(1..).all(|((_, payload), number)| *payload == secret(number));
@@ -299,6 +303,7 @@ fn forged_frames_are_damage_and_never_a_torn_tail() {
         ("fails its authentication", |header, _| header.kind = FrameKind::Rewrite),
         ("fails its authentication", |header, _| header.tag += 1),
     ];
+
     for (expected, forgery) in forgeries {
         // In the last segment, and in one before.
         for records in [1, 30] {
@@ -329,6 +334,7 @@ fn readers_need_the_key_too() {
             found.push((frame.kind, frames.payload().to_vec()));
         }
     }
+
     assert!(!found.is_empty() && all.starts_with(&found));
     for keys in [None, Some(ring(2, &[2]))] {
         let error = SegmentReader::open_local(&env, Path::new(DIR), 1, Some(end), keys.as_ref()).map(drop);
@@ -390,6 +396,7 @@ fn an_archived_segment_reads_as_the_local_one() {
         if keys.is_none() {
             assert!(image == env.read(&path(1))[..image.len()], "a plain segment's image is its file");
         }
+
         // Read without any key, because the object's reader has decrypted the image.
         let remote = Arc::new(SegmentReader::new(env.clone(), Box::new(object), 1, Some(end), None).unwrap());
         let segment = log.open_segment(1).unwrap();
@@ -397,6 +404,7 @@ fn an_archived_segment_reads_as_the_local_one() {
         let mut theirs = remote.frames(0, end.0);
         let mut count = 0;
         let mut footers = 0;
+
         while let Some(local) = ours.advance().unwrap() {
             let local = local.unwrap();
             let remote = theirs.advance().unwrap().unwrap().unwrap();
@@ -411,6 +419,7 @@ fn an_archived_segment_reads_as_the_local_one() {
                 footers += 1;
                 continue;
             }
+
             assert_eq!((local, ours.payload(), ours.lsn()), (same, theirs.payload(), theirs.lsn()));
             if local.kind.is_callers() {
                 assert!(ours.payload() == all[count].1);

@@ -81,6 +81,7 @@ impl<E: Env> SegmentChain<E> for TieredChain<E> {
             let has_left = is_local && !found.as_ref().is_some_and(reaches);
             return Ok(if has_left { self.archived.locate(at).or(found) } else { found });
         }
+
         match self.archived.locate(at) {
             // All archived segments were truncated since the search.
             None => self.local.locate(at),

@@ -49,11 +49,13 @@ fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
         append(&log, byte, 900);
         log.sync_to(log.end()).unwrap();
     }
+
     append(&log, 20, 900);
     log.write_out().unwrap();
     let operations = env.operations();
     let files = env.files();
     let chain = view(&env);
+
     // The last frame records the earlier ones as durable, but no frame does so for the last one.
     assert_eq!(shown(Cursor::new(chain.clone(), CursorStart::First)), (0..20).collect::<Vec<_>>());
     let written = Cursor::new(chain.clone(), CursorStart::First).visibility(Visibility::Written);
@@ -65,10 +67,12 @@ fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
     for byte in 21..60 {
         append(&log, byte, 900);
     }
+
     log.close().unwrap();
     assert_eq!(shown(tail), (20..60).collect::<Vec<_>>());
     let mut all = Cursor::new(chain, CursorStart::First);
     assert_eq!(all.by_ref().count(), 60);
+
     // The writer reopens the log, which continues.
     let log = open(&env);
     append(&log, 60, 10);
@@ -87,6 +91,7 @@ fn over_a_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn
         append(&log, byte, len);
         log.sync_to(log.end()).unwrap();
     }
+
     for byte in 12..20 {
         append(&log, byte, len);
         log.write_out().unwrap();
@@ -127,16 +132,19 @@ fn a_segment_that_is_written_over_under_a_view_is_reported_as_truncated_and_neve
             append(&log, byte, 900);
             log.sync_to(log.end()).unwrap();
         }
+
         let readers = ReaderPool::new(view(&env), 8, 8);
         let mut cursor = readers.cursor(CursorStart::First).unwrap();
         for byte in 0..keep {
             assert_eq!(cursor.next_ref().unwrap().unwrap().bytes, vec![byte; 900]);
         }
+
         log.truncate_before(log.durable()).unwrap();
         for byte in 30..90 {
             append(&log, byte, 900);
             log.sync_to(log.end()).unwrap();
         }
+
         log.mark().unwrap();
         let mut next = keep;
         let error = loop {
@@ -165,6 +173,7 @@ fn a_view_follows_a_writer_that_dies_and_comes_back() {
     assert!(cursor.next_ref().is_none());
     let mut log = Some(log);
     let mut next = 0;
+
     for round in 0..60u8 {
         let writer = log.get_or_insert_with(|| open(&env));
         append(writer, round, 500);
@@ -174,6 +183,7 @@ fn a_view_follows_a_writer_that_dies_and_comes_back() {
             assert_eq!(record.unwrap().bytes[0], next);
             next += 1;
         }
+
         assert_eq!(next, round + 1);
         match round % 5 {
             0 => log = None,

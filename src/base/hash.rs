@@ -43,6 +43,7 @@ pub fn hash64(bytes: &[u8], seed: u64) -> u64 {
         state = fold(a ^ P1, b ^ state);
         rest = tail;
     }
+
     let (a, b) = match rest.len() {
         8.. => {
             let a = u64::from_le_bytes(*rest.first_chunk().expect("at least 8 bytes"));

@@ -80,6 +80,7 @@ impl NodeHealth {
             HealthState::CatchingUp => tracing::info!("health: {state}: {cause}"),
             _ => tracing::warn!("health: {state}: {cause}"),
         }
+
         if is_failing && !self.is_failing {
             tracing::error!("the disk is failing: it has damaged data again soon after a repair; replace it");
         }

@@ -34,6 +34,7 @@ pub(crate) fn content_len(stored: &[u8]) -> Option<usize> {
         2 => (4, 0),
         _ => (8, 0),
     };
+
     let mut number = [0; 8];
     number[..len].copy_from_slice(rest.get(..len)?);
     usize::try_from(u64::from_le_bytes(number)).ok()?.checked_add(added)

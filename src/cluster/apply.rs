@@ -44,6 +44,7 @@ impl<E: Env> ReplicaStore<E> {
         for entry in entries {
             self.add(&mut batch, entry)?;
         }
+
         let Some(last) = entries.last().map(|entry| entry.mark) else { return Ok(()) };
         planted!(self.engine.env(), "raft_applied_apart" => {
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
@@ -61,6 +62,7 @@ impl<E: Env> ReplicaStore<E> {
         for entry in entries {
             self.saw_applied(entry);
         }
+
         for tell in &self.on_applied.get() {
             tell(last.index, entries);
         }
@@ -155,6 +157,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         if applied == 0 {
             self.note_filled(self.generation());
         }
+
         entries = &entries[entries.partition_point(|entry| entry.mark.index <= applied)..];
         let cut = |entry: &Entry| format::decode_cut(&entry.data);
         while let Some((at, id)) = entries.iter().enumerate().find_map(|(at, entry)| Some((at, cut(entry)?))) {

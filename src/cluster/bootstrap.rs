@@ -117,6 +117,7 @@ impl<E: Env> Store for GroupStore<E> {
                 kind => unreachable!("databases do not write {kind:?}"),
             }
         }
+
         self.engine.write_opt(batch, buffered())?;
         writes.clear();
         Ok(Position::default())
@@ -162,12 +163,14 @@ mod tests {
         if let Some(bug) = bug {
             env.plant(bug);
         }
+
         let bootstrap = Bootstrap::begin(env.clone(), dir, Options::default(), 2).unwrap();
         for group in 0..2 {
             let mut writes = WriteBatch::new();
             writes.put("key", format!("of {group}"));
             bootstrap.store(group).write(&mut writes).unwrap();
         }
+
         let is_cluster = |env: &TestEnv| StoppedLog::open(env, &dir.join(LOG_DIR)).is_ok();
         assert!(!is_cluster(&env.fork_durable()));
         bootstrap.commit(NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, log_bytes: 1 << 20 }).unwrap();

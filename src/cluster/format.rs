@@ -177,6 +177,7 @@ impl Applied {
             put_u64(&mut out, replica.node().0);
             out.push(roles);
         }
+
         if self.members.changed_at() > 0 {
             put_u64(&mut out, self.members.changed_at());
         }
@@ -197,6 +198,7 @@ impl Applied {
             }
             roles.push((replica, role));
         }
+
         let changed_at = if from.is_empty() { 0 } else { from.u64().filter(|index| *index > 0)? };
         let members = Members::from_roles(roles, changed_at)?;
         from.is_empty().then_some(Applied { last, members })
@@ -234,10 +236,12 @@ mod tests {
             Write::DeleteRange(b"c", Some(b"d")),
             Write::DeleteRange(b"e", None),
         ];
+
         let mut data = begin_entry();
         for write in &all {
             put_write(&mut data, *write);
         }
+
         assert_eq!(writes(&data).collect::<Option<Vec<_>>>().unwrap(), all);
         assert_eq!(writes(b"").count(), 0);
         assert_eq!(writes(&data[..data.len() - 1]).last(), Some(None));

@@ -144,6 +144,7 @@ impl<E: Env> ReplicaStore<E> {
         if before == generation {
             return Ok(());
         }
+
         match self.forget_generation(before) {
             // The disk is full: the next start of the node drops the rest.
             Err(error) if error.is_transient() => Ok(()),
@@ -175,6 +176,7 @@ impl<E: Env> ReplicaStore<E> {
                 _ => return Err(self.damaged("a part of a snapshot that a later version has written")),
             }
         }
+
         // The smallest key after the last one.
         let next: Option<Bytes> = entries.last().map(|(key, _)| [&key[GENERATION_BYTES..], &[0]].concat().into());
         let mut received = self.received.lock().remove(&generation).unwrap_or_default();
@@ -263,6 +265,7 @@ mod tests {
         if let Some(bug) = bug {
             env.plant(bug);
         }
+
         let store = open(&env);
         store.switch_to(Generation::FIRST).unwrap();
         (100..400).all(|index| {
@@ -271,6 +274,7 @@ mod tests {
             if index % 10 != 0 {
                 return true;
             }
+
             let left = open(&env.fork_durable());
             left.switch_to(Generation::FIRST).unwrap();
             let applied = left.applied(Generation::FIRST).unwrap().index;
@@ -294,6 +298,7 @@ mod tests {
         if let Some(bug) = bug {
             env.plant(bug);
         }
+
         let store = open(&env);
         store.switch_to(Generation::FIRST).unwrap();
         (100..400).all(|index| {
@@ -319,12 +324,14 @@ mod tests {
         if let Some(bug) = bug {
             env.plant(bug);
         }
+
         let to = open(&env);
         from.switch_to(Generation::FIRST).unwrap();
         to.switch_to(Generation::FIRST).unwrap();
         for index in 100..150 {
             apply(&to, index);
         }
+
         for index in 100..300 {
             apply(&from, index);
         }
@@ -332,6 +339,7 @@ mod tests {
         for index in 300..320 {
             apply(&from, index);
         }
+
         let abandoned = to.new_life();
         let generation = to.new_life();
         to.restore(abandoned, &held.read(b"").unwrap()).unwrap();
@@ -339,6 +347,7 @@ mod tests {
         while let Some(from) = next {
             next = to.restore(generation, &held.read(&from).unwrap()).unwrap();
         }
+
         assert_eq!(to.applied(generation).unwrap(), EntryId { index: 299, term: 2 });
         // A crash before the log names the copy leaves the old data, and one after it the new data.
         for (named, last) in [(Generation::FIRST, 149), (generation, 299)] {
@@ -350,6 +359,7 @@ mod tests {
             assert_eq!(crashed.engine.iter().count(), keys(&crashed, named).len() + usize::from(applied > 0));
             assert!(crashed.new_life() > generation, "what was dropped may come back");
         }
+
         to.switch_to(generation).unwrap();
         to.forget(abandoned).unwrap();
         for index in 300..320 {

@@ -103,6 +103,7 @@ impl<E: Env> Node<E> {
         for store in &stores {
             store.mark_for_stored()?;
         }
+
         Ok(Node {
             env,
             engine,
@@ -298,6 +299,7 @@ impl<E: Env> Node<E> {
         if lead.0 == served.load(Ordering::Acquire) {
             return Ok(false);
         }
+
         served.store(UNREAD, Ordering::Release);
         let begin = || store.begin(Some(lead).filter(|lead| lead.0 != 0));
         let begun = match databases {
@@ -309,6 +311,7 @@ impl<E: Env> Node<E> {
                 Ok(())
             }
         };
+
         match begun {
             Ok(()) => served.store(lead.0, Ordering::Release),
             // Another node gets the leadership.
@@ -383,6 +386,7 @@ impl<E: Env> Node<E> {
             for group in 0..self.groups.len() {
                 self.follow_with(group, databases.get(group).map(|databases| &**databases))?;
             }
+
             changed();
             if ended {
                 return Ok(());

@@ -112,6 +112,7 @@ impl DamageSurvey {
             node.engine().write_opt(batch, buffered())?;
             self.deleted = Some((self.replaced.clone(), node.engine().flush_copy()?));
         }
+
         if let Some((tables, seq)) = &self.deleted
             && node.engine().drop_damaged(tables, *seq)?
         {

@@ -359,6 +359,7 @@ impl<E: Env> ReplicaStore<E> {
         if pending.phase != Phase::Leading(lead) || pending.full.is_some() {
             return false;
         }
+
         let data = format::encode_cut(id);
         pending.batch += 1;
         pending.see(Write::Put(format::CUT, id));
@@ -425,12 +426,14 @@ impl<E: Env> ReplicaStore<E> {
         if !matches!(pending.phase, Phase::Leading(lead) if under.is_none_or(|under| under == lead)) {
             return Err(not_leader());
         }
+
         if let Some(full) = &pending.full
             && !writes.iter().any(|write| write.kind == ValueKind::RangeDelete)
         {
             // A range deletion is short and frees space, so it passes.
             return Err(full.clone());
         }
+
         if bytes > BATCH_BYTES_MAX {
             let what = format!("a write of {bytes} bytes is too large: a cluster takes {BATCH_BYTES_MAX} at once");
             return Err(Error::invalid_argument(what));
@@ -441,6 +444,7 @@ impl<E: Env> ReplicaStore<E> {
         if let Some(long) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - GENERATION_BYTES) {
             return Err(Error::invalid_argument(format_args!("a key of {} bytes is too long", long.key.len())));
         }
+
         pending.batch += 1;
         let is_full = |staged: &Staged| staged.is_cut || staged.data.len() + bytes > ENTRY_BYTES;
         if pending.staged.back().is_none_or(is_full) {
@@ -471,6 +475,7 @@ impl<E: Env> ReplicaStore<E> {
             let added = staged.data.len() - before;
             pending.bytes += added;
         }
+
         let batch = pending.batch;
         pending.staged.back_mut().expect("one was begun").last_batch = batch;
         writes.clear();
@@ -521,6 +526,7 @@ impl<E: Env> Store for ReplicaStore<E> {
             }
             pending.phase
         };
+
         let value = self.engine.get(format::engine_key(self.generation(), key))?;
         // The phase changes before another leader's entries are applied, so the value is current.
         if self.pending.read().phase == phase { Ok(value) } else { Err(not_leader()) }

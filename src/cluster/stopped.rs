@@ -86,6 +86,7 @@ impl<E: Env> Stopped<E> {
         let mut cluster = None;
         let mut lacks_past = false;
         let stores = ReplicaStore::all(&engine, log.groups().len(), 0, 0);
+
         for (index, (store, group)) in stores.into_iter().zip(log.groups()).enumerate() {
             let applied = store.marked(group.generation())?.index;
             if group.is_empty() || applied < group.base().index && group.base() > log.first() {
@@ -166,6 +167,7 @@ impl<E: Env> Stopped<E> {
             entries = own.behind(*applied).ok()?;
             entries.retain(|entry| entry.mark.index <= base.index);
         }
+
         if *applied < latest.last().index {
             entries.extend(latest.behind(*applied).ok()?);
         }

@@ -85,6 +85,7 @@ pub(crate) fn take_back<E: Env>(
     if aside.engines()?.is_empty() {
         return Ok(false);
     }
+
     let present = Engine::open_among_peers(env.clone(), dir, without_log(options))?;
     let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), options.encryption.clone())?;
 
@@ -96,6 +97,7 @@ pub(crate) fn take_back<E: Env>(
         let applied = present.get(format::applied_key(need.generation))?;
         if need.is_met_by(applied.as_deref()) { held.push(need.generation) } else { lacking.push(need) }
     }
+
     if lacking.is_empty() {
         return Ok(false);
     }
@@ -110,6 +112,7 @@ pub(crate) fn take_back<E: Env>(
         former.flush()?;
         former.close()?;
     }
+
     drop(log);
     present.close()?;
     drop(present);

@@ -148,6 +148,7 @@ fn who_leads_no_more_reads_and_writes_nothing() {
     store.lost(LeaderTerm(2));
     assert!(put("b").is_err() && store.get(b"a").is_err() && store.walk(b"a", b"b", false).is_err());
     assert_eq!(store.staged(LeaderTerm(2)), None);
+
     // The leadership ended before the databases were opened for it.
     store.lost(LeaderTerm(3));
     store.begin(Some(LeaderTerm(3)));
@@ -252,6 +253,7 @@ fn another_node_goes_on_with_everything_that_was_confirmed() {
     let mut nodes = vec![open(1), open(2), open(3)];
     net.0.set(nodes.iter().map(|(node, _)| node.clone()).collect()).unwrap();
     let count = |nodes: &[Served]| -> u64 { execute_somewhere(nodes, "incr count")[1..].trim_end().parse().unwrap() };
+
     // A repeated command may have taken effect twice.
     let last = (0..100).fold(0, |last, _| count(&nodes).max(last + 1));
     let leader = nodes.iter().position(|(node, _)| node.lead(1).is_some()).unwrap();
@@ -275,6 +277,7 @@ fn found(dir: &Path, number: u64, keys: usize) {
     let set = REGISTRY.get(b"set").unwrap();
     let mut plan = Plan::new();
     let mut out = Encoder::new(Protocol::Resp2);
+
     for key in 0..keys {
         let (key, value) = (format!("key{key}"), key.to_string());
         let args: [&[u8]; 3] = [b"set", key.as_bytes(), value.as_bytes()];
@@ -299,6 +302,7 @@ fn a_cluster_begins_with_the_data_of_one_node() {
     net.0.set(nodes.iter().map(|(node, _)| node.clone()).collect()).unwrap();
     assert_eq!(execute_somewhere(&nodes, "dbsize"), format!(":{KEYS}\r\n"));
     execute_somewhere(&nodes, "set later 1");
+
     // A majority had the data before the write was confirmed.
     let (first, _) = nodes.remove(1);
     first.close().unwrap();
@@ -349,6 +353,7 @@ fn divides_a_batch(bug: &'static str) -> bool {
     plant(bug);
     store.apply(&entries).unwrap();
     plant("");
+
     // After a full disk, the caller repeats entries.
     store.apply(&entries).unwrap();
     assert_eq!(store.applied(Generation::FIRST).unwrap().index, 5);
@@ -405,15 +410,18 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
             None
         }
     };
+
     let others = [mark(&nodes[1]), mark(&nodes[2])];
     let is_in_time = StdEnv.now().since(began) < MARK_TIME || !bug.is_empty();
     for node in nodes {
         node.release_replies(id);
     }
+
     assert!(client.is_none_or(EnvJoin::join));
     if !is_in_time || [vec![0], vec![1], vec![2]] != [&[first][..], &others].concat()[..] {
         return None;
     }
+
     assert!(nodes.iter().all(|node| mark(node).is_empty()), "a late question marks no group again");
     let has = |group: usize| loop {
         match nodes[2].take_cut(id, group) {
@@ -433,6 +441,7 @@ fn no_reply_leaves_between_the_cuts_of_two_groups() {
     while !nodes.iter().enumerate().all(|(group, node)| node.lead(group).is_some()) {
         StdEnv.sleep(Duration::from_millis(5));
     }
+
     let judged = |bug, from: u8| (from..).find_map(|number| has_no_gap(&nodes, [number; 16], bug)).unwrap();
     assert!(judged("", 0));
     assert!(!judged("cluster_moment_not_held", 100));

@@ -53,6 +53,7 @@ impl MergedWalk {
         } else {
             stored.seek_to_first()?;
         }
+
         let mut walk = MergedWalk {
             generation: Some(generation),
             stored: Some(stored),
@@ -116,10 +117,12 @@ impl MergedWalk {
                 (Some(stored), Some((key, _))) if self.backward => key[..].cmp(stored),
                 (Some(stored), Some((key, _))) => stored.cmp(&key[..]),
             };
+
             if order == Ordering::Less {
                 self.at = At::Stored;
                 return Ok(());
             }
+
             let is_there = changed.is_some_and(|(_, value)| value.is_some());
             if order == Ordering::Equal {
                 self.step_stored()?;

@@ -67,6 +67,7 @@ pub const COMMANDS: &[&[Command]] = &{
             _ => &[],
         }
     }
+
     const fn count(from: usize) -> usize {
         if part(from).is_empty() { 0 } else { part(from).len() + count(from + 1) }
     }

@@ -192,11 +192,13 @@ impl Counted {
         for (_, args) in requests {
             plan.add(command(args), args);
         }
+
         let mut batch = self.databases.begin(&mut plan, self.context);
         let mut out = Encoder::new(Protocol::Resp2);
         for (run, args) in requests {
             let _ = batch.execute(0, *run, command(args), args, &mut out);
         }
+
         batch.commit().expect("memory works");
         self.context = self.context.next();
         (out.bytes().to_vec(), self.store.take_cost())

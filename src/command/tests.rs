@@ -576,12 +576,14 @@ fn a_scan_returns_what_stays_whatever_comes_and_goes() {
     for number in 0..500 {
         client.run(&["SET", &format!("stays:{number}"), "v"]);
     }
+
     let pages = client.scan("SCAN", "COUNT 7", |client, calls| {
         client.run_all(&format!("SET comes:{calls} v;DEL comes:{}", calls / 2));
     });
     for keys in &pages {
         assert!(keys.len() <= 8, "{} keys for COUNT 7", keys.len());
     }
+
     let seen = pages.concat();
     for number in 0..500 {
         assert!(seen.contains(&Reply::Bulk(format!("stays:{number}").into_bytes())), "stays:{number}");
@@ -625,6 +627,7 @@ fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due
     for number in 0..250 {
         client.run(&["SET", &format!("k{number}"), "v", "PX", "10"]);
     }
+
     client.run(&["SET", "later", "v", "PX", "1000"]);
     client.context.now_ms += 10;
     let rounds = [(); 3].map(|()| client.remove_expired(100)).map(|done| (done.expired, done.more));
@@ -634,6 +637,7 @@ fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due
         client.context.now_ms += 1;
         client.remove_expired(100);
     }
+
     assert_eq!(store.take_cost().walks, 0, "nothing is due");
     client.run(&["SET", "sooner", "v", "PX", "5"]);
     client.context.now_ms += 5;
@@ -681,6 +685,7 @@ fn a_refused_commit_changes_nothing_and_takes_its_replies_back() {
         ("SET c 1;FLUSHALL", format!("{full}+PONG\r\n{full}")),
     ];
     store.refuses.store(true, Ordering::Relaxed);
+
     for (requests, expected) in cases {
         let requests: Vec<_> = requests.split(';').map(split).collect();
         let mut out = Encoder::new(Protocol::Resp2);
@@ -695,6 +700,7 @@ fn a_refused_commit_changes_nothing_and_takes_its_replies_back() {
         batch.commit().expect_err("the store refuses").rewrite(&mut out);
         assert_eq!(String::from_utf8_lossy(out.bytes()), expected);
     }
+
     store.refuses.store(false, Ordering::Relaxed);
     client.check();
     assert_eq!(client.databases.size(0), (1, 1));
@@ -719,12 +725,14 @@ fn sessions_on_many_threads_lose_no_update() {
                         vec![b"DEL", if round % 3 == 0 { own.as_bytes() } else { b"none" }],
                         if round % 100 == 99 { vec![b"SWAPDB", b"1", b"2"] } else { vec![b"DBSIZE"] },
                     ];
+
                     let context = Context { now_ms: START_MS + round, seed: round };
                     let mut batch = databases.begin(plan.only(&requests), context);
                     let mut out = Encoder::new(Protocol::Resp2);
                     for args in &requests {
                         let _ = execute(&mut batch, 0, args, &mut out);
                     }
+
                     batch.commit().expect("memory works");
                     if round % 10 == 0 {
                         databases.remove_expired(&mut plan, context, 20, &mut |_| {}).expect("memory works");
@@ -733,6 +741,7 @@ fn sessions_on_many_threads_lose_no_update() {
             });
         }
     });
+
     assert_eq!(databases.check().expect("memory works"), Vec::<String>::new());
     let mut client = Client { databases, plan: Plan::new(), db: 0, context: Context { now_ms: START_MS, seed: 0 } };
     let expected: String = (0..5).map(|_| "  \"240\"\n").collect();

@@ -209,6 +209,7 @@ impl DiskFile for MemoryFile {
                 Some(held) if held.is_empty() && is_zero => continue,
                 Some(_) => {}
             }
+
             let held = &mut content.blocks[block];
             if held.is_empty() {
                 *held = vec![0; BLOCK_BYTES].into();

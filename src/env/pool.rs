@@ -74,6 +74,7 @@ impl Pool {
         if let Some(there) = there.filter(|there| there.identity == identity) {
             return Ok(there);
         }
+
         self.open.fetch_add(1, Ordering::Relaxed);
         let file = RwLock::new(Some(file));
         let is_used = AtomicBool::new(true);
@@ -133,6 +134,7 @@ impl Pool {
             }
             held.push(file);
         }
+
         drop(files);
         self.open.fetch_sub(closed.len(), Ordering::Relaxed);
         closed.len()
@@ -148,6 +150,7 @@ impl Pooled {
         if let Some(file) = &*self.file.read() {
             return read(file);
         }
+
         self.pool.make_room();
         let mut open = self.file.write();
         let file = match open.take() {
@@ -206,6 +209,7 @@ mod tests {
         for number in 0..40 {
             fs::write(path(number), [number]).unwrap();
         }
+
         let files: Vec<_> = (0..40).map(|number| pool.open(&path(number)).unwrap()).collect();
         assert!(Arc::ptr_eq(&files[7], &pool.open(&path(7)).unwrap()), "one file is open once");
         for round in 0..3 {
@@ -214,6 +218,7 @@ mod tests {
                 assert!(pool.open.load(Ordering::Relaxed) <= 5);
             }
         }
+
         std::thread::scope(|scope| {
             for from in 0..4 {
                 let files = &files;
@@ -221,6 +226,7 @@ mod tests {
                 scope.spawn(move || (from * 10..from * 10 + 4000).for_each(read));
             }
         });
+
         drop(files);
         let left = pool.files.lock();
         assert_eq!((pool.open.load(Ordering::Relaxed), left.named.len()), (0, 0));
@@ -244,6 +250,7 @@ mod tests {
             let all = [&first_file, &second_file, &third_file].map(|file| first(file).unwrap());
             assert_eq!(all, [1, 2, 3]);
         }
+
         // As another process would do it, without notifying the pool.
         first(&second_file).unwrap();
         first(&third_file).unwrap();

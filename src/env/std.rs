@@ -262,10 +262,12 @@ impl Disk for SystemDisk {
                 _ => Ok(()),
             };
         }
+
         // A root has no parent, and on Windows it may be missing.
         if parent != dir {
             self.create_dir_all(parent)?;
         }
+
         match fs::create_dir(dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !dir.is_dir() => return Err(error),
             _ => {}
@@ -424,6 +426,7 @@ impl DiskFile for SystemFile {
             }
             window.note(bytes.len(), offset, end, now)
         };
+
         let Some(to) = goes_to else {
             fill_block(bytes, offset, end);
             return self.write_at(bytes, offset);
@@ -487,11 +490,13 @@ impl DiskFile for SystemFile {
         let from = from / PAGE_BYTES * PAGE_BYTES;
         let to = to / PAGE_BYTES * PAGE_BYTES;
         let (Ok(from), Ok(bytes)) = (i64::try_from(from), i64::try_from(to.saturating_sub(from))) else { return };
+
         // The system call takes 0 for the whole rest of the file.
         if bytes == 0 {
             return;
         }
         let Handle::Own(file) = &self.file else { return };
+
         // SAFETY: the call takes numbers only, and the file is open as long as `self` exists.
         #[expect(unsafe_code, reason = "no crate wraps this call")]
         // If this fails, the next sync fails too, and reports it.

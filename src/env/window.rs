@@ -69,6 +69,7 @@ impl Window {
         if offset < map.from || end > map.ready || now > self.since + AGE_MAX {
             return false;
         }
+
         // SAFETY: the range is mapped, as `from..ready` is. Nothing in this process refers to its bytes, and readers of the file use the
         // operating system.
         #[expect(unsafe_code, reason = "bytes that other processes may read are no slice")]
@@ -96,6 +97,7 @@ impl Window {
         if !goes_there {
             self.forget_ready();
         }
+
         if goes_there || !goes_on {
             self.since = now;
         }
@@ -116,6 +118,7 @@ impl Window {
                 pages.map(|pages| Mapped { from: page, ready: page, pages: Arc::new(pages) })
             }
         };
+
         // Otherwise the first write to each page would cause a page fault.
         let ready = map.and_then(|map| {
             populate(&map.pages, (page - map.from) as usize, (to - page) as usize)?;

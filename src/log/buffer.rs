@@ -383,12 +383,14 @@ impl LogBuffer {
         {
             return Ok(Some(appended));
         }
+
         self.close_frame(env);
         let Some((appended, header)) = self.begin_frame(env, append, first_id, len, durable) else { return Ok(None) };
         self.records += u64::from(append.count);
         for part in append.parts {
             self.bytes.extend_from_slice(part);
         }
+
         let mut appended = appended;
         match crc {
             _ if header.tagged => self.seal_last(env, header, appended.lsn.0),
@@ -417,6 +419,7 @@ impl LogBuffer {
         if joined > self.joined_bytes || !goes_on || !grows || end + held_back > self.room {
             return None;
         }
+
         header.len = joined as u32;
         header.count = count;
         let ts = header.ts;
@@ -425,6 +428,7 @@ impl LogBuffer {
         for part in append.parts {
             self.bytes.extend_from_slice(part);
         }
+
         self.records += u64::from(append.count);
         self.grow_to(end, append);
         self.pad();
@@ -513,12 +517,14 @@ impl LogBuffer {
         if self.end + size + if is_mark { 0 } else { self.held_back() } > self.room {
             return None;
         }
+
         if self.bytes.is_empty() {
             // The clock is read once a group.
             let ts = self.time(env);
             self.behind = self.behind.map(|since| since.after(Duration::from_micros(2 * (ts - self.ts))));
             self.ts = ts;
         }
+
         let lsn = self.end;
         assert!(durable <= lsn, "nothing is durable before it is appended");
         let back = (lsn - durable) / ALIGN;

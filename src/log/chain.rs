@@ -65,6 +65,7 @@ impl SegmentQuery {
             }
             (count > 0).then(|| low.saturating_sub(1))
         };
+
         match self {
             SegmentQuery::First => (count > 0).then_some(0),
             SegmentQuery::Number(number) => {
@@ -272,6 +273,7 @@ impl<E: Env> Segments<E> {
             base_ts: active.base_ts,
             salt: active.salt,
         });
+
         let span = |index: usize| match (self.closed.get(index), active) {
             (Some(closed), _) => closed.span(),
             (None, Some(active)) => active,

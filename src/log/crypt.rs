@@ -109,6 +109,7 @@ impl KeyRing {
                 current = Some(0);
                 continue;
             }
+
             let key = key_of(line).ok_or_else(wrong)?;
             current = Some(key.0);
             keys.push(key);
@@ -402,11 +403,13 @@ mod tests {
             let tag = cipher.encrypt_inout_detached(&nonce.into(), associated, out.as_mut_slice().into()).unwrap();
             (out, tag.to_vec())
         };
+
         let zeros = [0; 32];
         let iv = [0; 12];
         assert_eq!(seal(&zeros, &iv, &[], &[]), (vec![], bytes("530f8afbc74536b9a963b4f1c4cb738b")));
         let expected = (bytes("cea7403d4d606b6e074ec5d3baf39d18"), bytes("d0d1c8a799996bf0265b98b5d48ab919"));
         assert_eq!(seal(&zeros, &iv, &[], &[0; 16]), expected);
+
         // Tested through [`SegmentKey`]: message 0 has a nonce of twelve zeros.
         let key = SegmentKey { cipher: Aes256Gcm::new_from_slice(&zeros).unwrap(), check: [0; 8] };
         let mut text = [0; 16];
@@ -440,6 +443,7 @@ mod tests {
         };
         assert_eq!(open(&key, &frame(), 48, &stored).unwrap(), b"hello");
         assert_eq!(open(&key, &frame(), 56, &stored), None);
+
         for changed in [
             FrameHeader { first_id: 8, ..frame() },
             FrameHeader { ts: 1, ..frame() },
@@ -451,6 +455,7 @@ mod tests {
         ] {
             assert_eq!(open(&key, &changed, 48, &stored), None, "{changed:?}");
         }
+
         assert_eq!(open(&key, &frame(), 48, &stored[..15]), None, "no room for a tag");
         for other in [
             SegmentHeader { salt: [8; 16], ..header },
@@ -479,6 +484,7 @@ mod tests {
         assert!(segment_key(Some(&rotated), &header, file).unwrap().is_some(), "an old key stays good");
         let without = KeyRing::new(1, [(1, [1; 32])]).unwrap();
         let wrong = KeyRing::new(2, [(2, [3; 32])]).unwrap();
+
         for (keys, expected) in [
             (
                 None,

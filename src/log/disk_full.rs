@@ -99,6 +99,7 @@ impl<E: Env> LogInner<E> {
         if io.batch.bytes.is_empty() {
             io.batch.start = io.written;
         }
+
         io.partial = payload.lsn - FRAME_BYTES as u64..payload.end;
         let mut written = io.written.saturating_sub(payload.lsn) as usize;
         for part in payload.parts() {
@@ -153,6 +154,7 @@ impl<E: Env> LogInner<E> {
         if io.next.is_some() && (direct || !carries || !self.may_carry(io, &stage, frame_bytes(len as u64))?) {
             return Ok(Pushed::Rolling);
         }
+
         let undo = stage.undo();
         let durable = self.durable.load(Ordering::Acquire);
         let pushed = match direct {
@@ -161,6 +163,7 @@ impl<E: Env> LogInner<E> {
         };
         let Some(appended) = pushed else { return Ok(Pushed::NoRoom) };
         stage.take(&self.env, &mut io.batch);
+
         // A payload that is written from the caller's memory is not in the batch.
         let (batched, direct_records) = if direct { (0, append.count) } else { (append.count, 0) };
         let written = if direct {
@@ -170,6 +173,7 @@ impl<E: Env> LogInner<E> {
         } else {
             self.write_batch(io)
         };
+
         if let Err(error) = written {
             if self.check().is_ok() {
                 stage.undo_append(undo);
@@ -180,6 +184,7 @@ impl<E: Env> LogInner<E> {
             }
             return Err(error);
         }
+
         io.records += u64::from(direct_records);
         self.end.store(stage.end(), Ordering::Release);
         drop(stage);

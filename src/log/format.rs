@@ -246,6 +246,7 @@ impl SegmentHeader {
         for (field, number) in out[32..72].chunks_exact_mut(8).zip(numbers) {
             field.copy_from_slice(&number.to_le_bytes());
         }
+
         out[72..76].copy_from_slice(&self.key_id.to_le_bytes());
         out[80..96].copy_from_slice(&self.salt);
         out[96..104].copy_from_slice(&self.first_no.to_le_bytes());
@@ -270,12 +271,14 @@ impl SegmentHeader {
         if checked[4..11] != MAGIC {
             return Err(Fault::Magic);
         }
+
         let version = FormatVersion::decode(checked[11]).ok_or(Fault::Version(checked[11]))?;
         let of_keys = checked[72..76].iter().chain(&checked[104..112]);
         let unused = checked[12..16].iter().chain(&checked[76..80]).chain(&checked[112..]);
         if unused.chain(of_keys.filter(|_| version == FormatVersion::V1)).any(|byte| *byte != 0) {
             return Err(Fault::Reserved);
         }
+
         let number = |at| get_u64(checked, at).ok_or(Fault::Short);
         let bytes16 = |at: usize| checked[at..].first_chunk().copied().ok_or(Fault::Short);
         let header = SegmentHeader {
@@ -291,6 +294,7 @@ impl SegmentHeader {
             key_id: get_u32(checked, 72).ok_or(Fault::Short)?,
             key_check: checked[104..].first_chunk().copied().ok_or(Fault::Short)?,
         };
+
         // No log reaches half the range of these numbers, so no later sum overflows.
         let is_too_large = header.base_lsn.max(header.segment_no).max(header.epoch) > u64::MAX / 2;
         let in_order = 0 < header.first_no && header.first_no <= header.segment_no;
@@ -454,12 +458,14 @@ impl FrameHeader {
                 repaired.push((at, header));
             }
         };
+
         let changed = (stored ^ found).to_le_bytes();
         if changed.iter().filter(|byte| **byte != 0).count() == 1 {
             for (at, mask) in changed.iter().enumerate() {
                 consider(at, *mask);
             }
         }
+
         for flip in locate_crc32c(stored, found, FrameLocation::BYTES + FRAME_BYTES - 4) {
             if let Some(at) = flip.at.checked_sub(FrameLocation::BYTES) {
                 consider(at + 4, flip.mask);
@@ -486,6 +492,7 @@ impl FrameHeader {
             durable_back: word(32)?,
             tag: word(36)?,
         };
+
         match decoded.len {
             0 => Err(Fault::Contradiction),
             _ if header[15] & !FLAG_TAGGED != 0 => Err(Fault::Reserved),
@@ -623,11 +630,13 @@ mod tests {
             bytes[..4].copy_from_slice(&crc.to_le_bytes());
             FrameHeader::decode(&bytes, &location)
         };
+
         let bytes = header.encode(&location);
         assert_eq!(reseal(bytes, 14, 6), Err(Fault::Reserved));
         for flags in [1, 3, 4, 255] {
             assert_eq!(reseal(bytes, 15, flags), Err(Fault::Reserved));
         }
+
         assert_eq!(reseal(bytes, 15, 2), Ok(FrameHeader { tagged: true, ..header }));
         assert_eq!(reseal(bytes, 8, 0), Err(Fault::Contradiction));
         let mut segment = SegmentHeader { segment_no: 1, first_no: 1, ..SegmentHeader::default() }.encode();
@@ -664,6 +673,7 @@ mod tests {
             key_id: 9,
             ..SegmentHeader::default()
         };
+
         let reseal = |at: usize, value: u8| {
             let mut bytes = keyed.encode();
             bytes[at] = value;

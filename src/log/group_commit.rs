@@ -148,6 +148,7 @@ impl<E: Env> SyncGroup<E> {
             state.appointed |= first;
             (waiter, first.then(|| state.patience()), state.sync_time <= BRISK)
         };
+
         loop {
             let call = self.wait(env, waiter, patience, is_brisk);
             if matches!(call, Call::Released) {
@@ -171,6 +172,7 @@ impl<E: Env> SyncGroup<E> {
         if is_brisk {
             env.spin(|| seat.woken.load(Ordering::Acquire) >= waiter.generation);
         }
+
         let mut calls = seat.calls.lock();
         loop {
             if calls.released >= waiter.generation {
@@ -180,6 +182,7 @@ impl<E: Env> SyncGroup<E> {
                 calls.appointed = 0;
                 return Call::Appointed;
             }
+
             match until.map(|until| until.since(env.now())) {
                 None => seat.called.wait(&mut calls),
                 Some(left) if left.is_zero() => return Call::Late,
@@ -220,6 +223,7 @@ impl<E: Env> SyncGroup<E> {
         if waiting {
             self.call(closed + 1, 0, |calls| &mut calls.appointed);
         }
+
         for number in 0..served.min(SEATS as u64) {
             self.call(closed, number, |calls| &mut calls.released);
         }
@@ -327,6 +331,7 @@ mod tests {
             assert_eq!((group.join(&env), group.close()), (Turn::Lead, 1));
             group.end(served, Duration::from_micros(10));
         };
+
         // The second leader waits for a thread that the first claimed to have served; after that the group no longer expects this thread.
         lead(2);
         lead(1);
@@ -334,6 +339,7 @@ mod tests {
         for _ in 0..10 {
             lead(1);
         }
+
         assert_eq!(group.state.lock().pauses, 1);
         // The group waits less and less often for a thread that keeps staying away.
         for _ in 0..200 {

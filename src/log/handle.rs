@@ -159,6 +159,7 @@ impl<E: Env> Log<E> {
             refused: None,
             next: None,
         };
+
         let inner = LogInner {
             dir,
             forks: env.forks(),
@@ -417,6 +418,7 @@ impl<E: Env> Log<E> {
                 // A missing reserve file is harmless until the next roll.
                 tracing::warn!(%error, "the reserve for a full disk is not complete");
             }
+
             drop(segments);
             if !dropped.map_err(|error| inner.fail_unless_busy(error))? {
                 return Ok(());

@@ -104,6 +104,7 @@ impl<E: Env> FlushStats<E> {
             counts.failed += 1;
             return;
         }
+
         counts.records += sample.records;
         self.records.store(counts.records, Ordering::Release);
         counts.bytes += sample.bytes;
@@ -265,6 +266,7 @@ mod tests {
         for nanos in 1..=1000 {
             stats.record(&sample(FlushCause::Batched, true, 10, nanos * 1000));
         }
+
         stats.record(&sample(FlushCause::Periodic, true, 1, 500_000));
         stats.record(&sample(FlushCause::Forced, false, 99, 1));
         let metrics = stats.snapshot();

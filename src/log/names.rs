@@ -65,6 +65,7 @@ impl Listing {
                 listing.unknown.push(entry.name);
             }
         }
+
         listing.segments.sort_unstable();
         listing.spares.sort_unstable();
         listing

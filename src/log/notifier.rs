@@ -187,6 +187,7 @@ mod tests {
             };
             StdEnv.spawn("other", body).unwrap()
         };
+
         for round in 0..rounds {
             value.store(2 * round + 1, Ordering::Relaxed);
             watch.notify();

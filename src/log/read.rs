@@ -175,6 +175,7 @@ impl<E: Env> SegmentReader<E> {
         if end.is_some_and(|end| end.0 < header.base_lsn) {
             return Err(Error::corruption(source.name(), 0, "the segment begins after its end"));
         }
+
         let key = segment_key(keys, &header, source.name())?.map(Arc::new);
         let end = AtomicU64::new(end.map_or(OPEN_END, |end| end.0));
         Ok(SegmentReader { env, source, header, end, lookup: Mutex::<E, _>::new(None), key })
@@ -250,6 +251,7 @@ impl<E: Env> SegmentReader<E> {
         if self.source.read_at(&mut last, stop.saturating_sub(FOOTER_LEN_BYTES as u64))? < last.len() {
             return Ok(None);
         }
+
         let start = footer_start(last, stop).filter(|start| *start >= HEADER_BYTES as u64);
         let Some(start) = start else { return Ok(None) };
         let from = self.header.base_lsn + (start - HEADER_BYTES as u64);

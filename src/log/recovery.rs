@@ -120,6 +120,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
         // An earlier open may have crashed after it made the directory, before this sync.
         disk.sync_dir(parent).map_err(|error| Error::io("sync", parent, error))?;
     }
+
     let opening = Opening { env, dir, options };
     let (mut chain, stale) = opening.read_headers(&listing)?;
     opening.check_chain(&chain)?;
@@ -131,6 +132,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
         report.first_lsn = Lsn(first.segment.header.base_lsn);
         seen.next_id = first.segment.header.base_id;
     }
+
     for (at, found) in chain.iter().enumerate() {
         let next = chain.get(at + 1).or(last.as_ref());
         let end = next.map_or(found.segment.header.base_lsn, |next| next.segment.header.base_lsn);
@@ -141,6 +143,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
         }
         segments.closed.push_back(found.closed(end));
     }
+
     segments.ensure_reserve()?;
     let (mut active, position) = match &last {
         None => opening.begin(&mut segments)?,
@@ -151,6 +154,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
             if opening.replaces(last, end, &seen, &segments) {
                 seen.durable = last.segment.header.base_lsn;
             }
+
             let spare = opening.keep_as_spare(last, &seen, &mut segments)?;
             let begun = opening.continue_after(last, end, &seen, &mut segments)?;
             let stays = segments.closed.back().is_some_and(|closed| closed.header == last.segment.header);
@@ -159,11 +163,13 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
                 Some(number) if stays => segments.remove_spare(number)?,
                 spare => dropped.extend(spare.map(|number| (number, last.file_bytes))),
             }
+
             seen = Seen { durable: seen.durable, ..from };
             opening.replay_last(last, end, &mut seen, replay)?;
             begun
         }
     };
+
     let index = match &last {
         Some(last) if options.index => Some(opening.index_of_tail(last, &position)?),
         _ => options.index.then(|| SegmentIndex::new(position.next_id)),
@@ -177,6 +183,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
         let room = (active.file_bytes - MARK_BYTES).min(segments.copy_bytes_max());
         active.file_bytes = room.max(active.segment.offset(position.end));
     }
+
     report.end = Lsn(position.end);
     report.frames = seen.frames;
     Ok(Recovered { segments, active, position, index, report })
@@ -237,6 +244,7 @@ impl<E: Env> Opening<'_, E> {
                 stale.push(*number);
                 continue;
             }
+
             let path = self.dir.join(segment_name(*number));
             let opened = self.env.disk().open(&path, OpenMode::ReadWrite);
             let file = opened.map_err(|error| Error::io("open", &path, error))?;
@@ -246,6 +254,7 @@ impl<E: Env> Opening<'_, E> {
                 let what = format_args!("segment header has number {}, the name {number}", header.segment_no);
                 return Err(Error::corruption(&path, 0, what));
             }
+
             let key = segment_key(self.options.keys.as_ref(), &header, &path)?.map(Arc::new);
             if chain.is_empty() {
                 first_no = header.first_no;
@@ -267,6 +276,7 @@ impl<E: Env> Opening<'_, E> {
                 let path = self.dir.join(segment_name(before.segment_no + 1));
                 return Err(Error::corruption(&path, 0, "the segment is missing, and a later one exists"));
             }
+
             let path = &pair[1].segment.path;
             if after.log_id != before.log_id {
                 return Err(Error::corruption(path, 0, "the segment belongs to another log"));
@@ -298,11 +308,13 @@ impl<E: Env> Opening<'_, E> {
             is_unsynced: false,
             readers: Default::default(),
         };
+
         for (number, bytes) in &listing.spares {
             planted!(self.env, "aof_spares_forgotten" => continue);
             let path = self.dir.join(spare_name(*number));
             let opened = self.env.disk().open(&path, OpenMode::Read);
             let header = opened.and_then(|file| read_header(&file)).map_err(|error| Error::io("read", &path, error))?.0;
+
             // A crash during a rename has left two names of one file.
             if chain.iter().any(|found| header == Ok(found.segment.header)) {
                 self.env.reached("aof.spare_is_live");
@@ -381,11 +393,13 @@ impl<E: Env> Opening<'_, E> {
                 Step::End => break Fault::Blank,
             }
         };
+
         let end = reader.lsn();
         assert!(seen.durable <= end, "good frames vouch for what is before them");
         if fault.is_never_torn() {
             return Err(last.damage(end, format_args!("frame {fault}")));
         }
+
         let segment = &last.segment;
         let behind = scan_behind(self.env, last.source(), header, last.file_bytes, end)?;
         let was_durable = behind.durable > end;
@@ -396,11 +410,13 @@ impl<E: Env> Opening<'_, E> {
             let what = format_args!("frame {fault}, and the one at offset {witness} says that it was durable");
             return Err(last.damage(end, what));
         }
+
         if seen.next_id < self.options.ids_durable {
             let known = self.options.ids_durable;
             let what = format_args!("frame {fault}, and the records before id {known} are known to have been durable");
             return Err(last.damage(end, what));
         }
+
         report.torn_bytes = behind.end - end;
         if report.torn_bytes > 0 {
             self.env.reached("aof.torn_tail");
@@ -469,6 +485,7 @@ impl<E: Env> Opening<'_, E> {
             claimed,
             content_end: seen.content_end.max(segment.base_lsn).min(end),
         };
+
         planted!(self.env, "aof_append_after_torn_tail" => {
             let full = Error::io("copy", &last.segment.path, std::io::ErrorKind::StorageFull.into());
             rewrite(segments, &last.segment,seen.durable, end, full)?;
@@ -478,6 +495,7 @@ impl<E: Env> Opening<'_, E> {
             let made = PreparedSegment { segment, file_bytes: last.file_bytes, end_lsn: end, crc };
             return Ok((made, position(*old, end, seen.durable)));
         });
+
         let copy_from = seen.durable;
         planted!(self.env, "aof_no_tail_rewrite" => let copy_from = end);
         let (next_id, ts) = self.first_behind(last, copy_from, end, seen)?;
@@ -512,6 +530,7 @@ impl<E: Env> Opening<'_, E> {
             true => (made, header),
             false => self.begin_with_current_key(made, seen, segments)?,
         };
+
         // Either the base LSN or a MARK records that all frames of the caller are durable.
         Ok((made, position(header, end_lsn, seen.content_end.max(header.base_lsn))))
     }
@@ -583,6 +602,7 @@ impl<E: Env> Opening<'_, E> {
             version: old.version.max(FormatVersion::lowest(self.options.index, false)),
             ..SegmentHeader::default()
         };
+
         let current = self.options.keys.as_ref().map_or(0, KeyRing::current);
         let key_id = if copies && (old.key_id == 0) != (current == 0) { old.key_id } else { current };
         assign_key_of(self.options.keys.as_ref(), key_id, &mut header);
@@ -610,6 +630,7 @@ impl<E: Env> Opening<'_, E> {
                         false => header,
                     };
                     let location = frame_location(self.env, &to, lsn);
+
                     if header.tagged {
                         stored.clear();
                         stored.extend_from_slice(payload);
@@ -630,6 +651,7 @@ impl<E: Env> Opening<'_, E> {
                 }
             }
         }
+
         if vouch {
             self.env.reached("aof.tail_copied");
             let mark = FrameHeader {
@@ -656,6 +678,7 @@ impl<E: Env> Opening<'_, E> {
         if base_lsn >= position.content_end {
             return Ok(index);
         }
+
         let mut reader = last.reader(self.env, base_lsn, position.content_end);
         loop {
             match reader.next()? {

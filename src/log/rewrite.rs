@@ -44,6 +44,7 @@ pub(super) fn rewrite<E: Env>(
     });
     let spare = segments.spares.iter().copied().max_by_key(|(_, bytes)| *bytes);
     let Some((number, bytes)) = spare.filter(|(_, bytes)| *bytes >= BEFORE_PIECE + ALIGN) else { return Err(full) };
+
     // The spare may be new, so its name must become durable first.
     segments.sync_dir()?;
     let path = segments.dir.join(spare_name(number));
@@ -88,6 +89,7 @@ fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u6
         durable_back: 0,
         tag: 0,
     };
+
     let mut bytes = SegmentHeader { base_lsn: lsn, epoch: 0, ..*header }.encode();
     bytes.extend_from_slice(&frame.encode(&frame_location(env, header, lsn)));
     bytes.extend_from_slice(piece);
@@ -129,6 +131,7 @@ fn read_piece<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Resul
     if bytes < BEFORE_PIECE {
         return Ok(None);
     }
+
     spare.read_exact_at(&mut frame, HEADER_BYTES as u64)?;
     let frame = FrameHeader::decode(&frame, &frame_location(env, header, header.base_lsn));
     let Some(frame) = frame.ok().filter(|frame| BEFORE_PIECE + frame.stored_bytes() <= bytes) else {
@@ -172,6 +175,7 @@ pub(super) fn saved_piece<E: Env>(env: &E, dir: &Path, last: &SegmentHeader) -> 
             let offset = HEADER_BYTES as u64 + (header.base_lsn - last.base_lsn);
             Ok(read_piece(env, &path, &header)?.map(|bytes| SavedPiece { offset, bytes }))
         };
+
         match read() {
             Ok(None) => {}
             Ok(saved) => return Ok(saved),
@@ -208,6 +212,7 @@ mod tests {
             lsns.push(log.append(&append).unwrap().lsn.0);
             log.sync_to(log.end()).unwrap();
         }
+
         let end = log.end().0;
         drop(log);
         let path = dir.join(segment_name(1));

@@ -107,6 +107,7 @@ impl<E: Env> LogInner<E> {
                 return Ok(());
             }
         }
+
         self.env.reached("aof.roll");
         // First do the steps that may run out of space. The reserve comes before a segment that no spare could hold.
         self.check_reserve()?;
@@ -114,6 +115,7 @@ impl<E: Env> LogInner<E> {
             let mut segments = self.segments.lock();
             (segments.blank_with_space()?, segments.first_no())
         };
+
         match self.step(|| self.end_active(&blank, first_no)) {
             Ok(ended) => {
                 *rolling = Some(ended);
@@ -153,6 +155,7 @@ impl<E: Env> LogInner<E> {
             self.begin(&ended.next)?;
             self.enter(&ended.segment)?
         };
+
         ended.is_named = true;
         segments.sync_name().map_err(|error| self.fail_unless_busy(error))?;
         segments.shorten_last(&ended.segment);
@@ -185,16 +188,19 @@ impl<E: Env> LogInner<E> {
             self.end.store(stage.end(), Ordering::Release);
             ended
         };
+
         // The active segment has ended, so frames without space are written later.
         let waits = |written: Result<()>| written.or_else(|error| self.check().map_err(|_| error));
         if let Some(crc) = &mut io.crc {
             crc.update(&io.batch.bytes);
         }
+
         waits(self.write_batch(io))?;
         if let Some(index) = index {
             self.put_footer(io, index, next.base_ts, next.base_lsn);
             waits(self.write_batch(io))?;
         }
+
         let end = io.written + io.batch.bytes.len() as u64;
         assert_eq!(next.base_lsn, end, "a segment begins where the one before ends");
         assert_eq!(next.segment_no, io.active.header.segment_no + 1, "segments are numbered without a gap");
@@ -205,6 +211,7 @@ impl<E: Env> LogInner<E> {
         if let Some(crc) = &mut crc {
             crc.update(&next.header.encode());
         }
+
         io.next = Some(Next {
             segment: next.clone(),
             file_bytes: blank.file_bytes(),
@@ -234,6 +241,7 @@ impl<E: Env> LogInner<E> {
         if io.batch.bytes.is_empty() {
             io.batch.start = io.written;
         }
+
         let lsn = io.batch.start + io.batch.bytes.len() as u64;
         let base_lsn = io.active.header.base_lsn;
         let footer = Footer { index, crc64: crc.value() };
@@ -266,10 +274,12 @@ impl<E: Env> LogInner<E> {
         if io.written >= target {
             return Ok(true);
         }
+
         let mut stage = self.stage.lock();
         if !self.may_carry(io, &stage, 0)? {
             return Ok(false);
         }
+
         stage.take(&self.env, &mut io.batch);
         drop(stage);
         self.carry_batch(io)?;
@@ -284,6 +294,7 @@ impl<E: Env> LogInner<E> {
         if next.ahead || !is_small || stage.encrypts() {
             return Ok(false);
         }
+
         let need = io.active.offset(end);
         if need > io.file_bytes {
             match io.active.grow(io.file_bytes, need, need.next_multiple_of(CARRIED_STEP_BYTES), true) {
@@ -301,6 +312,7 @@ impl<E: Env> LogInner<E> {
         if let Some(crc) = &mut next.crc {
             crc.update(&io.batch.bytes);
         }
+
         next.carried.extend_from_slice(&io.batch.bytes);
         planted!(self.env, "aof_carried_in_memory_only" => {
             io.records += std::mem::take(&mut io.batch.records);
@@ -345,6 +357,7 @@ impl<E: Env> LogInner<E> {
             end_lsn: base_lsn,
             file_bytes: io.file_bytes,
         });
+
         let named = segments.name(&segment, file_bytes);
         let path = named.map_err(|error| {
             // If the device has no space for the rename, nothing has changed.
@@ -359,6 +372,7 @@ impl<E: Env> LogInner<E> {
             *records += std::mem::take(&mut batch.records);
             batch.bytes.clear();
         }
+
         count(&self.stats.rolls, 1);
         count(&self.stats.recycled, u64::from(recycled));
         io.crc = crc;
@@ -374,6 +388,7 @@ impl<E: Env> LogInner<E> {
         if waits {
             self.env.reached("aof.staged_over_roll");
         }
+
         self.advance_written(&io);
         drop(io);
         Ok(segments)

@@ -98,6 +98,7 @@ impl<E: Env> Salvage<'_, E> {
                     _ => Ok(header),
                 }
             });
+
             match header {
                 Ok(header) => {
                     // A crash can bring back the names of dropped segments.
@@ -141,6 +142,7 @@ impl<E: Env> Salvage<'_, E> {
         });
         let key = segment_key(self.keys, header, &path)?.map(Arc::new);
         let mut from = header.base_lsn;
+
         loop {
             let frames = FrameReader::new(self.env, &file, header, file.bytes(), from, limit.unwrap_or(u64::MAX / 2));
             let Some((bad, what)) = self.frames(frames.with_key(key.clone()), see)? else { return Ok(()) };

@@ -63,6 +63,7 @@ impl<R: ReadAt> Window<R> {
         if self.bytes.len() < wanted {
             self.bytes.resize(wanted, 0);
         }
+
         self.step = (2 * self.step).min(WINDOW_BYTES);
         self.have += self.source.read_at(&mut self.bytes[kept..wanted], offset + kept as u64)?;
         Ok(())
@@ -185,6 +186,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         if lsn == self.limit {
             return Ok(None);
         }
+
         let offset = offset_of(&self.header, lsn);
         let location = frame_location(&self.env, &self.header, lsn);
         let range = self.window.get(offset, FRAME_BYTES)?;
@@ -199,6 +201,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         if header.durable(lsn).is_none() {
             return Ok(Some(Err(Fault::Contradiction)));
         }
+
         if let Err(fault) = self.header.admit(&header) {
             return Ok(Some(Err(fault)));
         }
@@ -206,6 +209,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         if end > self.limit || offset_of(&self.header, end) > self.file_bytes {
             return Ok(Some(Err(Fault::Overrun)));
         }
+
         // Header and payload are requested together, so that most frames are read once.
         let frame = self.window.get(offset, FRAME_BYTES + header.stored_bytes() as usize)?;
         let stored = (frame.start + FRAME_BYTES).min(frame.end)..frame.end;
@@ -214,6 +218,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         if !is_good {
             return Ok(Some(Err(Fault::PayloadChecksum)));
         }
+
         let mut payload = stored.start..(stored.start + header.len as usize).min(stored.end);
         self.plain.clear();
         if let Some(key) = self.key.as_ref().filter(|_| header.tagged) {
@@ -223,6 +228,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
             }
             payload = 0..payload.len();
         }
+
         assert!(end > lsn && payload.len() == header.len as usize, "a frame moves the reader on");
         self.lsn = end;
         self.payload = payload;
@@ -262,6 +268,7 @@ pub(crate) fn scan_behind<E: Env>(
         if offset + FRAME_BYTES as u64 > file_bytes {
             return Ok(behind);
         }
+
         let range = window.get(offset, WINDOW_BYTES)?;
         let bytes = &window.bytes[range];
         let mut at = 0;
@@ -277,6 +284,7 @@ pub(crate) fn scan_behind<E: Env>(
             at += format::ALIGN as usize;
             lsn += format::ALIGN;
         }
+
         if at == 0 {
             return Ok(behind);
         }
@@ -298,6 +306,7 @@ pub(super) fn next_frame<E: Env>(
         if offset + FRAME_BYTES as u64 > file_bytes {
             return Ok(None);
         }
+
         let range = window.get(offset, WINDOW_BYTES)?;
         let bytes = &window.bytes[range];
         let mut at = 0;
@@ -310,6 +319,7 @@ pub(super) fn next_frame<E: Env>(
             at += format::ALIGN as usize;
             lsn += format::ALIGN;
         }
+
         if at == 0 {
             return Ok(None);
         }

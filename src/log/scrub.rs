@@ -55,6 +55,7 @@ impl<E: Env> Log<E> {
             }
             Err(_) => return,
         }
+
         let mut report = VerifyReport::default();
         let verified = self
             .open_segment(segment.number)

@@ -34,6 +34,7 @@ fn sealed(env: &TestEnv, info: &SegmentInfo) -> (Option<Footer>, Footer) {
     let mut at = HEADER_BYTES;
     let end = HEADER_BYTES + (info.end_lsn.unwrap().0 - info.base_lsn.0) as usize;
     let mut last = at;
+
     while at < end {
         let lsn = info.base_lsn.0 + (at - HEADER_BYTES) as u64;
         let FrameHeader { kind, count, len, first_id, ts, .. } =
@@ -42,6 +43,7 @@ fn sealed(env: &TestEnv, info: &SegmentInfo) -> (Option<Footer>, Footer) {
         last = at;
         at += FrameHeader::decode(&bytes[at..], &header.location(lsn)).unwrap().frame_bytes() as usize;
     }
+
     let mut crc = Crc64::new();
     crc.update(&bytes[..last]);
     let found = footer_start(*bytes[..end].last_chunk::<FOOTER_LEN_BYTES>().unwrap(), end as u64);
@@ -62,6 +64,7 @@ fn live(env: &TestEnv, segment_bytes: u64) -> usize {
         random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         (random >> 33) % n
     };
+
     for round in 0..12 {
         let (log, _) = open(env, segment_bytes);
         for step in 0..40 {
@@ -77,6 +80,7 @@ fn live(env: &TestEnv, segment_bytes: u64) -> usize {
                 _ => {}
             }
         }
+
         for info in log.segments() {
             if info.end_lsn.is_some() {
                 let (footer, scanned) = sealed(env, &info);
@@ -84,6 +88,7 @@ fn live(env: &TestEnv, segment_bytes: u64) -> usize {
                 assert_eq!(footer.unwrap_or_else(|| scanned.clone()), scanned, "segment {}", info.number);
             }
         }
+
         if draw(2) == 0 {
             env.lose_power();
         }
@@ -157,6 +162,7 @@ fn records_of_the_active_segment_are_found() {
         assert_eq!((appended.first_id, appended.ts), (1 + 2 * number, 10 + number));
         ends.push(appended.lsn);
     }
+
     for number in 0..500 {
         for found in [log.find(Find::Id(1 + 2 * number)), log.find(Find::Time(10 + number))] {
             let found = found.unwrap_or(Lsn(0));
@@ -165,6 +171,7 @@ fn records_of_the_active_segment_are_found() {
             assert!(number as usize - (before - 1) <= 18, "a step is 4 KiB");
         }
     }
+
     log.seal().unwrap();
     assert_eq!(log.find(Find::Id(7)), None);
     assert!(log.find(Find::Id(1001)).is_some());

@@ -161,6 +161,7 @@ pub(super) fn make_spare<E: Env>(env: &E, path: &Path, bytes: u64, stream: bool)
         }
         Ok(())
     };
+
     let opened = env.disk().open(path, OpenMode::CreateNew);
     let file = opened.map_err(|error| Error::io("create", path, error))?;
     fill(&file).inspect_err(|_| {
@@ -348,6 +349,7 @@ impl<E: Env> Segments<E> {
         let (number, file_bytes) = spare.unwrap_or((self.spare_next, 0));
         let path = self.path(&spare_name(number));
         let mode = if recycled { OpenMode::ReadWrite } else { OpenMode::CreateNew };
+
         match self.env.disk().open(&path, mode) {
             Ok(file) => {
                 self.spare_next = self.spare_next.max(number + 1);
@@ -414,6 +416,7 @@ impl<E: Env> Segments<E> {
         if blank.file_bytes >= bytes {
             return Ok(blank);
         }
+
         match blank.file.allocate(blank.file_bytes, bytes) {
             Ok(()) => {
                 blank.file_bytes = bytes;
@@ -551,6 +554,7 @@ impl<E: Env> Segments<E> {
                 lengthened => lengthened?,
             }
         }
+
         planted!(self.env, "aof_no_reserve" => return Ok(()));
         while self.spares.len() < RESERVES {
             if !self.add_reserve()? {
@@ -614,11 +618,13 @@ impl<E: Env> Segments<E> {
         if end > lsn {
             return Ok(false);
         }
+
         let next = self.closed.get(1).map_or(oldest.end_lsn, |next| next.base_lsn);
         assert_eq!(next, oldest.end_lsn, "closed segments lie back to back");
         let number = oldest.number;
         let file_bytes = oldest.file_bytes;
         let path = self.path(&segment_name(number));
+
         // The reserve is kept in addition to the spares.
         let wanted = self.spares.len() < self.spares_max + RESERVES && file_bytes <= 2 * self.segment_bytes;
         let wanted = wanted && !(self.encrypts() && oldest.header.key_id == 0);
@@ -656,6 +662,7 @@ impl<E: Env> Segments<E> {
                 self.remove_spare(number)?;
             }
         }
+
         self.spares.sort_unstable_by_key(|(number, bytes)| (*bytes, *number));
         while self.spares.len() > self.spares_max + RESERVES {
             let Some((number, _)) = self.spares.pop() else { break };

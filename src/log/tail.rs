@@ -135,11 +135,13 @@ impl<E: Env> ReadOnlyChain<E> {
             let first = first.base_lsn;
             return Err(Error::not_found(format_args!("the log in {dir} begins at {first}, it is needed from {from}")));
         }
+
         let written = self.seen_to(Visibility::Written);
         let mut end = Lsn(0);
         for span in spans.iter().filter(|span| span.end_lsn.is_none_or(|end| end > from)) {
             end = self.replay_segment(span, from, first, replay)?;
         }
+
         if end < written {
             let dir = self.dir().display();
             return Err(Error::not_found(format_args!("the log in {dir} went on in another segment from {end}")));
@@ -160,6 +162,7 @@ impl<E: Env> ReadOnlyChain<E> {
         if first > span.base_lsn {
             frames = frames.probing();
         }
+
         loop {
             let lsn = frames.lsn();
             let header = match frames.advance()? {
@@ -174,6 +177,7 @@ impl<E: Env> ReadOnlyChain<E> {
                 replay(header.frame(lsn, frames.payload()))?;
             }
         }
+
         // If the file was overwritten, good frames end early.
         if self.is_current(&reader)? { Ok(Lsn(frames.lsn())) } else { Err(gone()) }
     }

@@ -102,6 +102,7 @@ fn segments_roll_and_positions_go_on() {
         let ends: Vec<Lsn> = chunk.iter().map(|payload| append(&log, payload).unwrap()).collect();
         log.sync_to(ends[ends.len() - 1]).unwrap();
     }
+
     assert_eq!(log.end(), Lsn(50 * 1040));
     assert!(log.stats().rolls > 10);
     env.lose_power();
@@ -118,6 +119,7 @@ fn appends_go_on_while_a_segment_is_begun() {
     append(&log, &[1; 100]).unwrap();
     log.prepare_spare().unwrap();
     let other = log.clone();
+
     // The sync that ends the first segment.
     env.during_sync(move || {
         for number in 2..=20u8 {
@@ -125,6 +127,7 @@ fn appends_go_on_while_a_segment_is_begun() {
         }
         assert!(other.written() < other.end(), "nothing was handed over meanwhile");
     });
+
     let base = log.seal().unwrap();
     assert_eq!(log.stats().rolls, 1);
     assert!(base < log.end(), "the frames lie in the second segment");
@@ -178,6 +181,7 @@ fn close_is_idempotent_marks_the_end_and_refuses_appends() {
         assert_eq!(found, [b"a"]);
         log.close().unwrap();
     }
+
     // An idle log does not grow.
     assert!(env.files().len() <= 5, "{:?}", env.files());
 }
@@ -236,6 +240,7 @@ fn r1_nothing_is_appended_behind_a_recovered_tail() {
         append(&log, &all[1]).unwrap();
         append(&log, &all[2]).unwrap();
         log.write_out().unwrap();
+
         // Of two unsynced writes, the device completed the second.
         env.damage(&path(1), |bytes| bytes[HEADER_BYTES + 144..HEADER_BYTES + 2 * 144].fill(0));
         let (log, found, report) = open(env).unwrap();
@@ -370,6 +375,7 @@ fn r6_ids_continue_if_asked_for() {
         assert_eq!(append(&log, first_id + 1).unwrap_err().kind(), &ErrorKind::Conflict);
         log.sync_to(append(&log, first_id).unwrap().end).unwrap();
     }
+
     log.truncate_before(Lsn(5000)).unwrap();
     append(&log, 31).unwrap();
     log.write_out().unwrap();
@@ -379,6 +385,7 @@ fn r6_ids_continue_if_asked_for() {
         // Only the recovered tail remains, and the next open knows its first id.
         log.truncate_before(log.end()).unwrap();
     }
+
     let (log, ..) = open_with(&env, counted).unwrap();
     assert!(append(&log, 31).is_err());
     append(&log, 34).unwrap();
@@ -394,10 +401,12 @@ fn r7_a_failed_sync_poisons_the_log() {
         if log.sync_to(end).is_ok() {
             return survives(env, &payloads(2, 100));
         }
+
         assert_eq!(append(&log, b"x").unwrap_err().kind(), &ErrorKind::Poisoned);
         for refused in [log.sync_to(end), log.write_out(), log.mark(), log.truncate_before(end), log.close()] {
             assert_eq!(refused.unwrap_err().kind(), &ErrorKind::Poisoned);
         }
+
         assert!(log.poisoned().unwrap().to_string().contains("lost a write"));
         // Acknowledged frames stay acknowledged.
         log.sync_to(Lsn(144)).unwrap();
@@ -440,6 +449,7 @@ fn r9_a_full_disk_opens_keeps_everything_and_goes_on_once_there_is_room() {
     while append(&log, &[written as u8 + 1; 1000]).is_ok() {
         written += 1;
     }
+
     log.write_out().unwrap();
     drop(log);
     for _ in 0..5 {
@@ -448,6 +458,7 @@ fn r9_a_full_disk_opens_keeps_everything_and_goes_on_once_there_is_room() {
         drop(log);
         env.lose_power();
     }
+
     assert!(env.was_reached("aof.full_disk_open"));
     env.set_room(None);
     let (log, ..) = open(&env).unwrap();
@@ -513,17 +524,20 @@ fn full_and_room_again(env: &TestEnv, options: &LogOptions, room: u64, len: usiz
         if let Err(error) = log.seal() {
             assert_eq!((error.kind(), log.poisoned().is_none()), (&ErrorKind::NoSpace, true));
         }
+
         if round > 0 && log.sync_to(log.end()).is_err() {
             return false;
         }
         env.set_room(Some(options.segment_bytes + 3 * len as u64));
     }
+
     let payload = vec![(kept.len() + 1) as u8; len];
     let Ok(end) = append(&log, &payload) else { return false };
     kept.push(payload);
     if log.sync_to(end).is_err() {
         return false;
     }
+
     env.lose_power();
     env.unplant();
     env.set_room(None);
@@ -575,6 +589,7 @@ fn a_log_that_is_full_closes_and_opens_clean() {
     while append(&log, &[kept as u8 + 1; 900]).is_ok() {
         kept += 1;
     }
+
     assert!(env.was_reached("aof.refused"));
     log.close().unwrap();
     assert_eq!(log.stats().marks, 1, "room for a MARK is held back");
@@ -616,6 +631,7 @@ fn a_prepared_spare_is_the_next_segment() {
     assert_eq!((log.prepare_spare().unwrap(), log.prepare_spare().unwrap()), (true, false));
     append(&log, &[1; 100]).unwrap();
     log.seal().unwrap();
+
     // The whole segment already has its space.
     env.set_room(Some(0));
     let all: Vec<Vec<u8>> = (0..20).map(|number| vec![number; 50_000]).collect();
@@ -651,6 +667,7 @@ fn r10_a_dropped_segment_whose_name_comes_back_is_removed() {
     log.truncate_before(log.durable()).unwrap();
     assert!(!env.files().contains(&path(1)));
     drop(log);
+
     // This segment records the first segment of the log.
     let kept = recover(&env);
     env.disk().open(&path(1), OpenMode::CreateNew).unwrap().write_at(&first, 0).unwrap();
@@ -707,6 +724,7 @@ fn no_record_is_later_than_the_base_of_the_segment_behind_it() {
         if close {
             log.close().unwrap();
         }
+
         drop(log);
         env.set_wall(900);
         let (log, ..) = open(&env).unwrap();
@@ -761,6 +779,7 @@ fn workload(env: &TestEnv, options: &LogOptions, first: usize) -> (usize, usize,
                 log.truncate_before(ends[step - 4])?;
             }
         }
+
         log.close()?;
         acknowledged = issued;
         Ok(())
@@ -807,6 +826,7 @@ pub(super) fn crash_everywhere(options: &LogOptions, bug: Option<&'static str>) 
             if let Some(bug) = bug {
                 env.plant(bug);
             }
+
             env.die_at(Some(at));
             let (acknowledged, issued, dropped) = workload(&env, options, 0);
             for again in 0.. {
@@ -820,10 +840,12 @@ pub(super) fn crash_everywhere(options: &LogOptions, bug: Option<&'static str>) 
                 if opened {
                     break;
                 }
+
                 if again == 60 {
                     return Some(format!("crash at {at}, power {power}: it never opens again"));
                 }
             }
+
             env.lose_power();
             if let Some(violation) = judge(&env, options, acknowledged, issued, dropped) {
                 return Some(format!("crash at {at}, power {power}: {violation}"));
@@ -927,6 +949,7 @@ fn threads_share_syncs_and_every_acknowledged_record_is_there() {
             });
         }
     });
+
     assert!(log.stats().syncs - log.stats().rolls <= THREADS * RECORDS);
     log.sync_to(log.end()).unwrap();
     drop(log);
@@ -954,10 +977,12 @@ fn appends_share_writes_and_small_parts_do_too() {
     for _ in 0..10_000 {
         end = append(&[&[7; 60]]);
     }
+
     log.sync_to(end).unwrap();
     // A frame of 60 bytes takes 104. Each write has 128 KiB of them, and the last one the rest.
     let staged = log.stats();
     assert_eq!((staged.appends, staged.writes, staged.syncs), (10_000, 8, 1));
+
     // Half a mebibyte is written without a copy: first the staged frames and the header, then eight pieces, then the rest.
     let parts = vec![&[7; 1_000][..]; 524];
     log.sync_to(append(&parts)).unwrap();

@@ -94,6 +94,7 @@ impl LogOptions {
                 1u64 << 32
             )));
         }
+
         if self.spare_segments > 64 {
             return Err(Error::invalid_argument(format_args!("spare_segments {} is over 64", self.spare_segments)));
         }

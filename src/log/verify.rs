@@ -118,6 +118,7 @@ fn look_at<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyR
         }
         chain.push((file, header));
     }
+
     chain.reverse();
     let mut next_id = None;
     for (at, (file, header)) in chain.iter().enumerate() {
@@ -167,6 +168,7 @@ pub(crate) fn look_at_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport
     };
     let mut attempts = 0;
     let mut first = None::<Vec<Damage>>;
+
     loop {
         match (once(), &first) {
             // The writer has dropped a file since it was listed.
@@ -236,10 +238,12 @@ fn check_header(file: &dyn ReadAt, report: &mut VerifyReport) -> Result<Option<S
         report.damage(file.name(), have as u64, "segment header ends early");
         return Ok(None);
     }
+
     let zeros = super::format::HEADER_CHECKED_BYTES;
     for (at, byte) in bytes.iter().enumerate().skip(zeros).filter(|(_, byte)| **byte != 0) {
         report.damage(file.name(), at as u64, format_args!("byte {byte:#04x} behind the segment header, expected 0"));
     }
+
     match (SegmentHeader::decode(&bytes), SegmentHeader::repair(&bytes)) {
         (Ok(header), _) => Ok(Some(header)),
         (Err(Bad::HeaderChecksum), Some((at, header))) => {
@@ -308,6 +312,7 @@ impl<'a, E: Env> Check<'a, E> {
         if footer.index != self.index {
             self.damage(self.offset(lsn), "the footer contradicts the frames before it");
         }
+
         if self.is_image {
             return Ok(());
         }
@@ -364,6 +369,7 @@ impl<'a, E: Env> Check<'a, E> {
                 self.header.base_lsn + room / ALIGN * ALIGN
             }
         };
+
         let mut lsn = self.header.base_lsn;
         let mut ts = 0;
         while lsn < limit {
@@ -381,6 +387,7 @@ impl<'a, E: Env> Check<'a, E> {
                             ts: header.ts,
                         });
                     }
+
                     ts = ts.max(header.ts);
                     let is_last_frame = header.kind == FrameKind::Footer;
                     if is_last_frame && self.is_clean() {
@@ -423,12 +430,14 @@ impl<'a, E: Env> Check<'a, E> {
                 }
             },
         };
+
         if lsn + header.frame_bytes() > limit {
             if !matches!(end, End::Last) {
                 self.damage(self.offset(lsn), format_args!("frame {}", Bad::Overrun));
             }
             return Ok(None);
         }
+
         if let Some(at) = repaired {
             self.damage(self.offset(lsn) + at as u64, "frame fails its header checksum; this byte was changed");
         }
@@ -481,6 +490,7 @@ impl<'a, E: Env> Check<'a, E> {
                 }
             }
         }
+
         if is_last && padding.iter().any(|byte| *byte != 0) && self.may_be_unfinished(lsn, header)? {
             return Ok(true);
         }
@@ -544,6 +554,7 @@ impl<'a, E: Env> Check<'a, E> {
                 }
                 skip += ALIGN as usize;
             }
+
             if skip == 0 {
                 break;
             }
@@ -594,6 +605,7 @@ mod tests {
         log.sync_to(end).unwrap();
         let path = Path::new(DIR).join(segment_name(1));
         let end = HEADER_BYTES + end.0 as usize;
+
         // The file held zeros before, or it was recycled.
         for (old, cut) in [0, 0xa5].into_iter().flat_map(|old| (HEADER_BYTES..end).map(move |cut| (old, cut))) {
             let fork = env.fork_durable();
@@ -618,6 +630,7 @@ mod tests {
         let headers = bases(&env);
         let whole = verify(&env, dir, true).unwrap();
         let mut left = whole.bytes;
+
         for (at, header) in headers.iter().enumerate() {
             let path = dir.join(segment_name(header.segment_no));
             let bytes = env.read(&path).len() as u64;
@@ -626,6 +639,7 @@ mod tests {
                 None => left,
             };
             left -= end;
+
             for offset in crate::base::test_scale::sampled(0..bytes, 60) {
                 let mask = (offset as u8).wrapping_mul(37) | 1;
                 env.damage(&path, |bytes| bytes[offset as usize] ^= mask);
@@ -657,6 +671,7 @@ mod tests {
             let append = Append { kind: FrameKind::Data, count: 1, first_id: None, tag: 0, parts: &[&payload] };
             log.append(&append).unwrap();
         }
+
         log.write_out().unwrap();
         assert_eq!(log.durable(), Lsn(0));
         env.damage(&dir.join(segment_name(1)), |bytes| bytes[HEADER_BYTES + 50..HEADER_BYTES + 80].fill(0));

@@ -84,6 +84,7 @@ impl<E: Env> Seen<E> {
             }
             self.tail = Some(Tail { reader: Arc::new(reader), end: last.base_lsn, durable: last.base_lsn });
         }
+
         let Some(tail) = &mut self.tail else { return Ok(()) };
         let mut frames = tail.reader.frames(tail.end, u64::MAX / 2).probing();
         loop {
@@ -94,6 +95,7 @@ impl<E: Env> Seen<E> {
                 Some(Err(_)) | None => break,
             }
         }
+
         tail.end = frames.lsn();
         // During a roll the writer puts frames after the end of a segment. They are cut off once the next segment has its name.
         match chain.file(&chain.dir.join(segment_name(last.segment_no + 1))) {
@@ -191,6 +193,7 @@ impl<E: Env> ReadOnlyChain<E> {
             if last.is_some_and(|last| *number < last.first_no) {
                 break;
             }
+
             // Only the last known segment can have been replaced.
             let is_settled = |index: &usize| index + 1 < known.len() && headers.len() > 1;
             let at = known.binary_search_by_key(number, |header| header.segment_no).ok().filter(is_settled);
@@ -198,6 +201,7 @@ impl<E: Env> ReadOnlyChain<E> {
                 Some(index) => known[index],
                 None => self.header(*number)?,
             };
+
             if let Some(after) = headers.last() {
                 let path = self.dir.join(segment_name(after.segment_no - 1));
                 if after.segment_no != number + 1 {

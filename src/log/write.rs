@@ -119,6 +119,7 @@ impl<E: Env> LogInner<E> {
                 }
                 return Ok(appended);
             }
+
             drop(stage);
             // Other appends may take the new space first, so try again.
             self.make_room(len)?;
@@ -136,10 +137,12 @@ impl<E: Env> LogInner<E> {
                 self.end_roll().map_err(|error| self.refuse(error))?;
                 continue;
             }
+
             if let Err(error) = self.write_batch(&mut io) {
                 drop(io);
                 return Err(self.refuse(error));
             }
+
             let mut stage = self.stage.lock();
             let pushed = stage.push_direct(&self.env, append, crc, self.durable.load(Ordering::Acquire))?;
             if let Some(appended) = pushed {
@@ -148,6 +151,7 @@ impl<E: Env> LogInner<E> {
                 break (io, appended);
             }
         };
+
         self.env.reached("aof.direct");
         let payload = Payload::new(append, &appended, len);
         self.write_direct(&mut io, &payload).or_else(|error| self.keep_payload(&mut io, &payload, error))?;
@@ -165,6 +169,7 @@ impl<E: Env> LogInner<E> {
                 crc.update(part);
             }
         }
+
         self.write_batch(io)?;
         assert_eq!(io.written, payload.lsn, "a payload follows its header");
         let mut gathered = Vec::new();
@@ -181,6 +186,7 @@ impl<E: Env> LogInner<E> {
                 gathered.extend_from_slice(part);
             }
         }
+
         self.write_part(io, &gathered)?;
         assert_eq!(io.written, payload.end, "every byte of the frame was written");
         Ok(())
@@ -211,6 +217,7 @@ impl<E: Env> LogInner<E> {
                 }
                 (stage.wants(len), stage.limit())
             };
+
             let made = match room {
                 SpaceNeeded::Enough => return Ok(()),
                 SpaceNeeded::Until(lsn) => {
@@ -301,6 +308,7 @@ impl<E: Env> LogInner<E> {
         if self.settle(&mut rolling).is_err() || !self.restore_reserve() {
             return;
         }
+
         let mut io = self.io.lock();
         let file_bytes = {
             let mut stage = self.stage.lock();
@@ -313,11 +321,13 @@ impl<E: Env> LogInner<E> {
             }
             kept.min(io.file_bytes)
         };
+
         if file_bytes < io.file_bytes {
             // If this fails, the file is longer than necessary.
             let _ = io.active.file.truncate(file_bytes);
             io.file_bytes = file_bytes;
         }
+
         let mut segments = self.segments.lock();
         segments.active_bytes = io.file_bytes;
         segments.release_spares();
@@ -401,6 +411,7 @@ impl<E: Env> LogInner<E> {
             }
             self.write_batch(io)?;
         }
+
         self.nothing_waits();
         self.advance_written(io);
         Ok(())
@@ -415,6 +426,7 @@ impl<E: Env> LogInner<E> {
         if let Some(lsn) = io.refused {
             self.clear_refused(io, lsn)?;
         }
+
         let ActiveSegment { active, file_bytes, written, records, batch, next, .. } = io;
         assert_eq!(batch.start, *written, "batches follow each other");
         let (segment, file_bytes) = match next {
@@ -453,6 +465,7 @@ impl<E: Env> LogInner<E> {
         if served > 1 {
             self.env.reached("aof.group");
         }
+
         let begun = self.env.now();
         let led = drained.and_then(|()| self.sync(&active, target, cause));
         self.group.end(served, self.env.now().since(begun));
@@ -468,12 +481,14 @@ impl<E: Env> LogInner<E> {
             self.env.reached("aof.sync_overtaken");
             return Ok(());
         }
+
         let sync = || {
             planted!(self.env, "aof_ack_before_sync" => if cause != FlushCause::Roll { return Ok(()) });
             planted!(self.env, "aof_roll_without_sync" => if cause == FlushCause::Roll { return Ok(()) });
             count(&self.stats.syncs, 1);
             file.file.sync(SyncKind::Data)
         };
+
         let begun = self.env.now();
         let synced = sync();
         planted!(self.env, "aof_ignore_sync_error" => let synced = Ok(()));
@@ -484,6 +499,7 @@ impl<E: Env> LogInner<E> {
             bytes: target.lsn - reached.lsn,
             time: self.env.now().since(begun),
         });
+
         if let Err(error) = synced {
             return Err(self.fail(Error::io("sync", &file.path, error)));
         }

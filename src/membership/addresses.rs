@@ -92,6 +92,7 @@ impl<P: Platform> Membership<P> {
                 if members.all().any(|node| members.node(node) == contact) {
                     continue;
                 }
+
                 // A name may stand for all nodes.
                 for found in resolve::<P>(&contact.host, 0).await.unwrap_or_default() {
                     // Ignore the result: the next search tries again.

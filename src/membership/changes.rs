@@ -109,6 +109,7 @@ impl<P: Platform> Membership<P> {
         if asked.is_some() && !self.is_confirmed(group, lead).await {
             return Err(Unchanged::NotLeader);
         }
+
         let store = &**self.node.store(group);
         let before = stored::read(store).ok().flatten().filter(|_| self.node.holds(group, lead));
         let before = before.ok_or(Unchanged::NotLeader)?;
@@ -118,6 +119,7 @@ impl<P: Platform> Membership<P> {
         for (node, _) in before.present().filter(|(node, _)| !after.has(*node)) {
             self.may_go(&after, node, asked.unwrap_or_else(Instant::<P>::now))?;
         }
+
         if after != before {
             stored::put_changes(Some(&before), &after, &mut writes);
             store.write_under(lead, &mut writes).map_err(|error| match error.kind() {
@@ -145,6 +147,7 @@ impl<P: Platform> Membership<P> {
                 .and_then(|leader| self.voters(metadata, group, leader))
                 .is_some_and(|sets| sets.iter().all(has_majority))
         };
+
         let kept = (0..metadata.groups.len()).filter(|group| metadata.groups[*group].kept_by(node).is_some());
         let needing: Vec<usize> = kept.filter(|group| !works(*group)).collect();
         let groups = match needing.iter().filter(|group| **group != metadata.meta_group()).count() {
@@ -338,6 +341,7 @@ impl<P: Platform> Membership<P> {
                 RequestKind::Relay => cluster.relay(&data).await,
                 _ => cluster.decide_here(kind, &data, &mut false).await,
             };
+
             // Ignore the result: the connection may have ended.
             let _ = to.send(outcome.unwrap_or(Outcome::Elsewhere(NodeId(0)))).await;
         });
@@ -352,6 +356,7 @@ impl<P: Platform> Membership<P> {
         if let Some(Outcome::Done(reply)) = &outcome {
             self.await_revision(get_u64(reply, 0).unwrap_or(0)).await;
         }
+
         *is_open |= was_sent && !data.is_empty();
         // A refusal says nothing about an earlier attempt. After a conflict the caller tries again, and keeps `is_open`.
         let may_refuse = !*is_open;

@@ -71,6 +71,7 @@ impl SyncWatch {
             self.is_slow = false;
             self.streak = 0;
         }
+
         if self.is_slow {
             self.leads_from = now.after(SLOW_PAUSE);
         }
@@ -140,6 +141,7 @@ impl<P: Platform> Membership<P> {
         let now = env.now();
         let now_ms = env.wall().0 / 1000;
         self.node.engine().set_has_copies(members.len() > 1);
+
         // The syncs of a node without these groups have far less to write.
         let voters: BTreeSet<NodeId> = (0..self.groups()).flat_map(|group| self.own_voters(group)).flatten().collect();
         let others = members.others().filter(|node| voters.contains(node)).filter_map(|node| self.links.vitals(node));
@@ -151,6 +153,7 @@ impl<P: Platform> Membership<P> {
             // A bad sector hangs only the reads that meet it, so the pause lasts beyond this one.
             watch.syncs.leads_from = now.after(SLOW_PAUSE);
         }
+
         raft.set_slow(now < watch.syncs.leads_from, hanging.is_some());
 
         let applied: Vec<u64> = (0..self.node.groups()).map(|group| self.node.progress(group).0).collect();
@@ -181,6 +184,7 @@ impl<P: Platform> Membership<P> {
                 watch.syncs.is_slow.then(|| format!("a sync takes {} ms, so faster nodes lead", mean.as_millis())),
             ),
         ];
+
         let mut health = self.own_health();
         let is_failing = self.repairs.state.lock().history.is_failing(now_ms);
         health.update(findings, is_failing, now_ms);
@@ -199,6 +203,7 @@ impl<P: Platform> Membership<P> {
         {
             return Some(0);
         }
+
         match self.reached_leader(group)? {
             leader if leader == self.number => Some(0),
             leader if let Some(vitals) = self.links.vitals(leader) => vitals.applied.get(group).copied(),
@@ -233,6 +238,7 @@ impl<P: Platform> Membership<P> {
         if lacking > 0 {
             return Some(format!("it lacks its copy of {lacking} groups"));
         }
+
         // The plan gives a new node its groups a few at a time. A silent node may hold the plan up for good.
         let awaits_plan = !was_complete
             && metadata.map_or(self.links.cluster() != 0, |metadata| {

@@ -115,6 +115,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
             receiver: 0,
             clock_ms: clock_ms::<P>(),
         };
+
         let speaks = spoken_version::<P>(self.settings.compatible_with());
         let greeting = Greeting { speaks, purpose: Purpose::Request, ..Greeting::SILENT };
         Handshake {
@@ -143,6 +144,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
             Ok(None) => None,
             Err(why) => Some(why),
         };
+
         let has_seed = must_join || self.settings.seed()?.is_some();
         let seed = if has_seed || !self.settings.has_port() {
             contacts.first().filter(|_| has_seed)
@@ -190,6 +192,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
             // A machine that is gone does not answer, and its name may soon lead elsewhere.
             P::Runtime::local_address(&timeout::<P, _>(HELLO_TIME, network.connect(address)).await??)
         };
+
         let until = Instant::<P>::now() + JOIN_TIME;
         loop {
             match reach().await {
@@ -255,6 +258,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
                     }
                     requester.ask(RequestKind::Join, request.as_bytes()).await.map(Some)
                 };
+
                 last = match asked.await {
                     Ok(None) => return Ok(None),
                     Ok(Some(Outcome::Done(text))) => {
@@ -267,6 +271,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
                     Ok(Some(Outcome::Elsewhere(_))) => format!("{address} waits for a majority of its cluster"),
                     Err(error) => format!("{address}: {}", reason(&error).unwrap_or(error.to_string())),
                 };
+
                 if last != reported {
                     tracing::info!("this process wants to join a cluster: {last}");
                     reported.clone_from(&last);
@@ -312,10 +317,12 @@ pub(super) fn admission<P: Platform>(
     } else if dir.has_cluster() {
         return Admission::read(dir);
     }
+
     let admitted = unless_stopped::<P, _>(stopping, Applicant::new(settings, guard, passwords()?).apply(met))?;
     for admission in &admitted {
         admission.write(dir)?;
     }
+
     if is_replaced {
         dir.remove(NodeFile::Replaced)?;
     }

@@ -46,6 +46,7 @@ pub(super) fn finding<P: Platform>(dir: &NodeDir<P>, stopping: &Latch) -> Option
     if !dir.has(NodeFile::Engine) || dir.has(NodeFile::Replaced) {
         return None;
     }
+
     let log = dir.0.join(LOG_DIR);
     let lacks_log = P::current().disk().list(&log).map_or_else(
         |error| error.kind() == std::io::ErrorKind::NotFound,
@@ -54,6 +55,7 @@ pub(super) fn finding<P: Platform>(dir: &NodeDir<P>, stopping: &Latch) -> Option
     if lacks_log && dir.has(NodeFile::Incarnations) {
         return Some(format!("the log in {} is missing", log.display()));
     }
+
     CHECKED
         .into_iter()
         .find(|file| is_damaged(dir, *file, stopping))
@@ -115,6 +117,7 @@ pub(super) fn replace<P: Platform>(
              restore a backup; {rescue} saves the data of a healthy node"
         )
     })?;
+
     dir.write(NodeFile::Lost, format!("{FOR_GOOD}{why}"))?;
     drop(lock);
     aside.move_all(|name| {
@@ -158,6 +161,7 @@ impl<P: Platform> Membership<P> {
                 *is_replaced = true;
             }
         }
+
         if *is_replaced {
             self.stopping.set();
         }

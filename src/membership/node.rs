@@ -147,6 +147,7 @@ impl<P: Platform> Membership<P> {
             // There is nothing to spread, and a change of the leader interrupts all clients.
             node.keep_leads();
         }
+
         Ok(Arc::new(Membership {
             node: Arc::new(node),
             repairs,
@@ -186,6 +187,7 @@ impl<P: Platform> Membership<P> {
                 }
             })
         });
+
         let own = self.clone();
         let changed = move || own.lead_changed();
         self.node.start(databases, changed.clone()).map_err(|error| failure!("cannot start a thread: {error}"))?;
@@ -195,6 +197,7 @@ impl<P: Platform> Membership<P> {
         let is_new = move || opened.upgrade().is_some_and(|node| node.is_new());
         let known = PeerIdentities::open(&self.dir.0, node.identity(), is_new)?;
         self.links.belong_to(Arc::<Self>::downgrade(self));
+
         // A node without a replica of a group learns its leader from the reports of others.
         self.links.start(listener, known, move |message| node.receive(message), changed);
         self.links.spawn("metadata", self.clone().reconcile());
@@ -232,6 +235,7 @@ impl<P: Platform> Membership<P> {
         {
             return;
         }
+
         match failure {
             Some(failure) => tracing::error!("{failure}"),
             None => {
@@ -263,6 +267,7 @@ impl<P: Platform> Membership<P> {
             let term = self.links.view_of(leader, id).map_or(0, |view| view.term).max(self.node.term(group));
             Some((id, GroupView { term, leader, voters, former_voters }))
         };
+
         let members = self.links.members();
         let connected = members.others().filter(|node| self.links.is_up(*node));
         let addresses = connected.map(|node| (node, members.node(node).to_string())).collect();
@@ -411,6 +416,7 @@ impl<P: Platform> Membership<P> {
         let time = OUTCOME_TIME + Duration::from_secs(waiting / OUTCOME_BYTES);
         let until = Instant::<P>::now() + time;
         let mut lost = Vec::new();
+
         for (group, lead, mut outcome) in asked {
             let outcome = loop {
                 match timeout::<P, _>(OUTCOME_PAUSE, &mut outcome).await {
@@ -439,6 +445,7 @@ impl<P: Platform> Membership<P> {
         if let Some(why) = self.rivals.verdict.get() {
             return Some(why.as_str().into());
         }
+
         if self.links.is_outdated() {
             let dir = &self.dir;
             let empty = self.links.members().program.names().dir;
@@ -447,10 +454,12 @@ impl<P: Platform> Membership<P> {
                  acknowledged since. Start it with an empty {empty}: it gets all data from the others"
             ));
         }
+
         if let Some(dismissal) = self.links.dismissal() {
             return (!dismissal.is_orderly).then(|| dismissal.why.as_str().into());
         }
         let error = self.node.failure()?;
+
         // Before its first metadata, a node refuses only peers that begin with data too.
         if *error.kind() == ErrorKind::InvalidArgument && self.links.cluster() == 0 && !self.former_clusters.is_empty()
         {

@@ -167,6 +167,7 @@ impl<P: Platform> NodeDir<P> {
         disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
         let lock = disk.lock_dir(dir).map_err(|error| Error::io("lock", dir, error))?;
         let mut dirs = vec![dir.clone()];
+
         while let Some(dir) = dirs.pop() {
             for entry in disk.list(&dir).map_err(|error| Error::io("list", &dir, error))? {
                 let path = dir.join(&entry.name);

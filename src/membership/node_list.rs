@@ -50,6 +50,7 @@ fn day_of(ms: u64) -> String {
         day -= 365 + u64::from(is_leap(year));
         year += 1;
     }
+
     for days in [31, 28 + u64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30] {
         if day < days {
             break;

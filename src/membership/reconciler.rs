@@ -142,18 +142,22 @@ impl<P: Platform> Membership<P> {
                 service.tick();
                 self.node.forget_old_cuts();
             }
+
             self.begin_meta_group();
             if let Err(error) = self.follow_metadata() {
                 self.links.warn(format!("cannot read the metadata: {error}"));
             }
+
             let members = self.links.members();
             if members.len() == 1 {
                 self.links.clocks.follow_own(Reading::now::<P>());
             }
+
             let has_moved = placed.replace(members.clone()).is_none_or(|placed| !Arc::ptr_eq(&placed, &members));
             if looks || has_moved {
                 self.store_addresses(&*service.settings(), &mut addresses);
             }
+
             self.announce_state();
             let goes_on = match self.metadata() {
                 None => self.bootstrap_metadata().await,
@@ -220,6 +224,7 @@ impl<P: Platform> Membership<P> {
             self.reconciler.read_at.store(0, Ordering::Relaxed);
             return Ok(());
         }
+
         let (applied, last) = self.node.progress(self.meta_group());
         if self.reconciler.read_at.load(Ordering::Relaxed) != applied {
             run_blocking::<P, _>(|| self.read_metadata())?;
@@ -255,12 +260,14 @@ impl<P: Platform> Membership<P> {
         if before.as_ref().is_some_and(|before| before.revision >= metadata.revision) {
             return Ok(());
         }
+
         self.node.engine().set_has_older_peers(metadata.version < crate::Release::V0_2_0.protocol());
         self.service().map_or(Ok(()), |service| service.adopt(before.as_deref(), metadata, data))?;
         if before.is_none_or(|before| before.nodes != metadata.nodes) {
             self.links.set_cluster(metadata.cluster);
             self.links.change_members(|members| members.follow(metadata));
         }
+
         *self.reconciler.known.lock() = Some(metadata.clone());
         self.adoptions.notify();
         for service in &self.service() {
@@ -281,6 +288,7 @@ impl<P: Platform> Membership<P> {
                 // This node may be about to join under another number.
                 continue;
             }
+
             let mut request = Vec::new();
             put_u64(&mut request, self.known_metadata().map_or(u64::MAX, |metadata| metadata.libraries));
             if let Ok(mut requester) = self.links.requester(node).await
@@ -373,6 +381,7 @@ impl<P: Platform> Membership<P> {
         for change in &change {
             next.change(change);
         }
+
         if next.revision == metadata.revision || self.revision() != metadata.revision {
             return false;
         }
@@ -399,6 +408,7 @@ impl<P: Platform> Membership<P> {
         let members = self.links.members();
         let _alone = self.reconciler.changing.lock().await;
         let Some(lead) = self.node.lead(group) else { return false };
+
         // Nodes of eaa727f report no recovery. They take entries only once they have all answers.
         let have_entries = self.node.copies(group, self.node.progress(group).1) + 1 == members.len();
         let have_recovered = have_entries && self.recovering_anywhere().is_some_and(|groups| groups.is_empty());
@@ -406,6 +416,7 @@ impl<P: Platform> Membership<P> {
         if !have_recovered {
             return false;
         }
+
         let member = |node| Member {
             token: 0,
             standing: NodeState::Active,
@@ -420,6 +431,7 @@ impl<P: Platform> Membership<P> {
             nodes,
             self.groups(),
         );
+
         let (store, mut writes, Some(service)) = (&**self.node.store(group), WriteBatch::new(), self.service()) else {
             return false;
         };
@@ -428,6 +440,7 @@ impl<P: Platform> Membership<P> {
             tracing::warn!("the cluster cannot begin yet: {why}");
             return false;
         }
+
         stored::put_changes(None, &metadata, &mut writes);
         matches!(stored::read(store), Ok(None))
             && store.write_under(lead, &mut writes).is_ok()

@@ -137,6 +137,7 @@ pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<
         entries.push((key[FIRST_FORMER.len()..].to_vec(), walk.value()?.to_vec()));
         walk.next()?;
     }
+
     if entries.is_empty() {
         return Ok(());
     }
@@ -146,6 +147,7 @@ pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<
     for (name, value) in &former.settings {
         first.set(name, Some(value));
     }
+
     first.set(FORMER_CLUSTERS, Some(&lineage(&former)));
     if let Some(users) = former.users {
         first.set_users(users.lines);
@@ -175,6 +177,7 @@ impl<P: Platform> Recovery<'_, P> {
         if !dir.has(NodeFile::Engine) {
             return Err(failure!("{dir} has no data of a node: only the survivor gets this setting"));
         }
+
         if self.options.cold.is_some() {
             return Err(
                 "two clusters cannot share a cold directory: use `replicated::rescue` and Cluster::founded_on".into()
@@ -241,6 +244,7 @@ impl<P: Platform> Recovery<'_, P> {
                 None => missing.push(format!("{}-{}", slots.start, slots.end - 1)),
             }
         }
+
         match (missing.is_empty(), groups) {
             (true, _) => Ok(copies),
             (false, 1) => Err(self.lacks("a copy of the data")),
@@ -264,6 +268,7 @@ impl<P: Platform> Recovery<'_, P> {
                 running_voters += usize::from(votes(node));
             }
         }
+
         if running.is_empty() {
             return Ok(());
         }
@@ -275,6 +280,7 @@ impl<P: Platform> Recovery<'_, P> {
                 "with {running}, this node has a majority: start it without this setting. To recover all the same, stop the others first"
             ));
         }
+
         tracing::warn!(
             "the former cluster still runs at {running}: it has no part in the new one, and stops when they meet"
         );
@@ -313,6 +319,7 @@ impl<P: Platform> Recovery<'_, P> {
         for (key, value) in format::encode(former) {
             batch.put([FIRST_FORMER, &key].concat(), value);
         }
+
         new_meta.write(&mut batch)?;
         drop(new_meta);
 

@@ -137,6 +137,7 @@ impl<P: Platform> Repairs<P> {
             env.reached("server.engine_set_aside");
             opened = open();
         }
+
         if let Err(error) = &opened
             && has_copies
             && lost_dir::is_of_log(dir, error)
@@ -144,6 +145,7 @@ impl<P: Platform> Repairs<P> {
             dir.write(NodeFile::Lost, error.to_string())
                 .map_err(|why| Error::new(ErrorKind::Io, format!("{error}; {why}")))?;
         }
+
         let node = opened?;
 
         let parse = |text: &str| {
@@ -294,6 +296,7 @@ impl<P: Platform> Membership<P> {
             self.end_episode(has_passed);
             return Ok(());
         }
+
         if episode.take_if(|episode| survey.generations.last() > Some(&episode.highest)).is_some() {
             self.end_episode(false);
         }
@@ -313,6 +316,7 @@ impl<P: Platform> Membership<P> {
             episode.is_confirmed = true;
             order = RepairOrder::Wait;
         }
+
         survey.give_order(&self.node, order);
         if order == RepairOrder::Discard {
             self.links
@@ -340,6 +344,7 @@ impl<P: Platform> Membership<P> {
         if now < episode.aside_due || self.has_healthy_peer() {
             return;
         }
+
         episode.aside_due = now.after(episode.aside_pause);
         episode.aside_pause = (episode.aside_pause * 2).min(ASIDE_PAUSE_MAX);
 
@@ -385,6 +390,7 @@ impl<P: Platform> Membership<P> {
             state.history.relapses = state.history.relapses.saturating_sub(1);
             return;
         }
+
         state.history.ended_ms = P::current().wall().0 / 1000;
         state.count += 1;
         let text = format!("{} {}\n", state.history.relapses, state.history.ended_ms);
@@ -398,6 +404,7 @@ impl<P: Platform> Membership<P> {
             episode.is_tight = true;
             episode.retries = now.after(SPACE_PAUSE);
         }
+
         let mut state = self.repairs.state.lock();
         state.lacks_space = now < episode.retries;
         state.is_pausing = now < episode.resumes;

@@ -64,6 +64,7 @@ fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, addres
             names.dir
         ),
     };
+
     failure!(
         "{finding}; {} saves the writes that only it has. To keep this cluster instead, stop all nodes of the other one, and remove {}",
         names.rescue,
@@ -87,6 +88,7 @@ impl<P: Platform> Membership<P> {
         let is_alone = members.len() == 1;
         let has_own_list = hello.list == members.hash();
         let is_formed = self.links.cluster() != 0;
+
         // Several first nodes that have not formed a cluster yet join by themselves.
         if self.number.0 > members.founder_count() as u64 || !(is_alone || has_own_list && is_formed) {
             return false;
@@ -99,11 +101,13 @@ impl<P: Platform> Membership<P> {
             // Only the metadata tells a rival from a node before a recovery. A rival connects again.
             return false;
         }
+
         let mut met = self.rivals.met.lock();
         met.insert(hello.node);
         if !is_alone && met.len() < 2 {
             return false;
         }
+
         drop(met);
         self.stop_for(Rival::Elder, address);
         true

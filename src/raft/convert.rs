@@ -45,6 +45,7 @@ pub(super) fn change_to_proto(change: &MemberChange) -> proto::ConfChangeV2 {
         // The leader ends the joint state, whoever that is by then.
         out.set_transition(ConfChangeTransition::Explicit);
     }
+
     let single = |(replica, role): &(ReplicaId, NewRole)| {
         let mut single = proto::ConfChangeSingle::default();
         single.set_change_type(match role {
@@ -108,6 +109,7 @@ pub(super) fn message_from_proto(mut message: proto::Message) -> Message {
         message.index = index;
         message.log_term = term;
     }
+
     Message {
         kind: kind.unwrap_or_else(|| unreachable!("{:?} is sent to nobody", message.msg_type)).0,
         from: NodeId(message.from),

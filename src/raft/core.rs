@@ -238,6 +238,7 @@ impl<E: Env> RaftCore<E> {
             let what = format!("the data has everything up to entry {applied}, the log ends with entry {last}");
             return Err(log.lost_entries(format_args!("log and data do not belong together: {what}")));
         }
+
         let lacks_data = first > BASE.index && applied < first;
         let applied = applied.max(first);
         let initial = Members::initial(nodes);
@@ -265,6 +266,7 @@ impl<E: Env> RaftCore<E> {
             is_prompt: false,
             repair: Repair::default(),
         };
+
         // A crash may have come between the first snapshot and the state that ends the recovery. The replica may be a voter by now.
         let has_snapshot = nodes == 0 && core.members().contains(own);
         planted!(core.log(), "raft_restored_replica_abstains" => let has_snapshot = false);
@@ -348,6 +350,7 @@ impl<E: Env> RaftCore<E> {
             self.greetings.push(answer(message, term, base));
             return Ok(());
         }
+
         let Some(newcomer) = &mut self.newcomer else { return Ok(()) };
         newcomer.hear(message);
         if newcomer.is_first() {
@@ -383,6 +386,7 @@ impl<E: Env> RaftCore<E> {
             self.patience -= 1;
             self.node.raft.election_elapsed = 0;
         }
+
         self.tick_repair();
         self.node.tick();
         self.succession.take_if(|succession| !succession.tick());
@@ -463,15 +467,18 @@ impl<E: Env> RaftCore<E> {
         if message.term == 0 || self.ignores(&message) || self.bootstrap_offer.is_some() {
             return Ok(());
         }
+
         let from = message.sender();
         if self.members().contains(from) {
             self.heard.insert(from, self.ticks);
         }
+
         match message.take_fullness() {
             Some(true) => _ = self.full.insert(from),
             Some(false) => _ = self.full.remove(&from),
             None => {}
         }
+
         self.hear_condition(&message);
         if message.kind == MessageKind::Heartbeat {
             self.be_patient(message.silent_ticks());
@@ -479,6 +486,7 @@ impl<E: Env> RaftCore<E> {
         if message.kind == MessageKind::TimeoutNow && self.is_paused() {
             return Ok(());
         }
+
         let last = self.node.raft.raft_log.last_index();
         if message.kind == MessageKind::Heartbeat && message.term >= self.node.raft.term && message.commit > last {
             let commit = message.commit;
@@ -490,12 +498,14 @@ impl<E: Env> RaftCore<E> {
                 .log()
                 .lost_entries(format_args!("data was lost here: {what}; its directory is an older copy, or damaged")));
         }
+
         if let Some(succession) = &mut self.succession
             && message.kind == MessageKind::PreVote
             && self.node.raft.raft_log.is_up_to_date(message.index, message.log_term)
         {
             succession.give_way();
         }
+
         let confirmed =
             (message.kind == MessageKind::AppendEntriesReply && !message.refuses).then_some((from, message.index));
         // The crate refuses only messages of other terms and of unknown nodes.
@@ -543,6 +553,7 @@ impl<E: Env> RaftCore<E> {
         if self.ignores(&offer) {
             return false;
         }
+
         let mark = EntryId { index: offer.index, term: offer.log_term };
         let snapshot = snapshot_to_proto(mark, &members);
         let mut message = message_to_proto(offer);
@@ -826,6 +837,7 @@ impl<E: Env> RaftCore<E> {
                 self.send(message, send);
             }
         }
+
         let records_commit =
             std::mem::take(&mut self.owes_commit) || self.last_at_tick.is_some() && !entries.is_empty();
         let promised = (has_voted || records_commit || self.passes_change(now.commit, &entries)).then_some(now);
@@ -839,6 +851,7 @@ impl<E: Env> RaftCore<E> {
                 self.send(message, send);
             }
         }
+
         let snapshot = ready.snapshot().get_metadata();
         let base = EntryId { index: snapshot.index, term: snapshot.term };
         let restored = self.next_generation.take().map(|generation| (generation, base));
@@ -847,6 +860,7 @@ impl<E: Env> RaftCore<E> {
             self.node.mut_store().lacks_data = self.bootstrap_offer.take().is_some();
             self.stop_asking();
         }
+
         let restored = restored.or(self.repair.replacement.take());
         match restored {
             Some(restored) => self.log().stage_restored(frame, now, restored, entries),
@@ -884,12 +898,14 @@ impl<E: Env> RaftCore<E> {
         for message in early.into_iter().chain(ready.take_persisted_messages()) {
             self.send(message, send);
         }
+
         let mut committed = ready.take_committed_entries();
         let proofs = ready.take_read_states();
         let mut light = self.node.advance_append(ready);
         for message in light.take_messages() {
             self.send(message, send);
         }
+
         committed.extend(light.take_committed_entries());
         if self.is_paused() {
             committed.clear();
@@ -897,6 +913,7 @@ impl<E: Env> RaftCore<E> {
         if restored.is_some() {
             self.committed.clear();
         }
+
         self.committed.extend(committed.into_iter().map(entry_from_proto));
         Committed {
             restored,

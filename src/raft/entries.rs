@@ -183,6 +183,7 @@ mod tests {
         for index in 2..8 {
             entries.push(&entry(index, 1 + index / 6, 10), Lsn(index * 100), 7);
         }
+
         entries.compact(5);
         assert_eq!((entries.base(), entries.last()), (EntryId { index: 5, term: 1 }, EntryId { index: 7, term: 2 }));
         assert_eq!([4, 5, 6].map(|index| entries.term(index)), [None, Some(1), Some(2)]);

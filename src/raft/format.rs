@@ -195,6 +195,7 @@ fn take_record(from: &mut Decoder<'_>) -> Option<(GroupId, Record)> {
     if group == 0 || zeros != [0; 3] {
         return None;
     }
+
     let record = match kind {
         STATE => {
             let replica = from.u64()?;

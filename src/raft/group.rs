@@ -307,6 +307,7 @@ impl<E: Env> GroupDriver<E> {
         if self.core.is_replacing() || self.core.is_repaired_by(&offer) {
             return Ok(());
         }
+
         let members = self.group.machine.members(generation)?.unwrap_or_else(|| self.core.members().clone());
         if offer.receiver() != self.core.own() || !self.core.install_snapshot(offer, (generation, members)) {
             self.group.snapshots.end(None);
@@ -385,10 +386,12 @@ impl<E: Env> GroupDriver<E> {
         if self.group.has_readers.load(Ordering::Relaxed) && !self.group.is_full.load(Ordering::Relaxed) {
             self.core.record_commit();
         }
+
         match self.leaving {
             Some(_) => self.wait_for_leader(),
             None => self.look_for_leader(ends, keeps_lead),
         }
+
         self.offer_repairs();
         self.tend_splice();
         self.change_members();
@@ -439,6 +442,7 @@ impl<E: Env> GroupDriver<E> {
             self.preferred_ticks = if preferred.is_some() { self.preferred_ticks + 1 } else { 0 };
             preferred.filter(|_| self.preferred_ticks >= self.patience)
         };
+
         if let Some(to) = to {
             self.preferred_ticks = 0;
             self.patience = (self.patience * 2).min(PATIENCE_MAX);
@@ -458,22 +462,26 @@ impl<E: Env> GroupDriver<E> {
             core.report_snapshot_failure(silent);
             self.copying.remove(&silent);
         }
+
         self.copying.retain(|replica, _| !core.is_close(*replica));
         core.log().fit_memory(|held_bytes| self.group.machine.share_memory(held_bytes));
         let durable = self.group.machine.durable();
         planted!(self.group.env, "raft_cut_to_applied" => let durable = core.applied_to());
+
         // The log itself may have filled the disk, with data that is deleted by now.
         let is_thrifty = self.thrift_ticks > 0 || core.log().is_damaged();
         let drops_lacked = is_thrifty || self.group.machine.is_nearly_full();
         let wants_flush =
             core.log().bytes_from(durable + 1) > bytes_max / 2 || is_thrifty && durable < core.applied_to();
         let lacked = core.match_index_min().filter(|_| bytes <= bytes_max && !drops_lacked);
+
         // Keep the entries that nearly caught-up followers still need.
         let close = core.others().filter(|other| core.is_close(*other)).map(|other| core.match_index(other));
         let copied = self.copying.iter().map(|(other, offered)| core.match_index(*other).max(*offered));
         let followed = close.chain(copied).min().filter(|_| bytes <= bytes_max * SNAPSHOT_LOGS);
         let history_bytes = self.group.history_bytes.load(Ordering::Relaxed).min(bytes_max / 2);
         let history = (history_bytes > 0 && !is_thrifty).then(|| core.log().index_before_last(history_bytes));
+
         // A damaged replica may be unable to give a snapshot, so the last healthy one may need all its entries.
         let spare =
             (core.fitness() >= Fitness::Damaged && !is_thrifty && bytes <= bytes_max * SNAPSHOT_LOGS).then_some(0);
@@ -501,6 +509,7 @@ impl<E: Env> GroupDriver<E> {
                     answer(Confirmation::Lost);
                 }
             }
+
             // Requests that wait for a read index fail. Entries may still commit.
             let (proved, unproved) = std::mem::take(&mut self.asked).into_iter().partition(|of| of.proof.is_none());
             self.asked = proved;
@@ -511,6 +520,7 @@ impl<E: Env> GroupDriver<E> {
                 group.machine.lead_begins(self.proposed + 1);
             }
         }
+
         let (leader, term) = self.core.leader();
         let seen = [
             (&group.lead, self.lead.map_or(0, |lead| lead.0)),
@@ -523,6 +533,7 @@ impl<E: Env> GroupDriver<E> {
         for (seen, now) in group.copied.iter().zip(copied) {
             seen.store(now, Ordering::Relaxed);
         }
+
         group.is_new.store(self.core.is_new(), Ordering::Release);
         group.awaits_stalled.store(self.core.needs_stalled_follower(), Ordering::Relaxed);
         if changed > 0 {
@@ -549,6 +560,7 @@ impl<E: Env> GroupDriver<E> {
         if self.core.is_transferring() {
             return Ok(());
         }
+
         let mut proposed = false;
         while let Some(data) = self.group.machine.staged(lead) {
             assert!(!data.is_empty(), "entries without data are Raft's own");
@@ -560,6 +572,7 @@ impl<E: Env> GroupDriver<E> {
             self.proposed = self.core.propose(data);
             proposed = true;
         }
+
         if std::mem::take(&mut self.is_change_put_off) {
             self.change_members();
         }
@@ -569,6 +582,7 @@ impl<E: Env> GroupDriver<E> {
         for (_, answer) in late {
             answer(Confirmation::Lost);
         }
+
         if !asked.is_empty() {
             planted!(self.group.env, "raft_read_without_proof" => if !proposed {
                 asked.into_iter().for_each(|(_, answer)| answer(Confirmation::Reached));
@@ -638,6 +652,7 @@ impl<E: Env> GroupDriver<E> {
                     self.group.machine.apply_with(&entries, members)
                 }
             };
+
             match applied {
                 Err(error) if error.is_transient() => {
                     self.apply_in = APPLY_AGAIN_TICKS;
@@ -646,6 +661,7 @@ impl<E: Env> GroupDriver<E> {
                 }
                 applied => applied?,
             }
+
             self.stuck = None;
             self.committed.drain(..count);
             self.core.applied(index, changed);
@@ -680,6 +696,7 @@ impl<E: Env> GroupDriver<E> {
                 asked.entry = asked.entry.max(index);
             }
         }
+
         let group = &self.group;
         if let Some((generation, base)) = settled.restored {
             // The snapshot contains these entries.
@@ -690,12 +707,14 @@ impl<E: Env> GroupDriver<E> {
             group.applied.store(base.index, Ordering::Relaxed);
             self.publish_members();
         }
+
         self.committed.extend(settled.committed);
         let has_change = self.committed.iter().any(|entry| is_change(&entry.data));
         let is_awaited = self.core.is_leader() || self.group.is_prompt.load(Ordering::Relaxed);
         if is_awaited || has_change || self.committed.len() >= HELD_ENTRIES || self.unapplied_bytes() >= HELD_BYTES {
             self.apply()?;
         }
+
         let applied = self.core.applied_to();
         planted!(self.group.env, "raft_reply_with_earlier_entry" => let applied = applied + 1);
         planted!(self.group.env, "raft_reply_before_commit" => let applied = u64::MAX);

@@ -168,6 +168,7 @@ impl<E: Env> NodeLog<E> {
             wants_roll: false.into(),
             syncs: Default::default(),
         };
+
         if is_new {
             let mut frame = Vec::new();
             let begun = groups.iter_mut().filter(|group| group.has_begun);
@@ -302,6 +303,7 @@ impl<E: Env> NodeLog<E> {
             self.needed[worker].store(u64::MAX, Ordering::Release);
             return Ok(());
         }
+
         let location =
             |(group, index): &(&mut GroupLog<E>, u64)| group.location(group.entries.base().index.max(*index) + 1);
         let needed = groups.iter().map(location).min().unwrap_or(0);
@@ -312,6 +314,7 @@ impl<E: Env> NodeLog<E> {
         if unneeded_of_last > 2 * self.ahead_bytes as u64 && self.was_full.load(Ordering::Relaxed) {
             self.wants_roll.store(true, Ordering::Relaxed);
         }
+
         if begin.is_none_or(|begin| begin <= self.needed[worker].load(Ordering::Acquire)) {
             return Ok(());
         }
@@ -320,6 +323,7 @@ impl<E: Env> NodeLog<E> {
             planted!(self.env, "raft_cut_past_quiet_group" => if group.entries.location(*index).is_none() { continue });
             group.stage_base(&mut frame, *index);
         }
+
         let lsn = match self.write_bases(&frame) {
             Err(error) if error.is_transient() => {
                 for (group, _) in &mut groups {
@@ -332,6 +336,7 @@ impl<E: Env> NodeLog<E> {
         for (group, _) in &mut groups {
             group.written(lsn);
         }
+
         self.needed[worker].store(needed, Ordering::Release);
         self.env.reached("raft.log_cut");
         Ok(())
@@ -355,6 +360,7 @@ impl<E: Env> NodeLog<E> {
             self.was_full.store(false, Ordering::Relaxed);
             self.log.release_space();
         }
+
         if self
             .log
             .damage()
@@ -363,11 +369,13 @@ impl<E: Env> NodeLog<E> {
             // Only sealed segments are dropped.
             self.log.seal()?;
         }
+
         if self.wants_roll.swap(false, Ordering::Relaxed) && self.log.seal().is_err() {
             // The space that the last file has ahead is enough for the next one.
             self.log.release_space();
             self.log.seal()?;
         }
+
         if self.log.wants_spare() {
             self.log.prepare_spare()?;
         }
@@ -532,6 +540,7 @@ impl<E: Env> GroupLog<E> {
             assert!(state.hard.term >= self.state.hard.term, "terms only grow");
             format::put_state(frame, self.group, &state);
         }
+
         let base = state.unwrap_or(self.state).base;
         let offsets = match entries.first() {
             Some(first) => {
@@ -565,6 +574,7 @@ impl<E: Env> GroupLog<E> {
             }
             self.state = state;
         }
+
         if let Some(first) = entries.first() {
             self.entries.truncate_from(first.mark.index);
         }
@@ -751,6 +761,7 @@ mod tests {
         let state = HardState { term: 2, vote: 3, commit: 1 };
         log.save(Some(state), &entries);
         log.save(None, &[entry(30, 3), entry(31, 3)]);
+
         for reopened in [false, true] {
             if reopened {
                 drop(log);
@@ -765,6 +776,7 @@ mod tests {
                 assert_eq!(log.read(2, 32, 1).unwrap().len(), 1);
             }
         }
+
         drop(log);
         let refused = |replica, groups| {
             let log_config =
@@ -788,10 +800,12 @@ mod tests {
         for entry in &entries[20..] {
             log.save(None, std::slice::from_ref(entry));
         }
+
         for log in [log, open_with(&env.fork_durable(), 1, Some(keys)).unwrap()] {
             assert!(log.entries().recent(15).is_none(), "memory is small in tests");
             assert_eq!(log.read(2, 40, u64::MAX).unwrap(), entries);
         }
+
         let text = b"entry 39 of 2";
         assert!(env.files().iter().all(|path| !env.read(path).windows(text.len()).any(|bytes| bytes == text)));
         assert_eq!(*open(&env.fork_durable(), 1).err().unwrap().kind(), crate::ErrorKind::Key);
@@ -867,6 +881,7 @@ mod tests {
         let mut frame = Vec::new();
         log.groups[0].stage_restored(&mut frame, hard, (Generation(5), base), vec![entry(5, 3)]);
         log.written(&frame);
+
         for log in [log, open(&env.fork_durable(), 1).unwrap()] {
             assert_eq!((log.generation(), log.hard_state(), log.entries().base()), (Generation(5), hard, base));
             assert_eq!(

@@ -140,6 +140,7 @@ impl Members {
                 *role |= VOTED;
             }
         }
+
         for (replica, role) in &change.0 {
             let now = roles.entry(*replica).or_default();
             let voted = *now & VOTED;

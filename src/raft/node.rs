@@ -314,6 +314,7 @@ impl<E: Env> Node<E> {
         let mut parts: Vec<Vec<GroupDriver<E>>> = (0..workers).map(|_| Vec::new()).collect();
         let mut groups = Vec::new();
         let mut lacking = 0;
+
         for (index, (machine, mut log)) in machines.into_iter().zip(logs).enumerate() {
             if !log.has_begun() {
                 log.set_generation(machine.new_life());
@@ -322,6 +323,7 @@ impl<E: Env> Node<E> {
             let generation = log.generation();
             machine.switch_to(generation)?;
             let applied = machine.applied(generation)?.index;
+
             // Only the first replica of a node is an initial member.
             let nodes = if log.replica().count() == 0 { nodes } else { 0 };
             let members = machine.members(generation)?.unwrap_or_else(|| Members::initial(nodes));
@@ -333,10 +335,12 @@ impl<E: Env> Node<E> {
             groups.push(group.clone());
             parts[index % workers].push(GroupDriver::new(group, core, preferred));
         }
+
         if lacking > 0 {
             let dir = dir.display();
             tracing::warn!("{dir}: the data ends before the log begins, and is copied anew (groups: {lacking})");
         }
+
         let now = env.now();
         Ok(Node {
             member: NodeConfig { lanes: workers, ..member },
@@ -552,6 +556,7 @@ impl<E: Env> Node<E> {
         {
             return false;
         }
+
         let is_here = |(group, message): &(GroupId, Message)| {
             let group = self.groups.get(group.index()).filter(|group| group.has_begun.load(Ordering::Acquire));
             group.is_some_and(|group| group.replica() == message.receiver())
@@ -570,6 +575,7 @@ impl<E: Env> Node<E> {
             aside.copies.extend(copies.into_iter().take(room));
             self.aside_called.notify_one();
         }
+
         for (number, worker) in self.workers.iter().enumerate() {
             let is_own = |(group, _): &mut (GroupId, Message)| group.index() % self.workers.len() == number;
             let own: Vec<_> = messages.extract_if(.., is_own).collect();
@@ -617,6 +623,7 @@ impl<E: Env> Node<E> {
         if !self.write_unwritten(state)? {
             return Ok(self.env.now().after(SPACE_PAUSE));
         }
+
         let workers = self.workers.len();
         let ends = self.ends.load(Ordering::Acquire);
         let now = self.env.now();
@@ -628,18 +635,21 @@ impl<E: Env> Node<E> {
                 part.repair()?;
             }
         }
+
         self.hear(state, messages, ticks)?;
         for node in ended {
             for part in &mut state.parts {
                 part.node_ended(node);
             }
         }
+
         for (group, lead, answer) in asked {
             state.parts[group.index() / workers].ask(lead, answer);
         }
         for (group, number, target) in targets {
             state.parts[group.index() / workers].set_target(number, target);
         }
+
         for group in begins {
             self.begin_group(worker, &mut state.parts[group.index() / workers])?;
         }
@@ -657,6 +667,7 @@ impl<E: Env> Node<E> {
             }
             self.cut_log(worker, state)?;
         }
+
         let gathers = !ticks && !ends && state.gathers(now);
         // The other groups are unchanged.
         let is_called = |part: &mut GroupDriver<E>| part.is_called() || ticks || ends;
@@ -670,6 +681,7 @@ impl<E: Env> Node<E> {
             full = full.take().or(error);
             Ok(has_room)
         };
+
         for part in &mut parts {
             part.take_snapshot()?;
             part.see();
@@ -680,11 +692,13 @@ impl<E: Env> Node<E> {
                 part.propose(ticks, &mut has_room)?;
             }
         }
+
         if full.is_some() {
             for part in &mut parts {
                 part.look_at_room(full.as_ref());
             }
         }
+
         if longest >= LARGE_BYTES {
             // The other nodes send nothing in any group until they have written the entry.
             parts = state.parts.iter_mut().collect();
@@ -692,12 +706,14 @@ impl<E: Env> Node<E> {
                 part.core.be_patient(ticks_for(longest));
             }
         }
+
         while self.settle(&mut parts, &mut state.unwritten)? {}
         self.renew_replicas(state, renewals)?;
         if !gathers {
             state.asked_at = now;
             return Ok(state.tick_at);
         }
+
         // Some requests in flight may be answered by now.
         Ok(if state.gathers(now) { state.asked_at.after(GATHER) } else { now })
     }
@@ -721,6 +737,7 @@ impl<E: Env> Node<E> {
                 renewed.push(group);
             }
         }
+
         if !renewed.is_empty() {
             state.unwritten = Some(Unwritten { frame, begun: Vec::new(), renewed });
             self.write_unwritten(state)?;
@@ -780,6 +797,7 @@ impl<E: Env> Node<E> {
         if until == 0 || self.env.now().0 >= until {
             return;
         }
+
         let ticks = ticks_for(self.large_bytes.load(Ordering::Relaxed));
         let mut out = self.outbox();
         for group in &self.groups {
@@ -834,6 +852,7 @@ impl<E: Env> Node<E> {
                 begun.push((part.group.id, part.begin(&mut frame, &mut |group, message| out.send(group, message))));
             }
         }
+
         if begun.is_empty() {
             return Ok(false);
         }
@@ -859,6 +878,7 @@ impl<E: Env> Node<E> {
         for (group, begun) in begun {
             parts[at(parts, group)].end_round(begun, lsn, &mut |group, message| out.send(group, message))?;
         }
+
         out.flush();
         for group in renewed {
             parts[at(parts, group)].drop_former_data()?;
@@ -922,6 +942,7 @@ impl<E: Env> Node<E> {
         {
             bear(error, "the log cannot be cut yet")?;
         }
+
         if let Err(error) = self.log.keep_ahead() {
             tracing::debug!(%error, "the next file of the log waits");
         }
@@ -929,6 +950,7 @@ impl<E: Env> Node<E> {
         for (group, message) in copies {
             self.group(group).snapshots.hear(message)?;
         }
+
         for group in &self.groups {
             group.snapshots.ask_again();
         }

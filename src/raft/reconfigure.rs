@@ -40,6 +40,7 @@ impl<E: Env> GroupDriver<E> {
         if is_settled || !is_known || !leads || self.leaving.is_some() || !has_room || target.is_older_than(members) {
             return;
         }
+
         let is_whole = |replica: &ReplicaId| members.votes(*replica) || core.is_close(*replica);
         let change = if members.is_joint() {
             members.votes(core.own()).then(MemberChange::end_of_joint)

@@ -88,6 +88,7 @@ impl<'a, E: Env> Replays<'a, E> {
                 _ => return Err(damaged("the log begins behind what is needed of it")),
             }
         }
+
         let first = count - self.later;
         let all = found.iter().flatten().count();
         if all > 0 && found[..first].iter().any(Option::is_none) {

@@ -201,6 +201,7 @@ impl<E: Env> Snapshots<E> {
         if taken.as_ref().is_some_and(|taken| taken.is_whole || position(&taken.offer) >= position(&offer)) {
             return;
         }
+
         planted!(self.env, "raft_snapshot_keeps_unfinished" => if let Some(older) = taken.as_mut() {
             (older.offer, older.next) = (offer, Bytes::new());
             return self.ask(older);
@@ -209,6 +210,7 @@ impl<E: Env> Snapshots<E> {
             self.env.reached("raft.snapshot_given_up");
             self.forget(older.generation);
         }
+
         let generation = self.machine.new_life();
         let now = self.env.now();
         tracing::debug!(entry = offer.index, "the log was cut where this node's ends: copying the data of the leader");
@@ -225,6 +227,7 @@ impl<E: Env> Snapshots<E> {
             });
         let Some(data) = data else { return self.give_to_leader(pull) };
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
+
         match data.read(&pull.context) {
             Ok(part) => self.send(&answer(pull, MessageKind::SnapshotChunk, pull.context.clone(), part)),
             Err(error) if error.is_repairable() => {
@@ -244,6 +247,7 @@ impl<E: Env> Snapshots<E> {
         let Some(current) = taken.as_mut().filter(is_next) else { return Ok(()) };
         current.heard_at = self.env.now();
         self.received_bytes.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
+
         match self.take_part(current, &chunk.data) {
             Ok(None) => {
                 self.env.observe(&(self.group, MemberEvent::Restored(chunk.receiver())));
@@ -271,6 +275,7 @@ impl<E: Env> Snapshots<E> {
             planted!(self.env, "raft_life_named_early" => return Ok(None));
             return Ok(Some(next));
         }
+
         let found = self.machine.applied(taken.generation)?;
         let offered = EntryId { index: taken.offer.index, term: taken.offer.log_term };
         planted!(self.env, "raft_snapshot_beside_index" => let found = offered);

@@ -179,10 +179,12 @@ impl StateMachine for Numbers {
                 state.now.numbers.insert(number);
             }
         }
+
         if members.changed_at() > 0 {
             let first = truth.members.entry(members.changed_at()).or_insert_with(|| members.clone());
             assert_eq!(first, members, "other nodes have other members");
         }
+
         assert_eq!(
             truth.members_at(state.now.last.index).map_or(0, |members| members.changed_at()),
             members.changed_at()
@@ -273,6 +275,7 @@ impl Cluster {
                 env.plant(bug);
             }
         }
+
         let mut cluster = Cluster {
             dice: Dice(scatter(seed)),
             wires: Arc::default(),
@@ -326,12 +329,14 @@ impl Cluster {
                 .find(|number| !state.now.numbers.contains(number) && !state.pending.contains(number))
                 .copied()
         };
+
         let number = (self.dice.roll(2) == 0 && !state.is_full).then_some(self.next);
         if let Some(number) = number {
             self.next += 1;
             state.staged.push(number);
             state.pending.insert(number);
         }
+
         drop(state);
         let question = Question { number, missed };
         let confirmed = self.confirmed[position].clone();
@@ -417,6 +422,7 @@ impl Cluster {
         if self.changes.is_some() && !self.change_members(at, is_whole) {
             return;
         }
+
         match self.dice.roll(2000) {
             0 if !is_whole && self.dice.roll(4) == 0 => self.lose_disk(at),
             0 if !is_whole => self.lose_power(at),
@@ -447,6 +453,7 @@ impl Cluster {
         for env in &self.envs {
             env.set_room(None);
         }
+
         let confirmed = |cluster: &Cluster| [0, 1].map(|group| cluster.confirmed[group].lock().len());
         let before = confirmed(&self);
         let mut steps = 0;
@@ -455,6 +462,7 @@ impl Cluster {
             steps += 1;
             assert!(steps < 100_000, "writes are not confirmed again: {}", self.described());
         }
+
         self.is_quiet = true;
         let have = |cluster: &Cluster| {
             let of = |node: &Node<TestEnv>| [0, 1].map(|position| node.progress(GroupId::at(position)));
@@ -465,6 +473,7 @@ impl Cluster {
             steps += 1;
             assert!(steps < 200_000, "nodes do not catch up: {:?}, {}", have(&self), self.described());
         }
+
         for (group, truth) in self.truth.iter().enumerate() {
             let truth = truth.lock();
             for (_, numbers) in self.target_nodes() {
@@ -474,6 +483,7 @@ impl Cluster {
             let lost = self.confirmed[group].lock().difference(&truth.up_to(u64::MAX)).count();
             assert_eq!(lost, 0, "confirmed writes are lost");
         }
+
         assert!(self.stale.lock().is_empty(), "{:?}", self.stale.lock());
         let copied = self.envs.iter().any(|env| env.was_reached("raft.snapshot_taken"));
         (before.iter().sum(), copied, self.disks_lost)
@@ -512,6 +522,7 @@ fn a_node_that_comes_back_says_how_far_it_is() {
     for _ in 0..2_000 {
         cluster.step(true);
     }
+
     let (_, last) = cluster.nodes[0].0.progress(GroupId(1));
     cluster.lose_power(0);
     assert!(last > 5, "{last} entries");
@@ -562,6 +573,7 @@ fn full_disks_cost_writes_and_nothing_else() {
     for _ in 0..20_000 {
         cluster.step(true);
     }
+
     for env in &cluster.envs {
         env.set_room(Some(0));
     }
@@ -570,6 +582,7 @@ fn full_disks_cost_writes_and_nothing_else() {
     while !is_full(&cluster) {
         cluster.step(true);
     }
+
     for _ in 0..5_000 {
         cluster.step(true);
     }
@@ -578,12 +591,14 @@ fn full_disks_cost_writes_and_nothing_else() {
     for _ in 0..20_000 {
         cluster.step(true);
     }
+
     assert_eq!(confirmed(&cluster), writes, "there is no space");
     let reads = cluster.reads.load(Ordering::Relaxed) - reads;
     assert!(reads > 100, "{reads} reads on full disks");
     for env in &cluster.envs {
         env.set_room(None);
     }
+
     for _ in 0..20_000 {
         cluster.step(true);
     }
@@ -599,10 +614,12 @@ fn who_has_no_space_leaves_the_lead_to_others() {
     while cluster.leaders()[0].is_none_or(|leader| leader == 1) {
         cluster.step(true);
     }
+
     let before = confirmed(&cluster);
     for _ in 0..20_000 {
         cluster.step(true);
     }
+
     assert!(confirmed(&cluster) > before + 50, "two nodes of three have space");
     cluster.envs[0].set_room(None);
     cluster.run_until([Some(1), Some(2)]);
@@ -680,6 +697,7 @@ fn dropped_entries_are_answered_in_an_idle_group() {
         node.confirm(group, lead, Box::new(count));
         cluster.run_at_once();
     }
+
     for alone in [Some(NodeId(2)), None] {
         cluster.alone = alone;
         for _ in 0..150 {
@@ -734,6 +752,7 @@ fn planted_bugs_are_found() {
         false => Cluster::new(seed, Some(bug)),
     };
     let find = |bug| (0..200).find(|seed| catch_unwind(AssertUnwindSafe(|| cluster(*seed, bug).run())).is_err());
+
     // The simulator covers votes before their sync, as here a power loss happens only between two rounds, and old proofs, which are seldom
     // late enough here. Only there does a leader fail in the middle of a snapshot.
     let is_simulated = |bug: &str| {

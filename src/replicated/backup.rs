@@ -120,6 +120,7 @@ pub(super) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
     if env.disk().list(&dir).is_ok_and(|entries| !entries.is_empty()) {
         return Err(Error::invalid_argument(format_args!("{} is not empty: name a new directory", dir.display())));
     }
+
     let partial = partial_of::<P>(&dir);
     if has_files(env.disk(), &partial.0) {
         let what = format!(
@@ -127,6 +128,7 @@ pub(super) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
         );
         return Err(Error::invalid_argument(what));
     }
+
     create::<P>(&dir, |partial| {
         let engine = Engine::open_in(env, partial, Options { durability: Durability::Buffered, ..plain(options) })?;
         let add = |batch: &mut WriteBatch, Entry { key, value }| {
@@ -155,6 +157,7 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
         let what = format!("{} has the keyspace {name}, and a replicated map has none", backup.display());
         return Err(Error::invalid_argument(what));
     }
+
     let add = |batch: &mut WriteBatch, Entry { key, value }| {
         check_size(key.len() + value.len())?;
         let deadline_us = source.expiry(&key)?;
@@ -165,6 +168,7 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
         batch.put(key, value);
         Ok(())
     };
+
     // It lies within the directory of the node, so only an earlier start has written there.
     let dir = node_dir::<P>(&shared.dir).0;
     partial_of::<P>(&dir).clear(&[])?;

@@ -154,6 +154,7 @@ impl<P: Platform> CallQueue<P> {
             finish(Err(error));
             return None;
         }
+
         calls.last_ticket += 1;
         let ticket = calls.last_ticket;
         let since = P::current().now();
@@ -163,6 +164,7 @@ impl<P: Platform> CallQueue<P> {
         if calls.alarm.take_if(|alarm| due < *alarm).is_some() {
             self.rearmed.notify();
         }
+
         drop(calls);
         self.filled.notify();
         Some(ticket)
@@ -190,6 +192,7 @@ impl<P: Platform> CallQueue<P> {
                 calls.alarm = None;
             }
         }
+
         drop(guard);
 
         self.rearmed.notify();
@@ -224,6 +227,7 @@ impl<P: Platform> CallQueue<P> {
                 let over = next.filter(|(due, _)| *due <= now).map(|(_, ticket)| (ticket, calls.waiting[&ticket].time));
                 (*calls.alarm.insert(next.map_or(Mono(u64::MAX), |(due, _)| due)), over)
             };
+
             let rearmed = self.rearmed.until(|| self.calls.lock().alarm.is_none());
             match over {
                 Some((ticket, time)) => _ = self.withdraw(ticket, timed_out(time.unwrap_or(self.patience)), true),

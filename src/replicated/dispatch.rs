@@ -149,6 +149,7 @@ impl Dispatch {
         if numbers.is_empty() {
             *self.lengths.entry(keys.low.len()).or_default() += 1;
         }
+
         numbers.insert(self.last_number);
 
         let subscription = Subscription {
@@ -192,6 +193,7 @@ impl Dispatch {
         if cut_index.is_some() {
             subscription.first_index = self.next_index;
         }
+
         subscription.bytes = 0;
         subscription.waker = Some(waker.clone());
         Some(Delivery {

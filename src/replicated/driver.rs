@@ -114,6 +114,7 @@ impl<'s, P: Platform> Driver<'s, P> {
         if answer.as_ref().is_none_or(|answer| answer.verdict == Verdict::Lost) {
             self.queue.leave_open();
         }
+
         let goes_on = answer.is_none_or(|answer| self.conclude(answer, first, &tickets));
         self.queue.end_attempt();
         goes_on
@@ -125,6 +126,7 @@ impl<'s, P: Platform> Driver<'s, P> {
         let shared = self.shared;
         *self.queue.awaited.lock() = Some((self.attempt, sender));
         let connection = node.connection(leader);
+
         // A leader that hands over still answers, so only another one is a reason to stop waiting.
         let is_lost = || {
             let has_other = shared.leader().is_some_and(|(_, now)| now != leader);
@@ -132,6 +134,7 @@ impl<'s, P: Platform> Driver<'s, P> {
                 || node.connection(leader) != connection
                 || !shared.node().is_ok_and(|now| Arc::ptr_eq(&now, node))
         };
+
         let patience = PATIENCE * (1 + (body.len() / PATIENCE_BYTES) as u32);
         let mut factor = 1;
         loop {
@@ -159,11 +162,13 @@ impl<'s, P: Platform> Driver<'s, P> {
             self.window =
                 if replies.len() < tickets.len() { replies.len().max(1) } else { (self.window * 2).min(CALLS_MAX) };
         }
+
         let next = tickets.get(replies.len()).copied().unwrap_or(first);
         for (ticket, reply) in tickets.iter().zip(replies) {
             self.first_call += 1;
             self.queue.reply(*ticket, reply);
         }
+
         self.queue.end_attempt();
         match (verdict, refusal) {
             (Verdict::Expired, _) => {

@@ -81,6 +81,7 @@ impl<P: Platform> Executor<P> {
                 answer(node, from, &body);
                 self.reassure(node);
             }
+
             wait = SESSIONS_PAUSE;
             if expires && let Some((lead, _pin)) = node.pin_lead() {
                 let leader = Leader::under(node, lead);
@@ -160,10 +161,12 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
             Verdict::Refused
         }
     });
+
     if answer.verdict == Verdict::Done && answer.replies.is_empty() {
         // The turn has gone to the removal of keys.
         tell_queued(node, from, attempt.number);
     }
+
     let executed = answer.replies.len() - usize::from(answer.verdict == Verdict::Refused);
     let indexes: Vec<bool> = attempt.requests.iter().take(executed).map(|request| *request == Request::Index).collect();
     planted!(P::current(), "replicated_reply_unconfirmed" => if matches!(attempt.requests[..], [Request::Get(_)]) {

@@ -113,6 +113,7 @@ impl ScheduleStart {
             places += 1;
             walk.next()?;
         }
+
         if horizon.is_some() {
             return Ok(ScheduleStart(horizon));
         }
@@ -273,6 +274,7 @@ mod tests {
             }
             staging.put(b"kb", b"v", NEVER, 0).unwrap();
         });
+
         write(&store, RULES, |staging| {
             staging.put(b"kc", b"v", NEVER, 0).unwrap();
             staging.delete_range(b"kd", b"ke");

@@ -179,6 +179,7 @@ impl<P: Platform> MapNode<P> {
         {
             return;
         }
+
         promptness.asks_at = now.after(PROMPT_PAUSE);
         drop(promptness);
         self.be_prompt();

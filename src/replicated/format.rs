@@ -573,6 +573,7 @@ impl<B: AsRef<[u8]>> Check<B> {
             out.push(kind);
             put_revision(out, *revision);
         };
+
         match &self.predicate {
             Predicate::Exists => out.push(1),
             Predicate::Value(value) => {

@@ -59,6 +59,7 @@ impl Allowance {
             has_range |= write.kind == ValueKind::RangeDelete;
             puts |= write.kind == ValueKind::Put && write.key.starts_with(USER_KEYS.0);
         }
+
         // As ranges, many deletes might exceed the size of an entry.
         let Err(full) = room else { return Ok(if admitted.bytes() <= RANGES_BYTES_MAX { admitted } else { batch }) };
 

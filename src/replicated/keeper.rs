@@ -159,6 +159,7 @@ impl<P: Platform> LeaseKeeper<P> {
             tenure.has_ended.store(true, Ordering::SeqCst);
             return tenure;
         }
+
         let is_first = kept.next_due().is_none_or(|next| due < next);
         kept.tenures.insert(lease, (tenure.clone(), due));
         kept.agenda.insert((due, lease));
@@ -201,6 +202,7 @@ impl<P: Platform> LeaseKeeper<P> {
             if route != former_route {
                 self.make_all_due();
             }
+
             let rerouted = shared.changes.until(|| route_of(shared) != route);
             let (Some(route), Ok(node)) = (route, shared.node()) else {
                 rerouted.await;
@@ -243,6 +245,7 @@ impl<P: Platform> LeaseKeeper<P> {
         if leases.is_empty() {
             return false;
         }
+
         for lease in &leases {
             let next = renewal_after(now, kept.tenures[lease].0.ttl);
             kept.schedule(*lease, next);
@@ -253,6 +256,7 @@ impl<P: Platform> LeaseKeeper<P> {
         if kept.sent.len() == MESSAGES_MAX {
             kept.sent.pop_front();
         }
+
         kept.sent.push_back(SentRenewal { attempt, sent_at, leases });
         drop(kept);
 

@@ -133,6 +133,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 if has_granted && request.is_user_command() {
                     break;
                 }
+
                 let operation = request.operation()?;
                 has_granted |= matches!(operation, Some(Operation::Grant(_)));
 
@@ -142,6 +143,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                     Admission::AfterPause if replies.is_empty() => return Ok(Verdict::NotLeader),
                     Admission::AfterPause | Admission::NextTurn => break,
                 }
+
                 match request {
                     Request::Begin => self.begin_session(&mut term, from, attempt.number)?,
                     Request::Get(key) => self.look_up(term, key)?,
@@ -180,6 +182,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 Err(error) if *error.kind() == ErrorKind::NoSpace => false,
                 expired => expired?,
             };
+
         if self.awaits_grace(term, request, operation)? {
             return Ok(Admission::AfterPause);
         }
@@ -217,6 +220,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         if !time.is_in_grace() || !term.has_due_keys(time.now_ms()) {
             return Ok(false);
         }
+
         let is_in_doubt = |key: &[u8]| -> Result<bool> {
             let key = format::user_key(format::without_prefix(key));
             let deadline_ms = deadline_of(&self.store, &key)?.unwrap_or(NEVER);
@@ -378,6 +382,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 staging.batch.delete(format::reply_key(session.number, call));
             }
         }
+
         planted!(P::current(), "replicated_session_not_recorded" => let call = 0);
         planted!(P::current(), "replicated_revision_kept" => staging.versions.forget_puts());
 
@@ -406,6 +411,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 batch.put(&reply_key, numbered(call, &reply));
             }
         }
+
         let record = SessionRecord { last_call: call, used_ms: term.state.time.now_ms() };
         batch.put(format::session_key(session.number), record.encode_with(session.first_stored));
 
@@ -419,6 +425,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 batch.put(&reply_key, numbered(call, &reply));
             }
         };
+
         let bytes_max = versions.bytes_max() + OPERATION_REPLY_BYTES + REVISION_BYTES;
         term.write(batch, Some(LateWrites { bytes_max, add: &mut add }))?;
         Ok(reply)
@@ -509,6 +516,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             now_ms: context.now_ms,
             hidden_ms: context.hidden_ms,
         };
+
         let time = self.node.cluster.command_time();
         let (reply, writes) = self.node.commands.run(invocation, time).ok_or_else(|| self.give_up(&name, time))??;
         if reply.len() > REPLY_BYTES_MAX {

@@ -86,6 +86,7 @@ impl LastHolders {
             if self.0.len() >= HOLDERS_MAX {
                 self.0.clear();
             }
+
             self.0.insert(name.to_vec(), granted.first);
             if order.only_if_free && granted.previous != 0 {
                 return Ok(None);

@@ -187,6 +187,7 @@ impl Replicated {
                 "{node} belongs to a cluster already: use Replicated::open"
             )));
         }
+
         let db = Replicated::open(dir, cluster.alone(), options)?;
         db.snapshot()?;
         // The node records its place in the step in which it begins to serve, and closing waits for that step.

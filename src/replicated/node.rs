@@ -103,6 +103,7 @@ impl<P: Platform> MapNode<P> {
         let guard = cluster.secret_file.as_ref().map(|file| Guard::open(Program::Library, file));
         let guard = guard.transpose().map_err(invalid)?.unwrap_or_default();
         recovery::tidy_up(&dir, cluster.recovery.is_some()).map_err(refused)?;
+
         if let Some(others) = &cluster.recovery {
             let members = cluster.find_own().map_err(invalid)?;
             let members =
@@ -117,6 +118,7 @@ impl<P: Platform> MapNode<P> {
             };
             recovery.run().map_err(refused)?;
         }
+
         let founders = || cluster.find_own()?.ok_or_else(|| failure!("{dir} is of a first node: use Cluster::new"));
         let place = Place::find(
             cluster.clone(),
@@ -129,11 +131,13 @@ impl<P: Platform> MapNode<P> {
         if guard.is_open() && !place.members.are_on_one_machine() {
             return Err(Error::invalid_argument("the first line of the secret file is `none`: nodes need a secret"));
         }
+
         let listener = listen(&own).map_err(refused)?;
         let is_founder = !place.has_joined && place.members.own == NodeId(1) && !dir.has(NodeFile::Engine);
         if let Some(backup) = cluster.backup.as_ref().filter(|_| is_founder) {
             found(shared, backup, place.members.len())?;
         }
+
         dir.create().map_err(refused)?;
         let data = (dir.clone(), shared.options.clone(), cluster.log_bytes);
         let is_new = !dir.has(NodeFile::Engine);
@@ -455,6 +459,7 @@ impl<P: Platform> Service<P> for MapNode<P> {
             self.be_prompt();
             return kind == FrameKind::Ask;
         }
+
         if kind == FrameKind::Told {
             let Some(answer) = Answer::decode(body) else { return false };
             self.tell(self.membership.number, answer);

@@ -137,6 +137,7 @@ fn tend<P: Platform>(
     if has_ended_leases {
         node.wake_writes();
     }
+
     // On a full disk the silences stay in memory.
     if staged.unwrap_or(false) {
         leader.propose();

@@ -136,12 +136,14 @@ impl<P: Platform> CommandRunner<P> {
         if threads.is_closed {
             return Ok(None);
         }
+
         threads.stuck.retain(|(_, thread)| thread.strong_count() > 0);
         if threads.stuck.iter().filter(|(stuck, _)| stuck == name).count() >= STUCK_MAX {
             return Err(Error::timed_out(format_args!(
                 "{STUCK_MAX} earlier calls of the command {name:?} are stuck at the leader: restart its process"
             )));
         }
+
         if threads.current.is_none() {
             let thread = Arc::new(CommandThread::default());
             let own = thread.clone();

@@ -97,6 +97,7 @@ impl<'a> Scan<'a> {
                     walk.next()?;
                 }
             }
+
             match walk.key().filter(is_left) {
                 _ if passed < 2 => {}
                 Some(key) if backward => shared.lock().add(&successor(key), &self.high),
@@ -134,6 +135,7 @@ impl<'a> Scan<'a> {
         if walk.key() == Some(&key) {
             walk.next()?;
         }
+
         match backward {
             true => self.high.clone_from(&key),
             false => self.low = successor(&key),

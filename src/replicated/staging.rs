@@ -235,6 +235,7 @@ impl<'s> Staging<'s> {
             }
             self.expired.insert(key.to_vec());
         }
+
         self.batch.delete(deadline_key(key));
         if self.rules.is_provisional {
             self.batch.delete(provisional_key(key));

@@ -190,6 +190,7 @@ impl<P: Platform> MapNode<P> {
             lag: applied(node).map(|applied| latest.saturating_sub(applied)),
             health: membership.links.vitals(node).map(|vitals| vitals.health),
         };
+
         let leader = membership.reached_leader(GROUP).and_then(|leader| members.address(leader));
         Status {
             own: self.own_address(),

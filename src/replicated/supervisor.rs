@@ -248,6 +248,7 @@ async fn serve_once<P: Platform>(
         node => node?,
     };
     let started = node.start();
+
     if started.is_ok() {
         node.replay().await;
         shared.show(Some(node.clone()), None);
@@ -256,10 +257,12 @@ async fn serve_once<P: Platform>(
         }
         stopping.wait().await;
     }
+
     let failure = started.err().or_else(|| node.failure());
     for failure in failure.iter().filter(|failure| !may_pass(failure)) {
         shared.fail(failure.clone());
     }
+
     shared.show(None, failure.clone());
     let closed = node.stop().await;
     // A node that the cluster has let go while it ran has not failed.

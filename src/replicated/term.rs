@@ -201,6 +201,7 @@ impl<'a, P: Platform> Term<'a, P> {
         if !self.has_due_keys(now_ms) || !self.node.membership.has_majority() {
             return Ok(false);
         }
+
         if self.state.time.is_in_grace() {
             if self.state.time.has_stored_in_grace() || !self.state.time.is_unstored() {
                 return Ok(false);
@@ -239,6 +240,7 @@ impl<'a, P: Platform> Term<'a, P> {
         if has_ended_leases {
             self.remove_ended_leases()?;
         }
+
         let has_expired = self.store.replica.undecided_bytes() < UNDECIDED_BYTES_MAX && self.expire_portion()?;
 
         let time = &self.state.time;
@@ -299,6 +301,7 @@ impl<'a, P: Platform> Term<'a, P> {
                 silent.push(lease);
             }
         }
+
         if silent.is_empty() {
             return Ok(ended);
         }
@@ -308,6 +311,7 @@ impl<'a, P: Platform> Term<'a, P> {
         for lease in &silent {
             batch.delete(silence_key(*lease));
         }
+
         self.write(batch, None)?;
         for lease in silent {
             self.state.leases.note_stored_silence(lease, false);
@@ -326,6 +330,7 @@ impl<'a, P: Platform> Term<'a, P> {
         for (lease, silence) in &silences {
             batch.put(silence_key(*lease), numbered(silence.as_millis() as u64, &[]));
         }
+
         self.write(batch, None)?;
         for (lease, _) in silences {
             self.state.leases.note_stored_silence(lease, true);

@@ -142,6 +142,7 @@ impl<P: Platform> Alarms<P> {
         if set.is_closed {
             return None;
         }
+
         let is_first = set.first().is_none_or(|first| at < first);
         set.last_number += 1;
         let key = (at, set.last_number);

@@ -258,6 +258,7 @@ impl<P: Platform> Watch<P> {
         if let Some(entry) = node.feed.recent(self.read.index) {
             return Poll::Ready(self.add(&entry));
         }
+
         planted!(P::current(), "replicated_watch_skips_gap" => self.read.index = node.feed.applied());
         self.reading = Some(node.read_log(self.read.index));
         Poll::Ready(Ok(()))

@@ -118,6 +118,7 @@ mod tests {
             let start = backlog.end();
             backlog.append(|out| out.extend((start..start + 30_000 + at).map(byte)));
         }
+
         let end = backlog.end();
         let expected = |from: u64, to: u64| Some((from..to).map(byte).collect());
         for from in [7, 8, 65_000, 90_010, end - 1] {
@@ -125,6 +126,7 @@ mod tests {
                 assert_eq!(read(&backlog, from, to), expected(from, to));
             }
         }
+
         backlog.trim(100_000);
         assert!((8..=100_000).contains(&backlog.start()));
         assert_eq!(read(&backlog, 7, end), None);

@@ -120,11 +120,13 @@ impl Frames {
             self.begin_at(offset);
             return Ok(());
         }
+
         if self.index.is_empty() && self.undone.is_empty() {
             // Earlier frames were dropped.
             self.start = offset;
             self.end = offset;
         }
+
         if offset > self.end {
             return Err(damaged("bytes of the stream are missing"));
         }
@@ -173,12 +175,14 @@ impl<E: Env> DiskBacklog<E> {
         if is_unwanted && env.disk().list(dir).is_ok_and(|files| files.is_empty()) {
             return Err(no_space("there is no space for a backlog"));
         }
+
         let fitting = (share.min(bytes_max) / SEGMENTS_AT_FIRST).clamp(SEGMENT_BYTES_TIGHT, SEGMENT_BYTES);
         let segment_bytes = env.limit("repl_segment_bytes", 1 << fitting.ilog2()).max(SEGMENT_BYTES_MIN);
         let options = LogOptions { segment_bytes, spare_segments: 0, ..options };
         let mut frames =
             Frames { index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES), ..Frames::default() };
         let opened = Log::open(env.clone(), dir, options, &mut |frame| frames.replay(&frame));
+
         // Ignore the result: the error of the open is reported.
         let (log, _) = opened.inspect_err(|_| drop(remove_files(&env, dir)))?;
         Ok(DiskBacklog { log, dir: dir.to_path_buf(), frames, bytes_max, segment_bytes, untrimmed_bytes: 0 })
@@ -293,11 +297,13 @@ impl<E: Env> DiskBacklog<E> {
         if share < beside + self.segment_bytes {
             return Err(no_space("the data needs its space"));
         }
+
         let keep = self.frames.end.saturating_sub(self.bytes_max.min(share - beside));
         let count = self.frames.index.partition_point(|entry| entry.offset <= keep).saturating_sub(1);
         if count == 0 {
             return Ok(());
         }
+
         self.frames.index.drain(..count);
         let first = self.frames.index[0];
         self.frames.start = first.offset;
@@ -350,6 +356,7 @@ impl<E: Env> DiskReader<E> {
             if at >= to || out.len() >= bytes_max {
                 return Err(Error::closed());
             }
+
             let end = (start + bytes.len() as u64).min(to);
             if start <= at && end > at {
                 out.extend_from_slice(&bytes[(at - start) as usize..(end - start) as usize]);
@@ -357,6 +364,7 @@ impl<E: Env> DiskReader<E> {
             }
             Ok(())
         });
+
         match read {
             Err(error) if at == offset || *error.kind() != ErrorKind::Closed => Err(error),
             _ => Ok(at),

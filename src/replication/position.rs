@@ -193,6 +193,7 @@ impl History {
         if open != 0 || count > 1 + FORMER_IDS_MAX {
             return None;
         }
+
         let former = (1..count).map(|_| entry().filter(|(_, end)| *end > 0).map(|(id, end)| FormerId { id, end }));
         let former = former.collect::<Option<Vec<_>>>()?;
         let master = match decoder.rest() {

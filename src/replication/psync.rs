@@ -171,6 +171,7 @@ impl Handshake {
                 return Ok((consumed, Some(outcome)));
             }
         }
+
         if bytes.len() - consumed >= LINE_BYTES_MAX {
             return Err(unexpected(&bytes[consumed..]));
         }
@@ -208,6 +209,7 @@ impl Handshake {
         if !line.starts_with(b"+") && !wants_login {
             return Err(refusal(line));
         }
+
         if self.greeting.password.is_empty() {
             if wants_login {
                 return Err("it wants a password: set masterauth, and masteruser unless the user is default".to_owned());
@@ -215,6 +217,7 @@ impl Handshake {
             self.awaited = Awaited::Options(self.put_options());
             return Ok(());
         }
+
         let Greeting { user, password, .. } = &self.greeting;
         let login = [user, password].into_iter().filter(|word| !word.is_empty()).map(String::as_str);
         put_command(&mut self.output, &["AUTH"].into_iter().chain(login).collect::<Vec<_>>());
@@ -346,6 +349,7 @@ mod tests {
             known: Some((ID.to_owned(), 91)),
             promotes: false,
         };
+
         let lines =
             ["-NOAUTH Authentication required.\r\n", "+OK\r\n", "+OK\r\n+OK\r\n+OK\r\n+OK\r\n", "+CONTINUE\r\n"];
         let (sent, outcome) = talk(greeting, &lines);

@@ -139,6 +139,7 @@ impl<E: Env> Stream<E> {
             readers: BTreeMap::new(),
             next_reader: 0,
         };
+
         Stream {
             is_on: AtomicBool::new(false),
             written: AtomicU64::new(0),
@@ -177,6 +178,7 @@ impl<E: Env> Stream<E> {
                 Err(error) => disk.give_up(&error),
             }
         }
+
         self.change_disk(&mut disk, |backlog| match history {
             Some(history) if backlog.belongs_to(history, offset) => backlog.resume_at(offset),
             _ => backlog.clear(offset),
@@ -266,6 +268,7 @@ impl<E: Env> Stream<E> {
         if !goes_on || inner.history.id != history.id {
             inner.readers.clear();
         }
+
         inner.history = history;
         inner.position = position;
         inner.selected = None;
@@ -443,6 +446,7 @@ impl<E: Env> Turn<'_, E> {
                 appended.extend_from_slice(&out[start..]);
             }
         });
+
         inner.selected = now;
         let next = StreamPosition { offset: inner.backlog.end(), database: now.unwrap_or(position.database) };
         self.before = Some((selected, position, next));
@@ -454,6 +458,7 @@ impl<E: Env> Turn<'_, E> {
             self.append_to_disk(id, position.offset, &appended);
             inner = self.stream.inner.lock();
         }
+
         planted!(self.stream, "repl_shown_early" => {
             inner.position = next;
             drop(inner);
@@ -490,6 +495,7 @@ impl<E: Env> Turn<'_, E> {
             self.append_to_disk(self.state().0.id, position.offset, &self.held_back);
             self.stream.has_failed_write.store(false, Ordering::Relaxed);
         }
+
         let mut inner = self.stream.inner.lock();
         inner.position = next;
         inner.trim(self.stream.has_disk());
@@ -516,6 +522,7 @@ impl<E: Env> Drop for Turn<'_, E> {
             }
             inner = self.stream.inner.lock();
         }
+
         inner.is_taken = false;
         drop(inner);
         self.stream.turn_ended.notify_one();
@@ -543,6 +550,7 @@ impl<E: Env> Reader<E> {
             self.stream.is_awaited.store(true, Ordering::Release);
             return Ok(false);
         }
+
         let reached = match inner.backlog.read(reached, visible, bytes_max, out) {
             Some(reached) => reached,
             None => {
@@ -665,6 +673,7 @@ mod tests {
         for (id, offset, goes_on) in [(first, 13, true), (first, 9, false), (first, 14, false), (other, 13, false)] {
             assert_eq!(stream.resume(id, offset).is_some(), goes_on, "{offset}");
         }
+
         let (mut history, position) = stream.turn().state();
         history.succeed(other, position.offset);
         stream.begin(history.clone(), position);
@@ -758,6 +767,7 @@ mod tests {
         for _ in 0..2 {
             stream.trim_disk();
         }
+
         assert_eq!(env.files(), Vec::<std::path::PathBuf>::new());
         env.set_room(None);
         stream.trim_disk();

@@ -129,6 +129,7 @@ impl<E: Env> Repository<E> {
             .filter(|backup| seen.insert((backup.origin, backup.keys > 0)))
             .map(|backup| format!("\n  {backup}, {} minutes old", now_ms.saturating_sub(backup.created_ms) / 60_000))
             .collect();
+
         // Without a candidate, the restore itself names the damage.
         match why.filter(|_| !candidates.is_empty()) {
             Some(why) => Choice::Unclear(format!("{}: {why}. The newest sound ones are:{candidates}", self.location)),

@@ -125,6 +125,7 @@ impl<E: Env> Repository<E> {
         if checked.is_err() && !self.is_remote() && upload.check_wanted().is_ok() {
             upload.discard();
         }
+
         let created = checked?;
         // After an error the manifest may exist, so the pieces stay.
         let outcome = self.storage.put_new(&manifest_key(number), &created.manifest.encode().as_slice())?;
@@ -132,6 +133,7 @@ impl<E: Env> Repository<E> {
         if outcome == PutOutcome::Exists && self.intact_manifest(number)?.as_ref() != Some(&created.manifest) {
             return Err(upload.overtaken());
         }
+
         upload.check_claim()?;
         let used: BTreeSet<PieceId> = created.manifest.pieces().map(|piece| piece.id).collect();
         self.sweep(number, upload.remains().map(|(id, _)| id).filter(|id| !used.contains(id)));
@@ -165,6 +167,7 @@ impl<E: Env> Upload<E> {
         if self.repository.is_overtaken(self.claim)? {
             return Err(self.overtaken());
         }
+
         planted!(self.repository.env, "repository_put_error_ignored" => return Ok(()));
         match manifest.pieces().find(|piece| pieces.get(&piece.id) != Some(&piece.bytes)) {
             Some(piece) => Err(self.lost(piece.id.key())),
@@ -230,11 +233,13 @@ impl<E: Env> Upload<E> {
             slices: snapshots.iter().filter_map(DatabaseSnapshot::slice).collect(),
             ..BackupManifest::default()
         };
+
         let (in_engine, others): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(|of| of.slice().is_some());
         assert!(engine.is_some() || in_engine.is_empty(), "a snapshot of an engine comes with that engine");
         if !others.is_empty() || !remote.is_empty() {
             manifest.dump = self.write_dump(&others, &mut remote)?;
         }
+
         drop((others, remote));
         let (shared, damaged_pieces) = self.scrub(now_ms)?;
         let Some(engine) = engine else { return Ok(CreatedBackup { manifest, damaged_pieces }) };

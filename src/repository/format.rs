@@ -220,6 +220,7 @@ impl BackupManifest {
         for number in [self.number, self.created_ms, self.keys, self.databases as u64] {
             put_varint(&mut out, number);
         }
+
         out.push(self.is_encrypted.into());
         put_slice(&mut out, &self.users);
         put_list(&mut out, &self.files, |out, (name, pieces)| {
@@ -234,6 +235,7 @@ impl BackupManifest {
         if self.settings.is_empty() {
             return frame(&out);
         }
+
         put_varint(&mut out, self.settings.len() as u64);
         for text in self.settings.iter().flat_map(|(name, value)| [name, value]) {
             put_slice(&mut out, text.as_bytes());

@@ -45,6 +45,7 @@ impl<E: Env> Repository<E> {
         if origin.is_none() {
             old.extend(all.iter().map(|backup| backup.number).filter(|number| *number < oldest));
         }
+
         let mut deletes = Deletes { storage: &*self.storage, refusal: None };
         let mut deleted = deletes.each(old.iter().copied(), manifest_key);
         // A delete also succeeds while its share is not mounted.
@@ -52,6 +53,7 @@ impl<E: Env> Repository<E> {
         deleted.retain(|number| left.contains_key(&newest) && !left.contains_key(number));
         planted!(self.env, "repository_failed_delete_ignored" => let deleted = old.clone());
         let mut needed = BTreeSet::new();
+
         for backup in all.iter().filter(|backup| !deleted.contains(&backup.number)) {
             match &backup.manifest {
                 Ok(manifest) => needed
@@ -65,6 +67,7 @@ impl<E: Env> Repository<E> {
                 }
             }
         }
+
         planted!(self.env, "repository_purges_shared" => needed.retain(|id| id.backup >= oldest));
         let unused = inventory.pieces.keys().filter(|id| id.backup <= newest && !needed.contains(id));
         let gone = deletes.each(unused, |id| id.key());
@@ -98,6 +101,7 @@ impl Deletes<'_> {
                     refusals += 1;
                 }
             }
+
             if refusals == REFUSALS_MAX {
                 break;
             }

@@ -119,6 +119,7 @@ impl<E: Env> OpenBackup<E> {
             }
             read?;
         }
+
         if self.manifest.dump.is_empty() {
             Ok(())
         } else {

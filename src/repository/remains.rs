@@ -26,6 +26,7 @@ impl<E: Env> Repository<E> {
         if newest < number_min {
             return Err(Error::not_found(format_args!("{} has lost backup {number_min}", self.location)));
         }
+
         let begun = pieces.keys().map(|id| id.backup).chain(claims.iter().map(|claim| claim.backup));
         let unfinished: BTreeSet<u64> = begun.filter(|number| *number > newest).collect();
         for number in &unfinished {

@@ -100,6 +100,7 @@ impl<E: Env> OpenBackup<E> {
         let dir = plan.dir;
         let failed = |error| Error::io("restore into", dir, error);
         disk.create_dir_all(dir).map_err(failed)?;
+
         // The first check keeps the file of the lock out of a foreign directory.
         plan.remains(disk)?;
         let _lock = lock(disk, dir)?;
@@ -166,6 +167,7 @@ impl<E: Env> OpenBackup<E> {
             databases.sync().and_then(|()| engine.close())?;
             loaded.expired
         };
+
         plan.files
             .iter()
             .try_for_each(|(name, bytes)| write_file_atomic(disk, &data.join(name), bytes))

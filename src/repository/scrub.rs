@@ -39,6 +39,7 @@ impl<E: Env> Repository<E> {
         failed.extend(self.check_all(due, true, go_on)?);
         let older = older.map(|(id, bytes)| (*id, (id.hash, *bytes))).collect();
         failed.extend(self.check_all(split_due(older, newest, now_ms).0, false, go_on)?);
+
         if let Some(first) = failed.first().copied() {
             failed.extend(self.check_all(rest, true, go_on)?);
             let count = failed.len();

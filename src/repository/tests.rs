@@ -131,6 +131,7 @@ fn a_damaged_manifest_keeps_its_pieces_and_stops_no_purge() {
     for number in 1..=3 {
         served.back_up(&format!("set k {number}")).unwrap();
     }
+
     let damaged = served.repository.path(&manifest_key(1));
     flip_a_bit(&damaged);
     assert_eq!(served.repository.purge(1, Some(7)).unwrap(), 1);
@@ -237,6 +238,7 @@ fn a_crash_at_any_change_leaves_whole_backups() {
         for number in numbers {
             assert_eq!(served.restored(number).unwrap(), number.to_string());
         }
+
         served.back_up("set k 3").and_then(|_| served.repository.purge(1, Some(7))).unwrap();
         assert_eq!(served.repository.storage.list("").unwrap().len(), 2, "at {operation}");
         if is_purged {
@@ -297,6 +299,7 @@ fn an_attempt_uses_earlier_pieces_only_if_they_are_sound_and_claimed() {
         if !is_claimed {
             served.repository.storage.delete(&first.claim().unwrap().key()).unwrap();
         }
+
         let next = served.back_up("get k").unwrap();
         assert_eq!(next.files[0].1[0].id == first, is_claimed && !rots);
         assert_eq!(served.repository.pieces().unwrap().len(), next.pieces().count());
@@ -315,6 +318,7 @@ fn refused_deletes_harm_no_backup() {
         for number in 2..=4 {
             assert_eq!(served.back_up(&format!("set k {number}")).unwrap().number, number);
         }
+
         served.repository.purge(1, Some(7)).unwrap_err();
         let numbers = served.repository.numbers().unwrap();
         assert_eq!(numbers.contains(&3), !locked.ends_with('2'));

@@ -217,6 +217,7 @@ impl Encoder {
             spelled = spell(value);
             spelled.as_bytes()
         };
+
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
             Protocol::Resp3 => {
@@ -313,17 +314,20 @@ pub fn spell(value: f64) -> String {
         }
         .to_owned();
     }
+
     let scientific = format!("{:e}", value.abs());
     let (digits, exponent) = scientific.split_once('e').expect("the format has an exponent");
     let digits = digits.replace('.', "");
     let len = digits.len() as i32;
     let exponent = exponent.parse::<i32>().expect("the format has an exponent");
+
     // The value is the digits, as a whole number, times 10 to this power.
     let power = exponent - (len - 1);
     let sign = if value.is_sign_negative() { "-" } else { "" };
     if power >= 0 && exponent.abs() < len + 7 {
         return format!("{sign}{digits}{}", "0".repeat(power as usize));
     }
+
     if power < 0 && (power > -7 || exponent.abs() < 4) {
         return match usize::try_from(len + power) {
             Ok(whole) if whole > 0 => format!("{sign}{}.{}", &digits[..whole], &digits[whole..]),
@@ -351,6 +355,7 @@ pub fn decimal(value: i64, room: &mut [u8; 20]) -> &[u8] {
             break;
         }
     }
+
     if value < 0 {
         at -= 1;
         room[at] = b'-';

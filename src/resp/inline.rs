@@ -20,10 +20,12 @@ pub(super) fn split(line: &mut [u8], base: usize, words: &mut Vec<Span>) -> Resu
         while line.get(read).is_some_and(|&byte| is_space(byte)) {
             read += 1;
         }
+
         // A NUL ends the line, because the original uses C strings.
         if line.get(read).is_none_or(|&byte| byte == 0) {
             return Ok(());
         }
+
         write = write.max(read);
         let start = write;
         while let Some(&byte) = line.get(read) {

@@ -194,6 +194,7 @@ impl Parser {
         for span in &mut self.spans {
             *span = Span::new(span.start as usize - consumed, span.end as usize - consumed);
         }
+
         self.at -= consumed;
         self.consumable = 0;
         if self.spans.is_empty() {
@@ -236,6 +237,7 @@ impl Parser {
         if self.limits.unauthenticated && count > UNAUTHENTICATED_ARGS_MAX {
             return Err(ProtocolError::UnauthenticatedMultibulkLength);
         }
+
         self.at = next;
         if count <= 0 {
             self.consumable = next;
@@ -260,6 +262,7 @@ impl Parser {
                 self.bulk_len = Some(len);
                 return Ok(Step::NeedMore);
             }
+
             self.spans.push(Span::new(self.at, end));
             self.bulk_len = None;
             self.at = end + 2;
@@ -307,6 +310,7 @@ impl Parser {
                 }
             }
         }
+
         let window = line.len().min(self.limits.line_bytes_max + 1);
         let Some(found) = line[self.scanned.min(window)..window].iter().position(|&byte| byte == b'\r') else {
             self.scanned = window;
@@ -332,6 +336,7 @@ impl Parser {
                 Ok(Step::NeedMore)
             };
         };
+
         let end = self.scanned + found;
         self.scanned = 0;
         let text = if end > 0 && line[end - 1] == b'\r' { end - 1 } else { end };

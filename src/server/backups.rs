@@ -134,6 +134,7 @@ impl Backups {
                 self.target
             );
         }
+
         let backups = self.clone();
         let started = HostEnv.spawn("aikv-backup", move || backups.run());
         started.map(drop).map_err(|error| failure!("cannot start a thread: {error}"))
@@ -209,6 +210,7 @@ impl Backups {
                 self.refresh(refreshed.is_none());
                 refreshed = Some(HostEnv.now());
             }
+
             let is_due = self.is_due();
             let mut state = self.state.lock();
             state.status.is_running |= is_due;
@@ -252,10 +254,12 @@ impl Backups {
                 self.target
             );
         }
+
         if let Ok(repository) = &repository {
             // Ignore the result: the next backup meets the same trouble, and reports it.
             let _ = self.watch_target(repository, newest.as_deref().filter(|_| !is_foreign));
         }
+
         let mut state = self.state.lock();
         let is_newer = state.status.newest.as_ref().map(|of| of.number) < newest.as_ref().map(|of| of.number);
         let was_read = std::mem::replace(&mut state.has_read_target, true);
@@ -320,6 +324,7 @@ impl Backups {
         if let Err(why) = &outcome {
             tracing::error!("{why}");
         }
+
         let now = HostEnv.now();
         let mut state = self.state.lock();
         state.failed = outcome.is_err().then(|| (now, state.failed.map_or(0, |(_, before)| before + 1)));
@@ -347,6 +352,7 @@ impl Backups {
         {
             return Err(self.loss_of(last));
         }
+
         let context = BackupContext { settings: config.recorded(), last_number: last.map_or(0, |last| last.number) };
         let CreatedBackup { manifest, damaged_pieces } =
             repository.create_with(self.source(&repository)?, context, is_stopping)?;
@@ -384,6 +390,7 @@ impl Backups {
                 (View { snapshots, remote: Vec::new() }, UserSet::clone(&self.users.all()))
             }
         };
+
         // A restore must not open a server that has a password.
         remove_plain_default(&mut users, "");
         Ok(BackupSource {

@@ -40,18 +40,21 @@ pub(super) async fn run(server: Arc<Server>) {
         if is_second || databases.stream().is_on() || databases.follows() {
             start_unless_running("maintain", &server, &looking, move |server| run_blocking_checks(server, tick));
         }
+
         if is_second || server.backend.may_have_expired(server.now_ms()) || server.publisher.has_unsent() {
             start_unless_running("expire", &server, &expiring, |server| {
                 expire(server);
                 server.publisher.flush();
             });
         }
+
         if let Some(garbage) = databases.store().take_garbage() {
             Host::spawn_blocking("free", move || drop(garbage));
         }
         if databases.is_limited() {
             start_unless_running("evict", &server, &evicting, |server| server.memory.enforce_limit(server.now_ms()));
         }
+
         if is_second {
             let stats = &server.stats;
             let now = [&stats.commands, &stats.input_bytes, &stats.output_bytes].map(|counter| counter.get());
@@ -59,12 +62,14 @@ pub(super) async fn run(server: Arc<Server>) {
             for (rate, (now, before)) in rates.iter().zip(now.iter().zip(before)) {
                 rate.set(now.saturating_sub(before));
             }
+
             before = now;
             server.health();
             server.http.trends.sample(&server);
             if server.settings.syncs_every_second() && !leaves_disk_to_rewrite(&server) || server.syncer.is_failing() {
                 server.syncer.tick();
             }
+
             server.backend.appending().tend();
             close_clients(&server);
             server.saves.check_save_points();
@@ -139,6 +144,7 @@ fn expire(server: &Arc<Server>) {
         let took = server.env.now().since(began);
         server.stats.expire_nanos.add(took.as_nanos() as u64);
         server.latency.note("expire-cycle", took);
+
         match maintained {
             Ok(true) if !server.stopping.is_set() => await_majority(server),
             Ok(_) => return,
@@ -167,6 +173,7 @@ fn bound_buffers(server: &Server, bytes_max: u64) {
     let mut holding: Vec<_> = clients.map(|client| (client.held_bytes(), client)).collect();
     let mut sum: u64 = holding.iter().map(|(bytes, _)| bytes).sum();
     holding.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+
     for (bytes, client) in holding {
         if sum <= bytes_max {
             return;
@@ -184,11 +191,13 @@ fn close_clients(server: &Server) {
     for client in &server.clients.all() {
         client.check_outbox(messages);
     }
+
     bound_buffers(server, config.client_bytes_max());
     let limit = config.timeout_seconds;
     if limit == 0 {
         return;
     }
+
     let now = server.env.now();
     for client in server.clients.all() {
         let (active, waits) = client.notes(|notes| (notes.active, notes.waits()));

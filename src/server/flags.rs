@@ -79,6 +79,7 @@ pub fn parse_with_variables<E: Env>(
         _ => (None, arguments),
     };
     let mut rest = arguments.iter().map(String::as_str).peekable();
+
     while let Some(argument) = rest.next() {
         match argument {
             "-h" => return Ok(Invocation::Print(SHORT_HELP.to_owned())),
@@ -86,12 +87,14 @@ pub fn parse_with_variables<E: Env>(
             "-v" | "-V" | "--version" => return Ok(Invocation::Print(format!("aikv {}\n", version::full()))),
             _ => {}
         }
+
         let Some((name, attached)) = split_flag(argument) else {
             return Err(format!("unexpected argument \"{argument}\": settings are given as --name value; see --help"));
         };
         if !is_known(name) {
             return Err(refusal(name));
         }
+
         let mut values = attached_values(attached).map_err(|why| format!("--{name}: {why}"))?;
         if values.is_empty() {
             // A password may begin with dashes.
@@ -99,6 +102,7 @@ pub fn parse_with_variables<E: Env>(
                 rest.next_if(|word| !word.starts_with("--") || is_secret(name) && !is_flag(word)).map(str::to_owned),
             );
         }
+
         if !attached.starts_with('=') {
             values.extend(std::iter::from_fn(|| rest.next_if(|word| !word.starts_with("--"))).map(str::to_owned));
         }
@@ -111,6 +115,7 @@ pub fn parse_with_variables<E: Env>(
             _ => flags.push((name, values)),
         }
     }
+
     let is_streamed = file.as_deref().is_some_and(source::is_stream);
     let mut config = match file {
         Some(file) => file::read(env, &COMMANDS, &file)?,
@@ -216,6 +221,7 @@ fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) ->
         };
         applied.map_err(|why| failure!("--{name}: {why}"))?;
     }
+
     // Users come last, because they depend on other settings.
     let users = flags.iter().filter(|(name, _)| *name == "user");
     for (_, values) in users {
@@ -253,6 +259,7 @@ fn help() -> String {
             let _ = writeln!(text, "  --{:<25} {}", parameter.name, parameter.help);
         }
     }
+
     let others = PARAMETERS.iter().filter(|parameter| matches!(parameter.effect, Effect::Kept | Effect::Fixed));
     let others: Vec<&str> = others.filter(|other| other.help.is_empty()).map(|other| other.name).collect();
     text += "\n[compat], accepted for compatibility with Redis, without effect:\n ";
@@ -336,6 +343,7 @@ mod tests {
         let defaults = ["MAXCLIENTS", "PORT", "TIMEOUT", "DATABASES"]
             .map(|name| (format!("AIKV_DEFAULT_{name}").into(), "9".into()));
         let variables = [&defaults[..], &[("AIKV_TIMEOUT".into(), "3".into())]].concat();
+
         for flag in ["--config", "--include"] {
             let arguments = [flag, &path, "--port", "2"].map(str::to_owned);
             let Ok(Invocation::Run(config)) = parse_with_variables(&StdEnv, &arguments, &variables) else {

@@ -20,12 +20,14 @@ impl Server {
                 .lacks_space()
                 .then_some("the disk is nearly full, and only writes that free space are taken"),
         };
+
         let findings = [
             (HealthState::Stalled, stall(self.syncer.age().max(engine_wait.unwrap_or_default()))),
             (HealthState::Damaged, self.damage()),
             (HealthState::Full, fullness.map(str::to_owned)),
             (HealthState::CatchingUp, self.replication.lag().map(str::to_owned)),
         ];
+
         let is_failing = self.replication.repair.is_failing();
         let now_ms = self.now_ms();
         let mut health = self.health.lock();

@@ -366,11 +366,13 @@ impl Server {
             notifier: notifier.clone(),
             stopping: stopping.clone(),
         })?;
+
         let config = settings.get();
         let replicated = cluster.clone().map(net::node::replicated);
         if let Some(kept) = cluster.as_ref().map_or(Ok(None), |cluster| cluster.kept_users(&config))? {
             users.replace(kept);
         }
+
         let backend = Arc::new(Backend::open(&config, replicated.as_deref(), scripts.clone(), stats.clone())?);
         let syncer = backend.start_syncer(latency.clone())?;
         let loading = Arc::new(Loading::begin(&HostEnv, config.engine == EngineKind::Memory));
@@ -393,6 +395,7 @@ impl Server {
             notifier,
             stats: stats.clone(),
         };
+
         #[rustfmt::skip]
         let server = Server {
             settings, stats, latency, clients, pubsub, tracking, pause, users, names, scripts, backend, saves, loading, syncer,
@@ -444,6 +447,7 @@ impl Server {
         if self.cluster.is_none() {
             password_history::write(&config);
         }
+
         for databases in self.backend.groups() {
             databases.show(crate::command::db::Occasion::Start);
         }
@@ -452,6 +456,7 @@ impl Server {
         self.replication.resume()?;
         self.backups.start()?;
         self.loading.end();
+
         // Some settings take effect only on loaded data.
         self.settings.update(|_| {});
         Host::spawn("housekeeping", cron::run(self.clone()));
@@ -497,6 +502,7 @@ impl Server {
         for warning in next.warnings().iter().filter(|warning| !known.contains(warning)) {
             tracing::warn!("{warning}");
         }
+
         self.adopt(next);
         let mut known = unmet(before, &self.users.all());
         known.retain(|(name, _)| Parameter::find(name).is_some_and(|found| before.get(found) == next.get(found)));
@@ -507,6 +513,7 @@ impl Server {
         if next.value(setting::LOG_FORMAT) != before.value(setting::LOG_FORMAT) {
             os::log_format::set(next.value(setting::LOG_FORMAT));
         }
+
         if next.max_memory().bytes != before.max_memory().bytes
             && let Err(error) = self.backend.resize(next)
         {
@@ -602,6 +609,7 @@ async fn end_orderly(server: Arc<Server>) {
         // The clients of this node connect again at once, and find the next leader.
         cluster.leave().await;
     }
+
     for client in &server.clients.all() {
         client.drain();
     }
@@ -614,6 +622,7 @@ async fn end_orderly(server: Arc<Server>) {
             let _ = timeout(Duration::from_millis(50), server.clients.left()).await;
         }
     };
+
     if timeout(Duration::from_secs(DRAIN_SECONDS_MAX), drained).await.is_err() {
         tracing::warn!("{} clients did not take their replies in time", server.clients.len());
         let ended = async {
@@ -628,6 +637,7 @@ async fn end_orderly(server: Arc<Server>) {
         };
         let _ = timeout(Duration::from_secs(DRAIN_SECONDS_MAX), ended).await;
     }
+
     let closing = server.clone();
     let closed = unblock("close", move || {
         closing.saves.save_finally();
@@ -635,12 +645,14 @@ async fn end_orderly(server: Arc<Server>) {
         closing.cluster.as_ref().map_or(Ok(()), |cluster| cluster.close())?;
         closing.backend.close()
     });
+
     match closed.await {
         Ok(Ok(())) if server.idle.get().is_some() => {}
         Ok(Ok(())) => tracing::info!("data synced and closed"),
         Ok(Err(error)) => tracing::error!("cannot close the data: {error}"),
         Err(error) => tracing::error!("closing the data failed: {error}"),
     }
+
     if let Some(cluster) = &server.cluster {
         cluster.disconnect().await;
     }

@@ -72,6 +72,7 @@ async fn await_disk(config: &Config) -> Result<(), ServerError> {
         }
         pause = (pause * 2).min(DISK_PAUSE_MAX);
     }
+
     tracing::info!("the disk answers again");
     probes.close().await;
     Ok(())
@@ -102,6 +103,7 @@ async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<O
             return Ok(None);
         }
     };
+
     let stopping = Arc::<Latch>::default();
     let opening = (config, stopping.clone());
     let mut opened = std::pin::pin!(unblock("open", move || Server::open(opening.0, opening.1)));
@@ -111,6 +113,7 @@ async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<O
         _ = signals.received() => tracing::info!("told to stop while starting"),
     }
     stopping.set();
+
     // Ignore the result: a long recovery ends with the process, as in a crash.
     let _ = timeout(Duration::from_secs(1), opened).await;
     Ok(None)
@@ -121,6 +124,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
     for warning in &config.warnings() {
         tracing::warn!("{warning}");
     }
+
     let mut idle = None;
     let mut service = None;
     if let Some(listener) = Cluster::bootstrap_listener(&config)? {
@@ -138,6 +142,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         server.endpoints.close();
         idle = Some((server, introductions));
     }
+
     loop {
         tokio::select! {
             biased;
@@ -162,6 +167,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
                 loaded.await??;
             }
         }
+
         if let Some((idle, introductions)) = idle.take() {
             Host::spawn("retire", retire(idle, server.clone(), introductions));
         }
@@ -177,6 +183,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
             server.stopped().await;
             return if is_replaced() { Ok(()) } else { outcome() };
         }
+
         HostEnv.reached("server.directory_replaced");
         tracing::info!(
             "this node starts again, to repair its directory or to join its cluster in place of the one before"

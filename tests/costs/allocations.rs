@@ -19,6 +19,7 @@ fn appending_and_reading_records_allocates_nothing_a_record() {
     };
     append();
     let appended = measure(append).count_total;
+
     // After the flusher has taken a grown buffer, its replacement grows again.
     assert!(appended <= 20, "{appended} allocations for {COUNT} appends");
     aof.flush().unwrap();
@@ -43,10 +44,12 @@ fn the_engine_allocates_little_an_entry() {
         batch.put(key(number), [7; 100]);
         db.write_opt(batch, buffered).unwrap();
     }
+
     db.flush().unwrap();
     let hit = |number: u64| assert!(db.get(key(number)).unwrap().is_some());
     (0..COUNT).for_each(hit);
     let got = measure(|| (0..COUNT).for_each(hit)).count_total;
+
     // The value, which outlives its block.
     assert!(got <= COUNT, "{got} allocations for {COUNT} gets");
     let missed = measure(|| {

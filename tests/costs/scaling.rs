@@ -110,6 +110,7 @@ fn writes_and_reads() {
         }
         db.write(batch).unwrap();
     });
+
     is_linear(|db, size| {
         let snapshots: Vec<_> = (0..size).map(|number| (db.put("hot", key(number)), db.snapshot()).1).collect();
         for snapshot in &snapshots {
@@ -130,6 +131,7 @@ fn queues() {
             }
         });
     }
+
     // Each worker writes a key of its own before it looks for a job.
     is_linear_from(600, |db, size| {
         for _ in 0..size {
@@ -226,6 +228,7 @@ fn a_scan_reads_no_large_value_beside_its_range() {
                     }
                 }
             }
+
             db.flush().unwrap();
             let scan =
                 |part: u8| (db.prefix([part]).count(), db.prefix([part]).rev().count(), db.prefix([part, 0]).count());
@@ -249,6 +252,7 @@ fn tables_follow_the_data_and_not_the_flushes() {
             db.put(key(minute), [7; 100]).unwrap();
             db.flush().unwrap();
         }
+
         let are_few = (0..6000).any(|_| {
             std::thread::sleep(Duration::from_millis(10));
             db.statistics().sstable_count < 50

@@ -94,11 +94,13 @@ async fn who_waits_is_served_in_turn<N: Network>(stage: Stage<N>) {
         waiting.push(client);
         stage.until_blocked(&mut admin, count).await;
     }
+
     admin.send("RPUSH queue a b\nMULTI\nRPUSH queue c\nRPUSH other d\nEXEC\nLLEN queue").await;
     for (client, element) in waiting.iter_mut().zip(["queue a", "queue b", "queue c", "other d"]) {
         client.expect(element).await;
         client.ask("PING", "PONG").await;
     }
+
     for reply in ["2", "OK", "QUEUED", "QUEUED", "1 1", "0"] {
         admin.expect(reply).await;
     }
@@ -178,10 +180,12 @@ async fn messages_reach_who_is_busy<N: Network>(stage: Stage<N>) {
                     }
                 }
             }
+
             if messages > COUNT / 2 {
                 break;
             }
         }
+
         // From here on the session waits for a key, and only the messages can wake it.
         listener.send("BLPOP queue 0").await;
         while messages < COUNT {
@@ -190,6 +194,7 @@ async fn messages_reach_who_is_busy<N: Network>(stage: Stage<N>) {
         }
     };
     tokio::join!(sending, listening);
+
     // The key arrives only after all messages, so its reply cannot have brought them along.
     sender.ask("RPUSH queue x", "1").await;
     listener.expect("queue x").await;
@@ -202,12 +207,14 @@ async fn who_does_not_read_is_closed_alone<N: Network>(stage: Stage<N>) {
     for client in [&mut listener, &mut deaf] {
         client.ask("SUBSCRIBE news", "subscribe news 1").await;
     }
+
     let text = "x".repeat(100_000);
     for _ in 0..20 {
         sender.send(&format!("*3\n$7\nPUBLISH\n$4\nnews\n${}\n{text}", text.len())).await;
         assert!(sender.reply().await.is_some());
         listener.expect(&format!("message news {text}")).await;
     }
+
     if N::PUSHES_BACK {
         stage.until_connected(&mut sender, 2).await;
     }
@@ -227,6 +234,7 @@ async fn half_open_connections_hold_up_nobody<N: Network>(stage: Stage<N>) {
     watching.send("WATCH key\nMULTI\nSET key theirs").await;
     writing.send("*3\n$3\nSET\n$3\nkey\n$1000\nbegun").await;
     stage.until_blocked(&mut admin, 1).await;
+
     // From here on these three send nothing, not even a close.
     admin.ask("SET key ours", "OK").await;
     admin.ask("GET key", "ours").await;
@@ -293,6 +301,7 @@ async fn a_transaction_cut_short_does_nothing<N: Network>(stage: Stage<N>) {
         stage.until_connected(&mut admin, 1).await;
         admin.ask("EXISTS a b", "0").await;
     }
+
     let mut whole = stage.connect().await;
     whole.send("MULTI\nINCR a\nINCR b\nEXEC").await;
     drop(whole);

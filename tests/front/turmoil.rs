@@ -69,6 +69,7 @@ fn play(scenario: &Scenario<Turmoil>, seed: u64) -> Result<String, String> {
         .max_message_latency(Duration::from_millis(20))
         .simulation_duration(Duration::from_secs(600))
         .build();
+
     simulation.host("server", || async {
         let server = Server::start_on(config(), vec![Turmoil.bind().await?])?;
         server.stopped().await;

@@ -105,6 +105,7 @@ fn drawn_rules_permit_what_they_do_in_redis() {
     let mut draw = Draw::new(7);
     let mut wrong = Vec::new();
     let mut permitted = 0;
+
     for _ in 0..users {
         let rules: Vec<&str> = (0..1 + draw.below(7)).map(|_| RULES[draw.below(RULES.len())]).collect();
         // Half of the users begin with all commands, and half with all keys.
@@ -114,6 +115,7 @@ fn drawn_rules_permit_what_they_do_in_redis() {
         if expected != got {
             wrong.push(format!("{begin:?} {rules:?}: {expected} there, {got} here"));
         }
+
         for _ in 0..REQUESTS_PER_USER {
             let spec = drawn[draw.below(drawn.len())];
             let request = draw.request(spec);
@@ -128,6 +130,7 @@ fn drawn_rules_permit_what_they_do_in_redis() {
             }
         }
     }
+
     println!("{users} users, {permitted} requests permitted, {} differ", wrong.len());
     assert!(wrong.is_empty(), "{}", wrong[..wrong.len().min(40)].join("\n"));
     assert!(permitted > users, "most requests are refused for nothing");

@@ -127,6 +127,7 @@ fn clients_find_the_next_leader_at_the_same_address() {
             node.bulk().filter(|classes| classes == b"$K").map(drop)
         });
     }
+
     let mut blocked = nodes.connect(survivor);
     // A client that has reached no leader yet would wait at the next one.
     blocked.ask("PING", "+PONG\r\n");
@@ -139,6 +140,7 @@ fn clients_find_the_next_leader_at_the_same_address() {
     for raw in &mut [raw, blocked, listener] {
         assert_eq!(raw.rest(), "");
     }
+
     let mut raw = nodes.connect(survivor);
     raw.ask("GET kept", "$1\r\n1\r\n");
     raw.ask("FCALL answer 0", ":42\r\n");

@@ -132,6 +132,7 @@ fn dump_shows_frames_and_finds_damage() {
     assert!(text.starts_with("# segment 1, version "), "{text}");
     assert!(text.contains("\n4096\t0\tdata\t1\t1\t") && text.contains("\n\t2\tbe\\xffta\n"), "{text}");
     assert!(good(&["dump", name, "--records", "hex"], b"").contains("\n\t1\t616c706861\n"));
+
     // The second frame's payload: the third frame states that the log was durable beyond it.
     flip(&file, 4096 + 48 + 42);
     let text = refused(&["dump", name], b"");
@@ -217,6 +218,7 @@ fn changed_bytes_are_named_with_file_and_offset() {
     let files = segments(&log);
     let mut manifest = segments(&format!("{log}/manifest"));
     let offsets = [(&files[0], 20), (&files[1], 4096 + 3), (&files[2], 4096 + 77), (&manifest.remove(0), 4096 + 5)];
+
     for (number, (file, offset)) in offsets.iter().enumerate() {
         flip(file, *offset);
         let done = aof(&["verify", &log], b"");
@@ -230,6 +232,7 @@ fn changed_bytes_are_named_with_file_and_offset() {
         }
         assert!(done.out.ends_with(&format!(" {} faults\n", number + 1)), "{}", done.out);
     }
+
     for (file, offset) in offsets {
         flip(file, offset);
     }
@@ -269,6 +272,7 @@ fn changed_bytes_of_archived_objects_are_named() {
             if entry.is_dir() { dirs.push(entry) } else { objects.push(entry) }
         }
     }
+
     objects.sort();
     assert!(objects.len() > 3, "{objects:?}");
     let object = &objects[1];
@@ -282,6 +286,7 @@ fn changed_bytes_of_archived_objects_are_named() {
         assert!(done.out.ends_with(" 1 faults\n"), "{}", done.out);
         flip(object, offset);
     }
+
     let text = refused(&["verify", &log, "--archive", &target], b"");
     assert!(text.contains("no keys were given") && !text.contains("5e5e"), "{text}");
     assert_eq!(good(&verify, b""), clean);
@@ -303,6 +308,7 @@ fn a_log_that_is_written_verifies_clean() {
             good(&["verify", &log], b"");
         }
     }
+
     drop(input);
     assert_eq!(finish(writer).code, Some(0));
     assert!(good(&["verify", &log], b"").contains(&format!(" {} records, ", 2000 * rounds)));
@@ -329,6 +335,7 @@ fn tail_shows_the_last_records_or_some_from_a_position_on() {
     assert!(hex.starts_with(&format!("4\t{lsn}\t2")) && hex.ends_with("Z\t666f7572\n"), "{hex}");
     assert_eq!(aof(&["tail", &log, "-n", "1", "--from-id", "1"], b"").code, Some(2));
     assert!(refused(&["tail", "/no/such/directory"], b"").contains("/no/such/directory"));
+
     // The damage must be in a sealed segment. In the newest one it may look like an unfinished write.
     let (_other, log) = scratch();
     good(&["append", &log, "--segment-bytes", "16384"], &lines(300));
@@ -354,10 +361,12 @@ fn tail_follows_a_running_append() {
         assert_eq!(&seen, b"begun\n", "while the writer is idle");
         tail
     });
+
     let more = lines(200);
     for line in more.chunks(1000) {
         input.write_all(line).expect("it reads");
     }
+
     // They end by themselves while the writer is still open.
     for tail in [written, durable] {
         let done = finish(tail);
@@ -381,6 +390,7 @@ fn tail_ends_quietly_when_nobody_reads_it() {
         let done = finish(closed(words));
         assert_eq!((done.code, done.err.as_str()), (Some(0), ""), "{words:?}");
     }
+
     // A command that waits for more records ends with the next record.
     let mut tail = command(&["tail", &log, "--follow", "-n", "1"]).spawn().expect("aidb runs");
     let mut seen = [0; 100];

@@ -68,6 +68,7 @@ fn a_server_comes_back_with_keys_functions_and_users() {
         for args in &WRITES {
             ask(client, args);
         }
+
         for command in &["BACKUP", "BACKUP", "BACKUP", "FLUSHALL", "BACKUP"] {
             assert_eq!(ask(client, &[command]), "+OK");
         }
@@ -91,6 +92,7 @@ fn a_cluster_comes_back_as_a_cluster_and_as_a_server() {
     for args in &WRITES {
         ask(client, args);
     }
+
     assert_eq!(ask(client, &["ACL", "SETUSER", "default", "-flushall"]), "+OK");
     until(|| (cluster.node(1).connect().line_after("BACKUP") == "+OK\r\n").then_some(()));
     drop(cluster);
@@ -121,6 +123,7 @@ fn a_failed_and_late_backup_shows_until_the_next_one() {
     for field in &["aidb_backup_last_status:err", "aidb_backup_late:1"] {
         await_info(client, field);
     }
+
     let metrics = get(open_port(client), "/metrics").1;
     assert!(metrics.contains("\naidb_backup_last_status 0") && metrics.contains("\naidb_backup_late 1"));
     let log = fs::read_to_string(log).unwrap();
@@ -209,6 +212,7 @@ fn a_target_without_the_last_backup_gets_no_other_until_it_is_accepted() {
     for line in &["BACKUP ANEW", "BACKUP"] {
         client.ask(line, "+OK\r\n");
     }
+
     await_info(client, "aidb_backup_last_status:ok");
     drop(server);
     start(&format!("{target}.other")).connect().ask("BACKUP", "+OK\r\n");

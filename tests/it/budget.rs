@@ -32,6 +32,7 @@ fn the_budget_follows_maxmemory_and_holds_the_ends_of_lists() {
         client.expect("*200\r\n");
         client.read(200 * "$200\r\n\r\n".len() + 200 * element.len());
     }
+
     assert!(figure(&mut client, "aidb_memory_collection_bytes") > 1 << 20);
 
     // Less than the least budget counts as that.
@@ -58,10 +59,12 @@ fn compact_frees_deleted_values() {
             (1..40).map(|at| format!("{:x}", (key * 40 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
         client.ask(&format!("SET {key} {value}"), "+OK\r\n");
     }
+
     let before = compact(&mut client, 1);
     for key in 0..100 {
         client.ask(&format!("DEL {key}"), ":1\r\n");
     }
+
     let after = compact(&mut client, 2);
     assert!(after < before / 3 * 2, "{after} of {before} bytes");
     client.ask("DBSIZE", ":100\r\n");

@@ -81,12 +81,14 @@ fn create(servers: &Servers) -> Vec<Raw> {
         raw.ask(&format!("CLUSTER ADDSLOTS {at}"), "+OK\r\n");
         raw.ask(&format!("CLUSTER SET-CONFIG-EPOCH {at}"), "+OK\r\n");
     }
+
     for raw in &mut tools[1..3] {
         servers.meet(raw, 0);
     }
     for raw in &mut tools[..3] {
         until(|| (text(raw, "CLUSTER NODES").lines().count() == 3).then_some(()));
     }
+
     let info = text(&mut tools[1], "CLUSTER INFO");
     assert!(info.contains("aidb_cluster_copies:3\r\n") && info.contains("aidb_cluster_groups_here:32\r\n"), "{info}");
     // This figure follows the reports of health, which come a moment later.
@@ -101,6 +103,7 @@ fn create(servers: &Servers) -> Vec<Raw> {
     for key in 0..KEYS {
         until(|| client.ask(&["SET", &format!("key:{key}"), &key.to_string()]).then_some(()));
     }
+
     until(|| client.ask(&["HSET", "hash", "field", "1"]).then_some(()));
     servers.meet(&mut tools[0], 3);
     settle(&mut tools, 24);
@@ -112,11 +115,13 @@ fn share_functions(nodes: &mut [Raw]) {
     for raw in nodes.iter_mut() {
         raw.ask(LOAD, "$3\r\nlib\r\n");
     }
+
     nodes[1].ask(&LOAD.replace("GET", "TYPE"), "-ERR Library 'lib' already exists\r\n");
     nodes[2].ask(&LOAD.replace("=lib", "=other"), "-ERR Function get already exists\r\n");
     for raw in nodes.iter_mut() {
         raw.ask("FUNCTION DELETE lib", "+OK\r\n");
     }
+
     nodes[0].ask("FUNCTION DELETE never", "-ERR Library not found\r\n");
     nodes[3].ask(LOAD, "$3\r\nlib\r\n");
     nodes[0].ask("MULTI", "+OK\r\n");
@@ -170,6 +175,7 @@ fn four_nodes_share_three_copies() {
     let mut client = Client::new(&servers.addresses);
     until(|| client.ask(&["FCALL", "get", "1", "key:7"]).then_some(()));
     assert_eq!(client.reply, "7\r\n");
+
     // Leases and settings need a majority of the meta group, in which the node that stayed away has no vote now.
     until(|| (nodes[1].line_after("CONFIG SET cluster-replace-after 0") == "+OK\r\n").then_some(()));
 

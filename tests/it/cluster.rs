@@ -184,15 +184,18 @@ impl<'c> Client<'c> {
                 return false;
             }
         }
+
         if self.exchange(args).is_none() {
             self.connection = None;
             return false;
         }
+
         if let Some(moved) = self.reply.strip_prefix("-MOVED ") {
             let address = moved.trim_end().split(' ').nth(1).expect("slot and address").parse().expect("an address");
             self.connect(address);
             return false;
         }
+
         if self.reply.starts_with("-CLUSTERDOWN") {
             self.connection = None;
             return false;
@@ -264,6 +267,7 @@ fn a_killed_leader_costs_no_acknowledged_write() {
             until(|| (total.load(Ordering::Relaxed) > seen).then_some(()));
         }
     };
+
     let reads: u64 = thread::scope(|scope| {
         let load = Stop(&stop);
         for writer in 0..WRITERS {
@@ -273,6 +277,7 @@ fn a_killed_leader_costs_no_acknowledged_write() {
             let stop = &stop;
             scope.spawn(move || write(addresses, writer, acknowledged, total, stop));
         }
+
         let readers: Vec<_> = (0..READERS)
             .map(|reader| {
                 let addresses = &addresses;
@@ -281,6 +286,7 @@ fn a_killed_leader_costs_no_acknowledged_write() {
                 scope.spawn(move || read(addresses, reader, acknowledged, stop))
             })
             .collect();
+
         for _ in 0..KILLS {
             more(ROUND_WRITES_MIN);
             let killed = cluster.kill_leader();
@@ -294,6 +300,7 @@ fn a_killed_leader_costs_no_acknowledged_write() {
         drop(load);
         readers.into_iter().map(|reader| reader.join().expect("no read was old")).sum()
     });
+
     let mut client = Client::new(&addresses);
     for key in 0..acknowledged.len() {
         until(|| check(&mut client, key, &acknowledged).then_some(()));
@@ -340,10 +347,12 @@ fn who_was_away_while_the_log_was_cut_gets_all_data() {
     for number in 0..3 * KEYS {
         until(|| client.ask(&["SET", &format!("key:{}", number % KEYS), &value(number)]).then_some(()));
     }
+
     for at in (0..NODES).filter(|at| *at != away) {
         let bytes = bytes_in(&cluster.dir.path().join(at.to_string()).join("cluster/raft"));
         assert!(bytes < LOG_BYTES_MAX, "node {} has a log of {bytes} bytes", at + 1);
     }
+
     // From now on a majority needs the node that was away.
     cluster.revive(away);
     cluster.kill_leader();
@@ -364,12 +373,14 @@ fn who_has_lost_its_directory_begins_anew_and_gets_all_data() {
     for number in 0..KEYS {
         until(|| client.ask(&["SET", &format!("key:{number}"), &number.to_string()]).then_some(()));
     }
+
     let lost = cluster.kill_leader();
     std::fs::remove_dir_all(cluster.dir.path().join(lost.to_string())).expect("it is there");
     cluster.revive(lost);
     // It knows best whether it has all data.
     let mut raw = cluster.node(lost).connect();
     until(|| crate::membership::leads(&mut raw, addresses[lost]));
+
     // From now on a majority needs it.
     cluster.nodes[(lost + 1) % NODES].take().expect("it runs").kill();
     for number in 0..KEYS {
@@ -428,6 +439,7 @@ fn clients_learn_where_to_go() {
             let reached = raw.line_after("EVAL \"return redis.call('GET', 'foo')\" 1 {tag}a");
             assert!(reached.starts_with("-CROSSSLOT "), "{reached}");
         }
+
         raw.ask("EVAL \"return 1\" 0", ":1\r\n");
         raw.ask("MSET {tag}b 1 other 2", "-CROSSSLOT Keys in request don't hash to the same slot\r\n");
         raw.ask("MULTI", "+OK\r\n");
@@ -436,6 +448,7 @@ fn clients_learn_where_to_go() {
         raw.ask("CLUSTER KEYSLOT {tag}a", ":8338\r\n");
         raw.send("CLUSTER SLOTS\r\n");
         assert_eq!(raw.line(), "*3\r\n");
+
         for (address, (first, last)) in cluster.addresses.iter().zip(PARTS) {
             let slots = ["*3", &format!(":{first}"), &format!(":{last}"), "*4", "$9", "127.0.0.1"];
             for line in &slots {
@@ -446,6 +459,7 @@ fn clients_learn_where_to_go() {
             assert_eq!(raw.line(), "*0\r\n");
         }
     }
+
     let list = cluster.list();
     let dir = cluster.dir.path();
     let port = cluster.addresses[0].port().to_string();
@@ -463,6 +477,7 @@ fn each_node_has_a_part_of_the_keys() {
     for key in 0..KEYS {
         until(|| client.ask(&["SET", &format!("key:{key}"), "1"]).then_some(()));
     }
+
     let mut sum = 0;
     for at in 0..NODES {
         let mut raw = cluster.node(at).connect();
@@ -482,20 +497,24 @@ fn each_node_has_a_part_of_the_keys() {
                 break;
             }
         }
+
         assert!(keys.len() > KEYS / 5, "{} of {KEYS} keys", keys.len());
         assert_eq!((count(&mut raw, "DBSIZE"), count(&mut raw, "KEYS *")), (keys.len(), keys.len()));
         assert!(text(&mut raw, "INFO keyspace").contains(&format!("db0:keys={},", keys.len())));
         assert!(keys.contains(&text(&mut raw, "RANDOMKEY")));
+
         // One pipeline over all slot groups that the node leads.
         raw.send(keys.iter().map(|key| format!("INCR {key}\r\nGET {key}\r\n")).collect::<String>());
         for _ in &keys {
             raw.expect(":2\r\n$1\r\n2\r\n");
         }
+
         let slot = count(&mut raw, &format!("CLUSTER KEYSLOT {}", keys.first().expect("it has some")));
         assert!(count(&mut raw, &format!("CLUSTER COUNTKEYSINSLOT {slot}")) > 0);
         assert!(count(&mut raw, &format!("CLUSTER GETKEYSINSLOT {slot} 10")) > 0);
         sum += keys.len();
     }
+
     assert_eq!(sum, KEYS);
     cluster.node(0).connect().ask("FLUSHALL", "+OK\r\n");
     let left = |at: usize| count(&mut cluster.node(at).connect(), "DBSIZE");
@@ -519,6 +538,7 @@ fn who_waits_for_a_key_hears_where_its_slot_has_gone() {
     stays.send(format!("BLPOP {own} 0\r\n"));
     until_blocked(&mut other, 2);
     cluster.revive(2);
+
     // On a busy machine the third node may win an election before the slot is back.
     let line = moved.line();
     let redirect = |at: usize| format!("-MOVED 12182 {}\r\n", addresses[at]);
@@ -565,6 +585,7 @@ fn an_older_copy_of_a_directory_undoes_nothing() {
     copy_dir(&own, &copy);
     cluster.revive(2);
     cluster.settle();
+
     // The second node has seen the later state of the third one, and misses the writes that the other two acknowledge.
     cluster.nodes[1].take().expect("it runs").terminate();
     fill(&addresses, KEYS, "new");
@@ -596,6 +617,7 @@ fn one_node_is_enough_to_get_all_data_out() {
     let mut cluster = Cluster::start();
     fill(&cluster.addresses, KEYS, "value");
     cluster.settle();
+
     // One node ends cleanly, another one does not.
     cluster.nodes[0].take().expect("it runs").terminate();
     cluster.nodes.iter_mut().filter_map(Option::take).for_each(Process::kill);
@@ -615,10 +637,12 @@ fn one_node_is_enough_to_get_all_data_out() {
         let (done, told) = run(&["import".as_ref(), &file, "--data-dir".as_ref(), &whole]);
         assert!(done && told.contains(&format!("{KEYS} keys imported")), "{told}");
     }
+
     // They continue as before.
     for at in 0..NODES {
         cluster.revive(at);
     }
+
     let mut client = Client::new(&cluster.addresses);
     until(|| client.ask(&["GET", "key:7"]).then_some(()));
     assert_eq!(client.reply, "value\r\n");
@@ -635,6 +659,7 @@ fn a_cluster_begins_with_the_data_of_a_single_server() {
     for key in 0..KEYS {
         raw.ask(&format!("SET key:{key} {key}"), "+OK\r\n");
     }
+
     raw.ask("RPUSH list a b c", ":3\r\n");
     raw.ask(
         r##"FUNCTION LOAD "#!lua name=one\nredis.register_function('one', function() return 1 end)""##,
@@ -643,6 +668,7 @@ fn a_cluster_begins_with_the_data_of_a_single_server() {
     raw.ask("SAVE", "+OK\r\n");
     server.terminate();
     let before = image(&single);
+
     for source in [single.clone(), single.join("dump.rdb")] {
         let mut cluster = Cluster::load(Some(source), &[]);
         cluster.settle();
@@ -655,6 +681,7 @@ fn a_cluster_begins_with_the_data_of_a_single_server() {
             until(|| client.ask(&["GET", &format!("key:{key}")]).then_some(()));
             assert_eq!(client.reply, format!("{key}\r\n"));
         }
+
         until(|| client.ask(&["LPOP", "list"]).then_some(()));
         assert_eq!(client.reply, "a\r\n");
         until(|| (cluster.node(1).connect().line_after("FUNCTION LIST") == "*1\r\n").then_some(()));
@@ -686,6 +713,7 @@ fn a_backup_of_any_node_is_a_consistent_cut() {
             }
             number
         });
+
         let _stop = Stop(&stop);
         for save in 0..SAVES {
             let before = acknowledged.load(Ordering::SeqCst);
@@ -700,6 +728,7 @@ fn a_backup_of_any_node_is_a_consistent_cut() {
         stop.store(true, Ordering::Relaxed);
         writer.join().expect("it writes")
     });
+
     let mut last = 0;
     for save in 0..SAVES {
         let server = Process::start(&cluster.dir.path().join(format!("restored{save}")), &["--engine", "memory"]);
@@ -723,6 +752,7 @@ fn messages_reach_listeners_wherever_they_are() {
     for raw in &mut listeners {
         raw.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
     }
+
     cluster.node(1).connect().ask("PUBLISH news hi", ":1\r\n");
     for raw in &mut listeners {
         raw.expect("*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2\r\nhi\r\n");
@@ -749,6 +779,7 @@ fn what_a_cluster_says_of_itself_is_true() {
     cluster.settle();
     let mut raw = cluster.node(0).connect();
     raw.ask("SET bar 1", "+OK\r\n");
+
     // The second follower may have confirmed the write already.
     let confirmed = raw.line_after("WAIT 1 0");
     assert!([":1\r\n", ":2\r\n"].contains(&confirmed.as_str()), "{confirmed}");
@@ -773,6 +804,7 @@ fn what_a_cluster_says_of_itself_is_true() {
             .any(|line| line.contains(&dead) && line.contains(" master,fail "))
             .then_some(())
     });
+
     raw.ask("SET bar 2", "+OK\r\n");
     raw.ask("WAIT 1 0", ":1\r\n");
     raw.ask("WAIT 2 50", ":1\r\n");
@@ -793,11 +825,13 @@ fn no_event_tells_of_a_write_that_nobody_confirmed() {
     for at in 1..NODES {
         cluster.nodes[at].take().expect("it runs").kill();
     }
+
     writer.send("SET {bar}lost 1\r\n");
     assert!(!writer.rest().contains("OK"));
     for at in 1..NODES {
         cluster.revive(at);
     }
+
     cluster.settle();
     cluster.node(0).connect().ask("SET {bar}kept 1", "+OK\r\n");
     listener.expect(event("{bar}kept"));

@@ -113,6 +113,7 @@ fn a_node_without_a_majority_tells_only_its_state() {
     for at in 1..3 {
         cluster.nodes[at].take().expect("it runs").kill();
     }
+
     until(|| admin.line_after("ACL SETUSER late on").starts_with("-CLUSTERDOWN").then_some(()));
     let mut admin = log_in(cluster.node(0), "secret");
     assert!(admin.line_after("CONFIG GET requirepass").starts_with("-CLUSTERDOWN"));
@@ -141,6 +142,7 @@ fn a_refused_setting_changes_no_node() {
     for at in 0..3 {
         has(at, "1800");
     }
+
     assert!((0..3).all(|at| lets_in(cluster.node(at), "default", "any")));
     change(&mut admin, both);
     for at in 0..3 {

@@ -121,6 +121,7 @@ impl Redis {
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let ready = lines.any(|line| line.is_ok_and(|line| line.contains("Ready to accept connections")));
         assert!(ready, "redis-server ends at once");
+
         // Keep the pipe open: the process must not fail to print.
         std::thread::spawn(move || lines.for_each(drop));
         Some(Redis { child, dir, address })
@@ -204,6 +205,7 @@ fn arguments(docs: &Value, found: &mut BTreeMap<String, String>) {
         };
         format!("[{}]", items(list).iter().map(one).collect::<Vec<_>>().join(", "))
     }
+
     let Value::Map(commands) = docs else { panic!("a map, not {docs:?}") };
     for (name, doc) in commands {
         let Value::Map(doc) = doc else { panic!("a map, not {doc:?}") };
@@ -229,6 +231,7 @@ fn commands_are_described_as_by_redis() {
     if redis_version("redis-server") != Some("7.0") {
         return crate::support::skip("the redis-server here is not of version 7.0");
     }
+
     let theirs = everything(redis.address);
     let ours = everything(InProcess::start(&[]).address());
     let mut wrong = Vec::new();
@@ -241,6 +244,7 @@ fn commands_are_described_as_by_redis() {
             assert!(!theirs.contains_key(name), "{name} is not newer");
             continue;
         }
+
         let same = theirs.get(fact) == Some(ours);
         let meant = DIFFERENCES.iter().any(|(difference, _)| difference == fact);
         if same == meant {

@@ -36,6 +36,7 @@ fn a_scrub_finds_damage_and_writes_the_manifest_anew() {
     for key in 0..30 {
         db.put(key.to_string(), noise(key)).unwrap();
     }
+
     let table = flip(dir.path(), ".sst");
     let manifest = flip(dir.path(), "MANIFEST");
     until(|| {
@@ -70,6 +71,7 @@ fn a_replica_replaces_damaged_files_by_a_full_copy() {
     for key in 0..40 {
         writer.ask(&format!("SET {key} {}", noise(key)), "+OK\r\n");
     }
+
     for part in ["", "MANIFEST", ".sst"] {
         let damaged = (!part.is_empty()).then(|| flip(second.path(), part));
         let replica = Process::start(second.path(), &["--replicaof", &address, "--scrub-every", "1s"]);
@@ -180,6 +182,7 @@ fn a_cluster_recovers_from_a_repaired_survivor_with_the_right_count() {
     for key in 0..40 {
         until(|| client.ask(&["SET", &key.to_string(), &noise(key)]).then_some(()));
     }
+
     let survivor = cluster.dir.path().join("0");
     until(|| (!text_after(&mut cluster.node(0).connect(), "INFO disk").contains("table_bytes:0\r")).then_some(()));
     cluster.nodes.fill_with(|| None);

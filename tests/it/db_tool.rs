@@ -40,6 +40,7 @@ fn get_and_scan_show_the_keys_of_a_server() {
     for request in ["MSET a 1 b 2", "RPUSH l x y", "JSON.SET j $ [1]", "SELECT 2", "SET a other"] {
         assert!(!client.line_after(request).starts_with('-'));
     }
+
     let run = |command, rest: &[&str]| aidb(&[&[command, dir.path().to_str().expect("text")], rest].concat());
     assert_eq!(["a", "l", "j"].map(|key| run("get", &[key]).unwrap()), ["1\n", "x\ny\n", "[1]\n"]);
     assert_eq!(run("get", &["a", "--db", "2"]).unwrap(), "other\n");
@@ -171,6 +172,7 @@ fn backups_are_made_listed_verified_purged_and_restored() {
         let made = aidb(&["backup", "create", &dir, &backups]).expect("made");
         assert!(made.starts_with(&format!("backup {number}: ")), "{made}");
     }
+
     let listed = aidb(&["backup", "list", &backups]).expect("listed");
     assert_eq!(listed.lines().count(), 3);
     assert!(aidb(&["backup", "verify", &backups]).expect("sound").contains("3 backups"));
@@ -196,6 +198,7 @@ fn a_range_is_compacted() {
     for number in 0..100 {
         db.delete(format!("user:{number:03}")).expect("deleted");
     }
+
     db.close().expect("closed");
     let tombstones = || {
         let levels = aidb(&["levels", dir]).expect("read");
@@ -203,6 +206,7 @@ fn a_range_is_compacted() {
             levels.lines().filter(|line| line.contains("..=")).filter_map(|line| line.split_whitespace().nth(4));
         columns.map(|count| count.parse::<u64>().expect("a number")).sum::<u64>()
     };
+
     assert!(aidb(&["compact", dir, "--keyspace", "nothing"]).expect_err("no keyspace").contains("nothing"));
     assert!(aidb(&["compact", dir, "--from", "user:0", "--to", "user:1"]).expect("done").contains("bytes of tables"));
     assert_eq!(tombstones(), 0);
@@ -262,11 +266,13 @@ fn every_file_is_dumped_and_damage_passed_over() {
             path.display()
         );
     }
+
     let table = find(".sst");
     let whole = dump(&table).expect("sound");
     assert!(whole.contains("\tPut\tuser:007\tvalue 7\\n") || whole.contains("\tPut\t\\x00\\x07\tevent"), "{whole}");
     let two = aidb(&["dump", &text(&table), "--limit", "2"]).expect("sound");
     assert_eq!(two.lines().filter(|line| line.contains("\tPut\t")).count(), 2);
+
     // One block is lost, the others are not; they are found even without the index.
     let entries = |text: &str| text.lines().filter(|line| line.contains("\tPut\t")).count();
     damage(&table, 3);
@@ -328,6 +334,7 @@ fn every_command_works_on_an_encrypted_database_with_its_keys_alone() {
     for number in 0..300 {
         db.put(format!("user:{number:03}"), "value").expect("written");
     }
+
     db.force_compaction().expect("compacted");
     db.put("user:last", "in the log").expect("written");
     db.close().expect("closed");
@@ -343,12 +350,14 @@ fn every_command_works_on_an_encrypted_database_with_its_keys_alone() {
         &["backup", "verify", &backups],
         &["restore", &backups, &again],
     ];
+
     for command in commands {
         let refused = aidb(command).expect_err("there is no key");
         assert!(refused.contains("encryption key 1 is needed"), "{command:?}: {refused}");
         let output = aidb(&[command, &["--key-file", &old]].concat()).expect("with its key");
         assert!(!output.is_empty(), "{command:?}");
     }
+
     assert!(aidb(&["levels", &dir, "--key-file", &old]).expect("read").contains("    key 1  "));
     assert!(aidb(&["backup", "list", &backups]).expect("needs no key").contains("backup 1: "));
     for file in image(scratch.path()).into_keys().filter(|file| !file.ends_with("LOCK")) {
@@ -360,6 +369,7 @@ fn every_command_works_on_an_encrypted_database_with_its_keys_alone() {
         let shown = aidb(&["dump", name, "--key-file", &old]).expect("with its key");
         assert!(aidb(&["dump", name]).map_or(true, |plain| plain != shown || !shown.contains("user:")), "{name}");
     }
+
     aidb(&["compact", &dir, "--key-file", &new]).expect("another key");
     std::fs::write(&new, line(2)).expect("written");
     assert_eq!(aidb(&["get", &dir, "user:last", "--key-file", &new]).expect("the new key is enough"), "in the log\n");

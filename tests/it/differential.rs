@@ -217,6 +217,7 @@ impl Pair {
             // `GT` and `LT` compare with the last deadline, so neither server may still be in the millisecond that set it.
             std::thread::sleep(Duration::from_millis(1));
         }
+
         let began = Instant::now();
         let [theirs, ours] =
             [&mut self.theirs, &mut self.ours].map(|connection| told(ask(connection, request), any_order));
@@ -228,6 +229,7 @@ impl Pair {
             self.meant += 1;
             return true;
         }
+
         let lines = [format!("{request:?}"), format!("  theirs {theirs}"), format!("  ours   {ours}")];
         self.wrong.push(lines.map(|line| line.chars().take(1000).collect::<String>()).join("\n"));
         false
@@ -280,6 +282,7 @@ fn compare_with_redis(requests: usize) {
             GROUPS.contains(&spec.group.name) && !UNFORESEEN.contains(&spec.name) && known.contains(spec.name)
         })
         .collect();
+
     let mut draw = Draw::new(seed);
     let mut meant = 0;
     let mut wrong = Vec::new();
@@ -300,6 +303,7 @@ fn compare_with_redis(requests: usize) {
             if is_open(&mut pair.theirs, &request) {
                 continue;
             }
+
             called.insert(spec.name);
             since.push(format!("{request:?}").chars().take(200).collect());
             if !pair.compare(spec, &request) {
@@ -309,6 +313,7 @@ fn compare_with_redis(requests: usize) {
                 pair.compare_states(&since);
                 since.clear();
             }
+
             if pair.wrong.len() >= WRONG_MAX {
                 break;
             }

@@ -99,6 +99,7 @@ impl Draw {
             ("setrange", "s1"),
             ("setrange", "b1"),
         ];
+
         let (name, key) = LARGE[self.below(LARGE.len())];
         let first = self.below(100);
         let count = 50 + self.below(400);
@@ -106,6 +107,7 @@ impl Draw {
         if name == "setrange" {
             return [words, vec![(first * 300).to_string(), "longer".repeat(count)]].concat();
         }
+
         for number in first..first + count {
             match name {
                 "hset" => words.push(format!("field{number}")),
@@ -134,6 +136,7 @@ impl Draw {
                 arguments.insert(1 + self.below(arguments.len()), option);
             }
         }
+
         self.sequence(spec, &arguments, &mut words);
         // A blocking command must keep its timeout.
         if words.len() > named && !spec.has(BLOCKING) && self.one_in(15) {
@@ -144,6 +147,7 @@ impl Draw {
                 _ => words[at] = self.of(ODD).to_owned(),
             }
         }
+
         // Otherwise the clock would decide about ids.
         if spec.name == "xadd" {
             for word in words.iter_mut().filter(|word| *word == "*") {
@@ -163,6 +167,7 @@ impl Draw {
             if argument.name.starts_with("num") && argument.kind == Kind::Integer {
                 number_at = Some(words.len());
             }
+
             let times = if argument.multiple { 1 + self.below(3) } else { 1 };
             for time in 0..times {
                 let is_introduced = !argument.token.is_empty() && argument.kind != Kind::PureToken;
@@ -171,6 +176,7 @@ impl Draw {
                 }
                 self.argument(spec, argument, words);
             }
+
             if let Some(at) = number_at.filter(|_| argument.multiple) {
                 words[at] = times.to_string();
                 number_at = None;
@@ -215,6 +221,7 @@ impl Draw {
         {
             return word;
         }
+
         match (name, kind) {
             // No key may expire while the test runs, except for those that have already expired.
             ("seconds", _) => self.of(&["1000", "2000", "5000000"]),

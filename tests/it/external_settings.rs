@@ -18,6 +18,7 @@ fn variables_stand_between_file_and_flags_and_stay_out_of_the_file() {
         ("AIKV_MASTERAUTH", "hidden"),
         ("AIKV_REQUIREPASS", ""),
     ]);
+
     start.envs([
         ("AIKV_HTTP_PORT", "tcp://10.0.0.1:80"),
         ("AIKV_SERVICE_HOST", "10.0.0.1"),
@@ -52,6 +53,7 @@ fn a_new_password_in_its_file_replaces_the_old_one_after_users_were_saved() {
             "--requirepass-file",
             password.to_str().unwrap(),
         ];
+
         for (saved, word) in [("\u{feff}first\r\n\r\n", "first"), ("second", "second")] {
             fs::write(&password, saved).unwrap();
             let server = Process::start(dir.path(), &flags);
@@ -64,6 +66,7 @@ fn a_new_password_in_its_file_replaces_the_old_one_after_users_were_saved() {
             client.ask("CONFIG SET requirepass third", "+OK\r\n");
             assert!(client.line_after(save).contains("change it there"));
         }
+
         assert!(refusal(dir.path(), &[&flags[..], &["--requirepass", "x"]].concat()).contains("both set"));
         for saved in ["\n", "one\ntwo\n"] {
             fs::write(&password, saved).unwrap();

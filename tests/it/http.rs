@@ -52,6 +52,7 @@ fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
     for name in words.filter(|word| word.starts_with("aidb_")) {
         assert!(metrics.contains(&format!("TYPE {name} ")), "{name}");
     }
+
     cluster.nodes.truncate(1);
     until(|| (get(address, "/readyz?reads").0 == 503).then_some(()));
     let dead = cluster.addresses[1];
@@ -119,6 +120,7 @@ fn odd_requests_are_refused_and_silent_peers_lock_nobody_out() {
     ] {
         assert_eq!(&exchange(address, request)[9..12], status);
     }
+
     assert!(exchange(address, "GET /healthz HTTP/1.1\r\n\r\n").contains("\r\ndate: "));
     let mut silent: Vec<Raw> = (0..50).map(|_| Raw::connect(address)).collect();
     assert_eq!(get(address, "/readyz").0, 200);

@@ -46,6 +46,7 @@ fn load(connection: usize, address: SocketAddr, ledger: &mut Ledger, acknowledge
             entry.1 = number;
             input.extend(request(&["SET", &key(connection, number % KEYS_PER_CONNECTION), &value(number)]));
         }
+
         if stream.write_all(&input).is_err() {
             return;
         }
@@ -100,6 +101,7 @@ fn killed_again_and_again(kills: u64, settings: &[&str]) {
             server.kill();
         });
     }
+
     let server = Process::start(dir.path(), settings);
     verify(&server, &ledgers);
     let writes: u64 = ledgers.iter().map(|ledger| ledger.next).sum();

@@ -97,6 +97,7 @@ impl Network {
         let script =
             "ip link set lo up; ip link add lan type bridge; ip addr add 10.0.0.100/24 dev lan; ip link set lan up";
         let switch = Holder::start(&["--net"], script, &[]);
+
         // A thread of its own, as the one that runs the test may run others.
         let run = move || {
             let network = File::open(format!("/proc/{}/ns/net", switch.pid())).expect("it runs");

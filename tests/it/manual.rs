@@ -39,6 +39,7 @@ fn found(machines: &mut [Machine; 3]) {
     for machine in machines.iter() {
         machine.run(&block(SERVICE, "Create the user"));
     }
+
     machines[0].run(command("head "));
     let line = std::fs::read(machines[0].file(secret)).expect("a secret");
     for machine in machines.iter_mut() {

@@ -59,6 +59,7 @@ fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
     writer.write(300);
     follow(redis.address, master.address);
     follow(replica.address, master.address);
+
     for _ in 0..KILLS {
         expect_same(master.address, redis.address);
         expect_same(master.address, replica.address);

@@ -49,6 +49,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
             let stop = &stop;
             scope.spawn(move || write(addresses, writer, acknowledged, total, stop));
         }
+
         more();
         let dir = cluster.dir.path().join("fourth");
         let port = fourth.port().to_string();
@@ -86,6 +87,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         more();
         drop(load);
     });
+
     let mut client = Client::new(&addresses);
     for key in 0..acknowledged.len() {
         until(|| check(&mut client, key, &acknowledged).then_some(()));
@@ -118,10 +120,12 @@ fn an_empty_node_that_starts_first_joins_the_others() {
     for node in &mut cluster.nodes {
         node.take().expect("it runs").kill();
     }
+
     std::fs::remove_dir_all(cluster.dir.path().join("0")).expect("it is there");
     for at in 0..3 {
         cluster.revive(at);
     }
+
     let mut raw = cluster.node(1).connect();
     until(|| leads(&mut raw, cluster.addresses[0]).filter(|line| !line.contains(&before)));
     until_whole(&cluster);
@@ -152,12 +156,14 @@ fn nodes_return_under_other_addresses() {
     for at in 0..3 {
         stop(&mut cluster, at);
     }
+
     for at in 0..3 {
         start(&mut cluster, at, moved[at]);
     }
     for other in &moved[1..] {
         cluster.node(0).connect().ask(&format!("CLUSTER MEET 127.0.0.1 {}", other.port()), "+OK\r\n");
     }
+
     until_whole(&cluster);
     let mut client = Client::new(&moved);
     until(|| client.ask(&["GET", "kept"]).then_some(()));

@@ -99,6 +99,7 @@ fn redis_moves_into_divided_slots_while_a_leader_dies() {
     ask(&mut master, &["MSET", "a", "1", "b", "2"]).expect("a write");
     catch_up(&cluster, &mut master);
     let expected = content(&mut master, 1);
+
     // The stream stops by name at a command that no slot can take.
     ask(&mut master, &["RENAME", "a", "b"]).expect("one server takes it");
     until(|| {
@@ -130,6 +131,7 @@ fn redis_moves_into_one_group_while_each_node_dies() {
     order(&cluster, "127.0.0.1", &redis.address.port().to_string());
     catch_up(&cluster, &mut master);
     let copies = info(&mut master, "stats", "sync_full");
+
     // The leader stays until it dies, so one of these kills meets it.
     for node in 0..cluster.nodes.len() {
         writer.write(200);
@@ -138,6 +140,7 @@ fn redis_moves_into_one_group_while_each_node_dies() {
         catch_up(&cluster, &mut master);
         cluster.revive(node);
     }
+
     catch_up(&cluster, &mut master);
     assert_eq!(info(&mut master, "stats", "sync_full"), copies);
     assert_ne!(info(&mut master, "stats", "sync_partial_ok"), "0");

@@ -58,6 +58,7 @@ fn late_and_refused_commands_are_counted() {
     assert!(reader.line().starts_with("-NOGROUP") && popper.line().starts_with("-UNBLOCKED"));
     assert!(admin.line_after("GET").starts_with("-ERR wrong number"));
     let info = text(admin, "INFO everything");
+
     for (start, end) in [
         ("errorstat_NOGROUP", "count=1"),
         ("errorstat_UNBLOCKED", "count=1"),
@@ -223,6 +224,7 @@ fn a_replica_may_delete_its_data_before_a_copy() {
     let replica = InProcess::start(&[&settings[..], &[("repl-diskless-load", "flush-before-load")]].concat());
     let client = &mut replica.connect();
     client.ask("SET old 1", "+OK\r\n");
+
     // This master never sends the rest of its copy.
     let _link = announce_copy(&replica, b"$1000\r\nREDIS");
     until("no keys", || !text(client, "INFO keyspace").contains("db0"));

@@ -26,11 +26,13 @@ fn data_is_for_its_owner_and_a_plain_copy_gets_a_warning() {
     for line in &["SET a 1", "SAVE", "BACKUP"] {
         server.connect().ask(line, "+OK\r\n");
     }
+
     server.connect().line_after("BGREWRITEAOF");
     server.terminate();
     for file in image(data.as_ref()).keys() {
         assert_eq!(rights(Path::new(data).join(file)), 0o600, "{file:?}");
     }
+
     assert_eq!(fs::read_to_string(log).unwrap().matches("is not encrypted").count(), 2);
     assert_eq!(rights(log), rights(keys), "other programs still read the log");
     tool(&["export", export, "--data-dir", data, "--key-file", keys]).unwrap();

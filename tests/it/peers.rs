@@ -112,6 +112,7 @@ fn facts(server: SocketAddr) -> BTreeSet<String> {
             }
         }
     }
+
     let libraries = ask(connection, &["FUNCTION", "LIST"]).expect("libraries");
     found.extend(items(&libraries).iter().map(shown));
     found
@@ -164,6 +165,7 @@ impl Rounds {
         let specs: Vec<Spec> =
             self.specs.iter().filter(|spec| ["", spec.group.name].contains(&focus)).copied().collect();
         let mut sent = Vec::new();
+
         for _ in 0..REQUESTS_PER_ROUND {
             let spec = &specs[self.draw.below(specs.len())];
             let request = if self.draw.below(60) == 0 { self.draw.large() } else { self.draw.request(spec) };
@@ -172,6 +174,7 @@ impl Rounds {
                 sent.push(format!("{request:?}").chars().take(200).collect());
             }
         }
+
         send_all(&mut self.master, RARE);
         for key in ["h3", "x5", "l1", "z1"] {
             self.restore(key);
@@ -223,6 +226,7 @@ fn aikv_follows_each_peer() {
         for replica in [twin.address, aikv.address()] {
             follow(replica, peer.address);
         }
+
         for _ in 0..Rounds::count() {
             for replica in [twin.address, aikv.address()] {
                 catch_up(&mut rounds.master, replica);
@@ -230,6 +234,7 @@ fn aikv_follows_each_peer() {
             expect_same(twin.address, aikv.address(), &requests);
             requests = rounds.next();
         }
+
         assert_eq!(info(&mut rounds.master, "stats", "sync_full"), "2");
         let is_left_out = |name: &&String| rounds.specs.iter().all(|spec| spec.name != *name);
         let left_out =
@@ -255,6 +260,7 @@ fn each_peer_follows_aikv() {
             expect_same(peer.address, aikv.address(), &requests);
             requests = rounds.next();
         }
+
         assert_eq!(info(&mut rounds.master, "stats", "sync_full"), "1");
         assert_eq!(info(&mut connect(peer.address, "resp3"), "stats", "unexpected_error_replies"), "0");
         println!("{} of {} write commands have succeeded", rounds.succeeded.len(), rounds.specs.len());
@@ -270,6 +276,7 @@ fn append_only_files_of_each_peer_load() {
         for _ in 0..4 {
             rounds.next();
         }
+
         send_all(&mut rounds.master, "CONFIG SET appendfsync always appendonly yes");
         let is_idle = |master: &mut Connection, what: &str| info(master, "persistence", what) == "0";
         until("the base is not written", || {
@@ -277,6 +284,7 @@ fn append_only_files_of_each_peer_load() {
         });
         follow(twin.address, peer.address);
         catch_up(&mut rounds.master, twin.address);
+
         // The log has the base alone at first, and then commands too.
         for more_rounds in [0, 4] {
             let requests: Vec<String> = (0..more_rounds).flat_map(|_| rounds.next()).collect();
@@ -305,6 +313,7 @@ fn a_write_that_aikv_lacks_stops_the_link_by_name() {
             if ask(master, &request).is_err() {
                 continue;
             }
+
             send_all(master, "DEL new");
             let aikv = InProcess::start(&[]);
             follow(aikv.address(), peer.address);

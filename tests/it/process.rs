@@ -42,10 +42,12 @@ fn settings_in_a_pipe_are_read_or_refused() {
         command.stdin(reader);
         command
     };
+
     for flags in [&["-"][..], &["--config", "/dev/stdin"]] {
         let (server, _output) = Process::run(&mut piped(flags, "requirepass secret\n"));
         assert!(server.connect().line_after("GET key").starts_with("-NOAUTH"), "{flags:?}");
     }
+
     for (flags, text, why) in [
         (&["-"][..], "", "no settings have come"),
         (&["-"], "daemonize yes\n", "cannot read a pipe again"),

@@ -63,11 +63,13 @@ fn hostile_input_leaves_the_server_serving() {
         (long_line.as_bytes(), "-ERR Protocol error: too big inline request\r\n"),
         (&[b"*", long_line.as_bytes()].concat(), "-ERR Protocol error: too big mbulk count string\r\n"),
     ];
+
     for (input, expected) in cases {
         let mut client = server.connect();
         let _ = client.try_send(input);
         assert_eq!(client.rest(), expected, "{:?}", String::from_utf8_lossy(&input[..input.len().min(30)]));
     }
+
     // The request announces data that never arrives: the server allocates nothing for it.
     let mut waiting = Vec::new();
     for input in [&b"*1000000000\r\n"[..], b"*2147483647\r\n$3\r\nabc\r\n", b"*1\r\n$536870912\r\nabc"] {
@@ -104,6 +106,7 @@ fn a_thousand_half_open_connections_are_borne() {
         client.send(["*", "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\nab", "PIN"][i % 3]);
         open.push(client);
     }
+
     let mut client = server.connect();
     client.ask("SET k v", "+OK\r\n");
     client.ask("GET k", "$1\r\nv\r\n");
@@ -190,6 +193,7 @@ fn clients_are_counted_listed_and_killed() {
         // The killed session may take a moment to end.
         again = server.connect();
     }
+
     first.ask("CLIENT KILL 1.2.3.4:5", "-ERR No such client\r\n");
     first.ask("QUIT", "+OK\r\n");
     assert_eq!(first.rest(), "");
@@ -242,6 +246,7 @@ fn a_peer_that_does_not_read_blocks_only_itself() {
     for _ in 0..100 {
         other.ask("PING", "+PONG\r\n");
     }
+
     for _ in 0..64 {
         assert_eq!(slow.bulk().expect("the value").len(), value.len());
     }

@@ -73,6 +73,7 @@ fn data_that_cannot_be_saved_is_kept_and_not_added_to() {
     let server = Process::start(dir.path(), MEMORY);
     let mut client = server.connect();
     client.ask("SET key value", "+OK\r\n");
+
     // A directory with this name prevents the file.
     let scratch = dir.path().join("dump.rdb");
     std::fs::create_dir_all(scratch.join("taken")).expect("made");
@@ -214,6 +215,7 @@ fn a_refused_import_takes_no_space() {
     assert!(code == Some(1) && text.contains("cut.rdb, at offset 8388625"), "{text}");
     let mut dirs = vec![disk];
     let mut bytes = 0;
+
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(dir).expect("listed") {
             let entry = entry.expect("listed");

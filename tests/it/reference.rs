@@ -156,11 +156,13 @@ fn the_page_of_settings_is_current() {
             None => sections.push((parameter.section, row)),
         }
     }
+
     sections.sort_by_key(|(section, _)| ["server", "storage", "cluster"].map(|first| first != *section));
     for (section, rows) in sections {
         let head = "| setting | default | values | live | meaning |\n|---|---|---|---|---|";
         write!(text, "\n## Section `[{section}]`\n\n{head}\n{rows}").expect("a string grows");
     }
+
     for (effect, opening) in [
         (Effect::Fixed, "## Missing features\n\nThese settings accept only their default:"),
         (

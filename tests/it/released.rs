@@ -83,6 +83,7 @@ mod nodes {
             node.forget_moment(id);
             node.forget_old_moments();
         };
+
         let _ = (Roster::found, Members::founders, ReplicaStore::<StdEnv>::life, StoppedGroup::<StdEnv>::life);
         let number = |standing| match standing {
             Standing::In => 1,

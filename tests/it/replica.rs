@@ -51,6 +51,7 @@ pub(crate) fn content(connection: &mut Connection, databases: usize) -> BTreeSet
                 "ReJSON-RL" | "MBbloom--" => ask(connection, &["DUMP", &key]),
                 _ => ask(connection, &["GET", &key]),
             };
+
             let expiry = shown(&ask(connection, &["PEXPIRETIME", &key]).expect("a time"));
             // A score of -0 is 0 here.
             let value = told(read, kind == "set" || kind == "hash").replace("(-0", "(0");
@@ -130,6 +131,7 @@ impl Writer {
             .map(|found| &**found)
             .collect();
         let mut queued = 0;
+
         for number in 0..requests {
             if number % 50 == 0 {
                 let _ = ask(&mut self.connection, &["SELECT", &self.draw.below(DATABASES).to_string()]);
@@ -138,6 +140,7 @@ impl Writer {
                 queued = 1 + self.draw.below(5);
                 let _ = ask(&mut self.connection, &["MULTI"]);
             }
+
             let request = match self.draw.below(30) {
                 0 => self.draw.large(),
                 _ => {
@@ -145,6 +148,7 @@ impl Writer {
                     self.draw.request(spec)
                 }
             };
+
             let _ = match self.draw.below(10) {
                 _ if self.is_beside_redis && is_by_name(&request) => Ok(Value::Nil),
                 0 => {
@@ -153,6 +157,7 @@ impl Writer {
                 }
                 _ => ask(&mut self.connection, &request),
             };
+
             if queued > 0 {
                 queued -= 1;
                 if queued == 0 || number + 1 == requests {
@@ -168,6 +173,7 @@ fn copies_random_commands(engine: &str) {
     let dir = tempfile::tempdir().expect("a directory");
     let replica = InProcess::start(&[("engine", engine), ("dir", dir.path().to_str().expect("text"))]);
     let mut writer = Writer::new(master.address, 7).beside_redis();
+
     // No pause before a copy, in which other replicas could join.
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("a setting");
     let requests = scaled(300, 1000) as usize;
@@ -207,6 +213,7 @@ fn killed_replica_goes_on(flags: &[&str]) {
     follow(replica.address, master.address);
     writer.write(300);
     expect_same(master.address, replica.address);
+
     for kill in 0..kills {
         if kill == kills / 2 {
             ask(&mut connect(replica.address, "resp3"), &["BGREWRITEAOF"]).expect("a rewrite");

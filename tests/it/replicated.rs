@@ -96,6 +96,7 @@ fn every_node_takes_every_call() {
             (vec![round], vec![1])
         );
     }
+
     let before = nodes[1].snapshot().unwrap();
     let mut batch = WriteBatch::new();
     batch.put("zebra", "1");
@@ -171,6 +172,7 @@ fn wrong_settings_are_refused_at_once() {
     ] {
         refused(open(cluster), invalid.clone(), words);
     }
+
     assert!(!site.path("new").exists());
     DB::open(site.path("plain"), Options::default()).unwrap().close().unwrap();
     refused(site.open("plain", site.alone()), invalid.clone(), "Cluster::founded_on");
@@ -205,6 +207,7 @@ fn nodes_join_are_replaced_and_leave() {
             (nodes.len() == count && nodes.iter().all(|node| node.votes && node.lag == Some(0))).then_some(())
         });
     };
+
     refused(nodes[0].forget(&site.addresses[2]), ErrorKind::InvalidArgument, "add one first");
     nodes.push(site.open(3, Cluster::join(&site.addresses[3], &site.addresses[1]).timeout(PATIENCE)).unwrap());
     all_vote(&nodes[3], 4);
@@ -289,6 +292,7 @@ fn options_are_honoured_or_refused() {
             aidb::lsm::Verdict::Remove
         }
     }
+
     let site = Site::new(11);
     let invalid = ErrorKind::InvalidArgument;
     DB::open(site.path("backup"), Options::default()).unwrap().close().unwrap();
@@ -316,6 +320,7 @@ fn a_founder_that_has_lost_its_disk_serves_no_second_map() {
     for db in &nodes {
         until(|| (db.status().ok()?.nodes.iter().filter(|node| node.votes).count() == 3).then_some(()));
     }
+
     nodes[1].put("apple", "red").unwrap();
     drop(nodes);
 
@@ -469,6 +474,7 @@ fn tasks_of_any_runtime_take_turns_at_a_lock() {
         db.transact(Txn::new().when(lock.held()).put("count", next)).await?;
         lock.unlock_async().await
     };
+
     // This runtime has no timers.
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let tasks: Vec<_> = (0..20).map(|_| runtime.spawn(increment(db.to_async().with_timeout(PATIENCE)))).collect();

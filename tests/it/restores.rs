@@ -177,11 +177,13 @@ fn a_cluster_restores_itself_only_when_all_nodes_are_empty() {
     ask(&["SET", "a", "saved"]);
     back_up();
     ask(&["SET", "a", "later"]);
+
     for (lost, expected) in [(1, "later"), (3, "saved")] {
         cluster.nodes.fill_with(|| None);
         for at in 0..lost {
             fs::remove_dir_all(cluster.dir.path().join(at.to_string())).unwrap();
         }
+
         let http = free_port();
         let own = format!("{flags} --cluster-nodes {list} --port {} --http-port {}", addresses[0].port(), http.port());
         std::thread::scope(|scope| {

@@ -18,6 +18,7 @@ fn a_transaction_is_executed_at_once_with_session_commands_in_between() {
             client.line();
         }
     }
+
     other.ask("EXISTS k", ":0\r\n");
     client.ask("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n");
     client.ask("EXISTS k", ":0\r\n");
@@ -54,6 +55,7 @@ fn a_watched_key_that_changes_ends_the_transaction() {
         ("COPY other there DB 1", true),
         ("SWAPDB 0 2", true),
     ];
+
     for (change, holds) in cases {
         client.ask("WATCH there absent", "+OK\r\n");
         other.send(format!("{change}\r\n"));
@@ -62,6 +64,7 @@ fn a_watched_key_that_changes_ends_the_transaction() {
         client.expect("+OK\r\n+QUEUED\r\n");
         client.expect(if holds { "*1\r\n+PONG\r\n" } else { "*-1\r\n" });
     }
+
     client.send("WATCH there\r\nSET there mine\r\nMULTI\r\nPING\r\nEXEC\r\n");
     client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n*-1\r\n");
     client.send("WATCH there\r\nSET there mine\r\nUNWATCH\r\nMULTI\r\nPING\r\nEXEC\r\n");
@@ -94,12 +97,14 @@ fn messages_reach_who_listens_in_the_order_they_were_sent() {
     for number in 0..100 {
         client.ask(&format!("PUBLISH news {number}"), ":3\r\n");
     }
+
     for number in 0..100 {
         let text = number.to_string();
         listener.expect(array(&["message", "news", &text]));
         listener.expect(array(&["pmessage", "n*", "news", &text]));
         modern.expect(array(&["message", "news", &text]).replace('*', ">"));
     }
+
     client.ask("PUBSUB NUMSUB news none", "*4\r\n$4\r\nnews\r\n:2\r\n$4\r\nnone\r\n:0\r\n");
     client.ask("PUBSUB NUMPAT", ":1\r\n");
 
@@ -159,6 +164,7 @@ fn statistics_count_calls_errors_hits_and_begin_again_when_told() {
     for _ in 0..5 {
         client.line();
     }
+
     client.expect("-ERR unknown command 'NOSUCH', with args beginning with: \r\n");
     let mut info = |section: &str| {
         client.send(format!("INFO {section}\r\n"));
@@ -189,11 +195,13 @@ fn who_waits_first_is_served_first_and_nobody_else_sees_the_element() {
         until_blocked(&mut client, number + 1);
         waiting.push(waiter);
     }
+
     client.send("RPUSH q a b\r\nLLEN q\r\n");
     client.expect(":2\r\n:0\r\n");
     waiting[0].expect(array(&["q", "a"]) + "+PONG\r\n");
     waiting[1].expect(array(&["q", "b"]) + "+PONG\r\n");
     client.ask("EXISTS q", ":0\r\n");
+
     // In a transaction they read the remaining elements.
     client.send("MULTI\r\nRPUSH none x y\r\nLPOP none\r\nBLPOP q 0\r\nEXEC\r\n");
     client.expect("+OK\r\n".to_owned() + &"+QUEUED\r\n".repeat(3) + "*3\r\n:2\r\n$1\r\nx\r\n*-1\r\n");
@@ -216,6 +224,7 @@ fn waiting_ends_by_time_by_word_and_when_the_client_goes() {
         client.ask(&format!("CLIENT UNBLOCK 2{how}"), ":1\r\n");
         waiter.expect(reply);
     }
+
     client.ask("CLIENT UNBLOCK 2", ":0\r\n");
     gone.send("BLPOP q 0\r\n");
     until_blocked(&mut client, 1);
@@ -237,6 +246,7 @@ fn an_element_passes_through_a_chain_of_moves_at_once() {
         until_blocked(&mut client, number + 1);
         waiters.push(waiter);
     }
+
     client.ask("RPUSH a 1", ":1\r\n");
     waiters[0].expect("$1\r\n1\r\n");
     waiters[1].expect("$1\r\n1\r\n");
@@ -254,6 +264,7 @@ fn writers_wait_out_a_pause_and_go_on_where_they_were() {
     server.connect().ask("CLIENT PAUSE 100000000 WRITE", "+OK\r\n");
     client.send("GET k\r\nSET k 1\r\nGET k\r\n");
     client.expect("$-1\r\n");
+
     // Both arrived at once: without a pause the second one would be done by now.
     other.ask("EXEC", "*1\r\n$-1\r\n");
     server.connect().ask("CLIENT UNPAUSE", "+OK\r\n");
@@ -276,10 +287,12 @@ fn commands_are_shown_to_those_who_look() {
         let line = monitor.line();
         assert!(line.contains(" [1 127.0.0.1:") && line.ends_with(&format!("] {expected}\r\n")), "{line}");
     }
+
     monitor.ask("RESET", "+RESET\r\n");
     let mut client = server.connect();
     client.ask("SLOWLOG RESET", "+OK\r\n");
     client.ask("GET k", "$-1\r\n");
+
     // Both commands before this one; a command is logged after it has ended.
     client.ask("SLOWLOG LEN", ":2\r\n");
     client.ask("CONFIG SET slowlog-log-slower-than -1 slowlog-max-len 1", "+OK\r\n");
@@ -321,6 +334,7 @@ fn the_last_event_of_a_key_tells_whether_it_exists() {
                 });
             }
         });
+
         let exists = client.line_after("EXISTS k") == ":1\r\n";
         client.ask("PUBLISH __keyspace@0__:k end", ":1\r\n");
         let mut last = None;
@@ -369,11 +383,13 @@ fn consumers_that_wait_are_served_in_turn_and_told_when_their_group_is_gone() {
         until_blocked(&mut client, number + 1);
         waiters.push(waiter);
     }
+
     for (id, waiter) in [("1-0", 0), ("2-0", 1)] {
         client.ask(&format!("XADD s {id} a 1"), &bulk(id));
         waiters[waiter]
             .expect(format!("*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n$3\r\n{id}\r\n*2\r\n$1\r\na\r\n$1\r\n1\r\n"));
     }
+
     // The third consumer already exists, and has no pending entries.
     client.ask("XGROUP DELCONSUMER s g c2", ":0\r\n");
     client.ask(
@@ -389,6 +405,7 @@ fn consumers_that_wait_are_served_in_turn_and_told_when_their_group_is_gone() {
         ("PEXPIRE s 1", ":1\r\n", gone),
         ("SET s text", "+OK\r\n", "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"),
     ];
+
     for (request, reply, error) in ends {
         client.ask(request, reply);
         waiters[2].expect(error);
@@ -456,6 +473,7 @@ fn a_blocked_consumer_claims_entries_that_become_idle_or_are_returned() {
         assert!(waiter.line().starts_with(':'));
         waiter.expect(format!(":{deliveries}\r\n+PONG\r\n"));
     }
+
     // The timeout holds although the request is repeated.
     waiter.ask("XACK s g 1\r\nXREADGROUP GROUP g d BLOCK 250 CLAIM 1 STREAMS s >", ":1\r\n*-1\r\n");
 }
@@ -513,6 +531,7 @@ fn operators_see_what_scripts_call_and_who_has_waited() {
     client.ask("SLOWLOG RESET", "+OK\r\n");
     client.ask("RPUSH q a", ":1\r\n");
     waiter.expect("*2\r\n$1\r\nq\r\n$1\r\na\r\n");
+
     // The entry is logged after the command's reply, without a signal, so poll for it.
     let is_logged = |client: &mut Raw| {
         client.send("SLOWLOG GET -1\r\nPING\r\n");

@@ -77,6 +77,7 @@ fn a_server_in_the_background_is_there_when_its_start_returns() {
     fixture.wait_until_gone("pid");
     fixture.wait_until_gone("sock");
     assert!(fixture.text("log").contains("hz has no effect"), "{}", fixture.text("log"));
+
     // The data is in the same place as with Redis, and is loaded again.
     assert!(fixture.path("dump.rdb").exists() && fixture.command().status().expect("aikv runs").success());
     assert_eq!(fixture.ask("GET a\r\nCONFIG GET timeout"), "$1\r\n1\r\n*2\r\n$7\r\ntimeout\r\n$1\r\n5\r\n+OK\r\n");

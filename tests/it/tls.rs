@@ -129,10 +129,12 @@ fn clients_are_checked_as_the_setting_says() {
         admin.ask(&format!("CONFIG SET tls-auth-clients {checks}"), "+OK\r\n");
         assert_eq!([ping(Some("client")), ping(None), ping(Some("stranger"))], [with, without, strange], "{checks}");
     }
+
     for version in ["TLSv1.2", "TLSv1.3"] {
         admin.ask(&format!("CONFIG SET tls-protocols {version}"), "+OK\r\n");
         assert!(ping(None), "{version}");
     }
+
     let value = "x".repeat(1_000_000);
     assert_eq!(files.ask(tls, None, &["SET", "key", &value[..100_000]]), "OK");
     admin.ask("APPEND key y", ":100001\r\n");
@@ -151,12 +153,14 @@ fn a_certificate_names_its_user() {
     for user in ["app", "spiffe://shop/app"] {
         admin.ask(&format!("ACL SETUSER {user} on +acl|whoami"), "+OK\r\n");
     }
+
     for (field, users) in
         [("off", ["default"; 2]), ("CN", ["app", "default"]), ("uri", ["spiffe://shop/app", "default"])]
     {
         admin.ask(&format!("CONFIG SET tls-auth-clients-user {field}"), "+OK\r\n");
         assert_eq!(["app", "client"].map(|own| files.ask(tls, Some(own), &["ACL", "WHOAMI"])), users, "{field}");
     }
+
     assert!(files.ask(tls, Some("app"), &["SET", "key", "1"]).contains("NOPERM"));
     admin.ask("ACL SETUSER spiffe://shop/app off", "+OK\r\n");
     assert_eq!(files.ask(tls, Some("app"), &["ACL", "WHOAMI"]), "default");
@@ -293,12 +297,14 @@ fn files_that_cannot_work_are_refused_with_the_way_out() {
     let mut expired = leaf("expired", 0);
     expired.not_after -= DAY;
     files.certificate("expired", "ca", &expired);
+
     // The label says that a key has a password.
     files.write("locked.key", &files.new_key("locked").serialize_pem().replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY"));
     files.write("names", "no PEM");
     let server = InProcess::start(&[]);
     let mut admin = server.connect();
     let port = free_port().port();
+
     for (certificate, key, ca, expected) in [
         ("server.crt", "server.key", "", "set tls-ca-cert-file or tls-ca-cert-dir"),
         ("server.crt", "locked.key", "ca.crt", "take it off with `openssl pkey -in "),

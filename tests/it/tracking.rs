@@ -38,6 +38,7 @@ fn a_client_hears_once_of_what_it_has_read() {
     writer.ask("SET a 2", OK);
     writer.ask("SET a 3", OK);
     reader.expect(invalid(&["a"]));
+
     // A client receives invalidations for its own changes too, right after the reply of the command.
     reader.ask("GET a\r\nSET a 4\r\nPING", &format!("$1\r\n3\r\n+OK\r\n{}+PONG\r\n", invalid(&["a"])));
     reader.ask("EVAL \"return redis.call('get', 'b')\" 0", "$1\r\n3\r\n");
@@ -103,6 +104,7 @@ fn another_connection_is_told_by_a_message() {
     listener.expect("*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n*1\r\n$1\r\na\r\n");
     writer.ask("FLUSHALL", OK);
     listener.expect("*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n$-1\r\n");
+
     // When the redirection target is gone, the redirecting client is notified.
     reader.send("HELLO 3\r\nECHO end\r\n");
     while reader.line() != "end\r\n" {}
@@ -111,6 +113,7 @@ fn another_connection_is_told_by_a_message() {
     while !writer.line_after(&format!("CLIENT KILL ID {target}")).starts_with(":0") {
         std::thread::sleep(Duration::from_millis(1));
     }
+
     writer.ask("SET a 1", OK);
     reader.expect(format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{target}\r\n"));
     let flags = "%3\r\n$5\r\nflags\r\n~2\r\n$2\r\non\r\n$15\r\nbroken_redirect\r\n";
@@ -130,6 +133,7 @@ fn nobody_keeps_what_has_changed() {
         reader.send("HELLO 3\r\nCLIENT TRACKING ON\r\nECHO end\r\n");
         while reader.line() != "end\r\n" {}
         let mut kept: Option<String> = None;
+
         // Reads again whenever its cache is empty, until it has the last value.
         while kept.as_deref() != Some("last\r\n") {
             if kept.is_none() {
@@ -147,6 +151,7 @@ fn nobody_keeps_what_has_changed() {
             }
         }
     });
+
     for number in 0..ROUNDS {
         writer.ask(&format!("SET k {number}"), OK);
     }

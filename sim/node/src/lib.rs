@@ -44,6 +44,7 @@ fn settings(only_live: bool) -> Vec<(&'static str, String)> {
         }
         SettingKind::Text => None,
     };
+
     let all = PARAMETERS
         .iter()
         .filter(|setting| setting.effect == Effect::Live || setting.effect == Effect::AtStart && !only_live);

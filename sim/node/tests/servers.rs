@@ -58,6 +58,7 @@ fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec
         strikes: Vec::new(),
         steps,
     };
+
     let mut case = Profile::Node.case(seed, &Default::default());
     case.workload = workload.into();
     case.world.faults = Default::default();
@@ -83,6 +84,7 @@ fn finds(bug: &str, kind: &str, (topology, flags): (Topology, &[&str]), rounds: 
             op: Op { pause_ms: 0, node: 1, action: Action::Talk(Talk { key: None, rounds }) },
         }
     };
+
     let violation = |seed: u64, planted: &[&str]| {
         let case = case_without_faults(seed, topology, flags, (0..4).map(step).collect(), planted);
         Profile::Node.run(&case).outcome.violation
@@ -217,6 +219,7 @@ fn troubles_of_all_nodes_show_planted_bugs() {
         ("cluster_spares_vote", Topology::Cluster { nodes: 5, groups: 1 }, Trouble::ScaleDown),
         ("replica_follows_restored_master", Topology::Replicas(2), Trouble::RestoredMaster),
     ];
+
     missed.retain(|(bug, topology, trouble)| {
         let is_cluster = matches!(topology, Topology::Cluster { .. });
         let flags: &[&str] = if is_cluster { &["block-cache-bytes 65536", "cluster-copies 3"] } else { &[] };
@@ -238,6 +241,7 @@ fn old_nodes_show_planted_bugs_of_the_gate() {
         ("gate_old_node_admitted", "old-node-misreads", vec![], vec![stay_away, long_string.clone(), go_back]),
         ("gate_ignores_old_nodes", "false-refusal", vec![3], vec![long_string]),
     ];
+
     for (bug, kind, old_nodes, actions) in cases {
         let step = |(id, (node, action))| Step::Client { id, client: 0, op: Op { pause_ms: 2000, node, action } };
         let last = (1, Action::Ballast(100));

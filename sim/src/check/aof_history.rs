@@ -171,6 +171,7 @@ fn judge_known(known: &Known, got: &Got) -> Result<(), String> {
         let Stamp { step, index, bytes } = known.stamp;
         return Err(format!("id {} is not record {index} of step {step} with {bytes} bytes: {at}", got.id));
     }
+
     if (known.lsn, known.ts, known.tag) != (got.lsn, got.ts, got.tag) {
         return Err(format!(
             "id {} came with position {}, time {}, tag {}; it was appended with {}, {}, {}",

@@ -86,6 +86,7 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
         };
         known.insert(got.id, Known { stamp, lsn: got.lsn, ts: got.ts, tag: got.tag });
     }
+
     whole(history, recovered, &answered)?;
     promises(history, recovered, rules)?;
     // Unreadable records still exist.
@@ -105,6 +106,7 @@ fn front(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), F
     if !is_manifest_whole && rules.archive_lost {
         return Ok(());
     }
+
     let pinned = if is_manifest_whole { history.pinned() } else { u64::MAX };
     let most = history.first_max.max(rules.first_retained).min(pinned);
     if first > most {
@@ -134,6 +136,7 @@ fn order(recovered: &Recovered) -> Result<(), Fault> {
         before = Some(got);
         next = got.id + 1;
     }
+
     for (_, to) in gaps {
         next = next.max(*to);
     }
@@ -176,6 +179,7 @@ fn whole(history: &History, recovered: &Recovered, answered: &BTreeMap<StepId, (
             return Err(Fault::Wrong(format!("{count} of the {records} records of step {step} are there")));
         }
     }
+
     // An acknowledged batch at the end.
     if let Some((last, after)) = history.known.get(&(recovered.next_id - 1)).zip(history.known.get(&recovered.next_id))
         && last.stamp.step == after.stamp.step
@@ -201,6 +205,7 @@ fn promises(history: &History, recovered: &Recovered, rules: Rules) -> Result<()
     if next >= promised {
         return Ok(());
     }
+
     if rules.damaged {
         let end = history.known.values().map(|known| known.lsn).max().unwrap_or(0);
         // Damage costs the whole frame that it touches, also at its last byte. The records of a frame share one time.
@@ -211,6 +216,7 @@ fn promises(history: &History, recovered: &Recovered, rules: Rules) -> Result<()
             return Ok(());
         }
     }
+
     let stop = rules.stop;
     let last = promised - 1;
     Err(Fault::Lost(format!("id {last} was promised and is lost after {stop:?}; the log ends before id {next}")))

@@ -41,11 +41,13 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
         let returned = Some(view.opened);
         nodes.push(Node { step: view.step, called, returned, reads: &view.sights, writes: &[] });
     }
+
     for txn in txns {
         if let TxnEnd::Read { at, .. } = txn.end {
             nodes.push(Node { step: txn.step, called: txn.begun, returned: Some(at), reads: &txn.reads, writes: &[] });
         }
     }
+
     let answered = commits.ended(|ending| matches!(ending, Ending::Acknowledged { .. }));
     nodes.extend(answered.into_iter().map(|at| commits.node(at)));
     let seen = commits.seen(nodes.iter().flat_map(|node| node.reads));
@@ -55,6 +57,7 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
         let deletes = history.commits[at].writes.iter().filter(|(_, stamp)| stamp.is_none());
         hidden_deletes.extend(deletes.filter(|_| !seen.contains(&at)).map(|(key, _)| *key));
     }
+
     let keys = keys(history, &nodes, &hidden_deletes)?;
     let mut graph = Graph::new(&nodes);
     graph.time(&nodes);
@@ -84,12 +87,14 @@ fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Resu
             }
         }
     }
+
     let left_absent = |key: KeyId| {
         let deleted = absent.get(&key).into_iter().flatten().copied();
         let mut all = deleted.chain((!history.base.contains_key(&key)).then_some(BASE));
         let one = all.next();
         (one, all.next().is_some() || hidden.contains(&key))
     };
+
     for (at, node) in nodes.iter().enumerate() {
         for (key, stamp) in node.reads.iter().flat_map(each_key) {
             let wrong = |seen: &str, why| format!("{} saw {seen} for key {key}, and {why}", node.name());
@@ -166,6 +171,7 @@ impl Graph {
                 self.add(*writer, *reader, Why::Wr(*key));
             }
         }
+
         let mut more = true;
         while more && self.close() {
             more = false;
@@ -210,6 +216,7 @@ impl Graph {
         for to in self.edges.iter().flat_map(BTreeMap::keys) {
             before[*to] += 1;
         }
+
         let mut order: Vec<usize> = (0..before.len()).filter(|at| before[*at] == 0).collect();
         let mut done = 0;
         while let Some(from) = order.get(done).copied() {
@@ -259,6 +266,7 @@ impl Graph {
                     way.reverse();
                     return Some(way);
                 }
+
                 if !came.contains_key(to) {
                     came.insert(*to, at);
                     next.push_back(*to);

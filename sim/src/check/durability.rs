@@ -76,16 +76,19 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
     if place(survivors, recovered.seq).0 {
         return Ok(());
     }
+
     if let Some(former) = history.former.as_ref().filter(|_| damages > 0 && survivors == 0)
         && check(former, recovered, stop, damages).is_ok()
     {
         return Ok(());
     }
+
     // No legal cut. Repeat the search with weaker demands to find the reason.
     if place(survivors, u64::MAX).0 {
         let seq = recovered.seq;
         return Err(Fault::Behind(format!("reopened at sequence {seq}, but the content holds commits behind that")));
     }
+
     let describe = |cut: usize| match line.get(cut) {
         Some(commit) => format!("step {} (sequence {:?})", commit.step, commit.seqs()),
         None => "none".into(),
@@ -111,6 +114,7 @@ fn survivors(history: &History, line: &[&Commit], stop: Stop, damages: usize) ->
     if damages == 0 {
         return line.iter().rposition(|commit| promised(commit)).map_or(0, |at| at + 1);
     }
+
     let is_synced_before = |commit: &Commit, moment| {
         history.promise(commit) == Promise::Power && commit.acknowledged().is_some_and(|at| at < moment)
     };
@@ -153,6 +157,7 @@ impl<'a> Search<'a> {
         if !visible && self.place(rest, survivors) {
             return true;
         }
+
         // Place it after every commit that was acknowledged before it was called, where sequence numbers are free, last places first.
         let earliest = self.line.iter().rposition(|other| other.acknowledged().is_some_and(|at| at < commit.called));
         let earliest = earliest.map_or(0, |at| at + 1);
@@ -163,12 +168,14 @@ impl<'a> Search<'a> {
             if self.room(position) < commit.operations {
                 continue;
             }
+
             let same: Vec<usize> = (0..=self.order.len())
                 .filter(|&at| {
                     (at == 0 || self.order[at - 1].0 <= position)
                         && (at == self.order.len() || self.order[at].0 >= position)
                 })
                 .collect();
+
             for at in same {
                 self.order.insert(at, (position, commit));
                 let found = self.place(rest, survivors);
@@ -203,6 +210,7 @@ impl<'a> Search<'a> {
                 let Some((_, commit)) = extra.next_if(|(at, _)| *at == position) else { break };
                 content.apply(commit);
             }
+
             if let Some(commit) = self.line.get(position) {
                 content.apply(commit);
                 if commit.seqs().is_some_and(|(_, last)| last > self.seq_max) {
@@ -257,6 +265,7 @@ fn explain(history: &History, recovered: &Content, line: &[&Commit], survivors: 
     for commit in &line[..survivors] {
         apply(&mut expected, commit);
     }
+
     let mut differences = Vec::new();
     let keys: std::collections::BTreeSet<KeyId> = expected.keys().chain(recovered.keys()).copied().collect();
     for key in keys {
@@ -268,6 +277,7 @@ fn explain(history: &History, recovered: &Content, line: &[&Commit], survivors: 
             differences.push(format!("key {key} has {} where the surviving commits leave {}", show(have), show(want)));
         }
     }
+
     let more = differences.len().saturating_sub(4);
     differences.truncate(4);
     let more = if more > 0 { format!("; and {more} more keys") } else { String::new() };
@@ -380,10 +390,12 @@ mod tests {
         for step in 1..=20 {
             put(&mut history, step, &[step as KeyId], Promise::Power, Some(u64::from(step)));
         }
+
         let prefix = |count: u32| content(&(1..=count).map(|step| (step as KeyId, step)).collect::<Vec<_>>());
         for _ in 0..2 {
             history.restart(prefix(20), 20);
         }
+
         assert!(check(&history, &prefix(19), Stop::Close, 0).is_err());
         assert!(check(&history, &prefix(19), Stop::Close, 1).is_ok());
         assert!(check(&history, &prefix(5), Stop::Close, 1).is_err());

@@ -66,6 +66,7 @@ pub fn check(complaints: &[Complaint], outcome: &Outcome, tampered: bool) -> Opt
             Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
         )
     });
+
     let unexplained = complaints.iter().find(|complaint| match complaint.class {
         Class::Damage => !damaged,
         // Poison may come from damage that a background thread read.

@@ -74,6 +74,7 @@ fn check(events: &[Event], statistics: &Statistics) -> Result<(), String> {
     let mut created = BTreeSet::new();
     let mut deleted = BTreeSet::new();
     let mut sums = Sums::default();
+
     for (at, event) in events.iter().enumerate() {
         let good = match event {
             Event::FlushBegun { job, .. } | Event::CompactionBegun { job, .. } => {
@@ -107,6 +108,7 @@ fn check(events: &[Event], statistics: &Statistics) -> Result<(), String> {
             return Err(format!("event {at}, {event:?}, does not fit those before: {:?}", &events[..at]));
         }
     }
+
     let counted = Sums::of(statistics);
     if sums != counted && !poisoned {
         return Err(format!("events add up to {sums:?}, the statistics say {counted:?}"));

@@ -230,6 +230,7 @@ impl History {
         self.views.clear();
         let next = History { base, base_seq, fading: self.fading.clone(), clock: self.clock, ..History::default() };
         let former = std::mem::replace(self, next);
+
         // Incarnations without commits change nothing.
         self.former = if former.commits.is_empty() { former.former } else { Some(Box::new(former)) };
     }

@@ -143,6 +143,7 @@ pub(crate) fn verdict(history: &[Operation]) -> Result<bool, String> {
     let answered = history.iter().filter(|operation| operation.answer.is_some()).count();
     let none = Set(vec![0; history.len().div_ceil(64)]);
     let every = (answered..history.len()).fold(none.clone(), |set, at| set.with(at));
+
     // Try first without the unanswered writes that no reply shows: they need not have happened, and the search is short without them.
     let was_read = |at: &usize| history[*at].numbers().all(|number| is_read(&history[..answered], number));
     let read = (answered..history.len()).filter(was_read).fold(none.clone(), |set, at| set.with(at));
@@ -188,6 +189,7 @@ impl Search<'_> {
             if current.0 == self.answered || self.states > STATES_MAX {
                 return true;
             }
+
             self.states += 1;
             for next in self.next(&current) {
                 let seen = self.seen.entry((next.1.clone(), next.3.clone())).or_default();
@@ -211,6 +213,7 @@ impl Search<'_> {
             if operation.called > until || answered.has(at) || unanswered.has(at) {
                 continue;
             }
+
             let mut after = value.clone();
             let reply: String = operation.calls.iter().map(|call| call.execute(&mut after)).collect();
             match &operation.answer {

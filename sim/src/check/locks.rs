@@ -108,11 +108,13 @@ impl Locks {
             Answer::Deadlock => self.deadlock(me, call),
             Answer::Failed => Ok(()),
         };
+
         let own = self.0.entry(me).or_default();
         own.call = None;
         for waited in own.waited.iter_mut().filter(|waited| waited.until.is_none()) {
             waited.until = Some(now);
         }
+
         if answer == Answer::Given {
             let held = own.held.entry(call.key).or_insert(call.mode);
             *held = call.mode.max(*held);
@@ -168,6 +170,7 @@ impl Locks {
                 call.key
             )));
         }
+
         let stalled = |of: &Transaction| of.call.filter(|call| now_ns.saturating_sub(call.since_ns) > STALLED_NS);
         let blockers = |waiter: u64| -> Vec<u64> {
             let Some(call) = self.0.get(&waiter).and_then(stalled) else { return Vec::new() };
@@ -175,6 +178,7 @@ impl Locks {
                 |of: &Transaction| of.held.get(&call.key).is_some_and(|held| held.max(&call.mode) == &Mode::Exclusive);
             self.0.iter().filter(|(other, of)| **other != waiter && holds(of)).map(|(other, _)| *other).collect()
         };
+
         match circle(me, blockers) {
             false => Ok(()),
             true => Err(Fault::Missed(format!(
@@ -195,6 +199,7 @@ impl Locks {
             };
             self.0.iter().filter(|(other, of)| **other != waiter && has(of)).map(|(other, _)| *other).collect()
         };
+
         match circle(me, blockers) {
             true => Ok(()),
             false => Err(Fault::Refused(format!(

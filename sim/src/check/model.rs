@@ -49,6 +49,7 @@ pub fn check(history: &History) -> Result<(), Fault> {
     let model = Model::new(history);
     let mut views: Vec<&View> = history.views.iter().filter(|view| !view.sights.is_empty()).collect();
     views.sort_by_key(|view| view.opened);
+
     // (The moment a view was open, the least sequence number it contains), both ascending.
     let mut seen: Vec<(Time, u64)> = Vec::new();
     for view in views {
@@ -105,12 +106,14 @@ impl<'a> Model<'a> {
         for (key, stamp) in &history.base {
             versions.entry(*key).or_default().push(Version { from: 0, stamp: Some(*stamp) });
         }
+
         let all = history.commits.iter().flat_map(|commit| &commit.writes);
         let merges = all.filter(|(_, stamp)| stamp.is_some_and(Stamp::is_merged));
         let merged = merges.map(|(key, _)| *key).collect();
         let mut unknown = Vec::new();
         let mut acknowledged = Vec::new();
         let mut called = Vec::new();
+
         for commit in &history.commits {
             match commit.ending {
                 Ending::Acknowledged { at, first, last } => {
@@ -127,6 +130,7 @@ impl<'a> Model<'a> {
                 Ending::Refused => {}
             }
         }
+
         for of_key in versions.values_mut() {
             of_key.sort_by_key(|version| version.from);
             let mut before = None;
@@ -138,12 +142,14 @@ impl<'a> Model<'a> {
                 of_key.insert(0, Version { from: 0, stamp: None });
             }
         }
+
         acknowledged.sort_unstable();
         let mut largest = history.base_seq;
         for (_, last) in &mut acknowledged {
             largest = largest.max(*last);
             *last = largest;
         }
+
         called.sort_unstable();
         let mut least = u64::MAX;
         for (_, first) in called.iter_mut().rev() {
@@ -170,6 +176,7 @@ impl<'a> Model<'a> {
             }
             allowed = vec![(seq, seq)];
         }
+
         // Values expire only between views, so one view must repeat its reads.
         let mut one: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
         for sight in &view.sights {
@@ -213,12 +220,14 @@ impl<'a> Model<'a> {
         if stamp.is_some_and(|stamp| fading.may_be_back(key, stamp, moments)) {
             return Ok(None);
         }
+
         let merged = self.merged.contains(&key);
         let explains = |s: &Option<Stamp>| merged || fading.same(key, *s, stamp, moments);
         let explained = self.unknown.iter().any(|(k, s, called)| *k == key && explains(s) && *called <= opened);
         if explained {
             return Ok(None);
         }
+
         let never = [Version { from: 0, stamp: None }];
         let versions = self.versions.get(&key).map_or(&never[..], Vec::as_slice);
         let mut when = Vec::new();
@@ -228,6 +237,7 @@ impl<'a> Model<'a> {
                 when.push((version.from, until));
             }
         }
+
         if when.is_empty() {
             return Err(match stamp {
                 Some(stamp) => format!("it has the value of step {}, which is not there or has expired", stamp.step),

@@ -97,11 +97,13 @@ impl Durable {
             MessageKind::RequestVoteReply if !refuses => Some(to.0),
             _ => None,
         };
+
         let HardState { term: promised, vote: voted, .. } = kept.hard;
         if promised < *term || (promised == *term && vote.is_some_and(|vote| vote != voted)) {
             let left = format!("a power loss would leave term {promised} and a vote for {voted}");
             return Err(format!("node {from} sends {kind:?} of term {term} to {to}, and {left}"));
         }
+
         // In the same round, a later leader may have replaced entries that the node acknowledged to an earlier one.
         if *kind == MessageKind::AppendEntriesReply && !refuses && promised == *term && kept.last.index < *index {
             let left = format!("a power loss would leave the log up to entry {}", kept.last.index);
@@ -170,6 +172,7 @@ impl Lost {
             let what = format!("it has lost promises of term {lost}, and its log ends in term {last}");
             return Err(format!("node {from} sends {kind:?} of term {term} to {to}, but {what}"));
         }
+
         // The node's own candidacy binds no other node. Nor does a reply without an index: it only tells a stale leader the term.
         let acknowledges = *kind == MessageKind::AppendEntriesReply && message.index > 0;
         if (acknowledges || *kind == MessageKind::RequestVoteReply) && !refuses {

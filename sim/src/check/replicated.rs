@@ -134,6 +134,7 @@ impl MapHistory {
         };
         let all: Vec<Write<'_>> = writes(&entry.data).flatten().map(single).collect();
         let before_ms = self.time_ms;
+
         for write in &all {
             if let Write::Put(TIME, value) = write {
                 let time_ms = split_number(value).expect("a time").0;
@@ -197,6 +198,7 @@ impl MapHistory {
         if self.puts.insert(value.to_owned(), self.writes.len()).is_some() {
             return Err(("wrong-outcome", format!("the put of {value} has taken effect twice")));
         }
+
         if let Some(Lifetime::Lease(lease)) = self.lifetimes.get(value)
             && !self.leases.contains(lease)
         {
@@ -221,6 +223,7 @@ impl MapHistory {
                 let Some(model) = self.keys.get_mut(&key) else {
                     return Err(("wrong-expiry", format!("{key} gets a deadline, and does not exist")));
                 };
+
                 // An outage, or a dispute of the clocks, may move a deadline later.
                 let is_right = match (self.lifetimes.get(&model.value), model.deadline_ms.replace(deadline_ms)) {
                     (Some(Lifetime::TtlMs(_)), Some(former_ms)) => deadline_ms > former_ms,
@@ -232,6 +235,7 @@ impl MapHistory {
                 if !is_right {
                     return Err(("wrong-expiry", format!("{key} gets a deadline that its put has not asked for")));
                 }
+
                 // The states since the put have the latest deadline.
                 for committed in &mut self.writes[self.puts[&model.value]..] {
                     committed.keys.insert(key.clone(), model.clone());

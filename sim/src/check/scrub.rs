@@ -34,6 +34,7 @@ pub fn check(entries: &[DirEntry], cold: &[DirEntry], current: &[u8], tables: u6
             _ => return Err(format!("the file {name} was left behind")),
         }
     }
+
     let [manifest] = manifests[..] else { return Err(format!("there must be one MANIFEST, not {manifests:?}")) };
     let current = String::from_utf8_lossy(current);
     if !current.contains(manifest) {

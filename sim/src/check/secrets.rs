@@ -27,6 +27,7 @@ pub fn check(files: &[FileContent], dir: &str, sealed: bool) -> Result<(), Strin
             return Err(format!("{} shows a value at offset {at}", file.path));
         }
     }
+
     let mut salts: BTreeMap<[u8; 16], &str> = BTreeMap::new();
     for file in files {
         let Some(name) = file.path.strip_prefix(dir).and_then(|rest| rest.strip_prefix('/')) else { continue };
@@ -75,6 +76,7 @@ mod tests {
             put_file_header(&mut bytes, number, key.as_ref());
             bytes
         };
+
         let path = "/db/MANIFEST-000004";
         let one = manifest(4);
         check(&[file(path, one.clone()), file("/db/MANIFEST-000005", manifest(5))], "/db", true).unwrap();

@@ -34,6 +34,7 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
         free.take(first, last);
         line.push(Item { seq: last, reads_only: false, node: commits.node(at) });
     }
+
     for txn in txns {
         if let TxnEnd::Read { at, seq } = txn.end {
             let returned = Some(at);
@@ -43,6 +44,7 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
             line.push(Item { seq, reads_only: true, node });
         }
     }
+
     let reads = line.iter().flat_map(|item| item.node.reads).chain(history.views.iter().flat_map(|view| &view.sights));
     let seen = commits.seen(reads);
     let unknown = commits.ended(|ending| ending == Ending::Unknown);
@@ -158,6 +160,7 @@ fn same(content: &BTreeMap<KeyId, Stamp>, item: &Item<'_>, sight: &Sight) -> Res
     if expected.clone().eq(sight.found.iter().copied()) {
         return Ok(());
     }
+
     let expected: BTreeMap<KeyId, Stamp> = expected.collect();
     let found: BTreeMap<KeyId, Stamp> = sight.found.iter().copied().collect();
     let keys = (sight.start..sight.end).find(|key| expected.get(key) != found.get(key));

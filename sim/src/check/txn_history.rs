@@ -101,6 +101,7 @@ impl<'a> Commits<'a> {
             let writes = self.history.commits[at].writes.iter();
             writer.extend(writes.filter_map(|(key, stamp)| stamp.map(|stamp| ((*key, stamp), at))));
         }
+
         let mut seen = BTreeSet::new();
         let mut sights: Vec<&Sight> = reads.collect();
         while let Some(sight) = sights.pop() {

@@ -234,12 +234,14 @@ fn decode_first(key: KeyId, value: &[u8], before: Option<Stamp>) -> Result<Stamp
     if written_to != u32::from(key) {
         return Err(format!("it says that it belongs to key {written_to} (step {step})"));
     }
+
     let bytes = length & !OPERAND;
     let operand = length & OPERAND != 0;
     let fits = bytes >= VALUE_BYTES_MIN && bytes as usize <= value.len();
     if !fits || (!operand && before.is_some()) {
         return Err(format!("it has {} bytes and says {bytes} (step {step})", value.len()));
     }
+
     let stamp = if operand { Stamp::operand(step, bytes).onto(before) } else { Stamp::put(step, bytes) };
     let expected = encode(key, stamp);
     match expected.iter().zip(value).position(|(a, b)| a != b) {

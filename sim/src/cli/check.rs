@@ -29,6 +29,7 @@ impl Command {
             }
             return Ok(true);
         }
+
         let seeds = self.seeds.0;
         let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
         let child = std::process::Command::new(program)
@@ -37,6 +38,7 @@ impl Command {
             .stdout(std::process::Stdio::piped())
             .spawn()
             .map_err(|error| format!("cannot start this program a second time: {error}"))?;
+
         let here: Vec<(String, String)> = seeds
             .clone()
             .map(|seed| (line(seed, &fingerprint(profile, seed)), line(seed, &fingerprint(profile, seed))))
@@ -45,6 +47,7 @@ impl Command {
         let there = String::from_utf8_lossy(&output.stdout);
         let there: Vec<&str> = there.lines().collect();
         let mut same = 0;
+
         for (at, (first, second)) in here.iter().enumerate() {
             let other = there.get(at).copied().unwrap_or("nothing");
             if first != second {

@@ -26,6 +26,7 @@ impl Command {
             println!("the runs are the same: {common} events");
             return Ok(true);
         }
+
         for event in &a[common.saturating_sub(self.context)..common] {
             println!("  {event}");
         }

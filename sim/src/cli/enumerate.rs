@@ -33,6 +33,7 @@ impl Command {
         for failure in &result.totals.failures {
             report(failure);
         }
+
         summary(&result.totals);
         println!(
             "seed {}: {} disk writes, {} failures tested; {} crash points tested, {} of them with a second crash during recovery",

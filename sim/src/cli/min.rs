@@ -30,6 +30,7 @@ impl Command {
         if case.bites.is_empty() {
             small.bites = small.world.planted.iter().cloned().collect();
         }
+
         let path = self.output.unwrap_or_else(|| {
             let name = self.case.strip_suffix(".simcase").map_or(format!("failures/seed-{}", self.case), str::to_owned);
             format!("{name}.min.simcase").into()

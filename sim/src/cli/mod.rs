@@ -156,6 +156,7 @@ pub fn main() -> ExitCode {
         Command::Mutants(command) => command.run(),
         Command::Marks(command) => command.run(),
     });
+
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,

@@ -39,12 +39,14 @@ impl Command {
         if let Some(name) = self.names.iter().find(|name| !bugs.iter().any(|(known, _)| known == name)) {
             return Err(format!("there is no planted bug '{name}'; `sim mutants --list` names them"));
         }
+
         if self.list {
             for (name, what) in &bugs {
                 println!("{name:40} {what}");
             }
             return Ok(true);
         }
+
         let campaign = self.effort.campaign(std::collections::BTreeSet::new());
         let mut found = mutants(&campaign, self.common.profile, &self.names, self.seeds, &tell);
         let wanted = |name: &&str| self.names.is_empty() || self.names.iter().any(|wanted| wanted == name);
@@ -54,6 +56,7 @@ impl Command {
                 found.extend(mutants(&campaign, *profile, &names, self.seeds, &tell));
             }
         }
+
         let count = found.iter().filter(|mutant| mutant.found.is_some()).count();
         println!("{count} of {} mutants found", found.len());
         Ok(count == found.len())

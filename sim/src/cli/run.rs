@@ -27,6 +27,7 @@ impl Command {
             size.clients,
             case.workload.subject()
         );
+
         println!(
             "{} starts, {} crashes, {} recoveries checked, {} operations, {} disk writes",
             outcome.incarnations, outcome.crashes, run.counts.recoveries, run.counts.operations, outcome.mutating_ios
@@ -34,12 +35,14 @@ impl Command {
         for event in &outcome.fired {
             println!("  {event}");
         }
+
         for damage in &outcome.damage {
             println!("  damaged: {} bytes of {} at {} ({})", damage.bytes, damage.path, damage.offset, damage.what);
         }
         if run.unavailable {
             println!("the damage was detected and keeps the database closed");
         }
+
         println!(
             "hash {:016x}, state {:016x}, {} events, {:.6} simulated seconds",
             outcome.hash,
@@ -47,6 +50,7 @@ impl Command {
             outcome.events,
             outcome.sim_ns as f64 / 1e9
         );
+
         if outcome.violation.is_some() {
             report(&finished(&case, &run));
             return Ok(false);

@@ -28,10 +28,12 @@ impl Command {
         for failure in &totals.failures {
             report(failure);
         }
+
         summary(&totals);
         for (kind, runs) in &totals.faults {
             println!("  {runs:>8} runs with {kind}");
         }
+
         let missed = missed(self.common.profile, &totals);
         let declared = self.common.profile.marks().len();
         println!("{} of {declared} marks reached", declared - missed.len());
@@ -52,6 +54,7 @@ pub(super) fn summary(totals: &Totals) {
         totals.crash_runs as f64 / seconds,
         totals.sim_ns as f64 / 1e9 / seconds
     );
+
     println!(
         "{} crashes, {} starts, {} recoveries checked, {} operations, {} events; {} runs ended by detected damage; {} violations",
         totals.crashes,
@@ -92,6 +95,7 @@ impl Marks {
                 None => println!("   never       {mark}"),
             }
         }
+
         for (mark, runs) in totals.marks.iter().filter(|(mark, _)| !declared.contains(&mark.as_str())) {
             println!("{runs:>8} runs  {mark} (not declared)");
         }

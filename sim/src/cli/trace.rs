@@ -55,9 +55,11 @@ impl Command {
             Format::Jsonl => events.map(|event| serde_json::to_string(event).expect("plain data") + "\n").collect(),
             Format::Html => page(),
         };
+
         if let Some(file) = &self.html {
             write(file, &page())?;
         }
+
         // A closed pipe (`| head`) is no failure.
         let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), out.as_bytes());
         match &outcome.violation {

@@ -230,6 +230,7 @@ impl SimEnv {
             }
             Harm::BadSector => disk.mark_bad(inode, offset, 1),
         }
+
         let bytes = match harm {
             Harm::Flip => offset..offset + 1,
             Harm::Cut => 0..u64::MAX,

@@ -34,6 +34,7 @@ fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &
         }
         return;
     };
+
     match salted.below(8) {
         0 | 1 => change.apply(durable),
         2 | 3 => {}
@@ -80,6 +81,7 @@ impl DiskState {
                 Node::Gone => {}
             }
         }
+
         order.sort_unstable();
         let mut salted = Salted::new(loss.salt);
         let (whole, partly) = match loss.mode {
@@ -88,6 +90,7 @@ impl DiskState {
             LossMode::Prefix => (salted.below(order.len() as u64 + 1) as usize, 1),
             LossMode::Sectors | LossMode::Garbage => (0, order.len()),
         };
+
         let mut lost_adds = BTreeSet::new();
         let in_order = self.grows_in_order;
         for (position, (seq, inode, index)) in order.iter().take(whole + partly).enumerate() {
@@ -98,6 +101,7 @@ impl DiskState {
                     if in_order && grow(&mut file.durable, change, partly, &mut salted) {
                         continue;
                     }
+
                     if !partly {
                         change.apply(&mut file.durable);
                     } else if loss.mode == LossMode::Prefix {
@@ -123,6 +127,7 @@ impl DiskState {
                 Node::Gone => {}
             }
         }
+
         // Under `All`, and after the prefix, no removing half of a rename was applied either.
         self.forget_cache();
         (whole + partly).min(order.len()) as u64
@@ -230,11 +235,13 @@ impl DiskState {
         if content.is_empty() || file.durable[from..from + content.len()] == *content {
             return false;
         }
+
         put(&mut file.durable, offset, content);
         let cached = file.seen.len().saturating_sub(from).min(content.len());
         if cached > 0 {
             put(&mut file.seen, offset, &content[..cached]);
         }
+
         let path = path.to_owned();
         let what = what.to_owned();
         self.damage.push(Damage { path, offset, bytes: content.len() as u64, what });

@@ -178,6 +178,7 @@ fn mutate_in_two_steps<T, B>(
             if let Some(fault) = crash.filter(|fault| !fault.strikes_behind()) {
                 world.crash_now(At::Io(io), fault);
             }
+
             let result = world.done(effect(&world, begun, &Mutation { process, io: Some(io) }));
             if let Some(fault) = crash {
                 world.crash_now(At::Io(io), fault);
@@ -296,6 +297,7 @@ impl Disk for SimDisk {
             }
             missing.push(ancestor);
         }
+
         for dir in missing.into_iter().rev() {
             match self.change(Event::MakeDir, (dir, None), true, |disk| disk.make_dir(dir)) {
                 // Another thread created it first.
@@ -351,6 +353,7 @@ fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, e
             return Err(error);
         }
     }
+
     let count = mutation.disk(world).borrow_mut().sync(inode, until);
     let mut core = world.core.borrow_mut();
     core.event_named(event, u64::from(inode), count, || mutation.disk(world).borrow().path_of(inode));
@@ -368,6 +371,7 @@ impl SimFile {
         if !world.disk(self.process).borrow_mut().take_quota(self.inode, offset + bytes) {
             return (0, Some(no_space()));
         }
+
         let disk = world.disk(self.process).borrow();
         let grows = (offset + bytes).saturating_sub(disk.file_bytes(self.inode));
         let copies = world.core.borrow().faults.config.copy_on_write;
@@ -378,6 +382,7 @@ impl SimFile {
             let missing = if copies { bytes } else { grows.min(bytes) };
             return (bytes - missing + salt % missing.max(1), Some(no_space()));
         }
+
         let capacity = world.core.borrow().faults.config.capacity_bytes;
         let free = capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(disk.used_bytes()));
         if grows <= free { (bytes, None) } else { (bytes.saturating_sub(grows - free), Some(no_space())) }
@@ -412,6 +417,7 @@ impl DiskFile for SimFile {
             let fault = if available == 0 { None } else { op.and_then(|op| world.core.borrow_mut().faults.read(op)) };
             let now_ns = world.core.borrow().now_ns;
             let mut count = available;
+
             match fault {
                 Some(Fault::ReadShort { salt }) => count = 1 + (salt % available as u64) as usize,
                 Some(Fault::ReadError { sticky }) => {
@@ -423,11 +429,13 @@ impl DiskFile for SimFile {
                 }
                 _ => {}
             }
+
             world.disk(self.process).borrow_mut().ailments.note_read(self.inode, offset..offset + count as u64, now_ns);
             if op.is_some() && world.disk(self.process).borrow().is_bad(self.inode, offset, count as u64) {
                 world.disk(self.process).borrow_mut().ailments.note_bad_sector(now_ns);
                 return Err(io_error());
             }
+
             world.disk(self.process).borrow().read(self.inode, offset, &mut bytes[..count]);
             if op.is_some() && world.spoil_read(self.process, self.inode, &mut bytes[..count]) {
                 return Err(io_error());

@@ -302,12 +302,14 @@ impl DiskState {
         if replaced.is_some_and(|replaced| matches!(self.nodes[replaced as usize], Node::Dir(_))) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
+
         if from_dir == to_dir {
             self.change_dir(from_dir, DirChange::Rename { from: from_name.to_owned(), to: to_name.to_owned(), inode });
         } else {
             let added = self.change_dir(to_dir, DirChange::Add { name: to_name.to_owned(), inode });
             self.change_dir(from_dir, DirChange::RemoveMoved { name: from_name.to_owned(), inode, added });
         }
+
         if let Some(replaced) = replaced {
             self.unlink(replaced);
         }
@@ -389,6 +391,7 @@ impl DiskState {
         let after = file.seen.len() as u64;
         let end = offset + bytes.len() as u64;
         file.bad.retain(|(from, to)| *from >= end || *to <= offset);
+
         // Merge only if no other operation happened since, so that the order of operations remains.
         let sealed = file.sealed;
         let merged = match file.pending.last_mut() {
@@ -400,6 +403,7 @@ impl DiskState {
             }
             _ => false,
         };
+
         self.used += after - before;
         if !merged {
             let seq = self.next_seq();
@@ -464,6 +468,7 @@ impl DiskState {
             }
             Node::Gone => 0,
         };
+
         for added in adds {
             self.make_add_durable(added);
         }
@@ -513,6 +518,7 @@ impl DiskState {
                 Node::Gone => {}
             }
         }
+
         let names: Vec<u32> = self.all_paths().into_iter().map(|(_, inode)| inode).collect();
         for inode in names {
             if let Node::File(file) = &mut self.nodes[inode as usize] {
@@ -531,6 +537,7 @@ impl DiskState {
                 alive.insert(inode as u32);
             }
         }
+
         while let Some(inode) = queue.pop() {
             let Node::Dir(dir) = &self.nodes[inode as usize] else { continue };
             let pending = dir.pending.iter().map(|pending| match &pending.change {
@@ -542,6 +549,7 @@ impl DiskState {
             let names = dir.seen.values().chain(dir.durable.values()).copied().chain(pending);
             queue.extend(names.filter(|inode| alive.insert(*inode)));
         }
+
         let mut used = 0;
         for (inode, node) in self.nodes.iter_mut().enumerate() {
             if !alive.contains(&(inode as u32)) {

@@ -157,6 +157,7 @@ fn renamed_file_is_old_or_new_and_never_neither() {
                     let to = if across { "/d/f" } else { "/f" };
                     env.disk().rename(Path::new("/tmp"), Path::new(to)).expect("there");
                 });
+
                 harness.power_loss(Loss { mode, salt });
                 let f = content(harness, "/f");
                 let tmp = content(harness, "/tmp");
@@ -299,6 +300,7 @@ fn failed_directory_sync_writes_a_prefix_and_the_next_one_the_rest() {
                     env.disk().sync_dir(Path::new("/")).expect("well again");
                 }
             });
+
             harness.power_loss(Loss::ALL);
             let left: Vec<String> = harness.files().into_iter().map(|file| file.path).collect();
             assert!(["/a", "/b", "/c"].iter().zip(&left).all(|(wanted, found)| wanted == found), "{left:?}");

@@ -148,15 +148,18 @@ impl Faults {
             let is_left = between_nodes && self.links.left & (1 << from | 1 << to) != 0;
             return if is_left { Vec::new() } else { vec![ns] };
         }
+
         if let Some((_, _, more)) = self.links.slow.filter(|(end, node, _)| second < *end && [from, to].contains(node))
         {
             ns += more;
         }
+
         if let Some((end, _)) =
             self.links.cut.filter(|(end, cut)| between_nodes && second < *end && cut.parts(from, to, nodes))
         {
             return held(end * 1_000_000_000 - now_ns + ns).into_iter().collect();
         }
+
         let at = At::Frame { from, to, n };
         let is_one = |fault: &Fault| match fault {
             Fault::FrameLost | Fault::FrameLate { .. } => true,
@@ -175,6 +178,7 @@ impl Faults {
             };
             (0..).zip(&seeded).find_map(hit)
         });
+
         match fault.map(|fault| self.fire(at, fault)) {
             Some(Fault::FrameLost) => Vec::new(),
             Some(Fault::FrameTwice { ns: later }) => vec![ns, ns + later],
@@ -197,6 +201,7 @@ impl Faults {
             }
             (left != 0 && self.hits(self.config.left, self.sites.left, 0)).then_some(Fault::Left { nodes: left, dead })
         });
+
         self.faults_on = false;
         self.crashes_on = false;
         let Some(Fault::Left { nodes: left, dead }) = left.map(|fault| self.fire(At::End, fault)) else {
@@ -224,6 +229,7 @@ impl Faults {
             if let Some(Fault::Cut { cut, seconds }) = self.strike(at, Fault::Cut { cut, seconds }, hits) {
                 self.links.cut = Some((index + seconds, cut));
             }
+
             let node = 1 + (bits >> 16) as u8 % nodes;
             let ns = 1 + (bits >> 24) % self.config.frame_late_ns_max.max(1);
             let hits = self.hits(self.config.slow, self.sites.second ^ 2, index);

@@ -41,6 +41,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     let swap_deadline = |next| std::mem::replace(&mut world.core.borrow_mut().threads[me as usize].polls_at_ns, next);
     let outer = swap_deadline(None);
+
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             swap_deadline(outer);

@@ -222,6 +222,7 @@ impl Listener {
         if tcp.listeners.values().any(|other| other.takes(node, address)) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
+
         tcp.numbers += 1;
         tcp.listeners.insert(tcp.numbers, Backlog { node, address, waiting: VecDeque::new(), acceptor: None });
         Ok(Listener { number: tcp.numbers, address })
@@ -326,12 +327,14 @@ impl Stream {
             own.reader = Some(context.waker().clone());
             return Poll::Pending;
         }
+
         if own.segments.is_empty() {
             return Poll::Ready(own.ends_ns.map(|_| 0).ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
         }
         tcp.transfers += 1;
         let bits = roll(world.seed(), "read", tcp.transfers);
         let mut count = 0;
+
         while let Some((_, bytes)) =
             own.segments.front_mut().filter(|(at_ns, _)| *at_ns <= now_ns && count < buffer.len())
         {
@@ -347,6 +350,7 @@ impl Stream {
                 break;
             }
         }
+
         own.bytes -= count;
         tcp.sockets[self.socket ^ 1].writer.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(count))
@@ -366,6 +370,7 @@ impl Stream {
         if resets_ns.is_some_and(|at_ns| at_ns <= now_ns) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
+
         if tcp.sockets[peer].bytes >= WINDOW_BYTES {
             if let Some(at_ns) = resets_ns {
                 world.poll_again_at(at_ns);
@@ -373,12 +378,14 @@ impl Stream {
             tcp.sockets[own].writer = Some(context.waker().clone());
             return Poll::Pending;
         }
+
         let bytes_max = tcp.segment_bytes_max.map_or(WINDOW_BYTES, |bytes| (bytes as usize).clamp(1, WINDOW_BYTES));
         let bytes = &bytes[..bytes.len().min(bytes_max)];
         let link = (tcp.sockets[own].node, tcp.sockets[peer].node);
         if bytes.is_empty() || resets_ns.is_some() {
             return Poll::Ready(Ok(bytes.len()));
         }
+
         tcp.transfers += 1;
         let bits = roll(world.seed(), "write", tcp.transfers);
         let bytes =
@@ -387,6 +394,7 @@ impl Stream {
         let describe =
             || format!("{} bytes to {}: {}", bytes.len(), link.1, bytes[..bytes.len().min(40)].escape_ascii());
         world.core.borrow_mut().event_named(Event::Send, own as u64, hash, describe);
+
         match tcp.arrival(&world, link) {
             None => {
                 for socket in [own, peer] {

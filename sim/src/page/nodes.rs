@@ -75,6 +75,7 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
         )
     });
     let _ = write!(page, "<title>{title}</title><h1>{title}</h1>{verdict}\n<p>Show");
+
     for (class, colour, name) in
         [("client", "client", "messages"), ("log", "dim", "logs"), ("fault", "fault", "faults")]
     {
@@ -83,6 +84,7 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
             " <label><input type=checkbox id={class} checked> <i style='color: var(--{colour})'>{name}</i></label>"
         );
     }
+
     if events.iter().filter_map(|event| split(event)).any(|(_, text)| class(text).starts_with("log")) {
         page.push_str(LEGEND);
     }
@@ -90,6 +92,7 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     for node in 1..=nodes {
         write!(page, "<th>node {node}");
     }
+
     page.push_str("<tbody>\n");
     for (at, event) in events.into_iter().enumerate() {
         if at == ROWS_MAX / 2 && left_out > 0 {

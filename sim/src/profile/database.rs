@@ -184,6 +184,7 @@ impl<S: Database> Shared<S> {
             if damages(&kept.needs_damage) < damages(&needed) {
                 kept.needs_damage = needed;
             }
+
             state.history.restart(content, visible);
             state.stop = None;
             Ok(())
@@ -271,6 +272,7 @@ impl<S: Database> Shared<S> {
         if !closed || !harness.damage().is_empty() {
             return;
         }
+
         let current = read_file(env.disk(), &Path::new(DIR).join("CURRENT"));
         let cold = env.disk().list(Path::new(COLD_DIR)).unwrap_or_default();
         let scrubbed = match (env.disk().list(Path::new(DIR)), current) {

@@ -35,11 +35,13 @@ fn drive<S: Subject>(harness: &mut Harness, shared: &Shared<S>, seed: u64) {
         if segment >= shared.plan().segments.len() {
             break;
         }
+
         let mine = shared.clone();
         let exit = harness.run_process(move |env| mine.serve(&env));
         if !survived(harness, shared, exit) {
             return;
         }
+
         if shared.with(|state| state.segment) > segment {
             let end = shared.plan().segments[segment].end;
             if end.power_loss() {
@@ -48,6 +50,7 @@ fn drive<S: Subject>(harness: &mut Harness, shared: &Shared<S>, seed: u64) {
             S::between(harness, shared, end);
         }
     }
+
     if roll(seed, "power loss at the end", 0).is_multiple_of(2) {
         power_loss(harness, shared, u64::MAX);
     }
@@ -65,6 +68,7 @@ fn drive<S: Subject>(harness: &mut Harness, shared: &Shared<S>, seed: u64) {
         let message = format!("the {} does not come back on a well disk: {complaint}", S::NAME);
         harness.violation("unavailable", message);
     }
+
     if alive && finished {
         S::look_at_files(harness, shared);
     }

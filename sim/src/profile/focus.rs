@@ -56,6 +56,7 @@ pub(super) fn focus<W: Work>(seed: u64, world: &mut WorldConfig, workload: &mut 
                     world.faults.no_space_ios_max = 20;
                 }
             }
+
             world.faults.crash = Rate::one_in(40);
             world.faults.crashes_max = 8;
             world.faults.crash_power_percent = 70;

@@ -49,6 +49,7 @@ impl<S: Database> Walker<'_, S> {
         if let Walk::Cursor { seek, moves } = self.scan.walk {
             return self.cursor(iterator, seek, moves);
         }
+
         // For each end: the position it has reached, and its entries.
         let mut front = (start, Vec::new());
         let mut back = (end, Vec::new());
@@ -73,6 +74,7 @@ impl<S: Database> Walker<'_, S> {
             }
             forward ^= self.scan.walk == Walk::Inward;
         }
+
         back.1.reverse();
         let sights = [Sight { start, end: front.0, found: front.1 }, Sight { start: back.0, end, found: back.1 }];
         sights.into_iter().filter(|sight| sight.start < sight.end || !sight.found.is_empty()).collect()
@@ -118,12 +120,14 @@ impl<S: Database> Walker<'_, S> {
             if seek >= shared.keys().count() {
                 return Ok(());
             }
+
             let key = shared.keys().bytes(seek);
             if backward {
                 cursor.seek_for_prev(key)?
             } else {
                 cursor.seek(key)?
             }
+
             // The iterator has passed the keys from `low` to below `high` since the last entry.
             let (mut low, mut high) = if backward { (start, (seek + 1).min(end)) } else { (seek, end) };
             let mut back = backward;
@@ -139,6 +143,7 @@ impl<S: Database> Walker<'_, S> {
                     shared.fail("cursor", message);
                     return Ok(());
                 }
+
                 sights.push(Sight { start: from, end: to, found: vec![(key, stamp)] });
                 self.pause(at);
                 back = moves >> at & 1 == 1;

@@ -44,6 +44,7 @@ impl Crashes {
             harness.forget(traced);
             holds
         };
+
         for (process, disk, until) in self.0 {
             if holds(harness, &disk) {
                 continue;
@@ -51,11 +52,13 @@ impl Crashes {
             if !holds(harness, &last) || !holds(harness, &empty) {
                 return;
             }
+
             let traced = harness.traced();
             harness.replace_disk(disk);
             harness.annotate(|| {
                 format!("the program once more, on the disk that process {process} left, with nothing left to do")
             });
+
             // If the program fails because the test's state does not match this disk, the disk is not at fault.
             if is_well(&part(harness, program, known)) {
                 harness.annotate(|| "the check, as if nothing was promised".into());

@@ -250,6 +250,7 @@ fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience:
         let error = error.unwrap_or_default();
         env.violation("no-progress", format!("node {node} is not done {patience:?} after the last fault{error}"));
     }
+
     progress.is_over.set(true);
     for supervisor in supervisors {
         supervisor.join();
@@ -273,6 +274,7 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
                 env.crash_nodes(Some(node), None);
             }
         });
+
         let tell = |text: &str| env.tell(|| format!("node {node}: {text}"));
         match result.take() {
             Some(Ok(())) => {
@@ -288,6 +290,7 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
             }
             None => tell(if exit == (Exit::Crashed { power: true }) { "loses power" } else { "is killed" }),
         }
+
         if progress.is_over.get() {
             return;
         }

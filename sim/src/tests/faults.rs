@@ -79,6 +79,7 @@ fn exhaustive_search_finds_every_interleaving() {
                 assert!(writer.join());
             }
         });
+
         orders.insert(order.take());
         explorer.ran(&outcome.draws);
         runs += 1;
@@ -103,6 +104,7 @@ fn crash_at_every_io_is_reachable() {
             assert_eq!(harness.run_process(|env| assert!(env.disk().list(Path::new("/")).is_ok())), Exit::Finished);
         }
     };
+
     let base = WorldConfig { plan: FaultPlan::Explicit(Vec::new()), ..WorldConfig::calm(4) };
     let total = run(&base, body).mutating_ios;
     assert!(total > 100);
@@ -142,6 +144,7 @@ fn wall_clock_drifts_and_steps_and_monotonic_never_goes_back() {
         wall_drift_ppm: 100_000,
         ..FaultConfig::default()
     };
+
     let outcome = process(&WorldConfig { faults, ..WorldConfig::calm(3) }, |env| {
         let mut backwards = 0;
         let mut last = env.wall();
@@ -180,6 +183,7 @@ fn damage_at_rest_is_reported_and_real() {
                 }
                 env.disk().sync_dir(Path::new("/")).expect("calm");
             });
+
             harness.run_process(|_| ());
             let damage: Vec<Damage> = harness.damage();
             let now = read_file(harness.env().disk(), Path::new("/file")).expect("no fault in the body");

@@ -96,12 +96,14 @@ fn judge(oracle: &Oracle, found: &[(u64, u64, u64)], damaged: bool, closed: bool
             other => return Some(format!("frame {number:x} ends at {end}, where {other:x?} was issued")),
         }
     }
+
     let last = found.last().map_or(0, |frame| frame.1);
     let ends: BTreeSet<u64> = found.iter().map(|frame| frame.1).collect();
     let missing = oracle.issued.keys().find(|end| **end > oracle.dropped && **end <= last && !ends.contains(*end));
     if let Some(end) = missing {
         return Some(format!("the frame that ends at {end} is missing before {last}"));
     }
+
     let promised = match (damaged, closed) {
         (false, _) => oracle.acknowledged.max(oracle.handed_over),
         (true, true) => oracle.acknowledged.saturating_sub(ROT_BYTES),
@@ -135,6 +137,7 @@ fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
         }
         Ok(())
     });
+
     if let Some(lsn) = wrong {
         env.violation("value", format!("the payload of the frame at {lsn} is not what was appended"));
     }
@@ -153,11 +156,13 @@ fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     if let Some(violation) = verdict(true) {
         env.violation("durability", violation);
     }
+
     let unless_damaged = verdict(false);
     if unless_damaged.is_some() {
         oracle.borrow_mut().unless_damaged = unless_damaged;
         return;
     }
+
     adopt(&mut oracle.borrow_mut(), &found);
     let threads: Vec<_> = (0..plan.threads)
         .map(|thread| {
@@ -173,6 +178,7 @@ fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     for thread in threads {
         thread.join();
     }
+
     if env.below(2) == 0 && log.close().is_ok() {
         let end = log.end().0;
         let mut oracle = oracle.borrow_mut();
@@ -192,6 +198,7 @@ fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan:
         let end = log.append(&append)?.end;
         oracle.borrow_mut().in_flight.remove(&number);
         oracle.borrow_mut().issued.insert(end.0, number);
+
         match env.below(8) {
             0..=3 => {
                 log.sync_to(end)?;
@@ -230,6 +237,7 @@ fn drive(harness: &mut Harness, plan: Plan) {
             harness.set_crashes(false);
             harness.set_faults(false);
         }
+
         let mine = Rc::clone(&oracle);
         let exit = harness.run_process(move |env| process(&env, &mine, plan, last));
         let unless_damaged = oracle.borrow_mut().unless_damaged.take();
@@ -239,9 +247,11 @@ fn drive(harness: &mut Harness, plan: Plan) {
             }
             return;
         }
+
         if matches!(exit, Exit::Violated) {
             return;
         }
+
         // Data of a failed sync may also leave the page cache.
         let fails_syncs = |event: &FaultEvent| matches!(event.fault, Fault::SyncFail { .. } | Fault::NoSpace { .. });
         let mut forgets = exit == Exit::Crashed { power: true } || harness.fired().iter().any(fails_syncs);

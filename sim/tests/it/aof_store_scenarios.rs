@@ -284,6 +284,7 @@ fn garbage_behind_the_last_durable_record_is_no_record() {
                 std::mem::forget(log);
                 Ok::<_, aidb::Error>(())
             });
+
             harness.power_loss(Loss { mode: LossMode::Garbage, salt });
             let read = reopened(harness, small());
             known.assert_kept(&read);
@@ -461,6 +462,7 @@ fn a_truncation_waits_for_a_pin_and_an_upload_of_what_it_drops_ends() {
             for number in 0..9 {
                 known.append(&log, &format!("record {number} {}", "z".repeat(900)))?;
             }
+
             log.pin("reader", 4)?;
             // Concurrently with the uploads of the segments that it drops.
             let first = log.truncate_before(8)?;
@@ -472,6 +474,7 @@ fn a_truncation_waits_for_a_pin_and_an_upload_of_what_it_drops_ends() {
             env.sleep(Duration::from_secs(1));
             log.close()
         });
+
         let read = reopened(harness, archived());
         let told = known.0.borrow();
         assert!(told.acknowledged.iter().filter(|(id, _)| **id >= 8).all(|(id, text)| read.get(id) == Some(text)));
@@ -486,12 +489,14 @@ fn a_cursor_keeps_reading_a_segment_that_is_truncated_and_written_over() {
         for number in 0..40u8 {
             log.append_sync(&[number; 700])?;
         }
+
         let mut cursor = log.cursor(CursorStart::First)?;
         assert_eq!(cursor.next().expect("there is one")?.id, 1);
         log.truncate_before(30)?;
         for number in 40..80u8 {
             log.append_sync(&[number; 700])?;
         }
+
         let mut next = 2;
         for record in cursor {
             match record {
@@ -551,6 +556,7 @@ fn a_tailing_reader_crosses_roll_truncation_and_archive() {
                 }
                 assert_eq!(next, 41, "it ends when the log is closed, behind the last record");
             });
+
             for number in 1..=40u8 {
                 log.append_sync(&[number; 900])?;
                 env.sleep(Duration::from_millis(5));
@@ -558,6 +564,7 @@ fn a_tailing_reader_crosses_roll_truncation_and_archive() {
                     log.truncate_before(10)?;
                 }
             }
+
             env.sleep(Duration::from_secs(1));
             log.close()?;
             reader.join();

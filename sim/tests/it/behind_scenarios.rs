@@ -20,6 +20,7 @@ fn snapshots_beside_compactions(env: &SimEnv, db: &Db) {
             assert!(found.is_some(), "a snapshot misses a key that always has a value");
         }
     });
+
     for _ in 0..3 {
         db.put("key", "next").expect("the disk is well");
         db.force_compaction().expect("the disk is well");

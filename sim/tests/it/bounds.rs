@@ -137,6 +137,7 @@ fn space_ratio(bug: Option<&str>, loss: Loss, separated_value_bytes_min: Option<
         for number in scattered(KEYS) {
             put(&db, number)?;
         }
+
         db.force_compaction()?;
 
         let mut live = KEYS;
@@ -153,6 +154,7 @@ fn space_ratio(bug: Option<&str>, loss: Loss, separated_value_bytes_min: Option<
                 2 => put(&db, number)?,
                 _ => {}
             }
+
             if step % 50 == 49 {
                 beat(env, &db, 1)?;
                 worst = worst.max(db.statistics().total_size as f64 / (live * VALUE_BYTES) as f64);
@@ -200,6 +202,7 @@ fn resumes_after_deletes(bug: Option<&str>) -> bool {
             put(&db, number)?;
             keys.push(number);
         }
+
         assert!(keys.len() as u64 * VALUE_BYTES > CAPACITY / 4 * 3, "{} keys: {}", keys.len(), db.statistics());
 
         for number in keys.iter().step_by(5) {

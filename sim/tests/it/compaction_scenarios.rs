@@ -36,15 +36,18 @@ fn one_hot_key(bug: Option<&str>) -> Option<Violation> {
         for key in ["cold", "warm"] {
             db.put(key, "x")?;
         }
+
         for round in 0..60 {
             db.put("hot", format!("round {round} {}", "x".repeat(300)))?;
             snapshots.push((round, db.snapshot()));
         }
+
         for _ in 0..2 {
             db.force_compaction()?;
             check_snapshots(&snapshots)?;
             assert!(db.validate_integrity()?.is_sound());
         }
+
         drop(snapshots);
         db.delete("hot")?;
         db.compact_range("hot"..="hot")?;
@@ -72,6 +75,7 @@ fn busy_threads(seed: u64, bug: Option<&str>) -> Option<Violation> {
                 asking.compact_range(from.as_str()..).expect("the disk is well");
             }
         });
+
         for number in 0..240u32 {
             let key = format!("key {:02}", number * 7 % 40);
             match number % 5 {
@@ -79,6 +83,7 @@ fn busy_threads(seed: u64, bug: Option<&str>) -> Option<Violation> {
                 _ => db.put(key, format!("{number} {}", "x".repeat(200)))?,
             }
         }
+
         asked.expect("there is room for a thread").join();
         for key in 0..40 {
             // The last of the writes to it.
@@ -123,6 +128,7 @@ fn a_cleared_keyspace_stays_empty() {
             keyspace.flush()?;
             db.close()
         });
+
         for _ in 0..2 {
             let cleared = cleared.get();
             healed(harness, move |env| {

@@ -83,12 +83,14 @@ fn whatever_happens_in_a_checkpoint_it_is_whole_or_it_is_none() {
                 db.force_compaction()?;
                 db.close()
             });
+
             harness.power_loss(Loss::ALL);
             let (before, made) = seen.take();
             match opened_or_refused(harness) {
                 Ok(read) => assert_eq!(Some(read), before),
                 Err(error) => assert!(!made, "it was acknowledged and does not open: {error}"),
             }
+
             if let Some(before) = before {
                 let now = healed(harness, |env| read(env, DIR));
                 assert!(now[0].len() >= before[0].len() && now[0] == now[1]);
@@ -117,6 +119,7 @@ impl Backups {
                 assert!(backups.is_empty());
                 return Ok(());
             }
+
             let report = verify_in(env, BACKUPS, None)?;
             assert!(report.is_sound(), "{report}");
             let listed = list_in(env, BACKUPS)?;
@@ -126,6 +129,7 @@ impl Backups {
                 restore_in(env, BACKUPS, Some(number), &target, None)?;
                 assert_eq!(read(env, &target)?, expected, "backup {number}");
             }
+
             // The next backup adopts the files of an interrupted one.
             let db = open(env, DIR)?;
             let now = both_keyspaces(&db)?;
@@ -185,6 +189,7 @@ fn a_restore_cut_short_anywhere_is_no_database_or_refused_or_whole() {
                 seen.borrow_mut().1 = true;
                 Ok::<_, aidb::Error>(())
             });
+
             harness.power_loss(Loss::ALL);
             let (expected, restored) = seen.take();
             match opened_or_refused(harness) {
@@ -195,6 +200,7 @@ fn a_restore_cut_short_anywhere_is_no_database_or_refused_or_whole() {
                     assert!(clear.iter().any(|word| error.contains(word)), "{error}");
                 }
             }
+
             // Its remaining files never pass for the directory of a new database.
             if !restored && harness.files().iter().any(|file| file.path == "/copy/INCOMPLETE") {
                 let refused = healed(harness, |env| Ok(open(env, COPY).err()));
@@ -252,12 +258,14 @@ fn a_read_only_view_beside_a_busy_writer_sees_one_moment() {
                         told.store(info.seq.0, Ordering::Relaxed);
                     }
                 });
+
                 let mut looks = 0;
                 let mut newest = None;
                 while newest != Some(149) {
                     looks += 1;
                     newest = look(env, &acknowledged);
                 }
+
                 writing.join();
                 db.close().expect("the disk is well");
                 looks

@@ -31,6 +31,7 @@ fn every_case_passes_and_still_bites() {
         if !case.bites.is_empty() {
             case = case.biting_variant(2000).unwrap_or_else(|| panic!("no variant of {name} finds its bug"));
         }
+
         case.world.planted.clear();
         if let Some(violation) = profile.run(&case).outcome.violation {
             panic!("{name}: {violation}");

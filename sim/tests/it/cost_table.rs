@@ -63,6 +63,7 @@ fn scans_after_a_fill(env: &SimEnv) -> f64 {
         fill(env, &db, 0..1);
         env.sleep(Duration::from_millis(500));
     }
+
     let lookups = scan(&db);
     db.close().unwrap();
     lookups
@@ -85,6 +86,7 @@ fn load(env: &SimEnv) -> [f64; 2] {
         // Compactions keep pace with this rate.
         env.sleep(Duration::from_millis(100));
     }
+
     db.flush().unwrap();
 
     let all = db.statistics();
@@ -150,6 +152,7 @@ fn calls_of_replicated() {
                     let all = map.statistics().engine;
                     [all.gets, all.write_operations, all.write_bytes]
                 };
+
                 for (_, call) in CALLS {
                     let before = counts();
                     for step in 0..STEPS {

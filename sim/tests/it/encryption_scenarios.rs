@@ -69,6 +69,7 @@ fn rotation(harness: &mut Harness, from: u32, to: u32) {
     if to != 0 {
         assert_eq!(shows_secrets(harness), None);
     }
+
     let without_old = healed(harness, move |env| {
         let keys: Vec<u32> = [to].into_iter().filter(|key| *key != 0).collect();
         read(verified(&open(env, to, &keys)?)?)

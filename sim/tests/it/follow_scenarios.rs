@@ -31,6 +31,7 @@ fn stream() -> Vec<u8> {
         &["SET", "due", "1", "PXAT", "1000000"],
         &["APPEND", "due", "2"],
     ];
+
     let mut bytes = Vec::new();
     for command in (0..ROUNDS).flat_map(|_| &round) {
         put_command(&mut bytes, command);
@@ -67,6 +68,7 @@ fn life(env: &SimEnv) -> Result<()> {
     let mut follower = Follower::new(env.clone(), &databases, term, position.database, find_command);
     let mut at = position.offset as usize;
     let mut args = Vec::new();
+
     while at < stream.len() {
         let Ok(Found::Command(bytes)) = parse(&stream[at..], &mut args) else { panic!("a command begins at {at}") };
         let words: Vec<&[u8]> = args.iter().map(|arg| &stream[at..][arg.clone()]).collect();

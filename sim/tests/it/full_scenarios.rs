@@ -100,6 +100,7 @@ fn long_tail(config: &WorldConfig) -> Outcome {
         if synced.borrow().is_empty() {
             return;
         }
+
         let disk = harness.env().disk().clone();
         let free = disk.free_space(Path::new("/")).expect("the disk is well");
         let filler = disk.open(Path::new("/filler"), OpenMode::CreateNew).expect("the disk is well");
@@ -123,6 +124,7 @@ fn reopened(config: &WorldConfig, opens: u32) -> Outcome {
             }
             log.sync_to(log.end()).expect("the disk is well");
         });
+
         if opens > 0 {
             for _ in 0..opens {
                 process(harness, |env| drop(open_log(env, 8 << 10)));

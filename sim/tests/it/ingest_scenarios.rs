@@ -31,6 +31,7 @@ fn life(env: &SimEnv, acknowledged: &Cell<u32>) -> Result<()> {
     for number in [0, 7, 11] {
         db.put(key(number), "old")?;
     }
+
     db.flush()?;
     db.put(key(7), "in the memtable")?;
     let before = db.snapshot();
@@ -122,6 +123,7 @@ fn flush_beside_it(planted: Option<&str>) -> Option<String> {
                     writer.put(format!("{of}{number}"), "w".repeat(900)).expect("the disk is well");
                 }
             });
+
             let reading = env.spawn_local("reader", move || {
                 for _ in 0..10 {
                     let snapshot = reader.snapshot();
@@ -129,10 +131,12 @@ fn flush_beside_it(planted: Option<&str>) -> Option<String> {
                     assert_eq!(look(), look(), "a snapshot changes");
                 }
             });
+
             for round in 0..6 {
                 let entries = (0..4).map(|number| (key(number), format!("round {round}")));
                 db.ingest(entries)?;
             }
+
             writing.join();
             reading.join();
             assert_eq!(close_and_compare(env, &db)?.len(), 44);
@@ -160,6 +164,7 @@ fn writers_and_readers_beside_it_see_all_or_nothing() {
                     writer.put(key(number % 20), format!("written {number}")).expect("the disk is well");
                 }
             });
+
             for round in 0..4 {
                 let entries = (0..KEYS).map(|number| (key(number), format!("round {round}")));
                 let seq = db.ingest(entries)?.seq;
@@ -240,6 +245,7 @@ fn an_ingest_without_space_is_refused_and_the_engine_goes_on() {
             assert_eq!(outcome.violation, None, "copies: {copies}, {events:?}");
             outcome.mutating_ios
         };
+
         // With such a salt no sync fails. A failed sync would be another case, because it may lose earlier writes.
         let full = |io, ios| FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios, salt: 3 * io + 1 } };
         for io in sampled(0..tell(Vec::new()), 60) {

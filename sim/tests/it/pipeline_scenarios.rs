@@ -40,6 +40,7 @@ fn write(db: &Engine<SimEnv>, writer: usize) -> Result<()> {
             // The leader inserts such a batch itself.
             batch.delete_range([0, width]..=[0, width]);
         }
+
         for key in 0..width {
             batch.put([key, width], [round]);
         }
@@ -51,6 +52,7 @@ fn write(db: &Engine<SimEnv>, writer: usize) -> Result<()> {
         assert_eq!(own, [Some(round); 2], "a commit has returned, and is not visible");
         seen.push((snapshot, values));
     }
+
     for (snapshot, values) in seen {
         assert_eq!(read(&snapshot)?, values, "a snapshot has changed");
     }

@@ -65,6 +65,7 @@ fn what_the_program_repairs_or_has_not_promised_is_no_bug() {
             db.close()
         },
     );
+
     aidb_sim::test(0..30).run(
         |env, asked: &Cell<u8>| {
             let db = open(env)?;

@@ -39,6 +39,7 @@ fn life(env: &SimEnv) -> Result<[Content; 2]> {
             db.force_compaction()?;
         }
     }
+
     for number in 0..8 {
         db.put(format!("log {number}"), "y".repeat(100))?;
     }
@@ -147,6 +148,7 @@ fn crash_everywhere(planted: Option<&str>) -> Option<String> {
         if let Some(violation) = calm {
             return Some(violation.to_string());
         }
+
         assert!(span.ios.end > span.ios.start + 5, "{}: a repair of operations {:?}", case.name, span.ios);
         // A planted bug may show at a single operation only.
         for io in sampled(span.ios, if planted.is_some() { u64::MAX } else { 4 }) {

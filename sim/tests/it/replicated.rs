@@ -163,6 +163,7 @@ impl Evidence {
         for (_, call) in numbers.iter().zip(&begun).filter(|(number, _)| *number % 7 == 1) {
             call.cancel();
         }
+
         for (number, call) in numbers.into_iter().zip(begun) {
             self.end((key, number), call.wait().map(text))?;
         }
@@ -282,6 +283,7 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
         // It asks a node that stays.
         _ => Cluster::join(&addresses[at], &addresses[usize::from(plan.forgetting.unwrap().1 % NODES)]),
     };
+
     let has_stalled = Some(plan.has_stalled.clone()).filter(|_| plan.is_restless);
     let append =
         move |data: &mut Data, argument: &[u8]| append(data, argument).inspect(|_| stall_once(has_stalled.as_deref()));
@@ -308,15 +310,18 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
     if plan.is_restless {
         keep_handing_over(&env, &db);
     }
+
     if let Some((_, leaving)) = plan.forgetting.filter(|(by, _)| *by == node.number()) {
         evidence.leaving.set(Some(leaving));
         forget(&env, &db, &addresses[usize::from(leaving) - 1])
             .unwrap_or_else(|error| *failure.borrow_mut() = Err(error));
     }
+
     for client in clients {
         client.join();
     }
     failure.replace(Ok(()))?;
+
     // A node is done when it serves.
     current_view(&db)?;
     if plan.wiped == Some(node.number()) && !std::mem::replace(&mut evidence.nodes.borrow_mut()[at].is_wiped, true) {
@@ -346,6 +351,7 @@ fn check(disks: &[SimEnv], evidence: &Rc<Evidence>) -> Result<()> {
         linear::check(&history)
             .map_err(|why| aidb::Error::conflict(format!("key {key} is not linearizable: {why}")))?;
     }
+
     for node in nodes {
         node.close()?;
     }
@@ -358,6 +364,7 @@ fn check_once(history: &[Operation], bursts: &[Range<u32>], text: &str) {
         assert!(numbers.iter().filter(|other| *other == number).count() == 1, "call {number} has taken effect twice");
         assert!(history.iter().any(|call| call.step == *number), "call {number} was refused, and has taken effect");
     }
+
     for call in history.iter().filter(|call| call.answer.is_some() && call.calls != [Call::Get]) {
         assert!(numbers.contains(&call.step), "call {} was acknowledged, and is lost", call.step);
     }

@@ -236,6 +236,7 @@ fn garbage_behind_the_last_synced_record_is_not_data() {
                 std::mem::forget(db);
                 Ok::<_, aidb::Error>(())
             });
+
             let read = after_power_loss(harness, Loss { mode: LossMode::Garbage, salt });
             assert_kept(&read, &known);
             assert_eq!(read.get(&b"left"[..]), read.get(&b"right"[..]), "half a batch");
@@ -265,6 +266,7 @@ fn a_flipped_byte_in_a_table_is_an_error_and_the_end_of_the_iterator() {
             db.flush()?;
             db.close()
         });
+
         let table = files(harness, DIR, ".sst").into_iter().next().expect("there is a table");
         flip(harness, &table, 100);
         let ended = finished(harness, |env| {
@@ -297,6 +299,7 @@ fn an_orphan_of_a_crash_is_removed_and_its_number_not_used_again() {
             db.flush()?;
             db.close()
         });
+
         if ended.is_some_and(|ended| ended.is_ok()) {
             let after = files(harness, DIR, ".sst");
             assert!(after.iter().max() > before.iter().max(), "{before:?} then {after:?}");
@@ -375,6 +378,7 @@ fn records_of_a_log_file_used_again_do_not_come_back() {
                 Ok::<_, aidb::Error>(())
             })
             .expect("nothing fails");
+
             let read = after_power_loss(harness, Loss { mode: LossMode::Garbage, salt });
             assert_kept(&read, &known);
             assert_eq!(read[&b"key 0"[..]], b"the last");
@@ -394,10 +398,12 @@ fn what_is_deleted_or_overwritten_does_not_come_back_through_compactions() {
             for number in (0..40).filter(|number| (number + round) % 3 == 0) {
                 db.delete(format!("key {number:02}"))?;
             }
+
             db.flush()?;
             if round % 4 == 3 {
                 db.force_compaction()?;
             }
+
             let read = content(&db)?;
             for number in 0..40 {
                 let key = format!("key {number:02}").into_bytes();
@@ -420,6 +426,7 @@ fn a_snapshot_sees_the_same_forwards_and_backwards_whatever_is_flushed_and_compa
         for number in 0..60 {
             db.put(format!("key {number:02}"), format!("first {number}"))?;
         }
+
         let snapshot = db.snapshot();
         let before = content(&db)?;
         for round in 0..4 {
@@ -429,11 +436,13 @@ fn a_snapshot_sees_the_same_forwards_and_backwards_whatever_is_flushed_and_compa
             for number in (1..60).step_by(2) {
                 db.put(format!("key {number:02}"), "x".repeat(100))?;
             }
+
             if round % 2 == 0 {
                 db.flush()?
             } else {
                 db.force_compaction()?
             }
+
             let mut iterator = snapshot.iter().rev();
             let mut order = Vec::new();
             let noted = iterator.by_ref().inspect(|entry| order.extend(entry.iter().map(|entry| entry.key.clone())));
@@ -505,6 +514,7 @@ fn drops_a_keyspace(env: &SimEnv, stage: &RefCell<Stage>) -> Result<()> {
             keyspace.flush()?;
         }
     }
+
     *stage.borrow_mut() = Stage::Dropping;
     assert!(db.drop_keyspace("gone")?);
     *stage.borrow_mut() = Stage::Dropped;
@@ -563,6 +573,7 @@ fn a_keyspace_made_behind_writes_that_are_lost_keeps_its_own() {
                 }
                 late(&db).map(drop)
             });
+
             let mut kept = Vec::new();
             for round in ["first", "second"] {
                 let (_, wrote) = process(harness, move |env| {
@@ -573,6 +584,7 @@ fn a_keyspace_made_behind_writes_that_are_lost_keeps_its_own() {
                 });
                 kept.extend(wrote.and_then(Result::ok).map(|()| round.as_bytes().to_vec()));
             }
+
             let keys: Vec<Vec<u8>> = healed(harness, move |env| {
                 let db = open(env)?;
                 let keys = late(&db)?.iter().map(|entry| entry.map(|entry| entry.key)).collect::<Result<_>>()?;

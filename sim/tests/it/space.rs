@@ -53,6 +53,7 @@ fn tables_go_unread_when_all_in_them_has_expired() {
         assert!(tables(&before) > 3, "{before}");
         env.sleep(2 * HOUR);
         let after = db.statistics();
+
         // A compaction may reach one table when half of it has expired, and rewrite it.
         assert!(tables(&after) == 0 && after.compaction_drops + 1 >= tables(&before), "{after}");
         let read = after.compaction_bytes_read - before.compaction_bytes_read;
@@ -70,6 +71,7 @@ fn tables_are_rewritten_when_much_of_them_has_expired() {
                 _ => db.put(key(number), "x".repeat(100))?,
             }
         }
+
         db.force_compaction()?;
         let before = db.statistics().table_bytes();
         env.sleep(2 * HOUR);
@@ -96,6 +98,7 @@ fn tables_go_unread_when_a_range_delete_covers_them() {
         env.sleep(HOUR);
         assert_eq!((db.statistics().compaction_drops, held.iter().count()), (0, KEYS as usize));
         drop(held);
+
         // Wakes the background thread.
         db.put("other", "")?;
         db.flush()?;
@@ -167,6 +170,7 @@ fn no_write_without_space_stops_an_engine_for_good() {
                         let _ = db.flush();
                     }
                 }
+
                 while let Err(error) = db.put("last", "").and_then(|()| db.flush()) {
                     assert_eq!(error.kind(), &ErrorKind::NoSpace, "{error}");
                     env.sleep(Duration::from_secs(5));
@@ -177,6 +181,7 @@ fn no_write_without_space_stops_an_engine_for_good() {
             assert_eq!(outcome.violation, None, "copies: {copies}");
             outcome.mutating_ios
         };
+
         for io in sampled(0..tell(Vec::new()), 4) {
             for ios in [1, 3] {
                 // With such a salt no sync fails. A failed sync would be another case, because it may lose earlier writes.
@@ -200,6 +205,7 @@ fn flushes_and_compactions_keep_to_their_rate() {
             }
             db.flush()?;
         }
+
         let begun = env.now();
         let before = db.statistics();
         db.force_compaction()?;
@@ -245,6 +251,7 @@ fn compacted(compaction_style: CompactionStyle, mib: std::ops::Range<u64>) {
         compaction_style,
         ..options()
     };
+
     with_engine(options, move |env, db| {
         let mut state = 1u64;
         for _ in 0..200_000 {
@@ -287,6 +294,7 @@ fn steps_of_idle(days: u32) -> u64 {
         log.append_sync(b"second")?;
         env.sleep(Duration::from_secs(3));
         assert_eq!(db.statistics().wal.marks, marks + 1, "a write wakes the engine");
+
         // A reader beside the writer sees a record only once the idle log has marked it.
         let beside = Aof::open_read_only(env.clone(), "/log", AofConfig::default())?;
         assert!(beside.read(2).is_ok(), "an append wakes the log");

@@ -48,10 +48,12 @@ fn collecting_life(env: &SimEnv, known: &RefCell<Content>) -> Result<()> {
     for number in 0..8 {
         put(number, 0)?;
     }
+
     db.force_compaction()?;
     for number in 0..6 {
         put(number, 1)?;
     }
+
     db.force_compaction()?;
     let statistics = db.statistics();
     assert!(statistics.value_garbage_bytes <= statistics.value_bytes, "{statistics}");
@@ -97,6 +99,7 @@ fn a_damaged_value_is_named_and_a_repair_loses_that_key_alone() {
                 db.flush()?;
                 db.close()
             });
+
             let file = files(harness, DIR, ".val").pop().expect("the values are large");
             flip(harness, &file, at);
             let lost = healed(harness, move |env| {
@@ -112,6 +115,7 @@ fn a_damaged_value_is_named_and_a_repair_loses_that_key_alone() {
                 let lost = report.lost.into_iter().filter(|lost| lost.loses_entries);
                 Ok(lost.map(|lost| lost.keys.0).collect::<Vec<_>>())
             });
+
             let first = Some(b"key 0".to_vec());
             // A damaged header costs nothing: the repair moves the values into tables.
             assert_eq!(lost, if at == 60 { vec![first] } else { Vec::new() });

@@ -80,12 +80,14 @@ impl<E: Env> BlockCache<E> {
         if table.touch((segment, number)).is_some() {
             return;
         }
+
         while table.bytes + block.len() > self.bytes_max {
             let oldest = table.order.values().take(SEARCH);
             let victim = oldest.clone().find(|id| !is_read(id.0)).or(oldest.clone().next()).copied();
             let Some(victim) = victim else { break };
             table.remove(victim);
         }
+
         table.clock += 1;
         let clock = table.clock;
         table.bytes += block.len();
@@ -152,6 +154,7 @@ mod tests {
         for number in 0..3 {
             cache.put(1, number, block(number as u8), &|_| false);
         }
+
         assert_eq!(cache.get(1, 0), Some(block(0)));
         cache.put(2, 0, block(9), &|_| false);
         assert_eq!((cache.get(1, 1), cache.get(1, 2)), (None, Some(block(2))));

@@ -163,6 +163,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         if let Some(mark) = read()? {
             return Ok(mark);
         }
+
         if disk.open(&path, OpenMode::Read).is_ok() {
             disk.remove(&path)?;
         }
@@ -172,6 +173,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         file.write_at(mark.as_bytes(), 0)?;
         file.sync(SyncKind::All)?;
         drop(file);
+
         match self.publish(&temporary, &path) {
             Ok(()) => disk.sync_dir(&self.root).map(|()| mark),
             // Another log has made the identity at the same time.
@@ -271,6 +273,7 @@ impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
             let what = format!("bytes {range:?} of an object of {bytes} bytes");
             return Err(LogError::RemoteStorage { operation: "read", key: key.into(), what, retryable: false }.into());
         }
+
         let mut out = vec![0; (range.end - range.start) as usize];
         file.read_exact_at(&mut out, range.start).map_err(|error| failed("read", key, &error))?;
         Ok(out)
@@ -401,6 +404,7 @@ mod tests {
                 let litter = env.files().into_iter().filter(|path| path.to_string_lossy().contains(TEMPORARY));
                 assert_eq!(litter.count(), 0, "crash {crash}");
             }
+
             if put.is_ok() {
                 break;
             }

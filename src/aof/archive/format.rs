@@ -215,6 +215,7 @@ impl ObjectHeader {
         if header[11] != VERSION {
             return Err(Fault::Version(header[11]));
         }
+
         let codec = match header[12] {
             0 => Codec::Raw,
             1 => Codec::Zstd,
@@ -223,6 +224,7 @@ impl ObjectHeader {
         if header[13..16].iter().chain(&header[88..]).any(|byte| *byte != 0) {
             return Err(Fault::Reserved);
         }
+
         let number = |at| get_u64(header, at).ok_or(Fault::Short);
         let decoded = ObjectHeader {
             codec,
@@ -235,6 +237,7 @@ impl ObjectHeader {
             key_check: header[80..].first_chunk().copied().ok_or(Fault::Short)?,
         };
         let check_without_key = decoded.key_id == 0 && decoded.key_check != [0; KEY_CHECK_BYTES];
+
         // An image has at least its header, and its length fits the range of positions.
         let in_range = (HEADER_BYTES as u64..=u64::MAX / 2).contains(&decoded.image_bytes);
         if get_u32(header, 68) != Some(BLOCK_BYTES as u32) || check_without_key || !in_range {
@@ -322,6 +325,7 @@ pub fn decode_index(index: &[u8], header: &ObjectHeader, index_offset: u64) -> R
     let tag_bytes = if header.key_id == 0 { 0 } else { TAG_BYTES };
     let mut offset = OBJECT_HEADER_BYTES as u64;
     let mut blocks = Vec::with_capacity(index.len() / INDEX_ENTRY_BYTES);
+
     for (number, entry) in index.chunks_exact(INDEX_ENTRY_BYTES).enumerate() {
         let word = get_u32(entry, 0).ok_or(Fault::Short)?;
         let stored_bytes = word & !RAW;
@@ -384,6 +388,7 @@ impl ObjectSummary {
             max_ts: number(5)?,
             records: number(6)?,
         };
+
         let frames = image_bytes.checked_sub(HEADER_BYTES as u64).ok_or(Fault::Contradiction)?;
         if summary.end_lsn.checked_sub(summary.base_lsn) != Some(frames) || summary.max_ts < summary.base_ts {
             return Err(Fault::Contradiction);
@@ -445,6 +450,7 @@ impl Trailer {
         if trailer[20..24].iter().chain(&trailer[48..52]).any(|byte| *byte != 0) {
             return Err(Fault::Reserved);
         }
+
         let decoded = Trailer {
             index_offset: get_u64(trailer, 0).ok_or(Fault::Short)?,
             index_bytes: get_u32(trailer, 8).ok_or(Fault::Short)?,
@@ -452,6 +458,7 @@ impl Trailer {
             image_crc64: get_u64(trailer, 24).ok_or(Fault::Short)?,
             stored_crc64: get_u64(trailer, 32).ok_or(Fault::Short)?,
         };
+
         let lengths_agree = get_u32(trailer, 12) == Some(SUMMARY_BYTES as u32)
             && get_u64(trailer, 40) == Some(object_bytes)
             && decoded.object_bytes() == object_bytes
@@ -563,6 +570,7 @@ mod tests {
             }
             index
         };
+
         let decode = |entries: &[(u32, bool)], header: &ObjectHeader| {
             let sum = entries.iter().map(|(bytes, _)| u64::from(*bytes)).sum::<u64>();
             decode_index(&index(entries), header, 128 + sum).map(|blocks| blocks.len())
@@ -570,6 +578,7 @@ mod tests {
         let full = BLOCK_BYTES as u32;
         assert_eq!(decode(&[(full, true), (5000, true)], &header), Ok(2));
         assert_eq!(decode(&[(1, false), (4999, false)], &header), Ok(2));
+
         for wrong in [
             &[(full, true)][..],
             &[(full, true), (4999, true)],
@@ -579,6 +588,7 @@ mod tests {
         ] {
             assert_eq!(decode(wrong, &header), Err(Fault::Contradiction), "{wrong:?}");
         }
+
         let raw = ObjectHeader { codec: Codec::Raw, ..header };
         assert_eq!(decode(&[(full, true), (100, false)], &raw), Err(Fault::Contradiction));
         let keyed = ObjectHeader { key_id: 1, ..header };

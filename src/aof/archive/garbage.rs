@@ -44,6 +44,7 @@ impl<E: Env> Archiver<E> {
             }
             edits
         })?;
+
         let progress = if numbers.is_empty() { Progress::Idle } else { Progress::Worked };
         planted!(self.env, "aof_archive_expired_goes_on" => return Ok(progress));
         for number in &numbers {
@@ -65,6 +66,7 @@ impl<E: Env> Archiver<E> {
         if !is_free {
             return Ok(Progress::Idle);
         }
+
         if !entry.archived_key.is_empty() {
             let deleted = self.check_identity().and_then(|()| self.remote.storage().delete(&entry.archived_key));
             if let Err(error) = deleted {
@@ -72,6 +74,7 @@ impl<E: Env> Archiver<E> {
             }
             self.stats.remote_deleted += 1;
         }
+
         self.removals.succeeded();
         self.manifest.commit(&[Edit::Forget(entry.number)])?;
         Ok(Progress::Worked)
@@ -94,6 +97,7 @@ impl<E: Env> Archiver<E> {
             self.again.remove(&key);
             return Ok(Progress::Worked);
         });
+
         if let Err(error) = self.check_identity().and_then(|()| self.remote.storage().delete(&key)) {
             return self.removals.failed(&self.env, error, self.options.attempts_max);
         }

@@ -60,6 +60,7 @@ impl KnownArchive {
         if self.id.as_ref() == Some(&found.id) {
             return Ok(());
         }
+
         let known = self.read(env)?;
         if known.as_ref() != Some(&found.id) {
             if !has_segments(storage, &manifest.state())?.unwrap_or(known.is_none()) {

@@ -43,10 +43,12 @@ fn an_archive_that_is_not_mounted_is_named_once_and_gets_nothing() {
     assert!(reported.iter().all(|error| error.to_string().contains("cannot use the test's archive")), "{reported:?}");
     assert_eq!(storage.keys(), [""; 0]);
     assert_eq!(store.local(), [8, 9, 10, 11, 12, 13]);
+
     // The same holds after a restart.
     drop(store);
     let mut store = open(&env, &storage).unwrap();
     assert!(!tries(&mut store).is_empty());
+
     // Opening begins one more segment.
     assert_eq!((storage.keys().len(), store.local().len()), (0, 7));
     storage.set_identity("disk");
@@ -87,6 +89,7 @@ fn an_archive_that_has_the_segments_is_the_one_whatever_it_says() {
         assert_eq!((storage.keys().len(), store.local().len()), (11, 2));
         assert_eq!(env.read(&Path::new(DIR).join(ARCHIVE)), b"another disk\n");
     }
+
     let (env, storage) = new();
     drop(archived(&env, &storage));
     storage.set_identity("the directory below");

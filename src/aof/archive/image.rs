@@ -84,10 +84,12 @@ fn push_image<E: Env>(
     if segment.read_at(&mut page, 0)? < HEADER_BYTES {
         return Err(Error::corruption(segment.name(), 0, "segment header ends early"));
     }
+
     let image = SegmentHeader { key_id: 0, key_check: [0; KEY_CHECK_BYTES], ..header };
     if image != header {
         page = image.encode();
     }
+
     writer.push(&page)?;
     let mut summary = ObjectSummary {
         base_lsn: header.base_lsn,
@@ -98,6 +100,7 @@ fn push_image<E: Env>(
         max_ts: header.base_ts,
         records: 0,
     };
+
     let mut frames = segment.frames(header.base_lsn, end);
     loop {
         let lsn = frames.lsn();
@@ -110,6 +113,7 @@ fn push_image<E: Env>(
             summary.next_id = frame.first_id.saturating_add(u64::from(frame.count));
             summary.records += u64::from(frame.count);
         }
+
         summary.max_ts = summary.max_ts.max(frame.ts);
         let footer = match frame.kind {
             FrameKind::Footer if image != header => {

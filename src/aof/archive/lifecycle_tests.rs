@@ -165,6 +165,7 @@ fn sealed_segments_leave_the_disk_and_are_read_as_before() {
     for id in 1..=42 {
         assert_eq!(store.ids_from(CursorStart::Id(id)).unwrap(), Vec::from_iter(id..=42));
     }
+
     assert_eq!(store.ids_from(CursorStart::TailMinus(20)).unwrap(), Vec::from_iter(23..=42));
     drop(store);
     env.lose_power();
@@ -188,6 +189,7 @@ fn no_step_copies_the_state_of_the_manifest() {
         }
         assert_eq!(Arc::as_ptr(&store.manifest.state()), first);
     }
+
     assert_eq!(store.local(), [8, 9]);
     store.manifest.commit(&[Edit::FirstId(30)]).unwrap();
     store.drop_local().unwrap();
@@ -237,10 +239,12 @@ fn every_mishap_of_a_put_is_overcome_and_leaves_nothing_behind() {
             storage.calm();
             assert_eq!(store.local(), [4, 5], "{mishap:?} at {at}");
             assert_eq!(store.ids().unwrap(), Vec::from_iter(1..=22));
+
             // Objects that appear late are removed by the next open at the latest.
             for _ in 0..40 {
                 let _ = storage.head("x");
             }
+
             drop(store);
             let mut store = open(&env, &storage).unwrap();
             store.settle_whatever();
@@ -260,6 +264,7 @@ fn an_archive_that_is_away_is_asked_more_and_more_rarely_and_reported() {
     let mut reported = 0;
     let mut waited = 0;
     let before = storage.operations();
+
     while storage.operations() < before + 24 {
         match store.archiver.step() {
             Ok(Progress::Waits(time)) => {
@@ -273,6 +278,7 @@ fn an_archive_that_is_away_is_asked_more_and_more_rarely_and_reported() {
             }
         }
     }
+
     assert!((2..12).contains(&reported), "{reported}");
     assert!(waited > 60_000, "{waited}");
     assert_eq!(store.local(), [1, 2, 3]);
@@ -299,6 +305,7 @@ fn life(env: &TestEnv, storage: &Arc<TestStorage>, acknowledged: &mut u64, first
     for _ in 0..3 {
         store.archiver.step()?;
     }
+
     // Local segments are truncated too, one of them during its upload.
     *first = 24;
     store.truncate(24)?;
@@ -328,6 +335,7 @@ fn every_crash_leaves_every_record_readable_once() {
             if crash % 3 == 0 {
                 storage.script(crash / 3 % 20, Mishap::Late(crash % 5));
             }
+
             env.die_at(Some(crash));
             let lived = life(&env, &storage, &mut acknowledged, &mut first);
             env.die_at(None);
@@ -335,6 +343,7 @@ fn every_crash_leaves_every_record_readable_once() {
             if power {
                 env.lose_power();
             }
+
             let mut store = open(&env, &storage).unwrap_or_else(|error| panic!("crash {crash}: {error}"));
             let ids = store.ids().unwrap_or_else(|error| panic!("crash {crash}: {error}"));
             assert_eq!(fault_in(&ids, acknowledged, first), None, "crash {crash}");
@@ -365,12 +374,14 @@ fn truncated_segments_leave_the_archive_oldest_first_when_nobody_reads_them() {
     assert_eq!(cursor.next().unwrap().unwrap().id, 7);
     store.truncate(18).unwrap();
     store.settle().unwrap();
+
     // Segment 1 is deleted, 2 has a reader, and 3 waits for it.
     assert_eq!(storage.keys().len(), 7);
     assert_eq!(store.ids().unwrap(), Vec::from_iter(18..=42));
     for id in 8..=10 {
         assert_eq!(cursor.next().unwrap().unwrap().id, id);
     }
+
     assert!(cursor.next().unwrap().is_err(), "the next segment is truncated");
     drop(cursor);
     store.settle().unwrap();
@@ -389,6 +400,7 @@ fn a_truncation_leaves_no_hole_between_the_archive_and_the_disk() {
     assert_eq!(cursor.next().unwrap().unwrap().id, 36);
     store.truncate(52).unwrap();
     assert_eq!(store.local(), [11]);
+
     // Before the archiver runs, the manifest still has the archived segments of the truncated part.
     assert_eq!(store.manifest.state().kept().count(), 8);
     let first = store.chain().locate(SegmentQuery::First).unwrap().unwrap();
@@ -396,6 +408,7 @@ fn a_truncation_leaves_no_hole_between_the_archive_and_the_disk() {
     for id in 37..=40 {
         assert_eq!(cursor.next().unwrap().unwrap().id, id);
     }
+
     assert!(cursor.next().unwrap().is_err(), "the next segment is truncated");
     assert_eq!(store.ids().unwrap(), [52, 53, 54]);
     assert_eq!(store.ids_from(CursorStart::Time(0)).unwrap(), [52, 53, 54]);
@@ -430,6 +443,7 @@ fn missing_or_damaged_objects_are_named_and_nothing_else_is_lost() {
             }
             false => lost = objects.remove(&keys[3]),
         });
+
         let error = store.ids().unwrap_err();
         assert!(error.is_corruption() && error.to_string().contains(&keys[3]), "{error}");
         assert_eq!(store.ids_from(CursorStart::Id(21)).unwrap(), Vec::from_iter(21..=42));
@@ -449,6 +463,7 @@ fn reads_of_the_archive_are_few_and_blocks_stay_in_the_cache() {
         what();
         storage.reads() - before
     };
+
     // A read for header and end of each object, and one for its single block.
     let first = reads(&|| assert_eq!(store.ids().unwrap().len(), 42));
     assert!(first <= 7 * 3, "{first}");
@@ -498,6 +513,7 @@ fn rebuilding_takes_a_whole_object_of_several_and_names_what_is_behind_a_gap() {
         objects.insert("aidb/other/1.seg".into(), vec![1]);
         objects.remove(&keys[2]);
     });
+
     lose_manifest(&env);
     let store = open(&env, &storage).unwrap();
     assert_eq!(store.report.beyond_gap, [1, 2]);
@@ -528,6 +544,7 @@ fn missing_local_files_are_read_remotely_or_named() {
         ArchiverOptions { local_segments: 3, ..options(None) },
     )
     .unwrap();
+
     store.append(42).unwrap();
     store.settle().unwrap();
     assert_eq!(store.local(), [6, 7, 8, 9]);
@@ -554,6 +571,7 @@ fn segments_that_neither_side_has_are_named() {
         fork.forget(&segment_path(number));
         refused(&fork, number);
     }
+
     let mut store = open(&env, &storage).unwrap();
     store.settle().unwrap();
     drop(store);
@@ -566,6 +584,7 @@ fn segments_that_neither_side_has_are_named() {
             newest.forget(&path);
         }
     }
+
     assert!(open(&newest, &storage).is_err(), "the newest segments are missed");
     let empty = env.fork_durable();
     for path in empty.files() {
@@ -583,6 +602,7 @@ fn an_object_whose_commit_was_lost_to_damage_is_adopted() {
     let mut store = open(&env, &storage).unwrap();
     store.append(12).unwrap();
     store.settle().unwrap();
+
     // As if the commits after the intent of segment 2 had been lost.
     let mut state = (*store.manifest.state()).clone();
     let entry = state.entries.get_mut(&1).unwrap();
@@ -622,6 +642,7 @@ fn a_lost_entry_of_a_segment_without_records_is_named() {
         Manifest::open(env.clone(), Path::new(DIR)).unwrap().0.create(state).unwrap();
         let Err(error) = open(env, storage) else { return false };
         assert!(error.is_corruption() && error.to_string().contains(&segment_name(2)), "{error}");
+
         // The remedy that the error names.
         lose_manifest(env);
         open(env, storage).unwrap().ids().unwrap() == [1, 2]
@@ -706,6 +727,7 @@ fn attempts_under_way_at_a_crash_are_given_up() {
     for _ in 0..3 {
         assert_eq!(store.archiver.step().unwrap(), Progress::Worked);
     }
+
     assert_eq!(storage.keys().len(), 1);
     drop(store);
     let mut store = open(&env, &storage).unwrap();

@@ -149,12 +149,14 @@ impl<E: Env> ObjectWriter<E> {
             let room = &mut self.packed[..self.block.len() - 1];
             packed = compressor.compress_to_buffer(&self.block, room).ok();
         }
+
         let content = match packed {
             Some(bytes) => &mut self.packed[..bytes],
             None => &mut self.block[..],
         };
         let mut stored_bytes = content.len();
         let start = self.out.len();
+
         match &self.key {
             None => self.out.extend_from_slice(content),
             Some(key) => {
@@ -164,6 +166,7 @@ impl<E: Env> ObjectWriter<E> {
                 stored_bytes += TAG_BYTES;
             }
         }
+
         let stored = &self.out[start..];
         assert_eq!(stored.len(), stored_bytes, "a block is content and tag");
         self.stored_crc.update(stored);
@@ -321,6 +324,7 @@ impl ObjectReader {
             let what = format_args!("an archived segment has at least {OBJECT_BYTES_MIN} bytes, this object {bytes}");
             return Err(Error::corruption(&path, bytes, what));
         }
+
         let damage =
             |offset, part, fault| Error::corruption(&path, offset, format_args!("the object's {part} {fault}"));
         let start = fetch(&*storage, key, 0..OBJECT_HEADER_BYTES as u64)?;
@@ -336,15 +340,18 @@ impl ObjectReader {
         if u64::from(trailer.index_bytes) != expected || header.blocks() > index_at {
             return Err(damage(trailer_at, "trailer", format::Fault::Contradiction));
         }
+
         if index_at < end_at {
             let before = fetch(&*storage, key, index_at..end_at)?;
             end = [before, end].concat();
             end_at = index_at;
         }
+
         let end = &end[(index_at - end_at) as usize..(trailer_at - end_at) as usize];
         if format::index_crc(&header.salt, end) != trailer.index_crc {
             return Err(damage(index_at, "index", format::Fault::Checksum));
         }
+
         let (covered, seal) = end.split_at(end.len() - TAG_BYTES);
         let (index, summary) = covered.split_at(covered.len() - SUMMARY_BYTES);
         let sealed = format::sealed_data(&header.encode(), covered, trailer.image_crc64);
@@ -356,6 +363,7 @@ impl ObjectReader {
             let what = "the object's seal fails its authentication";
             return Err(Error::corruption(&path, trailer_at - TAG_BYTES as u64, what));
         }
+
         let blocks =
             format::decode_index(index, &header, index_at).map_err(|fault| damage(index_at, "index", fault))?;
         let summary_at = index_at + index.len() as u64;
@@ -482,6 +490,7 @@ impl ObjectReader {
         if fetch(&*self.storage, &self.key, 0..OBJECT_HEADER_BYTES as u64)? != header {
             return Err(Error::corruption(&self.path, 0, "the object's header has changed"));
         }
+
         stored_crc.update(&header);
         let mut number = 0;
         while number < self.blocks() {
@@ -496,6 +505,7 @@ impl ObjectReader {
             }
             number = until;
         }
+
         let end = fetch(&*self.storage, &self.key, self.trailer.index_offset..self.bytes)?;
         let (end, trailer) = end.split_at(end.len() - TRAILER_BYTES);
         stored_crc.update(end);
@@ -529,6 +539,7 @@ impl ObjectReader {
         if self.header.block_crc(number, stored) != block.crc {
             return Err(damage("fails its checksum"));
         }
+
         let mut content = stored.to_vec();
         if let Some(cipher) = &self.cipher {
             let Some((bytes, tag)) = content.split_last_chunk_mut::<TAG_BYTES>() else {
@@ -539,6 +550,7 @@ impl ObjectReader {
             }
             content.truncate(content.len() - TAG_BYTES);
         }
+
         if !block.raw {
             let mut image = vec![0; wanted];
             let unpacked =
@@ -547,6 +559,7 @@ impl ObjectReader {
             image.truncate(unpacked);
             content = image;
         }
+
         if content.len() != wanted {
             let what = format_args!("block {number} has {} bytes, expected {wanted}", content.len());
             return Err(compression_error(&self.path, block.offset, &what));

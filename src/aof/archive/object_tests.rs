@@ -88,6 +88,7 @@ fn written(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRin
     for part in image.chunks(10_007) {
         writer.push(part).unwrap();
     }
+
     let end_lsn = 800 + (image.len() - HEADER_BYTES) as u64;
     let summary = ObjectSummary { base_lsn: 800, end_lsn, base_id: 1, next_id: 9, base_ts: 5, max_ts: 6, records: 8 };
     writer.finish(summary).unwrap()
@@ -150,6 +151,7 @@ fn images_come_back_from_every_combination() {
             for (number, block) in image.chunks(BLOCK_BYTES).enumerate() {
                 assert!(reader.block(number as u64).unwrap() == block);
             }
+
             for (offset, wanted) in [(0, 1), (bytes - 1, 5), (bytes, 5), (bytes + 9, 1), (bytes / 2, 200_000)] {
                 let mut buffer = vec![0; wanted];
                 let count = reader.read_at(&mut buffer, offset as u64).unwrap();
@@ -200,6 +202,7 @@ fn any_flipped_byte_is_named() {
         let second = reader.blocks_at(1);
         let index = reader.blocks_at(2);
         let last = object.len() as u64 - 64;
+
         // Every byte of the small parts, and some of each block.
         let near = |at: u64| at.saturating_sub(20)..at + 20;
         let sampled = (128..index).step_by(997).chain(near(second)).chain(index - 20..object.len() as u64);
@@ -227,6 +230,7 @@ fn cut_grown_and_foreign_objects_are_named() {
         for length in (0..400).chain((400..object.len()).step_by(1009)).chain(object.len() - 100..object.len()) {
             damage(open_bytes(object[..length].to_vec(), keys.as_ref()));
         }
+
         damage(open_bytes([&object[..], &[0; 8]].concat(), keys.as_ref()));
         // The start of one object and the end of the other.
         let middle = object.len() - 300;
@@ -236,6 +240,7 @@ fn cut_grown_and_foreign_objects_are_named() {
         assert_eq!(damage(open_bytes(block, keys.as_ref()).and_then(|reader| reader.verify())), 128);
         damage(open_bytes(image.clone(), keys.as_ref()));
         damage(open_bytes(vec![0; 1 << 20], keys.as_ref()));
+
         // A store that returns fewer bytes than requested.
         let short = ObjectReader::open(storage, KEY, object.len() as u64 + 1000, keys.as_ref()).unwrap_err();
         assert_eq!(short.kind(), &ErrorKind::Remote);
@@ -270,6 +275,7 @@ fn an_object_that_was_made_up_fails_its_seal_or_its_tags() {
     let image = image(BLOCK_BYTES + 5000);
     let (_, object) = put(&env, &image, None, Some(&ring()));
     let reader = open_bytes(object.clone(), Some(&ring())).unwrap();
+
     // An attacker who changes a block and recomputes every checksum still cannot make the tag.
     let mended = |change: &dyn Fn(&mut ObjectSummary, &mut Vec<u8>)| {
         use super::format::{Trailer, index_crc, put_entry};
@@ -283,6 +289,7 @@ fn an_object_that_was_made_up_fails_its_seal_or_its_tags() {
             let stored = &blocks[range];
             put_entry(&mut index, stored.len() as u32, true, reader.header().block_crc(number as u64, stored));
         }
+
         let index_bytes = index.len() as u32;
         index.extend_from_slice(&summary.encode());
         index.extend_from_slice(&object[index_at as usize + index.len()..object.len() - 64]);

@@ -85,6 +85,7 @@ pub fn prepare<E: Env>(env: &E, dir: &Path) -> Result<Prepared<E>> {
         let path = dir.join(upload_name(*number));
         disk.remove(&path).map_err(|error| Error::io("remove", &path, error))?;
     }
+
     let (manifest, existed) = Manifest::open(env.clone(), dir)?;
     let mut prepared = Prepared { manifest: Arc::new(manifest), existed, dir: dir.to_path_buf(), missing_local: 0 };
     if existed {
@@ -132,6 +133,7 @@ impl<E: Env> Prepared<E> {
             // Opening the log reports the file.
             return Ok(());
         }
+
         for number in before {
             let path = self.dir.join(segment_name(*number));
             env.disk().remove(&path).map_err(|error| Error::io("remove", &path, error))?;
@@ -165,6 +167,7 @@ impl<E: Env> Prepared<E> {
             let state = rebuild(oldest, log_id, source, &mut report)?;
             self.manifest.create(state)?;
         }
+
         let state = self.manifest.state();
         let archived = state.kept().filter(|entry| entry.status >= SegmentStatus::Archived);
         report.archived_segments = archived.count() as u64;
@@ -172,6 +175,7 @@ impl<E: Env> Prepared<E> {
         if let Some(needed) = segments.iter().rev().find(|segment| segment.base_id <= state.first_id) {
             log.truncate_before(needed.base_lsn)?;
         }
+
         let is_needed = |entry: &SegmentEntry| entry.number < oldest.number;
         if source.is_none() && state.kept().any(is_needed) {
             let what = "archive is not configured, and segments of this log are in one";
@@ -216,6 +220,7 @@ impl<E: Env> Prepared<E> {
                 && entry.status == SegmentStatus::UploadIntent
                 && entry.next_id > state.first_id
         };
+
         for entry in state.kept().filter(is_lost) {
             let lost = |what: &str| self.lost(entry.number, &format!("the segment is missing, and {what}"));
             let Some(source) = source else { return Err(lost("no archive is configured")) };
@@ -225,6 +230,7 @@ impl<E: Env> Prepared<E> {
                 let step = verify(&**source.storage, &entry.archived_key, entry, checked, crc);
                 (checked, crc) = step.map_err(|error| lost(&format!("the archive does not have it: {error}")))?;
             }
+
             let mut edits = vec![with_status(entry, SegmentStatus::Archived)];
             if state.attempts.contains_key(&entry.archived_key) {
                 edits.push(Edit::DropAttempt(entry.archived_key.clone()));
@@ -257,6 +263,7 @@ impl<E: Env> Prepared<E> {
             );
             return Err(self.lost(oldest.number - 1, &what));
         }
+
         // Segments without records leave no gap in the ids, but a cursor needs them to reach the later ones.
         let has_gap = oldest.base_id > state.first_id && last.is_some_and(|entry| entry.number + 1 < oldest.number);
         planted!(env, "aof_empty_gap_ignored" => return Ok(()));
@@ -286,6 +293,7 @@ fn rebuild(
             None => report.unlisted += 1,
         }
     }
+
     objects.sort_unstable();
     report.rebuilt |= !objects.is_empty();
     let mut found: Vec<SegmentEntry> = Vec::new();
@@ -299,6 +307,7 @@ fn rebuild(
         end = (entry.base_lsn, entry.base_id);
         found.push(entry);
     }
+
     let first = found.last().map_or(oldest.number, |entry| entry.number);
     report.beyond_gap = objects.iter().map(|(number, _)| *number).filter(|number| *number < first).collect();
     report.beyond_gap.dedup();
@@ -352,6 +361,7 @@ fn inspect(
     if whole {
         object.verify()?;
     }
+
     Ok(SegmentEntry {
         number,
         status: SegmentStatus::LocalDeleted,

@@ -96,6 +96,7 @@ impl<E: Env> RemoteSegments<E> {
         if let Some(image) = self.open.lock().images.get(&number).and_then(Weak::upgrade) {
             return Ok(image);
         }
+
         let entry = self.manifest.with(|state| state.entries.get(&number).filter(|entry| is_archived(entry)).cloned());
         let opened = entry.ok_or_else(|| gone(number)).and_then(|entry| self.open_entry(entry));
         let mut open = self.open.lock();
@@ -154,6 +155,7 @@ impl<E: Env> RemoteSegments<E> {
             Ok(found) => looked.faults = found,
             Err(error) => looked.note(missing(&entry, error))?,
         }
+
         let is_clean = looked.is_clean();
         if !is_clean && self.has_lost(number) {
             return Err(gone(number));
@@ -263,6 +265,7 @@ impl<E: Env> Image<E> {
         if let Some(block) = cache.get(number, wanted.start) {
             return Ok(vec![block]);
         }
+
         let ahead = self.ahead(&wanted);
         let stop = (ahead.start + 1..ahead.end).find(|block| cache.contains(number, *block)).unwrap_or(ahead.end);
         let read = self.object.read_blocks(ahead.start..stop).map_err(|error| missing(&self.entry, error))?;

@@ -51,6 +51,7 @@ impl<E: Env> Retrying<E> {
                 self.has_connected.store(true, Ordering::Relaxed);
                 return result;
             };
+
             self.has_connected.fetch_or(!what.starts_with(CANNOT_CONNECT), Ordering::Relaxed);
             let time = if self.has_connected.load(Ordering::Relaxed) { RETRY_TIME } else { CONNECT_TIME };
             if (self.gives_up)() || self.env.now().since(began) >= time {

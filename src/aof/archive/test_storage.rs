@@ -138,6 +138,7 @@ impl ArchiveStorage for TestStorage {
         if state.objects.contains_key(key) {
             return Ok(PutOutcome::Exists);
         }
+
         let put = Change::Put(key.into(), bytes);
         match (mishap, put) {
             (None, put) => state.apply(put),

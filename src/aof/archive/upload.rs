@@ -136,6 +136,7 @@ impl Backoff {
             Some(LogError::RemoteStorage { operation, what, .. }) => self.is_told(&format!("{operation}: {what}")),
             _ => self.is_told(&error.to_string()),
         };
+
         if is_told {
             tracing::warn!(%error, pause_ms = pause.as_millis() as u64, "the archive failed; it is tried again");
             return Ok(Progress::Waits(pause));
@@ -219,10 +220,12 @@ impl<E: Env> Archiver<E> {
         let uploads = Backoff::default();
         let removals = Backoff::default();
         let mut known_archive = KnownArchive::new(&dir);
+
         // The first archive configured for a store becomes its known archive, before it has any segment.
         if let Err(error) = known_archive.begin(&env, &**remote.storage(), &manifest) {
             tracing::warn!(dir = %dir.display(), %error, "the archive is not used for now");
         }
+
         Ok(Archiver {
             env,
             dir,
@@ -299,6 +302,7 @@ impl<E: Env> Archiver<E> {
             };
             sealed.iter().take_while(|segment| is_archived(&segment.number)).count()
         });
+
         let mut oldest = sealed.first().unwrap_or(active).number;
         if let (Some(Some(end)), true) =
             (sealed.first().map(|first| first.end_lsn), archived > self.options.local_segments)
@@ -310,6 +314,7 @@ impl<E: Env> Archiver<E> {
             self.stats.local_deleted += 1;
             oldest += 1;
         }
+
         let gone = self.manifest.commit_with(|state| {
             let gone = state.entries.range(..oldest).map(|(_, entry)| entry);
             let gone = gone.filter(|entry| entry.status == SegmentStatus::Archived);
@@ -345,6 +350,7 @@ impl<E: Env> Archiver<E> {
             None => segments.first()?.number,
         };
         let pair = segments.windows(2).find(|pair| pair[0].number == wanted)?;
+
         // A truncated segment is dropped without being archived.
         let is_kept = pair[1].base_id > first_id || first_id == 0;
         is_kept.then(|| (pair[0].clone(), pair[1].clone()))
@@ -367,6 +373,7 @@ impl<E: Env> Archiver<E> {
             let what = format_args!("the segment ends at id {}, the next begins at {}", summary.next_id, next.base_id);
             return Err(Error::corruption(&segment.path, 0, what));
         }
+
         let entry = SegmentEntry {
             number: segment.number,
             status: SegmentStatus::UploadIntent,
@@ -403,6 +410,7 @@ impl<E: Env> Archiver<E> {
                     self.upload = Some(upload);
                     return Err(error);
                 }
+
                 let key = self.new_key(upload.entry.number);
                 upload.entry.archived_key.clone_from(&key);
                 let attempt =
@@ -411,6 +419,7 @@ impl<E: Env> Archiver<E> {
                 if !self.manifest.with(|state| state.attempts.contains_key(&key)) {
                     edits.push(Edit::Attempt { key: key.clone(), attempt });
                 }
+
                 let committed = self.manifest.commit(&edits);
                 upload.stage = if committed.is_ok() { Stage::Intended(key) } else { Stage::Built };
                 self.upload = Some(upload);
@@ -426,6 +435,7 @@ impl<E: Env> Archiver<E> {
                 if let Err(error) = put {
                     return self.give_up(upload, &key, error);
                 }
+
                 planted!(self.env, "aof_archive_local_deleted_before_commit" => {
                     self.log.truncate_before(upload.entry.end_lsn)?;
                 });
@@ -467,11 +477,13 @@ impl<E: Env> Archiver<E> {
             self.upload = Some(upload);
             return Err(error);
         }
+
         self.env.reached("aof.archived");
         self.stats.archived += 1;
         self.stats.archived_bytes += upload.entry.archived_bytes;
         self.uploads.succeeded();
         self.remove_object(upload.object);
+
         // Appends may be waiting for fewer unarchived segments.
         self.log.watch().notify();
         Ok(Progress::Worked)
@@ -523,6 +535,7 @@ pub(super) fn verify(
             None => return Err(other("the object is not there".into())),
         }
     }
+
     let stop = bytes.min(checked + VERIFY_STEP_BYTES);
     while checked < stop {
         let range = checked..stop.min(checked + VERIFY_READ_BYTES);
@@ -533,6 +546,7 @@ pub(super) fn verify(
         crc.update(&part);
         checked = range.end;
     }
+
     if checked == bytes && crc.value() != entry.archived_crc64 {
         return Err(other("the object's checksum is not that of what was sent".into()));
     }

@@ -105,6 +105,7 @@ impl ObjectCheck<'_> {
             self.damage(there.min(bytes), format_args!("the object has {there} bytes, the manifest says {bytes}"));
             return Ok(None);
         }
+
         let start = self.fetch(0..OBJECT_HEADER_BYTES as u64)?;
         let header = self.take("header", 0, ObjectHeader::decode(&start), || ObjectHeader::repair(&start));
         let Some(header) = header else { return Ok(None) };
@@ -113,6 +114,7 @@ impl ObjectCheck<'_> {
             self.damage(0, what);
             return Ok(None);
         }
+
         let cipher = find_key(keys, &header.key_scope(), &header.key_check, self.path)?;
         let trailer_at = bytes - TRAILER_BYTES as u64;
         let last = self.fetch(trailer_at..bytes)?;
@@ -124,6 +126,7 @@ impl ObjectCheck<'_> {
             self.damage(trailer_at, format_args!("the object's trailer {}", format::Fault::Contradiction));
             return Ok(None);
         }
+
         let end = self.fetch(trailer.index_offset..trailer_at)?;
         let Some((blocks, summary)) = self.index(&header, &trailer, cipher.as_ref(), &end) else { return Ok(None) };
         Ok(Some(Parts { header, trailer, cipher, blocks, summary, start, end, last }))
@@ -152,6 +155,7 @@ impl ObjectCheck<'_> {
         if !sealed_well {
             self.damage(index_at + covered.len() as u64, "the object's seal fails its authentication");
         }
+
         let blocks = self.take("index", index_at, format::decode_index(index, header, index_at), || None)?;
         let summary_at = index_at + index.len() as u64;
         let summary = ObjectSummary::decode(summary, header.image_bytes);
@@ -166,6 +170,7 @@ impl ObjectCheck<'_> {
         let mut stored_crc = Crc64::new();
         let mut image_crc = Crc64::new();
         stored_crc.update(&start);
+
         // The one block whose damage several bytes would explain.
         let mut unclear = None;
         for (group, blocks) in object.index().chunks(READ_BLOCKS).enumerate() {
@@ -183,6 +188,7 @@ impl ObjectCheck<'_> {
                     }
                     continue;
                 }
+
                 let what = format!("block {number} fails its checksum");
                 match header.locate_in_block(number, stored, block.crc)[..] {
                     [byte] => {
@@ -195,6 +201,7 @@ impl ObjectCheck<'_> {
                 }
             }
         }
+
         stored_crc.update(&end);
         let covered = entry.archived_bytes - TRAILER_BYTES as u64;
         let byte = locate_crc64(trailer.stored_crc64, stored_crc.value(), covered as usize);
@@ -204,6 +211,7 @@ impl ObjectCheck<'_> {
             self.found[at].offset = byte.at as u64;
             self.found[at].what.push_str("; this byte was changed");
         }
+
         if self.found.is_empty() {
             self.sums(&trailer, stored_crc, image_crc, &last);
         }

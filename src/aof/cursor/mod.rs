@@ -315,10 +315,12 @@ impl<E: Env> Cursor<E> {
         {
             return true;
         }
+
         if self.chain.is_foreign() && error.is_corruption() && matches!(self.stand, Stand::Seek(_)) {
             return true;
         }
         let Some(LogError::Truncated { id, .. }) = truncated else { return false };
+
         // The lost segment may be one before the wanted position or time. A new seek tells whether a position itself is gone.
         if let Some(start) = self.wanted.unreached() {
             self.seek(start);
@@ -332,6 +334,7 @@ impl<E: Env> Cursor<E> {
         if *id != next || !is_kept().unwrap_or(false) {
             return false;
         }
+
         self.stand = Stand::Seek(CursorStart::Id(next));
         self.batch = Batch::default();
         self.next_id = None;
@@ -392,6 +395,7 @@ impl<E: Env> Cursor<E> {
         if self.ends.reached_at(batch.id, batch.ts) {
             return Ok(Next::Ended);
         }
+
         let mut decoder = Decoder::new(frames.payload().get(batch.at..).unwrap_or_default());
         let Some(bytes) = decoder.slice().filter(|_| batch.left > 1 || decoder.is_empty()) else {
             return Err(frames.damage(batch.lsn, "the frame does not hold the records it counts"));

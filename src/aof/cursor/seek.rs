@@ -81,11 +81,13 @@ impl<E: Env> Cursor<E> {
                 SeekOutcome::Nothing(visible)
             });
         };
+
         let inner = match from {
             CursorStart::Lsn(lsn) => SegmentQuery::Lsn(lsn),
             CursorStart::Time(ts) => SegmentQuery::Time(ts),
             _ => SegmentQuery::Id(wanted.id),
         };
+
         // Records may have been dropped after `first` was read, so check the oldest segment.
         let has_left = match inner {
             SegmentQuery::Lsn(lsn) => span.base_lsn > lsn,
@@ -95,6 +97,7 @@ impl<E: Env> Cursor<E> {
         if has_left {
             return Ok(SeekOutcome::Moved);
         }
+
         // A segment that begins at or after the visible end has no visible record.
         if span.base_lsn > visible {
             match self.chain.locate(SegmentQuery::Lsn(visible))? {
@@ -201,6 +204,7 @@ impl<E: Env> Cursor<E> {
         if lsn + header.frame_bytes() <= self.wanted.lsn || header.ts < self.wanted.ts || end <= self.wanted.id {
             return Ok(());
         }
+
         if self.wanted.exact && header.first_id > self.wanted.id {
             let id = self.wanted.id;
             let first = self.chain.first()?.id;
@@ -209,10 +213,12 @@ impl<E: Env> Cursor<E> {
                 false => frames.damage(lsn, format_args!("frame begins after record {id}, which is missing")),
             });
         }
+
         let payload = frames.payload();
         if header.count == 0 && !payload.is_empty() {
             return Err(frames.damage(lsn, "the frame counts no records"));
         }
+
         let mut decoder = Decoder::new(payload);
         let mut id = header.first_id;
         while id < self.wanted.id || position_in(lsn, decoder.position()) < self.wanted.lsn {
@@ -224,6 +230,7 @@ impl<E: Env> Cursor<E> {
             }
             id += 1;
         }
+
         self.wanted = SeekTarget::default();
         self.next_id = Some(id);
         let open_until = self.ends.open_until(id, header.ts, payload.len()).min(end.saturating_sub(1));
@@ -274,6 +281,7 @@ impl<E: Env> Cursor<E> {
             frames.extend(limit);
             return Ok(None);
         }
+
         if end.is_none_or(|end| end.0 > lsn) {
             return match self.chain.locate(SegmentQuery::Number(number))? {
                 Some(_) => Ok(Some(Next::Nothing(visible))),
@@ -282,6 +290,7 @@ impl<E: Env> Cursor<E> {
                 None => self.seek_again(),
             };
         }
+
         match self.chain.locate(SegmentQuery::Number(number + 1))? {
             // A reopened writer begins a segment at the end of the known durable frames. It has the same frames as the old tail.
             Some(next) if next.base_lsn.0 <= lsn => self.go_on_in(&next, lsn, visible),

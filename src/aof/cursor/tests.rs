@@ -109,11 +109,13 @@ impl Model {
             self.check(CursorStart::Id(id));
             self.check(CursorStart::TailMinus(id));
         }
+
         for lsn in self.records.iter().map(|record| record.lsn.0).chain([end]) {
             for lsn in [lsn.saturating_sub(1), lsn, lsn + 8] {
                 self.check(CursorStart::Lsn(Lsn(lsn)));
             }
         }
+
         let mut times: Vec<u64> = self.records.iter().flat_map(|record| [record.ts, record.ts + 1]).collect();
         times.extend([0, u64::MAX]);
         times.dedup();
@@ -239,6 +241,7 @@ fn a_cursor_goes_on_where_it_ended_across_rolls_and_seeks_again() {
         }
         assert!(cursor.next_ref().is_none());
     }
+
     assert!(model.log.stats().rolls > 4);
     cursor.seek(CursorStart::TailMinus(3));
     assert_eq!(cursor.by_ref().count(), 3);
@@ -253,11 +256,13 @@ fn a_cursor_in_a_segment_that_is_gone_with_the_next_says_so() {
     model.sync();
     let mut cursor = model.cursor(CursorStart::First);
     cursor.next_ref().unwrap().unwrap();
+
     // The cursor is at the end of the segment that was the last. Two more follow, and all but the newest are dropped.
     while model.chain().locate(SegmentQuery::Number(3)).unwrap().is_none() {
         model.append(0, &[vec![1; 3000]]);
         model.sync();
     }
+
     model.log.truncate_before(model.log.durable()).unwrap();
     assert!(model.chain().first().unwrap().id > 2);
     let error = cursor.next_ref().unwrap().unwrap_err();
@@ -331,6 +336,7 @@ fn what_is_dropped_under_the_look_is_truncated_and_never_the_end() {
                 model.append(0, &[vec![round; 1000]]);
                 model.sync();
             }
+
             let chain = TruncatedAt::new(&model.log, at);
             let mut cursor = Cursor::new(chain.clone(), from);
             let begun = cursor.next_ref().expect("records are durable, whatever is dropped").map(|record| record.id);
@@ -381,6 +387,7 @@ fn dropped_segments_without_records_are_passed_over() {
         model.log.append(&meta).unwrap();
         model.log.seal().unwrap();
     }
+
     model.append(0, &[b"two".to_vec()]);
     model.sync();
     model.log.truncate_before(model.log.durable()).unwrap();
@@ -422,6 +429,7 @@ fn a_cursor_that_waits_for_a_time_ignores_the_truncation_of_earlier_records() {
     for round in 0..30 {
         model.append(0, &[vec![round; 1000]]);
     }
+
     model.sync();
     model.log.truncate_before(model.log.durable()).unwrap();
     model.env.set_wall(2000);
@@ -469,6 +477,7 @@ fn a_cursor_keeps_its_segment_when_it_is_truncated_and_then_says_what_is_gone() 
         model.append(0, &[vec![round; 1000]]);
         model.sync();
     }
+
     let first = model.records[0].id;
     let mut cursor = model.cursor(CursorStart::First);
     assert_eq!(cursor.next_ref().unwrap().unwrap().id, first);
@@ -481,6 +490,7 @@ fn a_cursor_keeps_its_segment_when_it_is_truncated_and_then_says_what_is_gone() 
             Err(error) => break error,
         }
     };
+
     assert_eq!(last + 1, second.base_id);
     let kept = model.chain().first().unwrap().id;
     assert_eq!(LogError::of(&error), Some(&LogError::Truncated { id: last + 1, first: kept }));
@@ -513,6 +523,7 @@ fn readers_are_limited_and_segments_stay_open_for_the_next_one() {
         model.append(0, &[vec![round; 1000]]);
         model.sync();
     }
+
     let readers = ReaderPool::new(model.chain(), 3, 2);
     let one = readers.cursor(CursorStart::First).unwrap();
     let mut two = readers.cursor(CursorStart::First).unwrap();
@@ -526,6 +537,7 @@ fn readers_are_limited_and_segments_stay_open_for_the_next_one() {
     for record in &model.records {
         assert_eq!(readers.read(record.id).unwrap(), *record);
     }
+
     // The pool keeps three segments, so each segment is opened once for its three records.
     let after = readers.stats();
     assert!(after.hits >= 40 && after.misses <= before.misses + 20, "{after:?}");
@@ -556,6 +568,7 @@ fn a_following_cursor_waits_sees_everything_once_and_ends_when_the_log_is_closed
             model.sync();
         }
     }
+
     model.log.close().unwrap();
     model.log.abandon();
     let expected: Vec<_> = model.records.iter().map(|record| record.bytes.clone()).collect();
@@ -583,6 +596,7 @@ fn records_that_a_failed_sync_has_taken_are_no_damage() {
     model.log.write_out().unwrap();
     model.env.fail_sync_in(0);
     model.log.sync_to(model.log.end()).unwrap_err();
+
     // The system has evicted the page.
     let lost = HEADER_BYTES + model.log.durable().0 as usize;
     model.env.damage(&Path::new(DIR).join(segment_name(1)), |bytes| bytes[lost..].fill(0));
@@ -637,6 +651,7 @@ fn a_stream_wakes_its_task_and_ends_with_the_log() {
         Poll::Ready(record) => Some(record.map(|record| record.unwrap().bytes)),
     };
     assert_eq!(poll(&mut stream), None);
+
     for round in 1..20u64 {
         model.append(0, &[vec![round as u8; 900]]);
         assert_eq!(poll(&mut stream), None);
@@ -646,6 +661,7 @@ fn a_stream_wakes_its_task_and_ends_with_the_log() {
         assert_eq!(poll(&mut stream), Some(Some(vec![round as u8; 900].into())));
         assert_eq!(poll(&mut stream), None);
     }
+
     model.log.close().unwrap();
     assert_eq!(poll(&mut stream), Some(None));
     drop(stream);
@@ -664,6 +680,7 @@ fn a_read_by_id_reads_little_of_a_segment() {
     for round in 0..20_000u32 {
         model.append(round, &[vec![7; 100]]);
     }
+
     model.sync();
     assert!(model.log.stats().rolls >= 2);
     let readers = ReaderPool::new(model.chain(), 8, 8);
@@ -671,6 +688,7 @@ fn a_read_by_id_reads_little_of_a_segment() {
         let span = model.chain().locate(SegmentQuery::Number(number)).unwrap().unwrap();
         assert!(readers.read(span.base_id).is_ok());
     }
+
     for id in (1..20_000).step_by(371) {
         let before = model.env.bytes_read();
         assert_eq!(readers.read(id).unwrap(), model.records[id as usize - 1]);

@@ -74,6 +74,7 @@ fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
         out.push(tag);
         put_slice(out, value.as_bytes());
     };
+
     match edit {
         Edit::LogId(log_id) => {
             out.push(LOG_ID);
@@ -117,6 +118,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &SegmentEntry) {
     for number in numbers {
         put_varint(out, number);
     }
+
     put_u64(out, entry.original_crc64);
     put_slice(out, entry.archived_key.as_bytes());
     put_varint(out, entry.archived_bytes);
@@ -134,6 +136,7 @@ pub fn decode(payload: &[u8]) -> Result<Vec<Edit>, &'static str> {
         Some(VERSION) => {}
         Some(_) => return Err("its version is newer than this program"),
     }
+
     let mut edits = Vec::new();
     while let Some(tag) = decoder.u8() {
         if !(LOG_ID..=DROP_ATTEMPT).contains(&tag) {
@@ -236,6 +239,7 @@ mod tests {
             Just(SegmentStatus::LocalDeleted),
             Just(SegmentStatus::RemoteDeleted)
         ];
+
         (any::<[u64; 12]>(), status, "[a-z0-9/]{0,40}").prop_map(|(numbers, status, archived_key)| SegmentEntry {
             number: numbers[0],
             status,

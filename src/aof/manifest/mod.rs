@@ -120,6 +120,7 @@ impl Reading {
             self.writer.grown += 1;
             return Ok(());
         }
+
         for edit in format::decode(payload).map_err(damage)? {
             self.state.apply(&edit).map_err(damage)?;
         }
@@ -256,10 +257,12 @@ impl<E: Env> Manifest<E> {
         if edits.is_empty() {
             return Ok(0);
         }
+
         let checked = Arc::make_mut(&mut *self.state.lock()).check(&edits);
         if let Err((edit, what)) = checked {
             panic!("{what}: {edit:?}");
         }
+
         let payload = format::encode(&edits);
         self.append(FrameKind::Meta, &payload)?;
         writer.grown += payload.len() as u64;

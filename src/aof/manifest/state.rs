@@ -215,6 +215,7 @@ impl ManifestState {
                 }
             }
         }
+
         for undo in undone.into_iter().rev() {
             self.undo(undo);
         }
@@ -228,6 +229,7 @@ impl ManifestState {
                 None => drop(map.remove(&key)),
             }
         }
+
         match undo {
             Undo::LogId(log_id) => self.log_id = log_id,
             Undo::FirstId(id) => self.first_id = id,
@@ -284,6 +286,7 @@ impl ManifestState {
         if entry.status == SegmentStatus::RemoteDeleted && self.kept().next().is_some_and(is_older) {
             return Err("an entry is deleted before an older one");
         }
+
         if let Some(before) = self.entries.get(&entry.number) {
             let again = entry.status == SegmentStatus::UploadIntent && before.status == entry.status;
             return match before.is_same_segment(entry) && (again || before.status < entry.status) {
@@ -291,6 +294,7 @@ impl ManifestState {
                 false => Err("an entry goes back"),
             };
         }
+
         match self.kept().next_back() {
             Some(last) if last.number + 1 != entry.number => Err("entries leave a gap"),
             Some(last) if (last.end_lsn, last.next_id) != (entry.base_lsn, entry.base_id) => {

@@ -95,6 +95,7 @@ fn a_commit_changes_the_state_in_place_and_leaves_what_somebody_keeps() {
         assert_eq!(*manifest.state(), states[at + 1]);
         assert_eq!(Arc::as_ptr(&manifest.state()), address, "the state is where it was");
     }
+
     let kept = manifest.state();
     manifest.commit(&[Edit::Fence(9)]).unwrap();
     assert_eq!((kept.fence, manifest.state().fence), (3, 9));
@@ -140,10 +141,12 @@ fn every_crash_leaves_the_commits_before_it_and_perhaps_the_one_under_way() {
                 }
                 manifest.close()
             })();
+
             env.die_at(None);
             if power {
                 env.lose_power();
             }
+
             let (manifest, existed) = open(&env).unwrap();
             let found = existed.then(|| states().iter().position(|state| *state == *manifest.state()).unwrap());
             let next = done.map_or(0, |done| done + 1);
@@ -163,6 +166,7 @@ fn state_is_rewritten_and_the_log_stays_short() {
     for id in 0..2000 {
         manifest.commit(&[Edit::Pin { name: name.clone(), id }]).unwrap();
     }
+
     assert!(env.files().len() <= 6, "{:?}", env.files());
     drop(manifest);
     env.lose_power();
@@ -182,6 +186,7 @@ fn a_crash_while_the_state_is_rewritten_loses_nothing() {
         for edits in commits() {
             manifest.commit(&edits).unwrap();
         }
+
         drop(manifest);
         let before = env.operations();
         env.die_at(Some(before + crash));
@@ -202,6 +207,7 @@ fn damage_says_the_way_out() {
     for edits in commits() {
         manifest.commit(&edits).unwrap();
     }
+
     manifest.close().unwrap();
     let path = Path::new(DIR).join(MANIFEST_DIR).join(segment_name(1));
     let whole = env.read(&path);
@@ -284,6 +290,7 @@ fn illegal_edits_are_refused() {
     for edit in [Edit::LogId([7; 16]), Edit::FirstId(5), Edit::Fence(5), Edit::Entry(entry(2, UploadIntent))] {
         state.apply(&edit).unwrap();
     }
+
     let elsewhere = SegmentEntry { base_lsn: Lsn(8), ..entry(3, UploadIntent) };
     let no_object = SegmentEntry { archived_key: String::new(), ..entry(2, Archived) };
     let moved = SegmentEntry { end_lsn: Lsn(9000), ..entry(2, Archived) };
@@ -300,16 +307,19 @@ fn illegal_edits_are_refused() {
         Edit::Forget(3),
         Edit::DropAttempt("x".into()),
     ];
+
     for edit in illegal {
         let before = state.clone();
         assert!(state.apply(&edit).is_err(), "{edit:?}");
         assert_eq!(state, before);
     }
+
     for status in [Archived, LocalDeleted] {
         state.apply(&Edit::Entry(entry(2, status))).unwrap();
         assert!(state.apply(&Edit::Forget(2)).is_err());
         assert!(state.apply(&Edit::Entry(entry(2, UploadIntent))).is_err());
     }
+
     state.apply(&Edit::Entry(entry(3, Archived))).unwrap();
     assert!(state.apply(&Edit::Entry(entry(3, RemoteDeleted))).is_err(), "the oldest goes first");
     state.apply(&Edit::Entry(entry(2, RemoteDeleted))).unwrap();

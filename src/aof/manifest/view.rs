@@ -127,6 +127,7 @@ impl<E: Env> ManifestView<E> {
         let mut at = position.map_or(SegmentQuery::First, |position| SegmentQuery::Number(position.number));
         let before = position.map(|position| position.lsn);
         let mut last: Option<Arc<SegmentReader<E>>> = None;
+
         while let Some(span) = chain.locate(at)? {
             let from = match *position {
                 Some(position) if position.number == span.number && position.salt != span.salt => {
@@ -135,6 +136,7 @@ impl<E: Env> ManifestView<E> {
                 Some(position) if position.number == span.number => position.lsn,
                 _ => span.base_lsn.0,
             };
+
             let limit = span.end_lsn.map_or(end, |end_lsn| end_lsn.min(end)).0;
             let reader = chain.open(&span)?;
             let lsn = self.read(chain, &reader, from..limit, reading)?;
@@ -142,13 +144,16 @@ impl<E: Env> ManifestView<E> {
             last = Some(reader);
             at = SegmentQuery::Number(span.number + 1);
         }
+
         if is_new && let Some(reader) = &last {
             self.check_behind(chain, reader, end)?;
         }
+
         // The segment where the last read stopped was dropped.
         if last.is_none() && !is_new {
             return Err(changed(&self.dir));
         }
+
         reading.finish()?;
         if position.map(|position| position.lsn) != before {
             *self.state.lock() = Arc::new(reading.state.clone());
@@ -168,6 +173,7 @@ impl<E: Env> ManifestView<E> {
         if range.start > range.end {
             return Err(changed(&self.dir));
         }
+
         let mut frames = reader.frames(range.start, range.end).probing();
         loop {
             let lsn = frames.lsn();

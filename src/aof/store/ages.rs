@@ -51,6 +51,7 @@ impl Ages {
             // Records after the jump have this time at least.
             self.leaps.push((due.max(before + ahead), ahead));
         }
+
         // A jump that is reversed did not count.
         let mut back = due.saturating_sub(log);
         while let Some((_, ahead)) = self.leaps.last_mut().filter(|_| back > 0) {
@@ -59,6 +60,7 @@ impl Ages {
             back -= part;
             self.leaps.pop_if(|(_, ahead)| *ahead == 0);
         }
+
         if self.leaps.len() > LEAPS_MAX {
             let (_, ahead) = self.leaps.remove(0);
             self.leaps[0].1 += ahead;

@@ -84,16 +84,19 @@ impl<E: Env> Aof<E> {
             let what = format_args!("batch of {} records, 1 to {RECORDS_MAX}", records.len());
             return Err(Error::invalid_argument(what));
         }
+
         let bytes = records.iter().fold(0usize, |sum, record| sum.saturating_add(record.as_ref().len()));
         if bytes > RECORD_BYTES_MAX {
             return Err(Error::invalid_argument(format_args!("batch of {bytes} bytes, at most {BATCH_BYTES_MAX}")));
         }
+
         let append = |parts: &[&[u8]]| {
             self.shared.admit()?;
             let count = records.len() as u16;
             self.shared.log.append(&Append { kind: FrameKind::Data, count, first_id: None, tag: 0, parts })
         };
         let lengths = records.iter().map(|record| Length::encode(record.as_ref().len()));
+
         if bytes < records.len() * SMALL_BYTES {
             let mut payload = Vec::with_capacity(bytes + records.len() * LENGTH_BYTES_MAX);
             for (length, record) in lengths.zip(records) {
@@ -102,6 +105,7 @@ impl<E: Env> Aof<E> {
             }
             return append(&[&payload]);
         }
+
         let lengths: Vec<Length> = lengths.collect();
         let parts = lengths.iter().zip(records).flat_map(|(length, record)| [length.as_slice(), record.as_ref()]);
         append(&parts.collect::<Vec<&[u8]>>())
@@ -142,11 +146,13 @@ impl<E: Env> Aof<E> {
         if fence < *highest {
             return Err(LogError::Fenced { fence, highest: *highest }.into());
         }
+
         planted!(shared.env, "aof_fence_not_persisted" => *highest = fence);
         if fence > *highest {
             shared.commit(Edit::Fence(fence))?;
             *highest = fence;
         }
+
         let appended = shared.append_one(Some(next_id), 0, record)?;
         drop(highest);
         shared.appended(next_id + 1, &appended);

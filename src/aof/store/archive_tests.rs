@@ -58,6 +58,7 @@ fn archived_segments_are_read_back_across_opens_and_expire() {
     let config = AofConfig { compression_level: Some(3), encryption: Some(keys), ..config(&archive) };
     let (aof, _) = Aof::open(StdEnv, &at, config.clone()).unwrap();
     fill(&aof, 1, 1001);
+
     // The active segment, and the newest archived one.
     eventually("the archive has all but two", || local_segments(&aof) == 2);
     check(&aof, 1, 1001);
@@ -100,6 +101,7 @@ fn a_failed_upload_fails_no_append() {
     assert!(unarchived() > 3);
     fill(&aof, 301, 601);
     StdEnv.disk().rename(&away, &archive).unwrap();
+
     // The archiver tries again after a pause.
     eventually("the archive has all", || {
         aof.shared.archive_once();

@@ -131,6 +131,7 @@ impl<E: Env> Shared<E> {
                 // Appends may be waiting for this.
                 self.log.watch().notify();
             }
+
             match stepped {
                 Ok(Progress::Worked) if !self.background.stopping() => {}
                 Ok(_) => return,

@@ -126,6 +126,7 @@ impl<E: Env> Shared<E> {
                     (time, true)
                 }
             };
+
             // A poisoned log stays poisoned.
             if self.log.poisoned().is_some() || !self.background.sleep(&self.env, time, deaf) {
                 return;
@@ -158,6 +159,7 @@ impl<E: Env> Shared<E> {
         {
             return Ok(());
         }
+
         rounds.full = None;
         match self.log.prepare_spare() {
             // The append that needs the space will report the error.

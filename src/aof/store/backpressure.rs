@@ -20,6 +20,7 @@ impl<E: Env> Shared<E> {
         if have >= limit {
             return Some(LogError::Backpressure { what: "bytes appended and not durable", have, limit });
         }
+
         let limit = self.config.unarchived_segments_max as u64;
         if limit > 0 {
             let have = self.archive.unarchived(&self.log);
@@ -80,6 +81,7 @@ impl<E: Env> Shared<E> {
         if let Some(error) = self.log.poisoned() {
             return Err(error);
         }
+
         match self.pressure() {
             None => Ok(()),
             Some(_) if self.closing.load(Ordering::Acquire) => Err(Error::closed()),

@@ -218,6 +218,7 @@ impl AofConfig {
         if !(8192..=1 << 32).contains(&bytes) || !bytes.is_multiple_of(4096) {
             return Err(LogError::InvalidSegmentSize { bytes }.into());
         }
+
         self.validate_strategy()?;
         range("buffer_bytes", self.buffer_bytes as u128, 0, 1 << 30)?;
         range("pending_bytes_max", self.pending_bytes_max.into(), 4096, 1 << 40)?;
@@ -232,6 +233,7 @@ impl AofConfig {
         {
             return Err(Error::invalid_argument(format_args!("compression_level {level} is not in 1..=22")));
         }
+
         match &self.archive {
             Some(archive) => archive.validate(),
             None if self.unarchived_segments_max > 0 => Err(Error::invalid_argument(
@@ -395,6 +397,7 @@ mod tests {
             ("compression_level", |config| config.compression_level = Some(23)),
             ("background_interval", |config| config.background_interval = Duration::ZERO),
         ];
+
         for (field, change) in cases {
             let mut config = AofConfig::default();
             change(&mut config);

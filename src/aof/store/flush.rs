@@ -193,6 +193,7 @@ impl<E: Env> Shared<E> {
                 self.background_failed(error);
                 return;
             }
+
             // The log itself returns this error to callers that append or wait.
             if !std::mem::replace(&mut is_told, true) {
                 self.background_delayed(error);
@@ -232,12 +233,14 @@ impl<E: Env> Shared<E> {
         if self.flusher.requested.load(Ordering::Acquire) > durable.0 {
             return Due::Sync(FlushCause::Forced);
         }
+
         let mut first = false;
         if end <= durable {
             *seen = Seen::default();
             first = limits.delay.or(limits.write_delay).is_some();
             return Due::Nothing { until: None, first };
         }
+
         if next_id.saturating_sub(durable_id) >= limits.records || end.0 - durable.0 >= limits.bytes {
             return Due::Sync(limits.batch_cause());
         }
@@ -247,6 +250,7 @@ impl<E: Env> Shared<E> {
         if now >= until {
             return Due::Sync(FlushCause::Periodic);
         }
+
         if let Some(delay) = limits.write_delay {
             if self.log.written() >= end {
                 seen.unwritten = None;

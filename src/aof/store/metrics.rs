@@ -235,6 +235,7 @@ mod tests {
             }
             aof.flush().unwrap();
         }
+
         env.sync_takes(0);
         env.advance(45_000_000);
         drop(aof.append(&[1; 63]).unwrap());
@@ -245,6 +246,7 @@ mod tests {
         assert_eq!(flushes.flush_time_total, Duration::from_millis(55));
         assert_eq!(flushes.flush_time_longest, Duration::from_millis(10));
         assert_eq!(flushes.flush_time_shortest, Duration::from_millis(1));
+
         // 55 records in 55 ms of syncs and 45 ms between them.
         assert_eq!((flushes.records_per_second, flushes.bytes_per_second), (550.0, 10.0 * flushed as f64));
         let records: Vec<u64> =
@@ -269,6 +271,7 @@ mod tests {
         for _ in 0..200 {
             drop(aof.append(&[1; 1000]).unwrap());
         }
+
         aof.flush().unwrap();
         assert_eq!(aof.cursor(super::super::super::CursorStart::First).unwrap().count(), 200);
         let values = parsed(&aof.prometheus());

@@ -204,6 +204,7 @@ impl<E: Env> Aof<E> {
         let dir_lock = lock(&env, dir)?;
         // Do this before the log is opened, because that would begin a new log if files are missing.
         let prepared = reconcile::prepare(&env, dir)?;
+
         // Sealed segments are checked by their headers only; cursors check the frames they read.
         let ids_durable = prepared.manifest.with(|state| state.first_id);
         let options = types::LogOptions { replay_from: Lsn(u64::MAX), ids_durable, ..config.log_options() };
@@ -213,6 +214,7 @@ impl<E: Env> Aof<E> {
         let first_id = manifest.with(|state| state.first_id).max(1);
         let report = RecoveryReport { log: log_report, first_id, next_id: log.next_id(), archive: archive_report };
         let shared = Arc::new(Shared::new(env, dir, config, (log, manifest, archive), &report, dir_lock));
+
         // From this point on, dropping the handle stops the started threads.
         let aof = Aof { shared: Arc::clone(&shared), owner: Arc::new(Owner(shared)) };
         aof.start_threads()?;
@@ -411,6 +413,7 @@ impl<E: Env> Shared<E> {
         if self.check_process().is_err() || self.closing.load(Ordering::Acquire) {
             return;
         }
+
         // If the disk is gone, waiting is pointless: the threads are told to end and left alone.
         if self.env.disk().free_space(&self.dir).is_err() {
             self.closing.store(true, Ordering::Release);
@@ -418,6 +421,7 @@ impl<E: Env> Shared<E> {
             self.background.stop();
             return;
         }
+
         if let Err(error) = self.close() {
             tracing::warn!(dir = %self.dir.display(), %error, "a log was dropped, and its last records may be lost");
         }

@@ -126,6 +126,7 @@ mod tests {
         for number in 0..10u8 {
             drop(aof.append(&[number]).unwrap());
         }
+
         aof.flush().unwrap();
         aof.truncate_before(4).unwrap();
         let shown: Vec<u64> = aof.cursor(CursorStart::First).unwrap().map(|record| record.unwrap().id).collect();
@@ -134,6 +135,7 @@ mod tests {
         assert_eq!(LogError::of(&aof.read(3).unwrap_err()), Some(&LogError::Truncated { id: 3, first: 4 }));
         assert_eq!(LogError::of(&aof.read(11).unwrap_err()), Some(&LogError::NotYet { id: 11, next: 11 }));
         let mut follower = aof.cursor(CursorStart::TailMinus(2)).unwrap().follow(true);
+
         // The first read finds the tail.
         let first = follower.next_ref().unwrap().unwrap().id;
         let seen = Arc::new(Mutex::new(vec![first]));
@@ -160,6 +162,7 @@ mod tests {
                 assert_eq!((record.id, record.bytes), (u64::from(number), &[number - 1; 700][..]));
             }
         }
+
         let report = aof.verify().unwrap();
         assert!(report.is_clean() && report.records == 50, "{report:?}");
         aof.close().unwrap();

@@ -89,6 +89,7 @@ impl<E: Env> Aof<E> {
         if keeping.pins.len() >= PINS_MAX && !keeping.pins.contains_key(name) {
             return Err(Error::invalid_argument(format_args!("there are {PINS_MAX} pins, the limit; unpin one first")));
         }
+
         let first = shared.first_id.load(Ordering::Acquire);
         let next = shared.log.next_id();
         if id < first {
@@ -97,6 +98,7 @@ impl<E: Env> Aof<E> {
         if id > next {
             return Err(LogError::NotYet { id, next }.into());
         }
+
         shared.commit(Edit::Pin { name: name.into(), id })?;
         keeping.pins.insert(name.into(), id);
         Ok(())
@@ -148,10 +150,12 @@ impl<E: Env> Shared<E> {
         if to <= first {
             return Ok(first);
         }
+
         assert!(to <= self.durable_id(), "only durable records are forgotten");
         self.persist_first_id(to)?;
         self.first_id.store(to, Ordering::Release);
         self.drop_local(to)?;
+
         // The background thread deletes objects in the archive.
         self.background.kick();
         Ok(to)
@@ -183,6 +187,7 @@ impl<E: Env> Shared<E> {
         if age.is_none() && bytes.is_none() {
             return Ok(());
         }
+
         let mut segments = self.entries();
         let mut keep_from = 0;
         if let Some(age) = age {
@@ -196,6 +201,7 @@ impl<E: Env> Shared<E> {
             }
             keep_from = keep_from.max(ages.kept_from(&segments, age, now));
         }
+
         if let Some(bytes) = bytes {
             keep_from = keep_from.max(beyond(&segments, self.log.durable().0, bytes));
         }

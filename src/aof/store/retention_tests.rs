@@ -145,6 +145,7 @@ fn retention_by_bytes_does_not_count_what_a_power_loss_may_take() {
     for _ in 0..10 {
         drop(aof.append(&[7; 1000]).unwrap());
     }
+
     assert!(aof.segments().last().unwrap().base_lsn == aof.durable());
     aof.shared.retain_once().unwrap();
     assert_eq!(aof.first_id(), 1);
@@ -168,6 +169,7 @@ fn retention_by_age_does_not_follow_a_clock_that_steps_back() {
     env.set_wall(102 * HOUR + HOUR / 2);
     aof.shared.retain_once().unwrap();
     assert_eq!(aof.first_id(), first);
+
     // An idle log can expire completely.
     pass(&env, 102 * HOUR + HOUR / 2, 104 * HOUR);
     aof.shared.retain_once().unwrap();
@@ -184,6 +186,7 @@ fn records_expire_although_the_clock_was_not_set_at_the_open() {
     env.set_wall(56 * year);
     fill(&aof, 200);
     aof.close().unwrap();
+
     // A board without a battery begins in 1970, and learns the time later.
     env.set_wall(0);
     let aof = open(&env);
@@ -220,6 +223,7 @@ fn fence_refuses_the_writer_that_was_replaced_also_after_a_crash() {
     let stale = aof.append_if(1, 3, b"one again").unwrap_err();
     assert_eq!(LogError::of(&stale), Some(&LogError::NextId { expected: 1, next: 2 }));
     assert_eq!(*stale.kind(), ErrorKind::Conflict);
+
     // The fence is raised although the record is refused.
     assert!(aof.append_if(9, 5, b"too far").is_err());
     let fenced = aof.append_if(2, 4, b"two").unwrap_err();
@@ -262,6 +266,7 @@ fn lost_manifest_is_made_anew_and_lost_segments_are_named() {
     for path in &of_manifest {
         kept.forget(path);
     }
+
     let (aof, report) = Aof::open(kept.clone(), "aof", small()).unwrap();
     let oldest = local_bases(&aof)[0];
     assert!(report.archive.rebuilt && oldest <= 100);
@@ -292,6 +297,7 @@ fn damage_before_the_oldest_id_is_not_taken_for_a_torn_tail() {
     let aof = open(&env);
     aof.append_sync(&[1; 100]).unwrap();
     assert_eq!(aof.truncate_before(2).unwrap(), 2);
+
     // Without a close no frame records the last one as durable, but the manifest does.
     let env = env.fork_durable();
     drop(aof);

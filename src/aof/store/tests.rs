@@ -131,6 +131,7 @@ fn batches_of_any_size_come_back_as_they_were() {
         assert_eq!(aof.durable_id(), ids.end);
         want.extend(batch);
     }
+
     aof.close().unwrap();
     let found: Vec<_> = records(&env, Path::new("aof")).into_iter().map(|(_, _, bytes)| bytes).collect();
     assert!(found == want);
@@ -146,6 +147,7 @@ fn batched_syncs_once_for_so_many_records() {
         }
         eventually("the batch's sync", || aof.durable_id() == 100 * batch + 1);
     }
+
     for _ in 0..99 {
         drop(aof.append(&[7; 64]).unwrap());
     }
@@ -174,6 +176,7 @@ fn periodic_syncs_after_its_time_and_not_before() {
             aof.durable_id() == 2 * round + 1
         });
     }
+
     let metrics = aof.shared.log.flushes().snapshot();
     assert_eq!((metrics.total_flushes, metrics.periodic_flushes), (3, 3));
     aof.close().unwrap();
@@ -188,6 +191,7 @@ fn every_strategy_makes_all_records_durable_in_the_end() {
         FlushStrategy::Periodic(5),
         FlushStrategy::BatchedOrPeriodic { records: 10, ms: 5 },
     ];
+
     for strategy in strategies {
         let dir = tempfile::tempdir().unwrap();
         let (aof, _) = Aof::open(StdEnv, dir.path(), config(strategy)).unwrap();
@@ -195,15 +199,18 @@ fn every_strategy_makes_all_records_durable_in_the_end() {
         for _ in 0..1000 {
             drop(aof.append(b"record").unwrap());
         }
+
         let end = aof.shared.log.end();
         if strategy == FlushStrategy::Async {
             eventually("the write", || aof.shared.log.written() >= end);
         }
+
         let mut durable = watch.lsn();
         while durable < end {
             let further = watch.wait_past(durable, Some(Duration::from_secs(10))).unwrap();
             durable = further.unwrap_or_else(|| panic!("{strategy:?} stops at {durable}"));
         }
+
         assert_eq!(watch.id(), 1001);
         aof.close().unwrap();
         assert_eq!(*watch.wait_past(end.max(watch.lsn()), None).unwrap_err().kind(), ErrorKind::Closed);
@@ -221,6 +228,7 @@ fn awaited_tickets_are_durable_without_a_runtime() {
         }
         assert!(aof.durable_id() > 10 * number + 10);
     }
+
     assert_eq!(aof.shared.log.watch().watching(), 0, "finished tickets leave the watch");
     let mut watch = aof.watch_durable();
     let before = watch.lsn();
@@ -282,11 +290,13 @@ fn eight_threads_lose_nothing_and_leave_no_gap() {
             (StdEnv.spawn("appender", body).unwrap(), acknowledged)
         })
         .collect();
+
     let mut acknowledged = Vec::new();
     for (thread, list) in threads {
         assert!(EnvJoin::join(thread));
         acknowledged.append(&mut list.lock());
     }
+
     drop(aof);
     acknowledged.sort_unstable();
     let records: Vec<_> = records(&StdEnv, dir.path()).into_iter().map(|(id, _, bytes)| (id, bytes)).collect();
@@ -304,6 +314,7 @@ fn full_pipeline_refuses_or_waits_and_goes_on() {
         ..config(FlushStrategy::Batched(1 << 30))
     };
     let (aof, _) = Aof::open(env.clone(), "aof", bounded).unwrap();
+
     // The sync that starts when half of the allowed bytes wait is blocked until the gate opens.
     let gate = Arc::new(Mutex::<StdEnv, _>::new(()));
     let shut = gate.lock();
@@ -312,6 +323,7 @@ fn full_pipeline_refuses_or_waits_and_goes_on() {
     while aof.shared.log.end().0 < 64 << 10 {
         drop(aof.try_append(&[1; 1000]).unwrap());
     }
+
     let refused = aof.try_append(&[1; 1000]).unwrap_err();
     assert_eq!((refused.kind(), LogError::of(&refused)), (&ErrorKind::WouldBlock, Some(&LogError::WouldBlock)));
     // The clock of this environment stands still, so the test advances it. It does so repeatedly, because the waiter may read the clock
@@ -326,6 +338,7 @@ fn full_pipeline_refuses_or_waits_and_goes_on() {
             assert!(matches!(LogError::of(&error), Some(LogError::Backpressure { .. })), "{error}");
         })
     };
+
     eventually("the refusal", || {
         env.advance(1_000_000_000);
         is_refused.load(Ordering::Acquire)
@@ -359,6 +372,7 @@ fn failed_sync_reaches_the_next_caller_and_poisons() {
         assert_eq!(*ticket.wait().unwrap_err().kind(), ErrorKind::Poisoned);
         assert_eq!(*block_on(ticket).unwrap_err().kind(), ErrorKind::Poisoned);
     }
+
     assert_eq!(aof.background_errors().len(), 1);
     assert_eq!(*aof.close().unwrap_err().kind(), ErrorKind::Poisoned);
     let (aof, _) = Aof::open(env.clone(), "aof", AofConfig::default()).unwrap();

@@ -74,6 +74,7 @@ impl<E: Env> Future for Ticket<E> {
         if ticket.is_durable() {
             return Poll::Ready(Ok(()));
         }
+
         let shared = &*ticket.shared;
         shared.log.watch().enter(&mut ticket.key, context.waker());
         shared.flusher.request(ticket.appended.end);

@@ -48,6 +48,7 @@ fn look_at_archive<E: Env>(
         if is_good != Some(true) || local.is_none_or(|local| local.contains(number)) {
             continue;
         }
+
         let mut looked = VerifyReport::default();
         let frames =
             remote.open(*number).and_then(|image| verify::verify_segment(env, &*image, *end, true, &mut looked));
@@ -56,6 +57,7 @@ fn look_at_archive<E: Env>(
             Ok(None) => continue,
             Err(error) => looked.note(error)?,
         }
+
         if looked.is_clean() || !remote.has_lost(*number) {
             report.merge(looked);
         }
@@ -88,6 +90,7 @@ fn look_at_local<E: Env>(
         }
         Err(error) => error,
     };
+
     // The segment's header is damaged. Checking the bare file finds the offset, but does not protect the file from being overwritten.
     if opened.is_corruption() {
         let Some(file) = unless_gone(LocalFile::open(env, &segment.path))? else { return Ok(false) };
@@ -96,6 +99,7 @@ fn look_at_local<E: Env>(
             return Ok(false);
         }
     }
+
     if looked.is_clean() {
         looked.note(opened)?;
     }
@@ -121,6 +125,7 @@ impl<E: Env> Aof<E> {
                 local.insert(segment.number);
             }
         }
+
         if let Some(remote) = archive.remote() {
             look_at_archive(env, &remote, &manifest.with(kept), Some(&local), &mut report)?;
         }
@@ -174,6 +179,7 @@ impl<E: Env> AofReader<E> {
         let manifest = &self.view.manifest;
         let dir = self.view.local.dir();
         let (mut report, local) = verify::look_at_store(env, dir)?;
+
         // If the refresh fails, frames of archived segments are not checked.
         let refreshed = manifest.refresh();
         let local = refreshed.is_ok().then_some(&local);

@@ -100,6 +100,7 @@ fn sample(len: u64) -> BTreeSet<u64> {
     for at in [4, 11, 32, 64, 128, 256, HEADER_BYTES as u64, 4096 + 40, 64 << 10].map(around) {
         sample.extend(at);
     }
+
     sample.extend((4096..4200).step_by(23));
     // Footer; index, summary, seal and trailer.
     sample.extend((len.saturating_sub(160)..len).step_by(17));
@@ -130,6 +131,7 @@ fn each_changed_byte_is_named_exactly() {
             let named: Vec<_> = faults.iter().map(|Damage { file, offset, .. }| (file.as_path(), *offset)).collect();
             assert_eq!(named, [(file, at)], "way {number}, {what}: {faults:?}");
         };
+
         for segment in aof.shared.log.segments() {
             // No frame records the last mark as durable, so a change of its last byte counts as a torn write.
             let end = segment.end_lsn.unwrap_or(Lsn(aof.shared.log.written().0 - 1));
@@ -139,6 +141,7 @@ fn each_changed_byte_is_named_exactly() {
                 env.damage(&segment.path, |bytes| bytes[at as usize] ^= 0x41);
             }
         }
+
         let path = Path::new(DIR).join(MANIFEST_DIR).join(segment_name(1));
         let end = env.read(&path).iter().rposition(|byte| *byte != 0).unwrap();
         for at in sample(end as u64) {
@@ -146,6 +149,7 @@ fn each_changed_byte_is_named_exactly() {
             looks("manifest", at, &path);
             env.damage(&path, |bytes| bytes[at as usize] ^= 0x80);
         }
+
         let keys = storage.keys();
         assert!(keys.len() > 1);
         for key in [&keys[0], &keys[keys.len() - 1]] {
@@ -157,6 +161,7 @@ fn each_changed_byte_is_named_exactly() {
                 storage.change(|objects| objects.get_mut(key).unwrap()[at as usize] ^= 1);
             }
         }
+
         let clean = aof.verify().unwrap();
         assert!(clean.is_clean() && clean.objects == keys.len() as u64, "{clean:?}");
         assert_eq!((reader.verify().unwrap().records, clean.records), (clean.records, aof.next_id() - 1));
@@ -174,6 +179,7 @@ fn all_damage_of_an_object_is_named() {
     archive(&aof);
     let key = storage.keys().remove(0);
     let mut len = 0;
+
     // Header, a block, another block, summary, trailer.
     let offsets = |len: usize| [20, 500, 120_000, len - 64 - 16 - 3, len - 5];
     storage.change(|objects| {
@@ -183,6 +189,7 @@ fn all_damage_of_an_object_is_named() {
             object[at] ^= 0x22;
         }
     });
+
     let faults = aof.verify().unwrap().faults;
     let named: Vec<_> = faults.iter().map(|Damage { file, offset, .. }| (file.to_str().unwrap(), *offset)).collect();
     assert_eq!(named, offsets(len).map(|at| (key.as_str(), at as u64)), "{faults:?}");
@@ -216,6 +223,7 @@ fn looking_beside_commits_and_appends_finds_nothing() {
         }
         is_done.store(true, Ordering::Release);
     });
+
     let mut looks = 0;
     while !done.load(Ordering::Acquire) || looks < 3 {
         let report = aof.verify().unwrap();
@@ -224,6 +232,7 @@ fn looking_beside_commits_and_appends_finds_nothing() {
         assert!(report.is_clean(), "{report:?}");
         looks += 1;
     }
+
     assert!(thread.unwrap().join());
     assert!(aof.background_errors().is_empty(), "{:?}", aof.background_errors());
     aof.close().unwrap();
@@ -248,6 +257,7 @@ fn everything_goes_together() {
         env.set_wall(102 * HOUR);
         fill(&aof, 200..400);
         run_rounds_until(&aof, "expired objects go", || aof.first_id() >= 150 && !storage.keys().contains(&before[0]));
+
         // The rest of the segment that has records of both times stays.
         let first = aof.first_id();
         assert!(first < 200, "{first}");
@@ -257,6 +267,7 @@ fn everything_goes_together() {
             Some(&LogError::Truncated { id: first - 1, first })
         );
         aof.close().unwrap();
+
         // Another key from here on.
         let config = AofConfig { encryption: way.1.as_ref().map(|_| ring(2)), ..config };
         let aof = open(&env, &config);
@@ -271,12 +282,14 @@ fn everything_goes_together() {
         for path in env.files().iter().filter(|path| path.starts_with(Path::new(DIR).join(MANIFEST_DIR))) {
             env.forget(path);
         }
+
         let (aof, report) = Aof::open(env.clone(), DIR, config.clone()).unwrap();
         assert!(report.archive.rebuilt);
         let again = aof.segments();
         for entry in entries.iter().filter(|entry| entry.status == SegmentStatus::LocalDeleted) {
             assert_eq!(again.iter().find(|other| other.number == entry.number), Some(entry), "both checksums and all");
         }
+
         // The manifest had the exact first id, so without it the log begins with the whole segment.
         let first = again[0].base_id;
         assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (first, 600));
@@ -284,6 +297,7 @@ fn everything_goes_together() {
         for report in looks.map(|report| report.unwrap()) {
             assert!(report.is_clean() && report.records == 600 - first && report.objects >= archived, "{report:?}");
         }
+
         let reader = Aof::open_read_only(env.clone(), DIR, config.clone()).unwrap();
         assert_eq!(shown(reader.cursor(CursorStart::First).unwrap()), (first, 600));
         aof.close().unwrap();
@@ -312,6 +326,7 @@ fn a_scan_of_the_archive_takes_few_requests_and_bounded_memory() {
     assert!(remote >= 2, "{remote}");
     aof.close().unwrap();
     let blocks = remote * 32;
+
     for (cache_bytes, most) in [(64 << 20, 12), (1 << 20, 14), (256 << 10, 24)] {
         let chosen = ArchiveConfig::new(storage.clone() as Arc<dyn ArchiveStorage>);
         config.archive = Some(ArchiveConfig { cache_bytes, ..chosen });
@@ -329,6 +344,7 @@ fn a_scan_of_the_archive_takes_few_requests_and_bounded_memory() {
             assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (1, 8001));
             assert!(storage.reads() - before <= remote * 2, "the second time only what opens them");
         }
+
         // Reading one record of many needs the object's metadata and one block.
         let before = storage.reads();
         assert_eq!(aof.read(1000).unwrap().id, 1000);
@@ -346,6 +362,7 @@ fn records_that_a_failed_sync_has_taken_are_torn_and_no_damage() {
     aof.shared.log.write_out().unwrap();
     env.fail_sync_in(0);
     aof.flush().unwrap_err();
+
     // The system has evicted the page.
     let lost = HEADER_BYTES + aof.durable().0 as usize;
     env.damage(&Path::new(DIR).join(segment_name(1)), |bytes| bytes[lost..].fill(0));

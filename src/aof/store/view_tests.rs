@@ -82,10 +82,12 @@ fn a_reader_hides_what_the_writer_truncates() {
         let error = reader.read(first - 1).unwrap_err();
         assert_eq!(LogError::of(&error), Some(&LogError::Truncated { id: first - 1, first }));
     }
+
     // Enough commits that the manifest is rewritten many times.
     for round in 0..3000 {
         aof.pin("a pin with a name that is not short at all, so that the manifest grows", 290 + round % 10).unwrap();
     }
+
     aof.unpin("a pin with a name that is not short at all, so that the manifest grows").unwrap();
     assert_eq!(aof.truncate_before(295).unwrap(), 295);
     assert_eq!(shown(&reader), (295..301).collect::<Vec<_>>());
@@ -109,6 +111,7 @@ fn a_reader_follows_the_writer_into_the_archive() {
     for id in 1..6 {
         assert_eq!(cursor.next_ref().unwrap().unwrap().id, id);
     }
+
     archive(&aof);
     // The files of the dropped segments are overwritten.
     fill(&aof, 501..901);
@@ -120,6 +123,7 @@ fn a_reader_follows_the_writer_into_the_archive() {
     for report in [beside.verify().unwrap(), aof.verify().unwrap()] {
         assert!(report.is_clean() && report.records == 900, "{report:?}");
     }
+
     let without = reader(&env, None);
     let local = shown(&without);
     assert!(local[0] > 100 && local.last() == Some(&900), "the archive is not known: local segments");
@@ -139,11 +143,13 @@ fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is
     fill(&aof, 1..501);
     archive(&aof);
     let beside = reader(&env, Some(&storage));
+
     // Both cursors have read a part of the first segment; one then seeks again.
     let mut cursors: Vec<_> = (0..2).map(|_| beside.cursor(CursorStart::First).unwrap()).collect();
     for cursor in &mut cursors {
         assert_eq!(cursor.next_ref().unwrap().unwrap().id, 1);
     }
+
     let read_all = |cursor: &mut super::super::Cursor<TestEnv>| loop {
         match cursor.next_ref() {
             Some(Ok(record)) => assert!(record.id < 501),
@@ -151,6 +157,7 @@ fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is
             None => return None,
         }
     };
+
     aof.truncate_before(450).unwrap();
     aof.shared.archive_once();
     let entries = aof.segments();
@@ -159,6 +166,7 @@ fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is
     assert!(matches!(LogError::of(&error), Some(LogError::Truncated { first: 450, .. })), "{error}");
     cursors[1].seek(CursorStart::First);
     assert_eq!(cursors[1].next_ref().unwrap().unwrap().id, 450);
+
     // No retention or archive has removed this segment.
     let entry = entries.iter().find(|entry| entry.status == super::super::SegmentStatus::LocalDeleted);
     if let Some(entry) = entry {
@@ -179,6 +187,7 @@ fn a_changed_byte_of_an_object_or_of_the_manifest_is_named() {
     let reader = reader(&env, Some(&storage));
     let entries = aof.segments();
     let of_archive: Vec<_> = entries.iter().filter(|entry| !entry.archived_key.is_empty()).collect();
+
     for entry in [of_archive[1], of_archive[of_archive.len() - 1]] {
         let key = &entry.archived_key;
         for at in [0, 100, 5000, entry.archived_bytes / 2, entry.archived_bytes - 1] {
@@ -189,6 +198,7 @@ fn a_changed_byte_of_an_object_or_of_the_manifest_is_named() {
             }
             storage.change(|objects| objects.get_mut(key).unwrap()[at as usize] ^= 0x10);
         }
+
         let object = entry.archived_key.clone();
         let mut bytes = Vec::new();
         storage.change(|objects| bytes = objects.remove(&object).unwrap());
@@ -197,6 +207,7 @@ fn a_changed_byte_of_an_object_or_of_the_manifest_is_named() {
         }
         storage.change(|objects| drop(objects.insert(object, bytes)));
     }
+
     aof.close().unwrap();
     let path = &Path::new(DIR).join(MANIFEST_DIR).join(segment_name(1));
     for at in [20, 4096, 4100, 4096 + 70] {

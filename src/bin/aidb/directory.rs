@@ -10,12 +10,14 @@ pub(crate) fn expect_database(dir: &Path) -> Result<(), String> {
     if has("CURRENT") {
         return Ok(());
     }
+
     let at = dir.display();
     if dir.is_file() {
         return Err(format!(
             "{at} is a file, and a database is a directory; `aidb dump {at}` decodes one of its files"
         ));
     }
+
     let entries = std::fs::read_dir(dir).map_err(|error| format!("{at} has no database: {error}"))?;
     let paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
     let has_any = |wanted: &str| paths.iter().any(|path| path.extension().is_some_and(|extension| extension == wanted));

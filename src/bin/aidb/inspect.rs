@@ -117,6 +117,7 @@ pub(crate) fn scan(options: &Scan) -> Result<(), String> {
     let prefix = key(&options.prefix)?;
     let mut out = Output::new();
     let limit = options.limit.unwrap_or(usize::MAX);
+
     if let Some(server) = ServerKeys::open(&view, &options.server)? {
         let wanted = |key: &[u8]| {
             key.starts_with(prefix.as_deref().unwrap_or_default())
@@ -131,6 +132,7 @@ pub(crate) fn scan(options: &Scan) -> Result<(), String> {
         }
         return out.flush();
     }
+
     let mut entries = match (prefix, from, to) {
         (Some(prefix), ..) => view.prefix(prefix),
         (None, None, None) => view.iter(),
@@ -138,6 +140,7 @@ pub(crate) fn scan(options: &Scan) -> Result<(), String> {
         (None, None, Some(to)) => view.range(..to),
         (None, Some(from), Some(to)) => view.range(from..to),
     };
+
     for _ in 0..limit {
         let Some(entry) = (if options.reverse { entries.next_back() } else { entries.next() }) else { break };
         let entry = entry.map_err(|error| error.to_string())?;
@@ -164,6 +167,7 @@ pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
         if let Some(name) = name {
             out.line(&format!("\nkeyspace {}", escape(name.as_bytes())))?;
         }
+
         out.line("level  table         bytes      entries  tombstones  encrypted  sequence numbers  keys")?;
         let mut values: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (level, table) in tables.map_err(|error| error.to_string())? {
@@ -171,6 +175,7 @@ pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
                 let sum = values.entry(used.file_no).or_default();
                 *sum = (sum.0 + used.records, sum.1 + used.bytes);
             }
+
             out.line(&format!(
                 "{level:>5}  {:06}  {:>11}  {:>11}  {:>10}  {:>9}  {}..={}  {}..={}{}",
                 table.file_no,
@@ -185,6 +190,7 @@ pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
                 if table.is_cold { "  in the cold directory" } else { "" },
             ))?;
         }
+
         for (number, (records, bytes)) in values {
             out.line(&format!("values {number:06}  {bytes:>11}  {records:>11}  alive"))?;
         }

@@ -188,6 +188,7 @@ fn main() -> ExitCode {
         Command::Stats { dir, prometheus, keys } => inspect::stats(&dir, prometheus, &keys),
         Command::Verify { dir, keys } => inspect::verify(&dir, &keys),
     };
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -66,6 +66,7 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
         }
     }
     .map_err(words)?;
+
     let bytes = |of: &aidb::Statistics| of.levels.iter().map(|level| level.bytes).sum::<u64>();
     let after = db.statistics();
     let files = after.levels.iter().map(|level| level.files).sum::<u64>();
@@ -146,6 +147,7 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     if !dir.is_dir() {
         return Err(format!("{} is not a directory", dir.display()));
     }
+
     let node = crate::rdb::node_in(dir);
     let dir = node.as_deref().unwrap_or(dir);
     rights::restrict_for(dir, keys);
@@ -160,6 +162,7 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     if !dry_run {
         crate::rdb::recount(dir, keys, report.loses_entries())?;
     }
+
     match report.loses_entries() {
         true => Err(format!("entries of {} are lost", dir.display())),
         false => Ok(()),

@@ -77,6 +77,7 @@ impl Data {
         if !create && !self.data_dir.join("CURRENT").is_file() {
             return Err(format!("{dir} has no data of the server: --data-dir names its directory"));
         }
+
         let options = Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
         let engine = DB::open(&self.data_dir, options).map_err(|error| error.to_string())?;
         let store = Arc::new(EngineStore::new(engine));
@@ -143,6 +144,7 @@ fn report_modules(settings: &ModuleSettings) -> Result<(), String> {
     if settings.index_commands() > 0 {
         say(&format!("left out: {} commands that define search indexes", settings.index_commands()))?;
     }
+
     if settings.guessed_filters() > 0 {
         say(&format!(
             "the log lacks the parameters of {} Bloom filters: they follow --bf-error-rate, --bf-initial-size and --bf-expansion-factor",
@@ -186,6 +188,7 @@ fn import_log(options: &Import) -> Result<(), String> {
             count()
         ));
     }
+
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
     replayer.set_strict(!options.skip_failed);
     let loaded = Files::find(&StdEnv, &paths).and_then(|files| files.load(&StdEnv, &paths, true, &mut replayer));
@@ -218,12 +221,14 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     if !file.is_file() {
         return Err(format!("{}: there is no such file", file.display()));
     }
+
     let (store, databases) = options.open()?;
     let keys: u64 = (0..databases.count()).map(|db| databases.size(db).0).sum();
     if keys > 0 && !replace {
         let dir = data.data_dir.display();
         return Err(format!("{dir} has {keys} keys: --replace deletes them, another --data-dir keeps them"));
     }
+
     let bar = bar("{bytes}/{total_bytes} {bytes_per_sec} eta {eta}", 0);
     let progress = &mut |read, all| {
         bar.set_length(all);
@@ -236,6 +241,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
         // here adds no information.
         let _ = store.engine().force_compaction();
     }
+
     let loaded = loaded.map_err(|error| error.to_string())?;
     bar.finish_and_clear();
     note_restore(&data.data_dir)?;
@@ -253,16 +259,19 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     if !dir.is_dir() {
         return Err(format!("{}: there is no such directory", dir.display()));
     }
+
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     if let Some(node) = node_in(&data.data_dir) {
         return export_nodes(&node, options);
     }
+
     if !with.is_empty() || options.partial {
         return Err(format!(
             "--with and --partial are for nodes of a cluster, and {} is none",
             data.data_dir.display()
         ));
     }
+
     let (store, databases) = data.open(false, None)?;
     let snapshot = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
     let saved = save(file, vec![snapshot])?;
@@ -285,6 +294,7 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     if nodes.iter().all(cluster::Stopped::lacks_past) {
         tell(format_args!("aidb: this node was new, and had not got all data of the others yet"));
     }
+
     let latest = cluster::Stopped::latest(&nodes, StdEnv.wall().millis()).map_err(|error| error.to_string())?;
     let missing = (0..latest.last.len()).filter(|group| latest.last[*group].is_none());
     let missing = missing.map(|group| aidb::command::slot::slots_of(group, latest.last.len()));
@@ -298,6 +308,7 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
             ));
         }
     }
+
     let saved = save(file, latest.moments)?;
     data.keys.warn_of_plain(file);
     let of = if nodes.len() == 1 { "a node".to_owned() } else { format!("{} nodes", nodes.len()) };

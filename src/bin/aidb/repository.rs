@@ -120,6 +120,7 @@ pub(crate) fn restore(
     if expired > 0 {
         tell(format_args!("aidb: {expired} keys have expired since the backup"));
     }
+
     for name in &plan.dump {
         keys.warn_of_plain(&dir.join(name));
     }
@@ -127,6 +128,7 @@ pub(crate) fn restore(
     if String::from_utf8_lossy(&backup.users).lines().any(is_open) {
         tell(format_args!("aidb: {users} lets the user default in without a password, whatever requirepass says"));
     }
+
     settings.retain(|name, _| name != "engine" || manifest.is_of_memory());
     settings.extend(keys.key_file.iter().map(|file| ("key-file".to_owned(), file.display().to_string())));
     settings.extend(compatible_with.map(|release| ("compatible-with".to_owned(), release.to_string())));

@@ -82,6 +82,7 @@ impl ServerKeys {
             {
                 keys.insert(key.to_vec(), header.kind);
             }
+
             if keys.len() > limit {
                 if reverse {
                     keys.pop_first()

@@ -90,6 +90,7 @@ unsafe extern "C-unwind" fn __wrap_luaS_newlstr(thread: *mut Thread, bytes: *con
             }
             return known;
         }
+
         let new = __real_luaS_newlstr(thread, bytes, len);
         *find(shared, (*new).hash, |text| text == new) = (*new).next;
         (*new).hash = hash;

@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     };
     let variables: Vec<_> = std::env::vars_os().collect();
     let shown = without_secrets(&arguments);
+
     if shown != arguments
         && let Err(error) = title::show_only(&shown)
     {
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
             "aikv: the list of processes shows the passwords of the flags ({error}): {advice}"
         );
     }
+
     let outcome = match parse_with_variables(&StdEnv, &arguments, &variables) {
         Ok(Invocation::Print(text)) => {
             let _ = write!(std::io::stdout(), "{text}");
@@ -52,6 +54,7 @@ fn main() -> ExitCode {
         }
         Err(why) => Err(why),
     };
+
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => failure(&why),

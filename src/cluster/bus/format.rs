@@ -320,6 +320,7 @@ impl Status {
         for port in &ports {
             out.extend_from_slice(&port.to_le_bytes());
         }
+
         for text in &[&self.ip, &self.hostname, &self.program] {
             put_text(&mut out, text);
         }
@@ -330,6 +331,7 @@ impl Status {
             put_u64(&mut out, led.term);
             out.extend_from_slice(&[led.is_settled.into(), led.copies]);
         }
+
         for bytes in &[self.used_bytes, self.free_bytes] {
             put_u64(&mut out, *bytes);
         }
@@ -359,6 +361,7 @@ impl Status {
         let program = take_text(from)?;
         let mut status =
             Status { clock_ms, port, tls_port, link_port, node_port, ip, hostname, program, ..Status::default() };
+
         if !from.is_empty() {
             status.roster = from.u64()?;
             for _ in 0..from.u32()? {
@@ -369,6 +372,7 @@ impl Status {
             }
             (status.used_bytes, status.free_bytes, status.zone) = (from.u64()?, from.u64()?, take_text(from)?);
         }
+
         for _ in 0..from.u8().unwrap_or(0) {
             status.settings.insert(take_text(from)?, from.u32()?);
         }
@@ -490,6 +494,7 @@ mod tests {
         let start = Start(7).next(u64::MAX);
         let greeting = Greeting { speaks: 2, purpose, cluster: 5, start, met: Start(9) };
         greeting.put(&mut body);
+
         // Released programs ignore the fields after the `Hello`.
         assert_eq!((Hello::decode(&body), Greeting::decode(&body)), (Some(hello), greeting));
         assert_eq!((greeting.start.count(), greeting.start.0 as u32), (1, u32::MAX));
@@ -515,6 +520,7 @@ mod tests {
         let body = status.encode();
         assert_eq!(Status::decode(&[&body[..], b"later"].concat()), Some(status.clone()));
         assert_eq!(Status::decode(&body[..body.len() - 1]), None);
+
         // Earlier versions end with the texts.
         assert_eq!(Status::decode(&body[..body.len() - 53]), Some(earlier));
         let peer = "10.0.0.9:4711".to_owned();

@@ -31,6 +31,7 @@ impl<E: Env> Node<E> {
                     metadata.target(group)
                 },
             );
+
             let own = self.replica(group);
             let kept = placement.kept_by(own.node());
             planted!(self.engine().env(), "cluster_copy_dropped_early" => let kept =
@@ -89,6 +90,7 @@ mod tests {
         for token in [4, 5] {
             metadata.join(candidate(&format!("db{token}:6379"), token), 0, |_| false).unwrap();
         }
+
         let place = |metadata: &mut ClusterMetadata, group, nodes: &[u64]| {
             let nodes = nodes.iter().copied().map(NodeId).collect();
             metadata.change(&Change::Wish { group: GroupId(group), home: NodeId(1), nodes });

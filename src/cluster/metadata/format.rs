@@ -68,6 +68,7 @@ pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
     for number in &[metadata.revision, metadata.count_max, metadata.libraries] {
         put_u64(&mut head, *number);
     }
+
     let node = |(node, member): (&NodeId, &Member)| {
         let mut value = Vec::new();
         put_u64(&mut value, member.token);
@@ -81,6 +82,7 @@ pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
         put_text(&mut value, &member.address);
         ([NODE, &number_of(*node).to_le_bytes()].concat(), value)
     };
+
     let group = |(number, placement): (u32, &Placement)| {
         let mut value = Vec::new();
         put_u16(&mut value, number_of(placement.home));
@@ -92,6 +94,7 @@ pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
         }
         ([GROUP, &number.to_le_bytes()].concat(), value)
     };
+
     let nodes = metadata.nodes.iter().map(node);
     let groups = (1..).zip(&metadata.groups).map(group);
     let settings =
@@ -134,6 +137,7 @@ pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option
             return None;
         }
     }
+
     let (version, cluster, next_node, revision, count_max, libraries) = head?;
     let has_all = groups.keys().copied().eq(1..=groups.len().max(1) as u32);
     let groups: Vec<Placement> = groups.into_values().collect();

@@ -257,18 +257,21 @@ impl ClusterMetadata {
                 _ => Ok(*node),
             };
         }
+
         let before = self.present().find(|(_, member)| member.address == address).map(|(node, _)| node);
         if let Some(before) = before.filter(|before| !is_dead(*before)) {
             return Err(format!(
                 "{address} is node {before} of this cluster, and runs: stop it first, or use another port"
             ));
         }
+
         if self.present().count() - usize::from(before.is_some()) >= NODES_MAX {
             return Err(format!("the cluster has {NODES_MAX} nodes, which is the most: forget one first"));
         }
         if let Some(before) = before {
             self.set_state(before, NodeState::Removed, now_ms);
         }
+
         let node = NodeId(self.next_node.into());
         self.next_node += 1;
         self.nodes.insert(node, Member { token, standing: NodeState::Active, since_ms: now_ms, name, address });

@@ -187,6 +187,7 @@ impl<'p> Planner<'p> {
         if let Some(gone) = placement.nodes().find(|node| is_spare && !self.metadata.has(*node)) {
             return Some(self.retarget(group, Move { from: Some(gone), to }));
         }
+
         let may_go = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
         // The others must keep a majority that answers. A silent node without copies has no vote.
         let counted =

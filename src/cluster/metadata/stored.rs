@@ -16,6 +16,7 @@ pub fn read(store: &dyn Store) -> Result<Option<ClusterMetadata>> {
         entries.push((key.to_vec(), walk.value()?.to_vec()));
         walk.next()?;
     }
+
     if entries.is_empty() {
         return Ok(None);
     }

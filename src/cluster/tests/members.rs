@@ -68,10 +68,12 @@ fn a_dead_node_is_replaced_while_a_majority_serves() {
     assert!(nodes[2].0.members(0).is_empty() && nodes[2].0.is_new());
     change(&nodes, &[1, 2, 4]);
     assert!(!nodes[2].0.is_new());
+
     // The successor has the data: another node may go.
     stop(&net, &nodes.remove(0));
     let now = count(&nodes);
     assert!(now > last, "{now} after {last}");
+
     // It keeps the members over a restart.
     stop(&net, &nodes.remove(1));
     nodes.push(start(&net, &dirs[4], 4, 0, 0));
@@ -96,6 +98,7 @@ fn a_group_begins_later_than_the_others() {
     for node in &nodes {
         stop(&net, node);
     }
+
     // A node that was only opened by this version can go back.
     for later in [1, 0, 1] {
         let nodes = all(later);
@@ -104,16 +107,19 @@ fn a_group_begins_later_than_the_others() {
             stop(&net, node);
         }
     }
+
     let nodes = all(1);
     for (node, _) in &nodes {
         node.begin(GROUPS);
     }
+
     while !nodes.iter().any(|(node, _)| node.lead(GROUPS).is_some()) {
         StdEnv.sleep(Duration::from_millis(5));
     }
     for node in &nodes {
         stop(&net, node);
     }
+
     let nodes = all(1);
     assert!(nodes.iter().all(|(node, _)| node.has_begun(GROUPS)) && count(&nodes) > last);
     for node in &nodes {

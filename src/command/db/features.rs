@@ -79,11 +79,13 @@ impl Feature {
         {
             return Some(Obstacle::Setting(limit));
         }
+
         planted!(ctx.store, "gate_ignores_old_nodes" => return None);
         // Older nodes are refused already.
         if self.is_covered_by(readers) {
             return None;
         }
+
         match readers.peers {
             Peers::None | Peers::Future => None,
             Peers::Unknown => Some(Obstacle::UnknownNodes),
@@ -112,6 +114,7 @@ impl Feature {
                 }
             }));
         }
+
         if ctx.store.in_memory().is_some() {
             return Ok(());
         }

@@ -609,6 +609,7 @@ impl Stored {
         if stored.is_some() {
             features::stored_needs(store, upkeep_of)?;
         }
+
         let mut layout = match &stored {
             Some(bytes) => Layout::decode(bytes).ok_or_else(|| damaged("unknown layout of databases"))?,
             None => Layout::default(),
@@ -617,14 +618,17 @@ impl Stored {
             layout.epochs.push(layout.next_epoch);
             layout.next_epoch += 1;
         }
+
         let mut writes = WriteBatch::new();
         for epoch in strange_epochs(store, &layout)? {
             batch::delete_epoch(&mut writes, epoch);
         }
+
         let encoded = layout.encode();
         if stored.as_deref() != Some(&encoded[..]) {
             writes.put(LAYOUT_KEY, encoded);
         }
+
         // The store of a follower is empty, and takes no write. Its databases are reopened before they serve.
         if !writes.is_empty()
             && let Err(error) = store.write(&mut writes)
@@ -632,6 +636,7 @@ impl Stored {
         {
             return Err(error);
         }
+
         let mut dbs = Vec::with_capacity(layout.epochs.len());
         let mut counts = Vec::new();
         for &epoch in &layout.epochs {

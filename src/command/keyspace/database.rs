@@ -41,6 +41,7 @@ fn flush(ctx: &mut Ctx<'_>, all: bool, args: &[&[u8]], out: &mut Encoder) -> Out
         [mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {}
         _ => return Err(Failure::SYNTAX),
     }
+
     let here = ctx.db();
     if all {
         for db in 0..ctx.db_count() {

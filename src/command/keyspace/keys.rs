@@ -109,16 +109,19 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
         out.ok();
         return Ok(());
     }
+
     let same = from == to;
     if only_absent && (same || ctx.header(to)?.is_some()) {
         out.integer(0);
         return Ok(());
     }
+
     if !same {
         ctx.rename(from, to, ctx.db())?;
         ctx.note(from, Class::Generic, "rename_from");
         ctx.note(to, Class::Generic, "rename_to");
     }
+
     if only_absent {
         out.integer(1)
     } else {
@@ -153,10 +156,12 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => return Err(Failure::SYNTAX),
         }
     }
+
     let db = ctx.db();
     if to_db == db && from == to {
         return Err(SAME_OBJECT);
     }
+
     ctx.reads(true);
     let exists = ctx.header(from)?.is_some();
     ctx.reads(false);
@@ -187,6 +192,7 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if to_db == db {
         return Err(SAME_OBJECT);
     }
+
     let moves = ctx.header(key)?.is_some() && in_db(ctx, to_db, |ctx| ctx.header(key))?.is_none();
     if moves {
         ctx.rename(key, key, to_db)?;

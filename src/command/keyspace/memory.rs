@@ -32,6 +32,7 @@ fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         _ => return Err(Failure::SYNTAX),
     };
+
     ctx.no_touch();
     let Some(object) = ctx.get(key)? else {
         out.null();

@@ -57,6 +57,7 @@ fn next_slot(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, bool)>, Failur
                 ControlFlow::Break(())
             }
         })?;
+
         if found.is_some() {
             return Ok(found);
         }

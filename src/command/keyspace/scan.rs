@@ -46,6 +46,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         if counted.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
+
     counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
     out.array(found.len());
     found.reply(out);
@@ -66,6 +67,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => return Err(Failure::SYNTAX),
         }
     }
+
     let end = ctx.scan_end(cursor, count)?;
     let mut found = Found::default();
     let mut examined = 0;
@@ -86,6 +88,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         ControlFlow::Continue(())
     })?;
+
     out.array(2);
     out.bulk(next.to_string().as_bytes());
     out.array(found.len());

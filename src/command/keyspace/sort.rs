@@ -109,6 +109,7 @@ fn keys(args: &[&[u8]], stores: bool, found: OnKey<'_>) {
         };
         at += 1 + skipped;
     }
+
     if let Some(target) = target {
         found(target, "OW update");
     }
@@ -224,10 +225,12 @@ fn arrange(ctx: &mut Ctx<'_>, elements: Vec<Vec<u8>>, options: &Options<'_>) -> 
         };
         weighted.push((text, element));
     }
+
     if options.alphabetic {
         weighted.sort_by(|a, b| directed(a.0.cmp(&b.0)));
         return Ok(weighted.into_iter().map(|(_, element)| element).collect());
     }
+
     let number = |(text, element): (Option<Vec<u8>>, _)| Ok((text.map_or(Ok(0.0), |text| weight(&text))?, element));
     let mut numbered = weighted.into_iter().map(number).collect::<Result<Vec<(f64, Vec<u8>)>, Failure>>()?;
     let compare = |a: &(f64, Vec<u8>), b: &(f64, Vec<u8>)| a.0.partial_cmp(&b.0).unwrap_or(Ordering::Equal);
@@ -243,6 +246,7 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
     // Only the read of the elements counts as a hit or a miss.
     ctx.reads(false);
     let mut stays = matches!(options.by, Some(Pattern::Constant | Pattern::Element));
+
     // Stored results and those for scripts need a defined order, which sets do not have.
     let needs_order = (options.target.is_some() || ctx.is_called())
         && ctx.header(key)?.is_some_and(|header| header.kind == Kind::Set);
@@ -251,18 +255,21 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
         options.by = None;
         options.alphabetic = true;
     }
+
     ctx.reads(true);
     let mut elements = read(ctx, key, stays, &options)?;
     if needs_order && options.alphabetic && options.by.is_some() {
         // Members with equal weights keep this order.
         elements.sort_unstable();
     }
+
     if !stays {
         elements = arrange(ctx, elements, &options)?;
         let (offset, count) = options.window(elements.len());
         elements = elements.split_off(offset);
         elements.truncate(count);
     }
+
     let mut found = Vec::with_capacity(elements.len() * options.get.len().max(1));
     for element in elements {
         if options.get.is_empty() {
@@ -273,6 +280,7 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
             }
         }
     }
+
     match options.target {
         Some(target) => {
             ctx.reads(false);

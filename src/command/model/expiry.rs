@@ -81,6 +81,7 @@ impl Conditions {
             };
             *flag = true;
         }
+
         let Conditions { none_yet, some_already, later, earlier } = conditions;
         if none_yet && (some_already || later || earlier) {
             return Err(Failure::Text("ERR NX and XX, GT or LT options at the same time are not compatible"));

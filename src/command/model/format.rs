@@ -176,12 +176,14 @@ impl Header {
         if flags & !FLAGS_KNOWN != 0 {
             return None;
         }
+
         let encoding = match (flags >> ENCODING_SHIFT & 0b11, kind) {
             (0, _) => Encoding::ByValue,
             (1, _) => Encoding::Raw,
             (2, Kind::String | Kind::Set) => Encoding::Text,
             _ => return None,
         };
+
         let expiry = if flags & FLAG_EXPIRY != 0 { Some(decoder.u64()?) } else { None };
         let fields = match (flags & FLAG_FIELDS != 0, kind) {
             (false, _) => None,

@@ -19,6 +19,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             star = Some((p, t));
             continue;
         }
+
         let step = match (pattern.get(p), text.get(t)) {
             (None, None) => return true,
             (Some(_), Some(&byte)) => one(&pattern[p..], byte),
@@ -110,6 +111,7 @@ mod tests {
         for (pattern, text) in yes {
             assert!(matches(pattern.as_bytes(), text.as_bytes()), "{pattern} {text}");
         }
+
         let no = [
             ("", "a"),
             ("a", ""),

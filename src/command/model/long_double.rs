@@ -48,6 +48,7 @@ impl LongDouble {
         if drop > 127 {
             return LongDouble { negative, ..LongDouble::ZERO };
         }
+
         let kept = high >> drop;
         let rest = high & ((1 << drop) - 1);
         let half = 1 << (drop - 1);
@@ -97,6 +98,7 @@ impl LongDouble {
             let negative = if big.significand == 0 { big.negative && small.negative } else { big.negative };
             return Some(LongDouble { negative, ..big });
         }
+
         // The larger number gets 62 bits below its significand, which leaves room for a carry.
         let exponent = big.exponent - 62;
         let high = u128::from(big.significand) << 62;
@@ -217,10 +219,12 @@ fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
             sticky |= value != 0;
         }
     }
+
     if sticky {
         // Set a lower bit, so that rounding sees the remainder.
         high |= 1;
     }
+
     let zero = high == 0;
     let value = LongDouble::round(negative, high, false, exponent - after * 4 + skipped);
     (zero || value.significand != 0 || value.infinite).then_some(value)
@@ -232,14 +236,17 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     for digit in &digits {
         number.multiply_add(10, u32::from(digit - b'0'));
     }
+
     if number.bits() == 0 {
         return Some(LongDouble { negative, ..LongDouble::ZERO });
     }
     let power = exponent - after;
+
     // The number is far too large or too small for the type.
     if power > 5000 || power + (digits.len() as i64) < -5000 {
         return None;
     }
+
     let value = if power >= 0 {
         number.multiply_by_ten(power as u64);
         let drop = number.bits().saturating_sub(126);
@@ -262,6 +269,7 @@ fn divide(mut number: Big, mut divisor: Big) -> (u128, i64) {
     } else {
         number.shift_left(-exponent as usize);
     }
+
     let mut quotient = 0u128;
     for _ in 0..100 {
         quotient <<= 1;
@@ -356,12 +364,14 @@ impl Big {
         if less {
             return false;
         }
+
         let mut borrow = 0;
         for (at, digit) in self.0.iter_mut().enumerate() {
             let taken = u64::from(other.0.get(at).copied().unwrap_or(0)) + borrow;
             borrow = u64::from(u64::from(*digit) < taken);
             *digit = (u64::from(*digit) + (borrow << 32) - taken) as u32;
         }
+
         assert_eq!(borrow, 0, "the larger was the smaller");
         self.trim();
         true

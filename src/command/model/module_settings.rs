@@ -206,6 +206,7 @@ impl ModuleSettings {
         if !self.leaves_out(foreign) {
             return Err(format!("unknown command '{name}', of a type that this server lacks; {}", foreign.advice()));
         }
+
         if self.commands[foreign.0].fetch_add(1, Relaxed) == 0 {
             tracing::warn!(
                 "'{name}' and further commands of the type {} are left out; INFO counts them",

@@ -15,6 +15,7 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     if !matches!(digits.first(), Some(b'1'..=b'9')) || digits.len() > 19 {
         return None;
     }
+
     let mut value = 0u64;
     for digit in digits {
         if !digit.is_ascii_digit() {
@@ -77,10 +78,12 @@ pub fn parse_cursor(text: &[u8]) -> Option<u64> {
     if text.is_empty() {
         return Some(0);
     }
+
     let (negative, digits) = split_sign(text);
     if digits.is_empty() {
         return None;
     }
+
     let mut value = 0u64;
     for digit in digits {
         if !digit.is_ascii_digit() {
@@ -128,6 +131,7 @@ mod tests {
         {
             assert_eq!(parse_integer(text.as_bytes()), Some(value), "{text}");
         }
+
         let refused = [
             "",
             "-",

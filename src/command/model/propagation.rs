@@ -65,6 +65,7 @@ fn without_waiting<'a>(name: &str, args: &[&'a [u8]]) -> Option<Words<'a>> {
         }
         _ => return None,
     };
+
     let [_, keys @ .., _timeout] = args else { return None };
     let mut words = vec![word(becomes), Cow::Owned(keys.len().to_string().into_bytes())];
     words.extend(same(keys));
@@ -103,6 +104,7 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
         "hpexpire" => (When::InMillis, "HPEXPIREAT"),
         _ => return None,
     };
+
     let mut words = same(args);
     words[0] = word(becomes);
     words[2] = time(when, args.get(2)?)?;
@@ -122,6 +124,7 @@ fn with_last_option<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Wo
         }
         options.extend(when.map(|when| (at, when)));
     }
+
     let (&(last, when @ (When::InSeconds | When::InMillis)), earlier) = options.split_last()? else { return None };
     let logged = earlier.first().filter(|(_, when)| *when == When::AtMillis);
     let logged = logged.and_then(|(at, _)| u64::try_from(parse_integer(args[at + 1])?).ok());

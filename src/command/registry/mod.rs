@@ -91,10 +91,12 @@ impl<F: Copy> Registry<F> {
                 Some(container) => container.expect("a container stands before its parts").subcommands.push(command),
             }
         }
+
         let mut id = 0;
         for command in &mut self.commands {
             command.number(&mut id);
         }
+
         self.index = vec![NOTHING; (self.commands.len() * 2).next_power_of_two()];
         for (number, command) in self.commands.iter().enumerate() {
             let name = command.name.as_bytes();

@@ -119,6 +119,7 @@ impl Argument {
                 Ok(Argument { token: word, ..token })
             };
         }
+
         let (name, kind) = match word.split_once(':') {
             None => (word, Kind::of(word)),
             Some((name, kind)) => match Kind::SIMPLE.iter().find(|(_, simple)| *simple == kind) {
@@ -143,6 +144,7 @@ impl Argument {
                 Ok(Argument::group(Kind::Block, list))
             };
         }
+
         let token = list.remove(0).token;
         let alone = list.len() == 1 && list[0].token.is_empty() && !list[0].optional;
         let rest = if alone { list.remove(0) } else { Argument::group(Kind::Block, list) };
@@ -233,6 +235,7 @@ fn group(rest: &mut &'static str) -> Result<Argument, Malformed> {
     if closed != Some(if optional { ']' } else { ')' }) {
         return Err(Malformed("brackets that do not match"));
     }
+
     let mut argument = if alternatives.len() == 1 {
         Argument::sequence(alternatives.remove(0))?
     } else {

@@ -140,6 +140,7 @@ impl<E: Env> RecordCache<E> {
                 }
             }
         }
+
         // Cached records may have grown.
         self.make_room();
     }
@@ -262,6 +263,7 @@ mod tests {
             };
             cache.get_or(&key(number), stored).unwrap();
         };
+
         for number in 100..5000 {
             admit(&cache, number, 100);
         }
@@ -279,10 +281,12 @@ mod tests {
         for number in 0..2000 {
             write(&cache, number, 10);
         }
+
         assert_eq!(cache.held_bytes(), 0, "a write adds no record");
         for number in 0..2000 {
             admit(&cache, number, 10);
         }
+
         for number in 0..2000 {
             write(&cache, number, RECORD_BYTES_MAX);
         }

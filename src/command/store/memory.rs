@@ -127,21 +127,25 @@ impl<E: Env> MemoryStore<E> {
         for log in logs {
             touched.insert(log.shard());
         }
+
         for operation in writes.iter() {
             operations.extend(shards_of(&operation)?.map(|shard| (operation, shard)));
         }
+
         // The operations of each shard form a list: the index of the next one replaces the number of the shard.
         let mut firsts = [usize::MAX; SHARDS];
         for (at, (_, link)) in operations.iter_mut().enumerate().rev() {
             touched.insert(*link);
             *link = std::mem::replace(&mut firsts[*link], at);
         }
+
         let gate = touched.has_several().then(|| self.gate.read());
         planted!(self, "cmd_shards_without_gate" => let gate = gate.filter(|_| false));
         let mut garbage = Garbage::default();
         let touch = self.touch.load(Ordering::Relaxed);
         let mut before = 0;
         let mut after = 0;
+
         for number in touched.iter() {
             let mut shard = self.shards[number].write();
             let mut at = firsts[number];
@@ -155,6 +159,7 @@ impl<E: Env> MemoryStore<E> {
             }
             after += shard.held_bytes();
         }
+
         self.count(before, after);
         drop(gate);
         self.garbage.dispose(garbage);

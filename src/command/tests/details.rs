@@ -41,6 +41,7 @@ fn reads_at_a_replica_do_not_pay_for_expired_data() {
         let (reply, cost) = client.words(request);
         assert!(cost.steps < 20 && !reply.contains(['f', 'k']), "{request}: {reply} {cost:?}");
     }
+
     assert_eq!(
         ["HLEN h", "HKEYS h", "HGET h f1"].map(|request| client.words(request).0),
         [":1\r\n", "*1\r\n$4\r\nlive\r\n", "$-1\r\n"]

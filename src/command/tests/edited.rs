@@ -211,6 +211,7 @@ fn fields_expire_in_every_form() {
             for step in 0..edits {
                 say(client, &format!("HSET k field/of/the/hash/{step} quite-another-text"));
             }
+
             for (field, millis) in [(3, 10), (4, 10), (50, 20), (3, 30)] {
                 say(client, &format!("HPEXPIRE k {millis} FIELDS 1 field/of/the/hash/{field}"));
             }

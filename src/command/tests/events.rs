@@ -13,6 +13,7 @@ fn told(client: &mut Client, request: &str) -> String {
     batch.commit().expect("memory works");
     let mut text = String::new();
     let mut modified = BTreeSet::new();
+
     for change in client.plan.changes() {
         let key = String::from_utf8_lossy(change.key);
         let db = if change.db == 0 { String::new() } else { format!("db{}:", change.db) };
@@ -24,6 +25,7 @@ fn told(client: &mut Client, request: &str) -> String {
             modified.insert(key.into_owned());
         }
     }
+
     if !modified.is_empty() {
         text += &format!("~ {}\n", Vec::from_iter(modified).join(" "));
     }

@@ -62,6 +62,7 @@ fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSna
         }
         Ok(())
     };
+
     let first = if is_dropped { "keep" } else { "undo" };
     let args: Vec<&[u8]> = [&first].into_iter().chain(lines).map(|line| line.as_bytes()).collect();
     let exclusive = called(&[b"flushall"]).expect("valid");

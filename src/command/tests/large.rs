@@ -79,6 +79,7 @@ fn commands_that_would_hold_a_large_value_are_refused() {
     for request in ["HSET h # @", "RPUSH l @", "SADD s @", "ZADD z # @", "XADD x * f @"] {
         fill(client, request);
     }
+
     ask(client, "XGROUP CREATE x g 0");
     client.databases.set_collected_bytes_max(1 << 20);
     let whole = "HGETALL h,HVALS h,DUMP h,LRANGE l 0 -1,SORT l ALPHA STORE t,SMEMBERS s,SUNION s,SINTERSTORE t s s,SDIFFSTORE t s none,\
@@ -89,6 +90,7 @@ fn commands_that_would_hold_a_large_value_are_refused() {
     for request in whole.split(',') {
         assert!(ask(client, request).starts_with("-OOM '"), "{request}");
     }
+
     for size in ["LLEN l", "SCARD s", "ZCARD z"] {
         assert_eq!(ask(client, size), format!(":{FIELDS}\r\n"), "a refused command removes nothing");
     }
@@ -139,6 +141,7 @@ fn a_scan_passes_few_tombstones_in_one_call() {
         for name in &names {
             ask(client, &add.replace('#', name));
         }
+
         ask(client, &format!("{remove} {}", names[3..].join(" ")));
         let pages = client.scan(scan, "", |_, _| ());
         let all = pages.concat().into_iter().map(|item| String::from_utf8(item.into_bulk()).unwrap());
@@ -168,6 +171,7 @@ fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
         out.bulk(ctx.element(&raw)?.unwrap_or_default().trim_ascii());
         Ok(())
     };
+
     let in_place = Counted { databases: memory().databases, ..Counted::new() };
     for mut client in [Counted::new(), in_place] {
         client.databases.set_collected_bytes_max(20_000);

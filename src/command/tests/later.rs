@@ -117,6 +117,7 @@ fn a_store_names_its_features_and_an_unknown_one_is_refused() {
         client.run_all(requests);
         assert_eq!(store.get(b"\0featurestream-xnack").unwrap().is_some(), is_marked);
     }
+
     client.check();
     Client::new(store.clone());
     let mut later = crate::WriteBatch::new();

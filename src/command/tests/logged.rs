@@ -64,6 +64,7 @@ impl Client {
             "+stream" => ask("XINFO STREAM", "FULL COUNT 0"),
             _ => ask("DUMP", ""),
         };
+
         // The log does not have the times when consumers were active.
         let mut shown = String::new();
         let mut is_time = false;

@@ -15,6 +15,7 @@ fn only_commands_that_may_add_data_are_refused() {
     for request in ["SET c 3", "INCR a", "RPUSH list z", "COPY a c"] {
         assert!(client.run_all(request).contains("MISCONF"), "{request}");
     }
+
     for request in ["GET a", "DEL a", "PEXPIRE b 1000", "LPOP list", "HDEL hash f", "FLUSHALL"] {
         assert!(!client.run_all(request).contains("MISCONF"), "{request}");
     }

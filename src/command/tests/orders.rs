@@ -15,6 +15,7 @@ fn small_sets_are_told_as_redis_tells_them() {
     for request in ["SADD ids 30 4 100 7", "SADD one z a m b", "SADD two a m x", "SADD mixed 9 2 b 1"] {
         client.words(request);
     }
+
     for (request, told) in [
         ("SMEMBERS ids", "4 7 30 100"),
         ("SINTER one two", "a m"),
@@ -35,6 +36,7 @@ fn long_members_are_in_the_order_of_all_their_bytes() {
     for number in &members {
         client.words(&format!("ZADD z 0 {}", long(*number)));
     }
+
     client.words("ZADD z 0 a 0 z 1 a2");
     let numbers = |names: Vec<String>| -> Vec<String> {
         names.iter().map(|name| name.trim_start_matches('x').to_owned()).filter(|name| !name.is_empty()).collect()
@@ -107,6 +109,7 @@ fn collections_have_the_order_of_redis_up_to_its_limits() {
         for number in &numbers {
             client.words(&add.replace('#', &number.to_string()));
         }
+
         if matches!(limit, Limit::SetIntegers | Limit::ZsetMembers) {
             numbers.sort_unstable();
         }

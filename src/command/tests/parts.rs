@@ -20,6 +20,7 @@ fn keys_of_other_slots_are_refused() {
     assert_eq!(high.run(&["SET", "foo", "1"]), "+OK\n");
     assert_eq!(low.run(&["RPUSH", "{bar}list", "foo", "{bar}1"]), ":2\n");
     assert_eq!(low.run(&["SORT", "{bar}list", "BY", "nosort", "GET", "{bar}*"]), "*2\n  nil\n  nil\n");
+
     // A key in these databases, but in another slot than the list.
     let mut names = (0..).map(|number| format!("near:{number}"));
     let near = names.find(|name| slot(name.as_bytes()) < SLOTS / 2).expect("half of them");
@@ -34,6 +35,7 @@ fn keys_of_other_slots_are_refused() {
     ] {
         assert!(low.run(request).starts_with("-CROSSSLOT "), "{request:?}");
     }
+
     assert_eq!((low.run(&["DBSIZE"]), high.run(&["GET", "foo"])), (":3\n".into(), "\"1\"\n".into()));
     // Both have the same statistics and limits.
     assert!(std::ptr::eq(low.databases.stats(), high.databases.stats()));

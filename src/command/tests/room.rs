@@ -106,6 +106,7 @@ fn evicted_of(policy: &str) -> (Vec<String>, Limited) {
     for number in 0..4000 {
         limited.run(&format!("SET key:{number:05} {value} EX {}", 100_000 - number));
     }
+
     for round in 0..6 {
         limited.client.context.now_ms += 60_000;
         for number in 0..2000 {
@@ -113,6 +114,7 @@ fn evicted_of(policy: &str) -> (Vec<String>, Limited) {
         }
         assert!(limited.evicted.is_empty(), "{round}: there is room");
     }
+
     limited.client.context.now_ms += 60_000;
     for number in 4000.. {
         limited.run(&format!("SET key:{number:05} {value} EX 200000"));
@@ -139,6 +141,7 @@ fn keys_in_use_stay_and_the_same_keys_go_each_time() {
         assert_eq!(counted, evicted.len() as u64);
         limited.client.check();
     }
+
     let (evicted, _) = evicted_of("volatile-ttl");
     let expected: Vec<String> = (0..evicted.len()).map(|number| format!("key:{:05}", 3999 - number)).collect();
     assert_eq!(evicted, expected, "what expires next goes first");
@@ -157,6 +160,7 @@ fn keys_tell_of_their_use() {
         limited.run(looks);
         assert_eq!(limited.run("OBJECT IDLETIME k"), ":9\n", "{looks:?}");
     }
+
     assert!(limited.run("OBJECT FREQ k").contains("An LFU maxmemory policy is not selected"));
     limited.run("TOUCH k");
     assert_eq!(limited.run("OBJECT IDLETIME k"), ":0\n");
@@ -174,6 +178,7 @@ fn keys_tell_of_their_use() {
     for _ in 0..200 {
         limited.run("GET new");
     }
+
     let count = limited.run("OBJECT FREQ new");
     assert!(count[1..].trim().parse::<u32>().expect("a number") > 8, "{count}");
     assert!(limited.run("OBJECT IDLETIME new").contains("An LFU maxmemory policy is selected"));

@@ -262,6 +262,7 @@ fn every_member_is_as_likely() {
                 client.batch(&[Act::Add(Of::Set, 0..MEMBERS, false).request()]);
             }
         }
+
         let least = times.values().min().expect("some");
         let most = times.values().max().expect("some");
         assert!(times.len() == usize::from(MEMBERS) && *least >= 3 && *most <= 50, "{request}: {least} to {most}");
@@ -293,10 +294,12 @@ fn commands_cost_what_the_design_says() {
         let cost = store.take_cost();
         assert_eq!([cost.gets, cost.walks, cost.writes], expected, "{request}");
     }
+
     for _ in 0..100 {
         client.reply("SPOP s");
         client.context = client.context.next();
     }
+
     let cost = store.take_cost();
     assert_eq!([cost.gets, cost.writes], [100, 200]);
     assert!(cost.walks < 40, "{} walks for 100 members", cost.walks);

@@ -10,6 +10,7 @@ fn commands_on_a_large_sorted_set_cost_what_the_format_promises() {
     for number in 0..2000 {
         client.run(&["ZADD", "z", &(number * 7 % 2000).to_string(), &format!("m{number}")]);
     }
+
     store.take_cost();
     // Gets, scans, puts, deletes, range deletes.
     let cases = [
@@ -29,6 +30,7 @@ fn commands_on_a_large_sorted_set_cost_what_the_format_promises() {
         ("ZPOPMAX z", [1, 1, 2, 2, 0]),
         ("ZREMRANGEBYRANK z 0 -1", [1, 0, 0, 1, 1]),
     ];
+
     for (request, expected) in cases {
         client.reply(request);
         let Cost { gets, walks, steps, writes, puts, ranges, .. } = store.take_cost();

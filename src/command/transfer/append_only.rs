@@ -39,6 +39,7 @@ pub fn load<E: Env>(
     if files.is_empty() {
         return Ok(None);
     }
+
     let mut replayer = Replayer::new(env.clone(), databases, env.wall().millis());
     let loaded = files.load(env, paths, takes_torn, &mut replayer)?;
     let annotated = replayer.into_position();
@@ -46,6 +47,7 @@ pub fn load<E: Env>(
     if let Some((history, position)) = annotated.finish() {
         databases.write_records(&databases.stream().turn(), Some(&history), position)?;
     }
+
     let log = CommandLog::open(env.clone(), paths.clone(), files, &loaded)?;
     databases.change_log(|current| *current = Some(Arc::new(log)));
     Ok(Some(LoadedLog { files: loaded, needs_rewrite }))

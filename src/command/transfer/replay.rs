@@ -139,6 +139,7 @@ impl<E: Env> Replay for Replayer<'_, E> {
         if args[0].eq_ignore_ascii_case(b"function") {
             return self.function(args);
         }
+
         let named = match find(&self.commands, args) {
             Ok(named) => named,
             Err(_) if self.databases.module_settings().skips(args)? => return Ok(()),
@@ -150,6 +151,7 @@ impl<E: Env> Replay for Replayer<'_, E> {
         let command = find(&self.commands, args)?;
         self.plan.clear();
         self.plan.add(command, args);
+
         loop {
             self.replies.clear(0);
             let mut batch = self.databases.begin(&mut self.plan, NEVER);

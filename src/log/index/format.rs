@@ -81,11 +81,13 @@ impl Footer {
             put_u32(&mut out, offset.unwrap_or_else(|_| unreachable!("a segment with two frames is below 4 GiB")));
             put_u32(&mut out, 0);
         }
+
         let ids = [index.first_id.unwrap_or(index.next_id), index.next_id];
         let counts = [index.frames, index.records, index.payload_bytes, ids[0], ids[1]];
         for number in counts.into_iter().chain([index.first_ts, index.last_ts, self.crc64]) {
             put_u64(&mut out, number);
         }
+
         put_u32(&mut out, entries.len() as u32);
         put_u32(&mut out, len as u32);
         assert_eq!(out.len(), len, "the length is what was reckoned");
@@ -112,6 +114,7 @@ impl Footer {
         if len as usize != payload.len() || (count as usize).checked_mul(ENTRY_BYTES) != Some(entries.len()) {
             return Err(Fault::Contradiction);
         }
+
         let mut decoded: Vec<IndexEntry> = Vec::with_capacity(entries.len() / ENTRY_BYTES);
         let mut entries = Decoder::new(entries);
         while !entries.is_empty() {
@@ -123,12 +126,14 @@ impl Footer {
             if zero != 0 {
                 return Err(Fault::Reserved);
             }
+
             let follows = decoded.last().is_none_or(|last| last.lsn < lsn && last.ts <= ts);
             if !follows || !u64::from(offset).is_multiple_of(ALIGN) {
                 return Err(Fault::Contradiction);
             }
             decoded.push(IndexEntry { id, ts, lsn });
         }
+
         if decoded.is_empty() && (records != 0 || first_id != next_id) {
             return Err(Fault::Contradiction);
         }

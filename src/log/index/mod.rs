@@ -123,6 +123,7 @@ impl SegmentIndex {
         if self.frames == 0 {
             self.first_ts = frame.ts;
         }
+
         self.frames += 1;
         self.payload_bytes += u64::from(frame.len);
         self.last_ts = frame.ts;

@@ -58,6 +58,7 @@ impl Disk for ImageDisk {
         if mode == OpenMode::CreateNew {
             self.operate()?;
         }
+
         let mut state = self.0.lock();
         let node = match (state.names.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -114,6 +115,7 @@ impl Disk for ImageDisk {
                 bytes: node.lock().cache.len() as u64,
             })
             .collect();
+
         let hook = state.after_list.take();
         drop(state);
         if let Some(hook) = hook {
@@ -168,6 +170,7 @@ impl DiskFile for ImageFile {
             }
             *room -= growth as u64;
         }
+
         put(&mut image.cache, start, bytes);
         image.dirty.push(start..end);
         if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
@@ -187,6 +190,7 @@ impl DiskFile for ImageFile {
             let mut state = self.disk.0.lock();
             state.mono += state.sync_takes;
         }
+
         let fails = match &mut self.disk.0.lock().sync_fails_in {
             None => false,
             Some(0) => true,
@@ -195,6 +199,7 @@ impl DiskFile for ImageFile {
                 false
             }
         };
+
         let dirty: Vec<(Range<usize>, Vec<u8>)> = {
             let image = &mut *self.node.lock();
             let ranges = std::mem::take(&mut image.dirty);
@@ -204,11 +209,13 @@ impl DiskFile for ImageFile {
         if let Some(hook) = hook {
             hook();
         }
+
         let image = &mut *self.node.lock();
         if fails {
             self.disk.0.lock().sync_fails_in = None;
             return Err(io::Error::other("the device lost a write"));
         }
+
         for (range, bytes) in dirty {
             put(&mut image.durable, range.start, &bytes);
         }

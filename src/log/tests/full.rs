@@ -22,6 +22,7 @@ fn workload(log: &Log<TestEnv>, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>)
             1 if !has_index => How::Through,
             _ => How::Synced,
         };
+
         // No zeros, so that a truncated payload cannot look complete.
         let payload = vec![number; len];
         let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts: &[&payload] };
@@ -128,6 +129,7 @@ fn a_forked_child_is_told_to_open_and_the_parent_goes_on() {
         let error = refused.unwrap_err();
         assert!(*error.kind() == ErrorKind::Closed && error.to_string().contains("open wal"), "{error}");
     }
+
     assert!(log.has_stopped());
     env.fork(0);
     append_synced(&log, &[b"after".to_vec()]);
@@ -145,6 +147,7 @@ fn a_disk_that_stays_full_opens_any_number_of_times() {
         let mut taken = payloads(3, 40_000);
         append_synced(&log, &taken);
         log.close().unwrap();
+
         for run in 0..12 {
             env.set_room(Some(0));
             let (log, found, _) = open_with(&env, options.clone()).unwrap_or_else(|error| panic!("run {run}: {error}"));

@@ -44,6 +44,7 @@ fn what_is_handed_over_during_a_roll_lies_in_the_next_segment() {
     for payload in &all[4..] {
         append(&log, payload).unwrap();
     }
+
     log.seal().unwrap();
     assert!(verify::verify(&env, Path::new(DIR), false).unwrap().is_clean(), "both FOOTERs are right");
     env.lose_power();

@@ -14,11 +14,13 @@ fn a_stream_goes_to_the_device_while_it_is_written_and_a_small_group_at_its_sync
     for payload in &all[10..] {
         append(&log, payload).unwrap();
     }
+
     let begun = env.begun();
     assert_eq!(begun[0].start, from);
     assert!(begun.windows(2).all(|pair| pair[0].end == pair[1].start), "{begun:?}");
     let last = begun[begun.len() - 1].end;
     assert!(begun.len() < 12 && offset(log.end()) - last < 3 << 20, "{begun:?}, the log ends at {}", log.end());
+
     // Requests for the next segment's file start at its beginning.
     let seen = begun.len();
     log.seal().unwrap();

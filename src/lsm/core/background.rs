@@ -103,6 +103,7 @@ impl<E: Env> Core<E> {
                 let together = of.immutables.iter().take(self.space.count_together(of));
                 return Some((Arc::clone(&of.tree), together.cloned().collect()));
             }
+
             // The flag is set one round before the long sleep. So a commit sees the flag, or this thread sees the commit.
             let is_stirred = rounds >= IDLE_ROUNDS && !self.is_dormant.load(Ordering::Relaxed);
             let has_work = self.space.is_full() || !state.obsolete.is_empty() || !state.obsolete_values.is_empty();
@@ -135,11 +136,13 @@ impl<E: Env> Core<E> {
             // The caller frees its own log some time after the flush that took the reserve.
             self.space.reserve.fill();
         }
+
         self.flush_for_space();
         self.switch_laggards();
         self.catch_up_mark();
         // A failure poisons the log, and the next write returns it.
         let _ = self.check_log_result(self.log.mark());
+
         // Ignore the result: a full disk is harmless here, and other failures poison the engine.
         let _ = self.trim_idle_log();
         self.purge_obsolete();
@@ -221,6 +224,7 @@ impl<E: Env> Core<E> {
             if self.stopping() {
                 return None;
             }
+
             // Without a due time the thread sleeps until it is woken.
             let mut due = None;
             let mut wait = None;
@@ -243,6 +247,7 @@ impl<E: Env> Core<E> {
                 let fit = |compaction, busy: &_| steps::fit(&self.env, compaction, busy, room.compaction_bytes);
                 due = picker::pick(&trees, busy, oldest, room).and_then(|picked| fit(picked, busy));
                 due = due.or_else(|| fit(self.pick_for_memory(&state)?, busy));
+
                 if due.is_none() && idle {
                     due = picker::pick_idle(&trees, busy, oldest, rested >= LONG_IDLE)
                         .and_then(|picked| fit(picked, busy));
@@ -258,10 +263,12 @@ impl<E: Env> Core<E> {
                 }
                 due = due.or_else(|| fit(self.pick_for_readers(&mut state, &mut wait)?, &state.busy));
             }
+
             if let Some(compaction) = due {
                 self.reserve_inputs(&mut state, &compaction);
                 return Some(compaction);
             }
+
             let seen = self.visible();
             idle = match wait {
                 Some(wait) => self.work.wait_for(&mut state, wait) && self.visible() == seen,
@@ -270,6 +277,7 @@ impl<E: Env> Core<E> {
                     false
                 }
             };
+
             rested = match wait.filter(|_| idle) {
                 Some(wait) => rested + wait,
                 None if self.visible() == seen => rested,

@@ -301,11 +301,13 @@ impl<E: Env> Core<E> {
                 self.commit_edit(&mut self.manifest.lock(), &edit, |_| {})
             })?;
         }
+
         if self.clock.leap() > 0 && (commit.batch.expires() || !commit.batch.merged().is_empty()) {
             let (clock, wall) = self.clock.with_leap(&self.env);
             let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
             self.commit_edit(&mut self.manifest.lock(), &edit, |_| self.clock.trust())?;
         }
+
         let is_timed = self.clock.is_used();
         if let Batch::Small(batch) = &mut commit.batch {
             if is_timed && (batch.expires() || !batch.merged().is_empty()) {
@@ -317,6 +319,7 @@ impl<E: Env> Core<E> {
                 commit.batch = sorted.map_or_else(Batch::Small, |sorted| Batch::Large(Arc::new(sorted)));
             }
         }
+
         let mut queue = self.queue.lock();
         if !is_timed && !commit.batch.merged().is_empty() && self.clock.is_used() {
             // The engine's first expiring value may be in the queue by now, and below these operands. They need their commit time.
@@ -326,6 +329,7 @@ impl<E: Env> Core<E> {
             commit.batch = Batch::Small(batch);
             queue = self.queue.lock();
         }
+
         if queue.leading {
             let waiter = enqueue(&mut queue, Some(commit));
             drop(queue);
@@ -457,14 +461,17 @@ impl<E: Env> Core<E> {
         if let Err(error) = checked.and_then(|()| self.note_operators(&leader, &own.batch)) {
             return (Group(Vec::new()), Err(error));
         }
+
         if let Batch::Large(sorted) = &own.batch {
             leader.full.push(sorted.keyspace());
         }
         let ready = self.make_room(&mut leader, own.batch.bytes());
+
         // A batch with range deletes frees space, so it may make the memtable longer than allowed. Every memtable must be able to grow,
         // because other batches may join the group.
         let can_grow = || leader.trees.values().all(|writing| writing.memtable.entries.can_grow());
         let is_way_out = || matches!(&own.batch, Batch::Small(batch) if deletes_ranges(batch)) && can_grow();
+
         // The caller's own log already has this batch, so a refusal would only delay it.
         let must_grow = |error: &Error| !self.options.wal && error.is_transient() && can_grow();
         let ready =
@@ -472,6 +479,7 @@ impl<E: Env> Core<E> {
                 true => Ok(()),
                 false => Err(error),
             });
+
         // Gather the group after waiting for space, when most writers have joined.
         let mut group = self.gather(&leader, own);
         self.admit(&leader, own, &mut group);
@@ -499,6 +507,7 @@ impl<E: Env> Core<E> {
         if matches!(own.batch, Batch::Large(_)) {
             return group;
         }
+
         let mut bytes = own.batch.bytes();
         let mut queue = self.queue.lock();
         while let Some(Some(Batch::Small(batch))) = queue.waiting.front().map(|waiter| waiter.brought()) {
@@ -557,6 +566,7 @@ impl<E: Env> Core<E> {
         if last >= SeqNum::MAX {
             return Err(Error::invalid_argument("sequence numbers are used up"));
         }
+
         self.resolve_last_ingest(leader)?;
         let is_plain = |commit: &PendingCommit<E>| commit.check.is_none() && matches!(commit.batch, Batch::Small(_));
         let is_shared = leader.contended_groups > 0 && commits().all(is_plain);
@@ -571,6 +581,7 @@ impl<E: Env> Core<E> {
                 }
             }
         }
+
         let through = commits().any(|commit| commit.durability == Durability::Os);
         let (begin, lsn) = self.append_record(first, operations, &own.batch, group, through)?;
         self.tell_log_thread(leader, lsn);
@@ -589,12 +600,14 @@ impl<E: Env> Core<E> {
             self.visible.store(last.0, Ordering::Release);
             self.stir();
         }
+
         leader.last_seq = last;
         if self.checking.load(Ordering::Acquire) == 0 {
             leader.recent.forget(last);
         } else {
             leader.recent.note(before, batches().flat_map(WriteBatch::iter));
         }
+
         self.count_group(leader, 1 + group.len() as u64, operations, bytes);
         if let Some(ticket) = &ticket {
             // This comes last: after a panic of the leader, nobody would insert the group.
@@ -650,16 +663,19 @@ impl<E: Env> Core<E> {
                     writing
                 }
             };
+
             if count >= EXPECTED_TOGETHER_MIN && number % EXPECTED_TOGETHER_MAX == 0 {
                 let next =
                     ahead.by_ref().take(EXPECTED_TOGETHER_MAX).filter(|next| next.keyspace == operation.keyspace);
                 writing.memtable.entries.expect_all(next.map(|next| next.key));
             }
+
             let tag = Tag::new(seq, operation.kind);
             writing.memtable.entries.insert(operation.key, tag, operation.value);
             if writing.tree.dead.is_watched() {
                 writing.tree.dead.remove_key(operation.key, operation.kind);
             }
+
             let ends = operation.kind == ValueKind::RangeDelete && self.switches_after_range_delete(operation.keyspace);
             if (ends || writing.is_full()) && full.last() != Some(&operation.keyspace) {
                 full.push(operation.keyspace);
@@ -704,6 +720,7 @@ impl<E: Env> Core<E> {
             let (end, _) = self.log.position();
             return Ok((end, end));
         }
+
         let count = u32::try_from(operations).expect("an operation takes two bytes, and a group has less than 4 GiB");
         let header = record_header(first, count);
         let count = u16::try_from(count).unwrap_or(u16::MAX);
@@ -718,6 +735,7 @@ impl<E: Env> Core<E> {
             all.extend(alone);
             all.extend(group.iter().filter_map(|waiter| waiter.batch()).map(WriteBatch::encoded));
         }
+
         let parts = if all.is_empty() { &alone[..] } else { &all };
         let appended = match append(parts) {
             Err(error) if *error.kind() == ErrorKind::NoSpace && deletes_ranges(own) => {
@@ -737,6 +755,7 @@ impl<E: Env> Core<E> {
         if leader.full.is_empty() {
             return Ok(());
         }
+
         self.pipeline.drain(&self.env);
         self.find_laggards(leader);
         while let Some(keyspace) = leader.full.last().copied() {
@@ -863,6 +882,7 @@ impl<E: Env> Core<E> {
         self.counters.stall_stops.add(1);
         self.events.tell(|| Event::StallBegun);
         let begun = self.env.now();
+
         // The cause of an earlier failure may be gone, so retry once for this writer.
         state.flush_error = None;
         state.compaction_error = None;
@@ -881,6 +901,7 @@ impl<E: Env> Core<E> {
             }
             self.progress.wait(&mut state);
         };
+
         state.stopped -= 1;
         self.pressure.stopped.store(state.stopped, Ordering::Relaxed);
         self.note_end_of_stall(begun);

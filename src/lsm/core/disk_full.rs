@@ -166,6 +166,7 @@ impl<E: Env> Core<E> {
         if self.space.looked.load(Ordering::Relaxed) == visible && !self.space.is_full() && !room.is_tight {
             return;
         }
+
         // All entries are examined only once between two writes.
         let is_idle = self.space.seen.swap(visible, Ordering::Relaxed) == visible;
         let deleting: Vec<_> = {
@@ -185,6 +186,7 @@ impl<E: Env> Core<E> {
         let worth_bytes = self.env.limit("lsm.space_worth", WORTH_BYTES);
         let bytes = deleting.iter().map(|(_, memtable, _)| memtable).filter(|memtable| memtable.has_ranges());
         let bytes = bytes.map(|memtable| memtable.bytes() as u64).max().filter(|bytes| *bytes >= WORTH_BYTES);
+
         // Otherwise later writes would take the last space, and join the table that has to fit into the reserve.
         if bytes.is_some_and(|bytes| self.env.disk().free_space(&self.dir).is_ok_and(|free| free < bytes)) {
             self.space.is_full.store(true, Ordering::Release);
@@ -206,6 +208,7 @@ impl<E: Env> Core<E> {
             if under_ranges >= least || !reads_entries {
                 return under_ranges >= least;
             }
+
             hidden.note_entries_of(memtable);
             reads += hidden.reads;
             under_ranges + hidden.take() >= if is_idle { least } else { least * GAIN_MIN }

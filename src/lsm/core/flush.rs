@@ -58,6 +58,7 @@ impl<E: Env> Core<E> {
             Some(keyspace) => Some(state.trees.get(&keyspace)?.immutables.front()?.end),
             None => state.index.next_flush().map(|(end, _)| end),
         };
+
         // The cause of an earlier failure may be gone, so clear it and try again.
         state.flush_error = None;
         self.work.notify_all();
@@ -101,6 +102,7 @@ impl<E: Env> Core<E> {
         if full.len() > 1 {
             self.env.reached("lsm.flush_together");
         }
+
         planted!(self.env, "immutable_dropped_before_install" => {
             let mut state = self.state.lock();
             if let Some(changed) = state.trees.get_mut(&tree.id) {
@@ -108,6 +110,7 @@ impl<E: Env> Core<E> {
             }
             self.publish(&mut state, tree.id);
         });
+
         let number = self.new_file_number();
         tracing::Span::current().record("table", number);
         let mut values = Separator::new(self, tree.options(), Arc::default(), BTreeSet::new());
@@ -124,6 +127,7 @@ impl<E: Env> Core<E> {
                 return Err(error);
             }
         };
+
         let values = values.into_files();
         let bytes = table.info().file_bytes + values.iter().map(|file| file.info().file_bytes).sum::<u64>();
         let change = Change {
@@ -135,6 +139,7 @@ impl<E: Env> Core<E> {
             filtered_after: None,
             ingested: None,
         };
+
         let installed = self.install(change, |_| {
             // Count the flush before its waiters continue, because they may read the counters.
             self.counters.flushes.add(1);
@@ -145,6 +150,7 @@ impl<E: Env> Core<E> {
         if !installed {
             return Ok(0);
         }
+
         self.env.reached("lsm.flush");
         self.truncate_log()?;
         self.space.flushed(&self.log);
@@ -188,6 +194,7 @@ impl<E: Env> Core<E> {
         let mut rewrite = Rewrite::new(&self.env, readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
         let mut hidden = Hidden::under(&current.version, 0);
+
         // A few entries may hold back all of the caller's own log.
         let is_short = || self.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
         let frees_space = !sets.is_empty() || !self.options.wal && self.space.is_full() && is_short();
@@ -203,6 +210,7 @@ impl<E: Env> Core<E> {
         let mut seen = 0u64;
         let mut pace = LimitedWrites::new(Writer::Flush);
         iter.seek_to_first()?;
+
         while iter.valid() {
             seen += 1;
             if seen.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
@@ -214,6 +222,7 @@ impl<E: Env> Core<E> {
             pace.keep(self, iter.key().len() + iter.value().len(), || builder.estimated_bytes() + values.bytes());
             iter.next()?;
         }
+
         rewrite.finish(|entry| add(&mut builder, values, &mut hidden, entry))?;
         assert_eq!(seen, count_entries(full), "the flush saw every entry");
         let (fragments, _) = kept.take_before(None);

@@ -79,6 +79,7 @@ impl<E: Env> Version<E> {
                 }
             }
         }
+
         for file in self.values().files() {
             go_on()?;
             report.problems.extend(file.check_ends().err());
@@ -128,6 +129,7 @@ impl<E: Env> Core<E> {
             let entries = self.env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
             paths.extend(entries.iter().map(|entry| dir.join(&entry.name)));
         }
+
         known.append(&mut self.known_files());
         paths.retain(|path| !manifest.orphans().unwrap_or_default().contains(path));
         let mut listed = BTreeSet::new();
@@ -143,12 +145,14 @@ impl<E: Env> Core<E> {
             };
             report.problems.push(Error::corruption(&path, 0, problem));
         }
+
         for version in self.versions() {
             let tables = version.tables().map(|(_, table)| table.path());
             let missing = tables.chain(version.values().files().map(|file| file.path()));
             let missing = missing.filter(|path| !listed.contains(*path));
             report.problems.extend(missing.map(|path| Error::corruption(path, 0, "the file is missing")));
         }
+
         match read_current(&self.env, &self.dir) {
             Ok(number) if self.dir.join(manifest_name(number)) == manifest.path() => {}
             Ok(_) => report.problems.push(Error::corruption(&self.dir.join(CURRENT), 0, "it names another manifest")),

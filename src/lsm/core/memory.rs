@@ -182,6 +182,7 @@ impl<E: Env> Core<E> {
         if active_bytes < share {
             return;
         }
+
         // Free a good part at once, or each check would flush a small memtable.
         memtables.sort_unstable();
         while active_bytes > share / 4 * 3

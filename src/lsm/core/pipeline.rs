@@ -151,6 +151,7 @@ impl<E: Env> Core<E> {
                 self.insert_batch(ticket, before, batch);
             }
         };
+
         report_panic(insert, |panic| {
             self.poison_after_panic("a writer", panic);
             self.pipeline.groups.lock().has_failed = true;
@@ -174,6 +175,7 @@ impl<E: Env> Core<E> {
                 lot[len] = (operation.key, Tag::new(seq, operation.kind), operation.value);
                 len += 1;
             }
+
             tree.load(&self.env).memtable.insert_shared(&lot[..len], &|| self.env.relax());
             if tree.dead.is_watched() {
                 for (key, tag, _) in &lot[..len] {
@@ -192,12 +194,14 @@ impl<E: Env> Core<E> {
         if at > 0 {
             self.env.reached("lsm.insert_overtakes");
         }
+
         planted!(self.env, "visible_before_earlier_group" => self.visible.store(ticket.last.0, Ordering::Release));
         let complete = std::iter::from_fn(|| groups.open.pop_front_if(|(_, threads)| *threads == 0));
         let Some((last, _)) = complete.last() else { return };
         if !groups.has_failed {
             self.visible.store(last.0, Ordering::Release);
         }
+
         self.pipeline.left.store(last.0, Ordering::Release);
         drop(groups);
         self.pipeline.has_left.notify_all();

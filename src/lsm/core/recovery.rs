@@ -73,11 +73,13 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     if durable.mark.is_some() {
         env.observe(&GateEvent::FoundMark);
     }
+
     let gate = Gate::open(dir, durable.mark.as_ref(), options.compatible_with)?;
     let pair = Pair::lock(&env, dir, options.cold.as_ref(), durable.cold_tables())?;
     if let (Some(_), Some(cold)) = (&pair, &options.cold) {
         found.list_cold(&env, cold.dir.clone())?;
     }
+
     let events = Events::start(&env, options.listener.clone());
     let events = events.map_err(|error| Error::io("start a thread for", dir, error))?;
     let cache = BlockCache::new(options.first_cache_bytes());
@@ -85,6 +87,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     for (keyspace, tree) in &durable.trees {
         versions.insert(*keyspace, found.open_tree(&env, &options, &cache, tree, &Known::default())?);
     }
+
     let manifest_no = durable.next_file.max(found.next_number());
     planted!(env, "file_number_reused" => let manifest_no = durable.next_file);
     let live: BTreeSet<_> = durable.trees.values().flat_map(ReplayedTree::files).collect();
@@ -94,6 +97,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     if !options.wal && trees.len() > 1 {
         return Err(no_log_for_keyspaces());
     }
+
     trees[&DEFAULT_KEYSPACE].tree.check_operator(options.merge_operator.as_deref())?;
     let clock = Clock::new(&env, replayed.clock);
     let (time, wall) = clock.to_record(&env);
@@ -108,6 +112,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         trees: whole(&trees),
         mark: gate.mark(),
     };
+
     planted!(env, "orphans_deleted_before_manifest_switch" => found.remove_orphans(&env, &live, manifest_no));
     pair.as_ref().map_or(Ok(()), |pair| pair.settle(&env))?;
     let space = SpaceMonitor::open(&env, dir);
@@ -124,6 +129,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     if is_unmarked && options.cold.is_none() && found.here.kinds.contains(&FileType::Cold) {
         cold::remove_explanation(&env, dir)?;
     }
+
     space.reserve.cover(manifest.bytes());
     space.reserve.fill();
     let last_seq = replayed.last_seq;
@@ -272,12 +278,14 @@ impl<'a> Found<'a> {
                  do that again"
             )));
         }
+
         if self.here.kinds.contains(&FileType::Repairing) {
             let dir = self.dir.display();
             return Err(Error::invalid_argument(format_args!(
                 "a repair of {dir} did not finish (it holds {REPAIRING}): run it again"
             )));
         }
+
         if !self.here.kinds.contains(&FileType::Current) {
             return self.create(options);
         }
@@ -285,6 +293,7 @@ impl<'a> Found<'a> {
             let dir = self.dir.display();
             return Err(Error::invalid_argument(format_args!("{dir} holds an engine and error_if_exists is set")));
         }
+
         let file_no = read_current(env, self.dir)?;
         let (edits, end) = read_manifest(env, self.dir, file_no, options.encryption.as_ref())?;
         let path = self.dir.join(crate::lsm::parts::file_names::manifest_name(file_no));
@@ -308,16 +317,19 @@ impl<'a> Found<'a> {
         if let Some(number) = self.here.bytes.keys().next() {
             return Err(self.without_current(&table_path(self.dir, *number)));
         }
+
         if options.cold.is_none() && self.here.kinds.contains(&FileType::Cold) {
             return Err(Error::invalid_argument(format_args!(
                 "{dir} names a cold directory (in {COLD}) and holds no engine: give that as Options::cold, or begin in an empty directory"
             )));
         }
+
         if !options.create_if_missing {
             return Err(Error::invalid_argument(format_args!(
                 "{dir} holds no engine and create_if_missing is not set"
             )));
         }
+
         let trees = BTreeMap::from([(DEFAULT_KEYSPACE, ReplayedTree::default())]);
         let next_keyspace = DEFAULT_KEYSPACE + 1;
         let position = CommitPosition::default();
@@ -354,6 +366,7 @@ impl<'a> Found<'a> {
                 }
                 Some(_) => {}
             }
+
             let file = match (known.values)(info.file_no) {
                 Some(file) => file,
                 None => {
@@ -361,6 +374,7 @@ impl<'a> Found<'a> {
                     Arc::new(ValueFile::open(env, &path, info.file_no, keys, cache.clone())?)
                 }
             };
+
             if file.info() != info {
                 return corruption(format_args!(
                     "it holds {} values, its manifest says {}",
@@ -394,6 +408,7 @@ impl<'a> Found<'a> {
                 }
                 Some(_) => {}
             }
+
             let table = match known(*number) {
                 Some(table) => table,
                 None => {
@@ -406,6 +421,7 @@ impl<'a> Found<'a> {
             }
             levels[*level].push(table);
         }
+
         let version = Version::sorted(env, levels);
         match version.overlap(env) {
             None => Ok(version),
@@ -505,6 +521,7 @@ fn replay_log<E: Env>(
         buffer_bytes,
         ..LogOptions::default()
     };
+
     let mut replayed = Replayed::new(env, durable);
     let (log, report) =
         Log::open(env.clone(), &wal_dir, log_options, &mut |frame| replayed.apply(env, frame, options, &wal_dir))?;
@@ -542,6 +559,7 @@ impl Replayed {
                 ..ReplayedMemtables::default()
             }
         };
+
         Replayed {
             trees: durable.trees.iter().map(|(keyspace, tree)| (*keyspace, memtables(tree))).collect(),
             next_keyspace: durable.next_keyspace,
@@ -591,11 +609,13 @@ impl Replayed {
             let what = format!("log record {} follows sequence number {}", record.first, self.last_seq);
             return Err(corruption(&what));
         }
+
         // Only the last ingest may be incomplete, because the log continues only after an ingest was resolved.
         self.lacks_ingest = self.is_unsettled();
         if self.lacks_ingest {
             return Err(corruption("the log goes on behind an ingest that the manifest does not know"));
         }
+
         let begin = CommitPosition { lsn, seq: self.last_seq };
         for operation in record.operations() {
             let operation = operation.map_err(corruption)?;
@@ -611,6 +631,7 @@ impl Replayed {
                 }
                 return Err(corruption("log record of a keyspace that the manifest does not know"));
             };
+
             if operation.kind.is_merge() && !tree.merges {
                 return Err(corruption("log record of a merge, and the manifest names no operator for it"));
             }
@@ -618,6 +639,7 @@ impl Replayed {
                 // The MANIFEST of earlier versions may lack the clock. It showed the same as the wall clock then.
                 self.clock.get_or_insert(Reading::begin(frame.ts));
             }
+
             planted!(env, "range_delete_not_replayed" => if operation.kind == ValueKind::RangeDelete { continue });
             if self.last_seq > tree.flushed {
                 let full = tree.full.len();
@@ -726,12 +748,14 @@ impl<E: Env> Parts<'_, E> {
             contended_groups: 0,
             unchecked_bytes: 0,
         };
+
         let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("it is always there").tree);
         let mut index = TreeIndex::default();
         let options = self.options.clone().within_budget();
         for of in self.trees.values() {
             index.add(of, &options);
         }
+
         let memory = MemoryAccount::new(&self.options, index.sizes);
         let state = State {
             trees: self.trees,
@@ -753,6 +777,7 @@ impl<E: Env> Parts<'_, E> {
             log_grown: false,
             threads: Vec::new(),
         };
+
         let locks = Arc::new(LockTable::new(&self.env));
         let limiter = RateLimiter::new(&self.env, self.options.background_bytes_per_second);
         Core {

@@ -161,6 +161,7 @@ impl<E: Env> DataFile<E> {
             std::io::ErrorKind::NotFound => Error::corruption(path, 0, "the file is missing"),
             _ => Error::io("open", path, error),
         })?;
+
         // The index and the footer are read first.
         file.evict(bytes.saturating_sub(EVICTED_BYTES.max(bytes / 8)), bytes + EVICTED_BYTES);
         file.evict(0, EVICTED_BYTES);
@@ -173,6 +174,7 @@ impl<E: Env> DataFile<E> {
             }
             pace(end.saturating_sub(std::mem::replace(&mut read, end)))
         };
+
         match self {
             DataFile::Table(table) => table.verify_paced(&mut reach).map(drop),
             DataFile::Values(values) => {
@@ -244,6 +246,7 @@ impl<E: Env> Core<E> {
         );
         let mut looks =
             Looks { recheck_at: opened, recheck_pause: LOOK, probed_at: opened, probed_seq: self.visible() };
+
         while !self.stopping() {
             let every = Duration::from_millis(self.scrub.every_ms.load(Relaxed));
             let now_ms = self.env.wall().0 / 1000;
@@ -253,6 +256,7 @@ impl<E: Env> Core<E> {
                 progress.began_ms = now_ms;
                 progress.left = 0..self.next_file.load(Relaxed) + 1;
             }
+
             let is_running = !progress.left.is_empty() && !every.is_zero();
             self.scrub.is_running.store(is_running, Relaxed);
             self.scrub.ended_ms.store(progress.ended_ms, Relaxed);
@@ -261,6 +265,7 @@ impl<E: Env> Core<E> {
             } else {
                 self.rest(if every.is_zero() { LOOK } else { LOOK.min(every / 4) });
             }
+
             self.recheck(&mut looks, &progress.damaged);
             self.probe(&mut looks, &stored);
             progress.damaged = self.damaged_files().iter().map(DataFile::number).collect();
@@ -282,6 +287,7 @@ impl<E: Env> Core<E> {
             looks.recheck_at = now;
             looks.recheck_pause = LOOK;
         }
+
         if now >= looks.recheck_at {
             looks.recheck_at = now.after(looks.recheck_pause);
             looks.recheck_pause = (looks.recheck_pause * 2).min(RECHECK_PAUSE_MAX);
@@ -324,6 +330,7 @@ impl<E: Env> Core<E> {
                 .filter(|file| (left.start..left.end - 1).contains(&file.number()))
                 .min_by_key(DataFile::number)
         };
+
         while let Some(file) = next(&progress.left) {
             self.check_file(&file, &pace);
             if self.stopping() {
@@ -334,12 +341,14 @@ impl<E: Env> Core<E> {
                 return;
             }
         }
+
         let repaired = self.scrub_manifest();
         for log in [&self.log].into_iter().chain(self.scrub.other_log.get()) {
             for segment in &log.segments() {
                 log.scrub_segment(segment, &pace);
             }
         }
+
         let repaired = repaired.and(self.log.damage().map_or(Ok(()), |_| self.flush_and_wait(None)));
         if !self.stopping() {
             repaired.unwrap_or_else(|error| tracing::warn!("the next scrub tries again: {error}"));
@@ -373,12 +382,14 @@ impl<E: Env> Core<E> {
         for file in &self.env.disk().open(manifest.path(), OpenMode::Read) {
             file.evict(0, manifest.bytes());
         }
+
         let read = insist(|| {
             let number = read_current(&self.env, &self.dir)?;
             let (_, end) = read_manifest(&self.env, &self.dir, number, self.options.encryption.as_ref())?;
             let is_whole = self.dir.join(manifest_name(number)) == manifest.path() && end >= manifest.bytes();
             if is_whole { Ok(()) } else { Err(Error::corruption(manifest.path(), end, "the last edits are missing")) }
         });
+
         match read {
             Err(error) if !manifest.is_spoilt() && !error.is_transient() => {
                 tracing::error!("{error}; to repair that, the MANIFEST is written anew");

@@ -96,12 +96,14 @@ impl<'a, E: Env> Separator<'a, E> {
         if !self.collected.contains(&reference.file_no) {
             return Ok(entry);
         }
+
         self.core.env.reached("lsm.value_collected");
         let value = self.sources.get(key, reference, false)?;
         let tag = Tag::new(tag.seq(), if expiry.is_empty() { ValueKind::Put } else { ValueKind::PutTtl });
         if self.options.separated_value_bytes_min.is_some_and(|bytes_min| value.len() >= bytes_min) {
             return self.separate(key, tag, expiry, &value);
         }
+
         self.stored.clear();
         self.stored.extend_from_slice(expiry);
         self.stored.extend_from_slice(&value);
@@ -153,6 +155,7 @@ impl<'a, E: Env> Separator<'a, E> {
         if *file.info() != written {
             return Err(Error::corruption(&path, 0, "a file of values does not read as it was written"));
         }
+
         core.env.reached("lsm.value_separated");
         self.done_bytes += written.file_bytes;
         self.done.push(Arc::new(file));

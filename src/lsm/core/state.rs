@@ -450,6 +450,7 @@ impl<E: Env> Core<E> {
             self.remove_unused_files(&new);
             return running.map(|()| false);
         }
+
         let position = self.log_needed_after(&change, manifest.position());
         planted!(self.env, "value_file_removed_early" => self.remove_values_early(&change));
         let (clock, wall) = self.clock.to_record(&self.env);
@@ -463,6 +464,7 @@ impl<E: Env> Core<E> {
             trees: vec![change.edit()],
             ..VersionEdit::default()
         };
+
         let committed = self.commit_edit(&mut manifest, &edit, |state| {
             self.show(state, &change, &new);
             finish(state);
@@ -490,16 +492,19 @@ impl<E: Env> Core<E> {
             let flushed = changed.immutables.pop_front().expect("the memtable was queued");
             assert!(Arc::ptr_eq(&flushed, full), "memtables are flushed in order");
         }
+
         // Do this here, not later: another thread may immediately make such a table obsolete, and its number pending.
         let numbers = added.iter().map(|(_, table)| table.info().file_no);
         for number in numbers.chain(values.iter().map(|file| file.info().file_no)) {
             state.pending.remove(&number);
         }
+
         for (level, table) in added.iter().filter(|(_, table)| new.contains(&table.info().file_no)) {
             let number = table.info().file_no;
             let bytes = table.info().file_bytes;
             self.events.tell(|| Event::TableCreated { number, level: *level, bytes });
         }
+
         planted!(self.env, "filter_under_snapshot" => return self.publish(state, tree.id));
         match filtered_after {
             Some(after) => {
@@ -571,6 +576,7 @@ impl<E: Env> Core<E> {
             assert!(lsn <= durable, "the MANIFEST points to {lsn}, the log is durable up to {durable}");
             assert!(before <= lsn, "the MANIFEST points to {before}, and then back to {lsn}");
         }
+
         self.append_edit(manifest, edit)?;
         {
             let mut state = self.state.lock();
@@ -578,6 +584,7 @@ impl<E: Env> Core<E> {
             self.work.notify_all();
             self.progress.notify_all();
         }
+
         // If a new MANIFEST cannot be made for lack of space or descriptors, the old one continues to grow, and the next edit tries again.
         if manifest.is_too_long(self.options.manifest_bytes_max)
             && let Err(error) = self.roll_manifest(manifest)
@@ -585,6 +592,7 @@ impl<E: Env> Core<E> {
         {
             return Err(error);
         }
+
         if self.space.reserve.cover(manifest.bytes()) && !self.space.is_full() {
             self.space.reserve.fill();
         }
@@ -611,6 +619,7 @@ impl<E: Env> Core<E> {
                 }
             })
         };
+
         let appended = self.space.with_reserve(|| match append() {
             // More space does not solve this failure.
             Err(error) if self.halted.load(Ordering::Acquire) => Ok(Err(error)),
@@ -651,6 +660,7 @@ impl<E: Env> Core<E> {
                 mark,
             }
         };
+
         let old = [manifest.orphans().unwrap_or_default(), &[manifest.path().to_path_buf()]].concat();
         let next = Manifest::prepare(&self.env, &self.dir, file_no, &edit, self.options.encryption.as_ref());
         let next = next.inspect_err(|error| {
@@ -660,6 +670,7 @@ impl<E: Env> Core<E> {
         })?;
         **manifest = self.or_poison(next.put_in_force())?;
         self.env.reached("lsm.manifest_roll");
+
         // If this fails, the next open removes them.
         for path in &old {
             let _ = self.env.disk().remove(path);
@@ -685,12 +696,14 @@ impl<E: Env> Core<E> {
             state.pending.extend(&numbers);
             (tables, numbers)
         };
+
         let mut partitioned = BTreeSet::new();
         for table in &tables {
             if !table.forget_blocks() {
                 partitioned.insert(table.info().file_no);
             }
         }
+
         self.cache.forget_files(&partitioned);
 
         let tables: BTreeSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
@@ -698,6 +711,7 @@ impl<E: Env> Core<E> {
         if !removed.is_empty() {
             self.space.reserve.fill();
         }
+
         removed.retain(|number| tables.contains(number));
         for number in removed {
             self.events.tell(|| Event::TableDeleted { number });

@@ -308,6 +308,7 @@ impl Statistics {
         text.gauge("write_amplification", "Bytes written to the disk per committed byte.", self.write_amplification());
         text.counter("stall_delays_total", "Groups slowed down.", self.stall_delays);
         text.counter("stall_stops_total", "Groups stopped.", self.stall_stops);
+
         for (name, help, time) in [
             ("stall_delay_seconds", "Seconds for which writes were slowed down.", self.stall_delay_time),
             ("stall_stop_seconds", "Seconds for which writes were stopped.", self.stall_stop_time),
@@ -318,6 +319,7 @@ impl Statistics {
             // Release 0.1.0 has them as gauges.
             text.gauge(name, help, time.as_secs_f64());
         }
+
         text.counter("wal_frames_total", "Frames appended to the log.", self.wal.appends);
         text.counter("wal_bytes_total", "Bytes appended to the log.", self.wal.bytes);
         text.counter("wal_writes_total", "Writes of the log handed to the operating system.", self.wal.writes);

@@ -56,6 +56,7 @@ impl TreeIndex {
             self.ends.insert(id, oldest.end);
             self.to_flush.insert((oldest.end, id));
         }
+
         let note = |set: &mut BTreeSet<u32>, is_in: bool| if is_in { set.insert(id) } else { set.remove(&id) };
         note(&mut self.crowded, tree.is_some_and(|of| of.immutables.len() >= options.immutable_memtables_max));
         note(&mut self.to_compact, tree.is_some_and(|of| !picker::is_settled(&of.version, options)));

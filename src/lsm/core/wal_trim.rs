@@ -80,6 +80,7 @@ impl<E: Env> Core<E> {
         if is_empty || bytes <= KEPT_BYTES.min(self.options.wal_segment_bytes / 8) {
             return Ok(());
         }
+
         self.check_log_result(self.log.seal())?;
         // Do not wait for a leader, which may be waiting for this thread to flush.
         let noted = self.try_run_as_leader(|leader| {
@@ -94,6 +95,7 @@ impl<E: Env> Core<E> {
         });
         noted.transpose()?;
         self.truncate_log()?;
+
         // Free the segments that were just dropped. The new segment may have used a spare made meanwhile.
         self.log.release_space();
         self.env.reached("lsm.log_rested");

@@ -564,6 +564,7 @@ impl<E: Env> Core<E> {
             None => self.newest(tree, || tree.load(&self.env)),
         };
         self.report_debt(tree, &current.version);
+
         match current.get(key, seq, &self.counters)? {
             None => Ok(None),
             Some((tag, value)) if tag.kind() == ValueKind::Put => Ok(Some(value)),
@@ -614,6 +615,7 @@ impl<E: Env> Core<E> {
         if let Err(error) = self.check_open().and_then(|()| tree.check_there()) {
             return DbIterator::failed(error, bounds);
         }
+
         // Read this first, because later commits may be in a memtable that `current` lacks.
         let sees = held.map_or_else(|| self.visible(), |held| held.at().seq);
         let open = |current: Arc<SuperVersion<E>>, at| {
@@ -622,6 +624,7 @@ impl<E: Env> Core<E> {
             let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };
             DbIterator::new(Box::new(SuperSource(current)), view, bounds)
         };
+
         planted!(self.env, "iterator_moment_first" => if held.is_none() {
             let at = self.at();
             self.env.race_point();
@@ -666,26 +669,31 @@ impl<E: Env> Core<E> {
         if self.closing.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
+
         let threads = {
             // Wake the threads under the lock, so that a thread which has checked its condition is already asleep.
             let mut state = self.state.lock();
             self.wake_all();
             std::mem::take(&mut state.threads)
         };
+
         // Wait for the last leader. Later ones see that the engine is closing.
         self.run_as_leader(|_| ());
         for thread in threads {
             thread.join();
         }
+
         // A forced compaction runs on its caller's thread, and must not use the directory after its lock is released.
         let mut state = self.state.lock();
         while state.manual || state.ingesting || state.compacting > 0 {
             self.progress.wait(&mut state);
         }
+
         drop(state);
         self.purge_obsolete();
         self.chunks.release();
         let kept = self.keep_clock();
+
         // Ignore the result: a lack of space is harmless here, and closing the log reports other failures.
         let _ = self.trim_idle_log();
         let closed = self.log.close();

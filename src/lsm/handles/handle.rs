@@ -40,6 +40,7 @@ impl<E: Env> EngineHandle<E> {
         if core.closing.load(Ordering::Relaxed) {
             return None;
         }
+
         core.leave_to_parent();
         let mut looks = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { LOOKS };
         while self.child.get().is_none() {

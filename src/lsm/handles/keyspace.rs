@@ -299,6 +299,7 @@ impl<E: Env> Core<E> {
             if let Some(tree) = &there {
                 tree.check_operator(options.over(&self.options).merge_operator.as_deref())?;
             }
+
             let tree = match there {
                 Some(tree) => tree,
                 None => {
@@ -333,6 +334,7 @@ impl<E: Env> Core<E> {
         };
         let state = Tree::open(id, name.to_owned(), options, found);
         let writing = LeaderMemtable::new(&state);
+
         // The keyspace begins after everything written so far. If that were lost, its own sequence numbers would be reused.
         self.check_log_result(self.log.sync_to(self.log.end()))?;
         let created =
@@ -367,6 +369,7 @@ impl<E: Env> Core<E> {
                 }
                 self.publish(state, tree.id);
             })?;
+
             tree.forget(&self.env);
             leader.trees.remove(&tree.id);
             Ok(true)

@@ -52,6 +52,7 @@ impl<'k> Many<'k> {
         for sought in &open[keys.0..keys.1] {
             table.warm_filter(sought.hash);
         }
+
         let mut entries = 0;
         let passed = table.get_many(&mut covered(), seq, |index, entry| {
             found[index] = Some(entry);
@@ -83,6 +84,7 @@ impl<E: Env> SuperVersion<E> {
             }
             many.close();
         }
+
         for (index, level) in self.version.sorted_tables().iter().enumerate() {
             let mut from = 0;
             while let Some(first) = many.open.get(from) {
@@ -94,6 +96,7 @@ impl<E: Env> SuperVersion<E> {
             }
             many.close();
         }
+
         let by_seq = |found: &Option<(Tag, Value)>| {
             found.as_ref().is_none_or(|(tag, _)| matches!(tag.kind(), ValueKind::Put | ValueKind::Delete))
         };

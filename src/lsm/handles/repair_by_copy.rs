@@ -141,6 +141,7 @@ impl<E: Env> Engine<E> {
         if files.is_empty() {
             return Vec::new();
         }
+
         let is_damaged = |info: &&TableInfo| {
             files.contains(&info.file_no) || info.values.iter().any(|used| files.contains(&used.file_no))
         };

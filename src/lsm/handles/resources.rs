@@ -61,6 +61,7 @@ impl<E: Env> Engine<E> {
             for id in leader.trees.keys() {
                 core.publish(&mut state, *id);
             }
+
             drop(state);
             core.switch_all(leader, &too_large);
             Ok(())

@@ -227,6 +227,7 @@ impl BlockCache {
             }
             None => cache.peek(&(file_no, offset)),
         };
+
         match found? {
             Cached::Partition(partition, _) => partition.downcast().ok(),
             Cached::Block(_) => None,
@@ -349,6 +350,7 @@ mod tests {
         for at in 0..4096u64 {
             cache.insert(2, at * 4096, vec![0; 4096].into());
         }
+
         assert!(cache.bytes() <= cache.capacity_bytes());
         cache.set_capacity(1 << 16);
         assert!(cache.bytes() > 0 && cache.bytes() <= 1 << 16 && cache.capacity_bytes() == 1 << 16);

@@ -130,6 +130,7 @@ impl Merger {
                 None => parts.push((tag, newer, false)),
             }
         };
+
         for (tag, operand) in operands {
             parts.push((tag, operand, true));
             while let [.., (_, older, _), (_, newer, true)] = &parts[..]
@@ -138,6 +139,7 @@ impl Merger {
                 join_last(&mut parts);
             }
         }
+
         let mut joined = Vec::new();
         while let Some((.., can_join)) = parts.last() {
             if *can_join && parts.len() > 1 {
@@ -242,6 +244,7 @@ impl MergeOperator for Append {
         if bytes - self.separator.len() > VALUE_BYTES_MAX {
             return None;
         }
+
         let mut all = Vec::with_capacity(bytes);
         for (at, part) in parts().enumerate() {
             if at > 0 {

@@ -312,6 +312,7 @@ impl Options {
                 "Options::wal_segment_bytes is {bytes}, must be a multiple of 4096"
             )));
         }
+
         range("wal_bytes_max", self.wal_bytes_max, 8 << 10, 1 << 40)?;
         range("manifest_bytes_max", self.manifest_bytes_max, 1 << 10, 1 << 30)?;
         range("background_threads", self.background_threads as u64, 1, 64)?;
@@ -323,12 +324,14 @@ impl Options {
                 "Options::memory_bytes is {bytes}, must be at least {least}"
             )));
         }
+
         if let Some(every) = self.scrub_every {
             range("scrub_every in seconds", every.as_secs(), 1, u32::MAX.into())?;
         }
         if self.background_bytes_per_second > 0 {
             range("background_bytes_per_second", self.background_bytes_per_second, 4 << 10, 1 << 40)?;
         }
+
         self.cold.as_ref().map_or(Ok(()), |cold| cold.validate(self.levels_max))?;
         let separated = self.separated_value_bytes_min.unwrap_or(VALUE_BYTES_MAX);
         range("separated_value_bytes_min", separated as u64, 32, VALUE_BYTES_MAX as u64)?;

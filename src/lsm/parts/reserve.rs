@@ -69,6 +69,7 @@ impl<E: Env> Reserve<E> {
             }
             opened => opened?,
         };
+
         // After a failure a part of the zeros may exist.
         let _ = match file.len()? {
             bytes if bytes > bytes_max => file.truncate(bytes_max),

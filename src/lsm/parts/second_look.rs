@@ -47,6 +47,7 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
                 format!("{error}; other files fail too, so all stay as they are: check the disk, and start again");
             return Err(Error::new(ErrorKind::Io, why));
         }
+
         if is_stopping() {
             return Err(Error::closed());
         }
@@ -57,6 +58,7 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
         if let Ok(file) = env.disk().open(path, OpenMode::Read) {
             evict_around(&file, 0..file.len().unwrap_or(0));
         }
+
         env.sleep(pause);
         waited += pause;
         pause = (pause * 2).min(PAUSE_MAX);

@@ -65,6 +65,7 @@ impl<E: Env> SetAside<E> {
             FileType::Current => 3,
             _ => 1,
         };
+
         let moves = |entry: &DirEntry| {
             is_chosen(&entry.name)
                 && !entry.belongs_to_volume()
@@ -151,6 +152,7 @@ impl<E: Env> SetAside<E> {
         if !has(CHOSEN) && !has(RETURNING) {
             return Ok(());
         }
+
         let _lock = disk.lock_dir(&self.dirs[0])?;
         let is_data = |entry: &DirEntry| is_of_engine(&entry.name) && entry.name != RESERVE && entry.name != "LOCK";
 

@@ -197,6 +197,7 @@ mod tests {
                     }
                 });
             }
+
             for number in 1..=rounds {
                 current.store(Counted::new(number, &alive));
                 published.store(number, Ordering::SeqCst);

@@ -202,6 +202,7 @@ mod tests {
         for millis in 1..=100 {
             timings.note(Timed::Flush, Duration::from_millis(millis));
         }
+
         let latencies = timings.latencies(Distribution::default());
         assert_eq!((latencies.flush.count(), latencies.flush.sum(), latencies.get.count()), (100, 5_050_000_000, 0));
         let median = latencies.flush.percentile(50.0) as f64;

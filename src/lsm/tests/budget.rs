@@ -110,6 +110,7 @@ fn a_compaction_in_steps_ends_beside_a_writer_and_leaves_no_old_garbage() {
     for number in 0..600 {
         db.put(key(number), value(number)).unwrap();
     }
+
     for number in (0..600).step_by(3) {
         db.delete(key(number)).unwrap();
     }

@@ -69,12 +69,14 @@ fn a_filter_or_operator_that_would_wait_for_itself_is_refused() {
     for number in 0..300 {
         db.put(key(number), value(number)).unwrap();
     }
+
     db.put("merged", "1").unwrap();
     db.merge("merged", "2").unwrap();
     db.force_compaction().unwrap();
     check(&filter.said);
     check(&operator.said);
     assert!(db.get(key(7)).unwrap().is_none(), "the filter has decided all the same");
+
     // Outside a callback the same calls succeed.
     db.put("after", "").unwrap();
     db.close().unwrap();
@@ -95,6 +97,7 @@ fn a_filter_may_write_to_another_engine() {
             Verdict::Remove
         }
     }
+
     let compaction_filter = Some(Arc::new(Moves(keeps.clone())) as Arc<dyn CompactionFilter>);
     let db = DB::open(dir.path(), Options { compaction_filter, ..tiny() }).unwrap();
     for number in 0..300 {
@@ -124,6 +127,7 @@ fn a_listener_writes_as_others_do() {
     for number in 0..3000 {
         db.put(key(number), value(number)).unwrap();
     }
+
     db.flush().unwrap();
     while written.load(Ordering::Relaxed) == 0 {
         std::thread::yield_now();

@@ -39,6 +39,7 @@ impl Fixture {
             db.put(key(number), value(number)).unwrap();
             events.put(key(number % 50), value(number)).unwrap();
         }
+
         db.force_compaction().unwrap();
         db.put(key(0), value(0)).unwrap();
         db.flush().unwrap();
@@ -80,6 +81,7 @@ fn the_last_level_lies_there_and_comes_back() {
     let levels = db.statistics().levels;
     assert_eq!((levels[0].cold_bytes, levels[2].cold_bytes), (0, levels[2].bytes));
     assert!(db.statistics().to_string().contains("in the cold one"));
+
     // A read-only view finds the cold directory without options.
     let view = DB::open_read_only(&fixture.hot, tiny()).unwrap();
     assert_eq!(view.statistics().cold_bytes(), db.statistics().cold_bytes());
@@ -127,6 +129,7 @@ fn a_table_missing_in_the_cold_directory_is_named() {
     for table in &lost {
         fs::remove_file(table).unwrap();
     }
+
     for error in [
         DB::open(&fixture.hot, fixture.with(1)).unwrap_err(),
         DB::open_read_only(&fixture.hot, fixture.with(1)).unwrap_err(),
@@ -143,23 +146,27 @@ fn two_engines_never_share_one() {
     let other = fixture.root.path().join("other");
     let error = refused(&other, fixture.with(1));
     assert!(error.to_string().contains(fixture.hot.to_str().unwrap()), "{error}");
+
     // Swap the cold directories of two engines.
     let mine = Fixture { root: TempDir::new().unwrap(), hot: other.clone(), cold: fixture.root.path().join("others") };
     mine.fill();
     refused(&other, fixture.with(1));
     refused(&fixture.hot, mine.with(1));
+
     // Copy the engine's directory.
     let copy = fixture.root.path().join("copy");
     fs::create_dir(&copy).unwrap();
     for entry in fs::read_dir(&fixture.hot).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
         fs::copy(entry.path(), copy.join(entry.file_name())).unwrap();
     }
+
     let error = refused(&copy, fixture.with(1));
     assert!(error.to_string().contains("is a copy of"), "{error}");
     assert_eq!((tables(&fixture.hot).len(), tables(&fixture.cold).len()), before);
     let db = fixture.open(1);
     check(&db);
     assert_eq!(DB::open(&other, fixture.with(1)).unwrap_err().kind(), &ErrorKind::Locked);
+
     // A directory with foreign files is refused as a cold directory.
     let foreign = fixture.root.path().join("foreign");
     fs::create_dir(&foreign).unwrap();
@@ -180,6 +187,7 @@ fn both_directories_may_move() {
     fixture.cold = cold;
     fixture.open(1).close().unwrap();
     assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.with(1).cold);
+
     // A damaged file `COLD` is rewritten.
     for dir in [&fixture.hot, &fixture.cold] {
         fs::write(dir.join("COLD"), "damage").unwrap();
@@ -199,6 +207,7 @@ fn a_damaged_mark_does_not_make_orphans_foreign() {
         fixture.open(1).close().unwrap();
         assert!(tables(&fixture.cold).is_empty());
     }
+
     // If both files are damaged, the owner is unknown.
     fs::write(fixture.cold.join("000900.sst"), "of somebody").unwrap();
     for dir in [&fixture.hot, &fixture.cold] {
@@ -258,6 +267,7 @@ fn repair_looks_into_both_directories() {
     let fix = || repair::repair(&fixture.hot, RepairOptions { dry_run: false, options: tiny() });
     let report = fix().unwrap();
     assert!(!report.needed, "{report}");
+
     // The replacement of a damaged table stays in the same directory.
     let damaged = tables(&fixture.cold).remove(0);
     let mut bytes = fs::read(&damaged).unwrap();
@@ -269,6 +279,7 @@ fn repair_looks_into_both_directories() {
     assert!(report.needed && report.moved.contains(&set_aside), "{report}");
     assert_eq!(tables(&fixture.cold).len(), cold);
     fixture.open(1).close().unwrap();
+
     // Without a MANIFEST all tables are merged into the last level.
     fs::remove_file(fixture.hot.join("CURRENT")).unwrap();
     for entry in fs::read_dir(&fixture.hot).unwrap().map(Result::unwrap) {
@@ -276,6 +287,7 @@ fn repair_looks_into_both_directories() {
             fs::write(entry.path(), "damage").unwrap();
         }
     }
+
     let error = DB::open(&fixture.hot, fixture.with(1)).unwrap_err();
     assert!(error.is_corruption() && error.to_string().contains("aidb repair"), "{error}");
     let report = fix().unwrap();
@@ -284,6 +296,7 @@ fn repair_looks_into_both_directories() {
     check(&db);
     assert_eq!(db.statistics().cold_bytes(), db.statistics().table_bytes());
     drop(db);
+
     // Tables on a missing disk count as lost only if the user removes the file `COLD`.
     fs::remove_dir_all(&fixture.cold).unwrap();
     let error = fix().unwrap_err();

@@ -31,12 +31,14 @@ fn tombstones_of_the_range_go_and_others_stay() {
     for number in 0..1000 {
         db.put(key(number), value(number)).unwrap();
     }
+
     db.force_compaction().unwrap();
     let before = files(&db);
     assert!(before[..3].iter().all(|files| *files == 0) && before[3] > 4, "{before:?}");
     for number in 100..200 {
         db.delete(key(number)).unwrap();
     }
+
     // A compaction of another range does not even flush these keys.
     db.compact_range(key(500)..).unwrap();
     assert_eq!(files(&db), before);
@@ -48,6 +50,7 @@ fn tombstones_of_the_range_go_and_others_stay() {
         db.delete(key(number)).unwrap();
         db.flush().unwrap();
     }
+
     db.compact_range(..=key(100)).unwrap();
     assert_eq!((files(&db)[0], tombstones(&db)), (3, 3), "none of the tables meets the range");
     db.compact_range::<Vec<u8>>(..).unwrap();
@@ -64,6 +67,7 @@ fn only_the_keyspace_that_is_meant_is_compacted() {
         db.put(key(number), value(number)).unwrap();
         other.put(key(number), value(number)).unwrap();
     }
+
     db.flush().unwrap();
     let before = db.statistics().flushes;
     other.compact_range::<Vec<u8>>(..).unwrap();
@@ -86,6 +90,7 @@ fn writers_and_background_compactions_go_on_beside_it() {
                 }
             });
         }
+
         for begin in [0u64, 1500] {
             let db = &db;
             scope.spawn(move || {
@@ -94,6 +99,7 @@ fn writers_and_background_compactions_go_on_beside_it() {
                 }
             });
         }
+
         scope.spawn(|| {
             for _ in 0..3 {
                 db.force_compaction().unwrap();
@@ -111,6 +117,7 @@ fn closing_ends_it() {
     for number in 0..5000 {
         db.put(key(number), value(number)).unwrap();
     }
+
     std::thread::scope(|scope| {
         let compactor = scope.spawn(|| {
             loop {

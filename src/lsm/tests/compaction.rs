@@ -33,6 +33,7 @@ fn a_snapshot_made_during_a_compaction_keeps_what_the_filter_takes() {
     for number in 0..100 {
         db.put(key(number), value(number)).unwrap();
     }
+
     let before = db.snapshot();
     spy.db.set(db.clone()).unwrap();
     db.force_compaction().unwrap();
@@ -83,6 +84,7 @@ fn tables_of_level_0_that_share_no_keys_are_one_run_and_go_down_apart() {
         assert_eq!((db.iter().count(), db.iter().rev().count()), (40, 40));
     };
     check();
+
     // Only one table holds the key. It is compacted together with two others, because each shares keys with the next.
     db.compact_range(key(28)..key(29)).unwrap();
     assert_eq!(runs(&db), [1, 1]);
@@ -103,6 +105,7 @@ fn a_table_that_goes_down_is_compressed_as_is_wanted_there() {
         for number in 0..500 {
             db.put(key(number), value(number)).unwrap();
         }
+
         db.flush().unwrap();
         // No table lies below, so this table would only be moved if the compression were the same.
         while db.statistics().levels[0].files > 0 {
@@ -124,6 +127,7 @@ fn reads_of_each_kind_get_level_0_compacted_beside_writes() {
         |db| assert!(!db.contains_key(key(1)).unwrap()),
         |db| assert_eq!(db.multi_get([key(1), key(2)]).unwrap(), [None, None]),
     ];
+
     for read in reads {
         let dir = TempDir::new().unwrap();
         let still = Options { l0_compaction_files: 64, l0_stall_files: 65, memtable_bytes: 1 << 20, ..tiny() };
@@ -132,6 +136,7 @@ fn reads_of_each_kind_get_level_0_compacted_beside_writes() {
             db.put(key(0), "").unwrap();
             flush_keys(&db, 20..30, round);
         }
+
         for _ in 0..100 {
             read(&db);
         }

@@ -41,6 +41,7 @@ fn life(db: &DB, round: u64) {
         batch.merge_in(&events, key(number % 50), "secret operand");
         db.write(batch).unwrap();
     }
+
     db.put_with_ttl(key(7000), "secret for a while", Duration::from_secs(1 << 30)).unwrap();
     db.ingest((0..50).map(|number| (key(1000 + number), "secret and sorted"))).unwrap();
     db.delete_range(key(20)..key(25 + round)).unwrap();
@@ -82,6 +83,7 @@ fn no_file_shows_anything_and_every_copy_opens() {
         life(&db, round);
         db.backup(&backups).unwrap();
     }
+
     let expected = content(&db);
     db.checkpoint(&copy).unwrap();
     let view = DB::open_read_only(&dir, with(keys.clone())).unwrap();
@@ -111,11 +113,13 @@ fn keys_rotate_and_old_ones_can_be_dropped_after_a_forced_compaction() {
         if let Some(expected) = expected {
             assert_eq!(content(&db), expected);
         }
+
         let before = db.statistics().keys;
         assert!(round == 0 || before.iter().any(|of| of.key != current && of.tables > 0), "{before:?}");
         if round % 2 == 0 {
             life(&db, round as u64);
         }
+
         db.force_compaction().unwrap();
         let keys = db.statistics().keys;
         assert!(
@@ -125,6 +129,7 @@ fn keys_rotate_and_old_ones_can_be_dropped_after_a_forced_compaction() {
         expected = Some(content(&db));
         db.close().unwrap();
         assert_eq!(showing(dir.path()).is_empty(), current != 0);
+
         // The other keys are no longer needed.
         let db = open((current != 0).then(|| ring(current, &[current]))).unwrap();
         assert_eq!(Some(content(&db)), expected);
@@ -143,6 +148,7 @@ fn a_missing_or_wrong_key_is_named_and_changes_nothing() {
     db.close().unwrap();
     let before = files(scratch.path());
     let wrong = KeyRing::new(5, [(5, [6; 32])]).unwrap();
+
     for (keys, expected) in [
         (None, "no keys were given"),
         (Some(ring(4, &[4])), "not in the key ring"),
@@ -157,12 +163,14 @@ fn a_missing_or_wrong_key_is_named_and_changes_nothing() {
             ("BACKUP-", restore_in(&StdEnv, &backups, None, &target, keys.as_ref()).unwrap_err()),
             ("BACKUP-", verify_in(&StdEnv, &backups, keys.as_ref()).unwrap().problems.remove(0)),
         ];
+
         for (file, error) in errors {
             let text = error.to_string();
             assert_eq!(error.kind(), &ErrorKind::Key, "{text}");
             assert!(text.contains(file) && text.contains("key 5") && text.contains(expected), "{text}");
         }
     }
+
     assert_eq!(files(scratch.path()), before);
     // Listing and purging backups needs no keys.
     assert_eq!(list_in(&StdEnv, &backups).unwrap().backups.len(), 1);
@@ -178,6 +186,7 @@ fn a_changed_byte_of_a_table_is_named_and_repair_saves_the_rest() {
     for number in 0..300 {
         db.put(key(number), "secret").unwrap();
     }
+
     db.force_compaction().unwrap();
     db.close().unwrap();
     let table = tables(dir.path()).remove(0);
@@ -194,6 +203,7 @@ fn a_changed_byte_of_a_table_is_named_and_repair_saves_the_rest() {
     assert!(report.loses_entries(), "{report}");
     let left = DB::open(dir.path(), with(keys.clone())).unwrap().iter().count();
     assert!((250..300).contains(&left), "{left} are left");
+
     // Repair restores any single byte of a key header, which everything else depends on: first in a table, then in the MANIFEST.
     for end in [true, false] {
         let manifest = files(dir.path()).into_keys().find(|path| {

@@ -19,6 +19,7 @@ fn every_view_has_its_own_ends() {
     for name in ["b", "c", "d"] {
         db.put(name, name).unwrap();
     }
+
     other.put("x", "").unwrap();
     let all = db.snapshot();
     db.flush().unwrap();
@@ -79,6 +80,7 @@ fn a_value_tells_how_long_it_has_left() {
     db.put_with_ttl(key(4), "soon for good", HOUR).unwrap();
     db.put(key(4), "for good").unwrap();
     other.put_with_ttl(key(1), "other", 3 * HOUR).unwrap();
+
     for source in ["memory", "tables"] {
         let hours = |left: Option<Duration>| left.map(|left| left.as_secs_f64() / 3600.0);
         let left = |number| hours(db.ttl(key(number)).unwrap());

@@ -62,6 +62,7 @@ fn without_space_for_a_manifest_the_engine_reads_and_removes_nothing() {
         assert_eq!(*db.put("new", "").unwrap_err().kind(), ErrorKind::NoSpace);
         assert!(db.validate_integrity().unwrap().is_sound() && has("999999.sst"));
     }
+
     let db = open(&env);
     env.set_room(None);
     db.put("new", "").unwrap();

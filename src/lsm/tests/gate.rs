@@ -57,6 +57,7 @@ fn a_mark_outlives_new_manifests_copies_and_repairs() {
             break;
         }
     }
+
     engine.checkpoint("copy").unwrap();
     engine.backup("backups").unwrap();
     engine.close().unwrap();

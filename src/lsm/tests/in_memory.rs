@@ -17,6 +17,7 @@ fn it_does_what_a_database_on_a_disk_does() {
         db.put(key(number % 700), value(number)).unwrap();
         other.put(key(number % 70), value(number)).unwrap();
     }
+
     db.delete_range(key(100)..key(200)).unwrap();
     db.force_compaction().unwrap();
     assert!(db.statistics().table_bytes() > 0 && db.validate_integrity().unwrap().is_sound());

@@ -32,6 +32,7 @@ fn what_overlaps_nothing_goes_to_the_lowest_level_and_what_does_above_it() {
     for (number, expected) in [(104, "newer"), (105, "newest"), (119, "newest")] {
         assert_eq!(db.get(key(number)).unwrap().unwrap(), expected.as_bytes());
     }
+
     assert_eq!(db.get(key(120)).unwrap().unwrap(), value(120));
     assert!(db.validate_integrity().unwrap().is_sound());
     db.force_compaction().unwrap();
@@ -49,6 +50,7 @@ fn keys_out_of_order_change_nothing() {
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
         assert!(error.to_string().contains("must ascend: \"b\" follows"), "{error}");
     }
+
     assert!(db.ingest([(vec![0; 70_000], "")]).is_err());
     assert!(db.ingest((0..5000).rev().map(|number| (key(number), value(number)))).is_err());
     assert_eq!(db.ingest::<&str, &str>([]).unwrap().seq, seq);
@@ -63,6 +65,7 @@ fn snapshots_do_not_see_it_and_later_writes_win() {
     for number in 0..50 {
         db.put(key(number), "old").unwrap();
     }
+
     let before = db.snapshot();
     let info = db.ingest((0..100).map(|number| (key(number), "ingested"))).unwrap();
     assert_eq!(db.visible_seq(), info.seq);
@@ -104,6 +107,7 @@ fn writers_of_the_same_keys_go_on_beside_it() {
             }
             last
         });
+
         for round in 0..scaled(3, 30) {
             let info = db.ingest((0..200).map(|number| (key(number * 3), format!("round {round}")))).unwrap();
             // The writer never writes to key 300.
@@ -113,6 +117,7 @@ fn writers_of_the_same_keys_go_on_beside_it() {
                     && db.visible_seq() >= info.seq
             );
         }
+
         stop.store(true, Ordering::Relaxed);
         let last = writer.join().unwrap();
         if last > 0 {
@@ -120,6 +125,7 @@ fn writers_of_the_same_keys_go_on_beside_it() {
             assert!(newest == last.to_string().as_bytes() || newest.starts_with(b"round"));
         }
     });
+
     assert!(db.validate_integrity().unwrap().is_sound());
     let before = all(db.iter());
     db.close().unwrap();
@@ -140,6 +146,7 @@ fn a_map_is_matched_through_reopening_and_copies() {
         let mut db = open(&dir);
         let mut map = Map::new();
         let mut held = None::<(Snapshot, Map)>;
+
         for step in 0..250u64 {
             match random(20) {
                 0..10 => {
@@ -182,6 +189,7 @@ fn a_map_is_matched_through_reopening_and_copies() {
             let probe = key(random(150));
             assert_eq!(db.get(&probe).unwrap().map(|value| value.to_vec()), map.get(&probe).cloned(), "seed {seed}");
         }
+
         assert_eq!(all(db.iter()), map, "seed {seed}");
         let mut backward: Vec<_> = db.iter().rev().map(|entry| entry.unwrap().key).collect();
         backward.reverse();
@@ -201,6 +209,7 @@ fn repair_knows_what_was_ingested() {
         for number in 0..50 {
             db.put(key(number), "old").unwrap();
         }
+
         db.ingest((0..300).map(|number| (key(number), value(number)))).unwrap();
         db.put(key(3), "later").unwrap();
         let before = all(db.iter());
@@ -210,6 +219,7 @@ fn repair_knows_what_was_ingested() {
                 std::fs::remove_file(entry).unwrap();
             }
         }
+
         let report = crate::repair(dir.path(), crate::RepairOptions { options: tiny(), ..Default::default() }).unwrap();
         assert!(report.needed && !report.loses_entries(), "{report}");
         assert_eq!(all(open(&dir).iter()), before, "{report}");

@@ -27,10 +27,12 @@ fn maps_are_apart_and_survive_reopening() {
         batch.put_in(&events, "gone", "");
         batch.delete_in(&events, "gone");
         db.write(batch).unwrap();
+
         // Flush only one of the keyspaces before the engine closes.
         users.flush().unwrap();
         assert_eq!((users.levels()[0].files, events.levels()[0].files), (1, 0));
     }
+
     let db = open(&dir);
     assert_eq!(db.keyspaces(), ["users", "events"]);
     let users = keyspace(&db, "users");
@@ -59,6 +61,7 @@ fn every_keyspace_finds_its_operations_in_one_log() {
             }
             db.write(batch).unwrap();
         }
+
         assert!(db.statistics().flushes > 3);
         drop((spaces, db));
         let db = open(&dir);
@@ -95,6 +98,7 @@ fn a_dropped_keyspace_is_gone_and_a_new_one_of_its_name_is_empty() {
         for number in 0..300 {
             old.put(key(number), value(number)).unwrap();
         }
+
         let mut late = WriteBatch::new();
         late.put("other", "value");
         late.put_in(&old, "late", "value");
@@ -106,11 +110,13 @@ fn a_dropped_keyspace_is_gone_and_a_new_one_of_its_name_is_empty() {
             let error = result.unwrap_err();
             assert_eq!(*error.kind(), ErrorKind::InvalidArgument, "{error}");
         }
+
         assert!(old.iter().next().unwrap().is_err());
         assert!(db.get("other").unwrap().is_none(), "a refused batch leaves nothing");
         assert!(keys(keyspace(&db, "name").iter()).is_empty());
         assert_ne!(keyspace(&db, "name").id(), old.id());
     }
+
     let db = open(&dir);
     let new = keyspace(&db, "name");
     assert!(keys(new.iter()).is_empty());
@@ -135,6 +141,7 @@ fn one_snapshot_sees_all_keyspaces_at_one_moment() {
         batch.put_in(&right, "key", value(number));
         db.write(batch).unwrap();
     }
+
     let snapshot = db.snapshot();
     let left_then = snapshot.of(&left).unwrap();
     let right_then = snapshot.of(&right).unwrap();
@@ -213,6 +220,7 @@ fn damage_stops_the_writes_of_its_keyspace_only() {
     let db = DB::open(dir.path(), Options { block_cache_bytes: 0, ..tiny() }).unwrap();
     let cache = keyspace(&db, "cache");
     let orders = keyspace(&db, "orders");
+
     // Each table spans all keys, so it overlaps the former ones.
     let add_table = |keyspace: &Keyspace| {
         keyspace.put(key(0), value(0))?;
@@ -231,6 +239,7 @@ fn damage_stops_the_writes_of_its_keyspace_only() {
     for _ in 0..200 {
         add_table(&orders).unwrap();
     }
+
     assert!(db.statistics().background_error.is_some());
 
     assert!(db.drop_keyspace("cache").unwrap());

@@ -94,6 +94,7 @@ fn neighbours_share_lookups_and_reads() {
     for number in 0..20_000 {
         batch.put(key(number), value(number));
     }
+
     db.write(batch).unwrap();
     db.flush().unwrap();
     db.close().unwrap();
@@ -103,6 +104,7 @@ fn neighbours_share_lookups_and_reads() {
         let all = db.statistics();
         (all.table_reads, all.cache_hits + all.cache_misses)
     };
+
     let keys: Vec<_> = (0..100).rev().map(|number| key(7000 + number)).collect();
     let (single_reads, single_lookups) = cost(&|db| {
         for key in &keys {
@@ -112,6 +114,7 @@ fn neighbours_share_lookups_and_reads() {
     let (reads, lookups) = cost(&|db| assert!(db.multi_get(&keys).unwrap().iter().all(Option::is_some)));
     assert_eq!((reads, single_lookups), (1, 100));
     assert!((2..=4).contains(&lookups) && single_reads == lookups, "{lookups} lookups, {single_reads} single reads");
+
     // Distant keys share no reads.
     let keys: Vec<_> = (0..10).map(|number| key(2000 * number)).collect();
     assert_eq!(cost(&|db| drop(db.multi_get(&keys).unwrap())), (10, 10));

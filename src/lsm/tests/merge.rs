@@ -99,10 +99,12 @@ fn force_compaction_leaves_puts() {
             db.merge(key(number), number_bytes(round)).unwrap();
         }
     }
+
     db.force_compaction().unwrap();
     let entries: u64 = db.statistics().levels.iter().map(|level| level.entries).sum();
     assert_eq!(entries, 50);
     drop(db);
+
     // Puts are readable without the operator.
     let db = open(&dir, tiny()).unwrap();
     assert_eq!(db.get(key(7)).unwrap().unwrap(), number_bytes(435));
@@ -116,6 +118,7 @@ fn the_operator_is_known_by_its_name() {
         refused(db.merge("a", "1"), &["default keyspace", "no merge operator"]);
         assert_eq!(db.visible_seq().0, 0, "nothing was written");
     }
+
     // An operator that was given but never used is not recorded.
     drop(open(&dir, with(Max)).unwrap());
     {
@@ -123,6 +126,7 @@ fn the_operator_is_known_by_its_name() {
         db.put("put", "1").unwrap();
         db.merge("a", "1").unwrap();
     }
+
     refused(open(&dir, with(Max)), &["aidb.append", "aidb.max", "default keyspace"]);
     let db = open(&dir, tiny()).unwrap();
     assert_eq!(db.get("put").unwrap().unwrap(), b"1");
@@ -156,6 +160,7 @@ fn each_keyspace_has_its_operator() {
         refused(db.keyspace("peaks", own(None)), &["keyspace \"peaks\"", "aidb.max", "aidb.append"]);
         peaks.merge("k", "d").unwrap();
     }
+
     let copy = dir.path().join("copy");
     let db = open(&dir, commas()).unwrap();
     db.checkpoint(&copy).unwrap();
@@ -177,6 +182,7 @@ fn what_cannot_be_merged_fails_reads_of_its_key_alone() {
         db.merge(name, "1").unwrap();
         db.merge(name, operand).unwrap();
     }
+
     for round in 0..3 {
         for name in ["bad", "panic"] {
             refused(db.get(name), &["\"picky\" cannot merge the 2 operands", name]);
@@ -188,6 +194,7 @@ fn what_cannot_be_merged_fails_reads_of_its_key_alone() {
             _ => db.force_compaction().unwrap(),
         }
     }
+
     db.put("panic", "now").unwrap();
     assert_eq!(db.get("panic").unwrap().unwrap(), b"now");
     assert!(db.validate_integrity().unwrap().is_sound());

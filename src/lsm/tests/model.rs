@@ -411,6 +411,7 @@ fn walk_cursor(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], moves: &[(u8, 
             4 => cursor.seek_to_first().unwrap(),
             _ => cursor.seek_to_last().unwrap(),
         }
+
         at = match movement {
             0 => at.map(|at| at + 1),
             1 => at.and_then(|at| at.checked_sub(1)),
@@ -419,6 +420,7 @@ fn walk_cursor(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], moves: &[(u8, 
             4 => Some(0),
             _ => expected.len().checked_sub(1),
         };
+
         at = at.filter(|at| *at < expected.len());
         assert_eq!(cursor.valid(), at.is_some(), "after move {movement} to {number}");
         if let Some(at) = at {
@@ -465,6 +467,7 @@ fn many_versions_of_few_keys_survive_compactions_under_snapshots() {
             run.apply(&Operation::Compact);
         }
     }
+
     for at in 0..run.snapshots.len() {
         run.apply(&Operation::CheckSnapshot(at));
     }
@@ -477,6 +480,7 @@ fn force_compaction_leaves_one_version_of_each_key() {
     for round in 0..10 {
         run.apply(&Operation::Fill { from: 0, count: KEYS, salt: round });
     }
+
     for number in 0..KEYS / 2 {
         run.apply(&Operation::Delete(number));
     }

@@ -45,6 +45,7 @@ fn a_crash_leaves_a_prefix_of_the_commits() {
             assert_eq!((found.visible_seq().0, found.flushed_seq().0), (there, there));
             last = there;
             partial += u64::from(there < number + 1);
+
             // The engine continues from this state, also with a log from then on.
             found.put(key(there), value(there)).unwrap();
             found.close().unwrap();
@@ -116,10 +117,12 @@ fn a_large_batch_on_a_full_disk_joins_the_memtable() {
     for number in 0..1000 {
         db.put(key(number), value(number)).unwrap();
     }
+
     let mut large = WriteBatch::new();
     for number in 1000..2000 {
         large.put(key(number), value(number));
     }
+
     assert!(large.bytes() > without_log().memtable_bytes);
     db.write(large).unwrap();
     assert_eq!(prefix(&db), 2000);
@@ -148,6 +151,7 @@ fn what_a_log_had_is_in_tables_from_the_open_on() {
     for number in 0..20 {
         db.put(key(number), value(number)).unwrap();
     }
+
     let crashed = env.fork_durable();
     let without = open(&crashed, without_log());
     assert_eq!((prefix(&without), without.flushed_seq().0), (20, 20));

@@ -73,6 +73,7 @@ fn a_service_that_becomes_a_daemon_goes_on() {
     if !crate::env::is_alone("lsm::tests::open::a_service_that_becomes_a_daemon_goes_on") {
         return;
     }
+
     let dir = tempfile::tempdir().unwrap();
     let (mut told, mut tell) = std::io::pipe().unwrap();
     // The process that opened the engine must exit while its forked child works.
@@ -91,6 +92,7 @@ fn a_service_that_becomes_a_daemon_goes_on() {
         });
         0
     });
+
     drop(tell);
     let mut said = String::new();
     told.read_to_string(&mut said).unwrap();
@@ -215,6 +217,7 @@ fn damaged_manifest_is_refused_at_every_byte() {
     let name = fs::read_to_string(dir.path().join("CURRENT")).unwrap();
     let manifest = dir.path().join(name.split(' ').next().unwrap());
     let bytes = fs::read(&manifest).unwrap();
+
     // Bytes 45 to 48 are padding behind the first record.
     for at in (0..64).step_by(5).filter(|at| !(45..48).contains(at)) {
         let mut damaged = bytes.clone();
@@ -253,6 +256,7 @@ fn batch_larger_than_a_memtable_commits_whole() {
     for number in 0..5_000 {
         batch.put(key(number), value(number));
     }
+
     db.write(batch).unwrap();
     db.put("last", vec![1; 100_000]).unwrap();
     drop(db);
@@ -284,6 +288,7 @@ fn writers_and_readers_together_keep_batches_whole() {
                 }
             });
         }
+
         for _ in 0..2 {
             scope.spawn(|| {
                 for _ in 0..100 {
@@ -300,6 +305,7 @@ fn writers_and_readers_together_keep_batches_whole() {
             });
         }
     });
+
     let statistics = db.statistics();
     assert_eq!(statistics.write_operations, writers * rounds * 3);
     assert!(db.validate_integrity().unwrap().is_sound());

@@ -72,6 +72,7 @@ fn checkpoint_is_an_engine_of_its_own_and_stays_as_it_was() {
     for number in 0..900 {
         db.put(key(number), "overwritten").unwrap();
     }
+
     events.put("deleted", "nothing").unwrap();
     db.force_compaction().unwrap();
     drop(events);
@@ -128,6 +129,7 @@ fn checkpoint_of_dropped_keyspaces_leaves_them_out() {
             keyspace.put(key(number), value(number)).unwrap();
         }
     }
+
     db.drop_keyspace("b").unwrap();
     db.put("last", "one").unwrap();
     db.checkpoint(scratch.path()).unwrap();
@@ -179,6 +181,7 @@ fn checkpoint_that_did_not_finish_is_refused_and_not_filled_again() {
     db.checkpoint(scratch.path()).unwrap();
     fs::write(scratch.path().join("INCOMPLETE"), "").unwrap();
     let before = image(scratch.path());
+
     for refused in [
         DB::open(scratch.path(), tiny()).map(|_| ()),
         DB::open_read_only(scratch.path(), tiny()).map(|_| ()),
@@ -211,6 +214,7 @@ fn checkpoints_beside_writers_hold_a_prefix() {
                 number += 1;
             }
         });
+
         for round in 0..8 {
             let target = scratch.path().join(round.to_string());
             db.checkpoint(&target).unwrap();

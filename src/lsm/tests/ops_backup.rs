@@ -49,15 +49,18 @@ fn each_backup_restores_its_own_moment() {
         for number in 0..round * 40 {
             keyspace.put(key(number), value(round)).unwrap();
         }
+
         db.delete(key(round)).unwrap();
         if round == 3 {
             db.drop_keyspace("keyspace 1").unwrap();
             db.force_compaction().unwrap();
         }
+
         let report = db.backup(&backups).unwrap();
         assert_eq!((report.number, report.seq), (round + 1, db.visible_seq()));
         then.push(content(&db));
     }
+
     db.close().unwrap();
     drop(dir);
     assert!(verify(&backups).unwrap().is_sound());
@@ -70,6 +73,7 @@ fn each_backup_restores_its_own_moment() {
         db.close().unwrap();
         assert_eq!(open(&target).get(key(5199)).unwrap().unwrap(), value(5199));
     }
+
     let listed = list(&backups).unwrap();
     assert!(listed.problems.is_empty());
     assert_eq!(listed.backups.iter().map(|backup| backup.number).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
@@ -87,6 +91,7 @@ fn tables_are_kept_once_and_told_apart_by_content() {
     assert!(first.tables > 1 && first.tables_new == first.tables && first.bytes_new == first.bytes);
     let again = db.backup(&backups).unwrap();
     assert_eq!((again.tables, again.tables_new, again.bytes_new), (first.tables, 0, 0));
+
     // Two engines with a common origin have the same file numbers and sequence numbers, but different contents.
     let sides = ["left", "right"].map(|side| {
         let path = scratch.path().join(side);
@@ -169,6 +174,7 @@ fn damage_is_named_and_takes_only_the_backups_that_have_it() {
                     || name.starts_with(&format!("{number:06}"))
                     || name == format!("BACKUP-{number:06}")
             };
+
             for number in [1, 2] {
                 let target = tempfile::tempdir().unwrap();
                 match restore(&backups, Some(number), target.path()) {
@@ -181,10 +187,12 @@ fn damage_is_named_and_takes_only_the_backups_that_have_it() {
                 }
             }
         }
+
         for cut in [0, bytes.len() / 2, bytes.len() - 1] {
             fs::write(path, &bytes[..cut]).unwrap();
             assert_eq!(damage(&verify(&backups).unwrap().problems[0]).0, *path);
         }
+
         fs::remove_file(path).unwrap();
         let is_manifest = path.parent() == Some(&*backups);
         assert_eq!(verify(&backups).unwrap().is_sound(), is_manifest, "{}", path.display());
@@ -236,10 +244,12 @@ fn what_an_interrupted_backup_left_is_used_or_removed() {
     fill(&db, 0..300);
     db.backup(&backups).unwrap();
     fill(&db, 300..600);
+
     // Compact now, so that no compaction changes the tables between the two backups.
     db.force_compaction().unwrap();
     db.put("last", "one").unwrap();
     let second = db.backup(&backups).unwrap();
+
     // Simulate an interruption of the second backup before its manifest was written.
     fs::remove_file(backups.join("BACKUP-000002")).unwrap();
     fs::write(backups.join("tables/000099.tmp"), "half a table").unwrap();
@@ -267,6 +277,7 @@ fn purge_keeps_the_newest_and_what_they_need() {
         db.backup(&backups).unwrap();
         then.push(content(&db));
     }
+
     assert_eq!(*purge(&backups, 0).unwrap_err().kind(), ErrorKind::InvalidArgument);
     assert_eq!(purge(&backups, 6).unwrap().backups, 0);
     assert_eq!(purge(&backups, 2).unwrap().backups, 4);
@@ -275,6 +286,7 @@ fn purge_keeps_the_newest_and_what_they_need() {
     for number in [5, 6] {
         assert_eq!(content(&restored(&backups, number).1), then[number as usize - 1]);
     }
+
     fs::write(backups.join("BACKUP-000006"), "no manifest").unwrap();
     let before = image(&backups);
     let refused = purge(&backups, 1).unwrap_err();
@@ -282,6 +294,7 @@ fn purge_keeps_the_newest_and_what_they_need() {
     assert_eq!(image(&backups), before);
     let listed = list(&backups).unwrap();
     assert_eq!((listed.backups.len(), listed.problems.len()), (1, 1));
+
     // A number is not reused while a file with it exists.
     assert_eq!(db.backup(&backups).unwrap().number, 7);
 }
@@ -304,11 +317,13 @@ fn backups_beside_writers_hold_a_prefix() {
                 number += 1;
             }
         });
+
         for _ in 0..6 {
             db.backup(&backups).unwrap();
         }
         done.store(true, Ordering::Relaxed);
     });
+
     for number in 1..=6 {
         let read = content(&restored(&backups, number).1);
         assert_eq!(read[""], read["other"], "backup {number}");

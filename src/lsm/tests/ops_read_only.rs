@@ -28,6 +28,7 @@ fn read_only_view_stands_still_until_it_is_refreshed() {
     for number in 0..700 {
         db.delete(key(number)).unwrap();
     }
+
     db.put("after", "everything").unwrap();
     events.put("second", "event").unwrap();
     db.force_compaction().unwrap();
@@ -60,6 +61,7 @@ fn read_only_view_of_a_database_that_was_not_closed_changes_nothing() {
         fs::create_dir_all(to.parent().unwrap()).unwrap();
         fs::write(to, bytes).unwrap();
     }
+
     let before = image(&copy);
     let view = DB::open_read_only(&copy, tiny()).unwrap();
     assert_eq!(view_content(&view), content(&db));
@@ -134,6 +136,7 @@ fn read_only_views_beside_a_writer_see_a_prefix() {
                 db.write(batch).unwrap();
             }
         });
+
         let view = DB::open_read_only(dir.path(), tiny()).unwrap();
         let beside = view.keyspace("other").unwrap();
         let mut last = view.visible_seq();

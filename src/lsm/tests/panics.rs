@@ -31,6 +31,7 @@ fn writers_are_told_which_thread_has_panicked() {
         told(db.flush().unwrap_err());
         told(db.force_compaction().unwrap_err());
         assert!(db.get(key(0)).unwrap().is_some());
+
         // Closing ends, and the engine can be opened again.
         let _ = db.close();
         assert!(DB::open(dir.path(), tiny()).unwrap().get(key(0)).unwrap().is_some());

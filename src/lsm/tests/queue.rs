@@ -26,6 +26,7 @@ fn a_queue_that_is_filled_everywhere_meanwhile_is_emptied() {
                 }
             });
         }
+
         let mut taken = 0;
         while taken < WRITERS * EACH {
             let written = written.load(Ordering::Acquire);
@@ -49,6 +50,7 @@ fn an_ingest_and_a_large_batch_come_into_what_was_dead() {
     for number in 0..200 {
         db.put(key(number), "").unwrap();
     }
+
     for number in 0..199 {
         db.delete(key(number)).unwrap();
     }
@@ -56,16 +58,19 @@ fn an_ingest_and_a_large_batch_come_into_what_was_dead() {
     for _ in 0..3 {
         assert_eq!(first(), key(199));
     }
+
     db.ingest([(key(100), "")]).unwrap();
     assert_eq!(first(), key(100));
     db.delete(key(100)).unwrap();
     for _ in 0..3 {
         assert_eq!(first(), key(199));
     }
+
     let mut batch = crate::WriteBatch::new();
     for number in 50..90 {
         batch.put(key(number), [7; 1000]);
     }
+
     db.write(batch).unwrap();
     assert_eq!(first(), key(50));
     let mut own = db.transaction(TransactionOptions::default());

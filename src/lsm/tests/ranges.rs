@@ -54,12 +54,14 @@ fn a_range_is_gone_in_memory_in_tables_and_after_each_way_to_go_on() {
         assert_eq!(numbers(before.iter()).len(), 300, "in step {number}");
         assert!(before.contains_key(key(60)).unwrap());
     }
+
     drop(before);
     for _ in 0..2 {
         db.close().unwrap();
         db = open(&dir);
         check(&db, &wanted, 300);
     }
+
     db.force_compaction().unwrap();
     let statistics = db.statistics();
     let left: u64 = statistics.levels.iter().map(|level| level.entries + level.range_tombstones).sum();
@@ -78,6 +80,7 @@ fn ends_of_every_kind() {
         (bounds(Bound::Included(5), Bound::Excluded(3)), (0..8).collect()),
         (bounds(Bound::Included(5), Bound::Excluded(5)), (0..8).collect()),
     ];
+
     for (range, wanted) in cases {
         let dir = TempDir::new().unwrap();
         let db = open(&dir);
@@ -172,6 +175,7 @@ fn reading_seeks_past_what_is_covered() {
     for from in (0..100_000).step_by(1000) {
         fill(&db, from..from + 1000);
     }
+
     db.force_compaction().unwrap();
     let misses = || db.statistics().cache_misses;
     let blocks = |walk: &dyn Fn() -> usize| {
@@ -181,6 +185,7 @@ fn reading_seeks_past_what_is_covered() {
     for from in (0..100_000).step_by(1000) {
         db.delete_range(key(from + 5)..key(from + 1000)).unwrap();
     }
+
     let (entries, read) = blocks(&|| db.iter().count());
     assert_eq!(entries, 500);
     assert!(read <= 250, "{read} blocks for 100 islands of 5 keys");

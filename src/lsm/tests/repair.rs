@@ -66,6 +66,7 @@ fn life(dir: &Path) {
             db.delete(key(number * 3 % 400)).unwrap();
         }
     }
+
     db.flush().unwrap();
     for number in 0..20 {
         db.put(key(1000 + number), value(number)).unwrap();
@@ -107,6 +108,7 @@ fn without_current_or_manifest_nothing_is_lost() {
                 fs::remove_file(dir.join("CURRENT")).unwrap();
             }
         }
+
         assert!(DB::open(dir, tiny()).is_err());
         let image = files(dir);
         let dry = repair(dir, RepairOptions { dry_run: true, options: tiny() }).unwrap();
@@ -126,6 +128,7 @@ fn a_damaged_block_costs_its_entries_alone() {
     let dir = dir.path();
     life(dir);
     let before = content(dir);
+
     // Choose the largest table, because the newest one may be a single block.
     let table = tables(dir).into_iter().max_by_key(|table| fs::metadata(table).unwrap().len()).unwrap();
     let mut bytes = fs::read(&table).unwrap();
@@ -151,6 +154,7 @@ fn what_lies_behind_a_gap_of_the_log_is_saved() {
     for number in 0..WRITTEN {
         db.put(key(number), value(number)).unwrap();
     }
+
     // The entries are only in the log. Do not reopen the directory before damaging it, because that would flush them.
     db.close().unwrap();
     let segment = find(dir, "wal").into_iter().find(|path| path.extension().is_some_and(|kind| kind == "log")).unwrap();
@@ -182,6 +186,7 @@ fn random_life(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> Past {
             Some(new) => db.put(&of, new).unwrap(),
             None => db.delete(&of).unwrap(),
         }
+
         seq += 1;
         past.entry(of).or_default().push((seq, new));
         match random(200) {
@@ -207,6 +212,7 @@ fn damage(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> String {
     let mut bytes = fs::read(&path).unwrap();
     let at = random(bytes.len() as u64) as usize;
     let how = random(5);
+
     match how {
         0 => fs::remove_file(&path).unwrap(),
         1 => bytes.truncate(at),
@@ -217,6 +223,7 @@ fn damage(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> String {
         }
         _ => bytes[at] ^= 1 << random(8),
     }
+
     if how > 0 {
         fs::write(&path, bytes).unwrap();
     }
@@ -238,12 +245,14 @@ fn whatever_is_damaged_the_report_tells_of_all_that_is_lost() {
         let report = fix(dir);
         let db = DB::open(dir, tiny()).unwrap_or_else(|error| panic!("seed {seed}, {what}: {error}\n{report}"));
         let last = db.visible_seq().0;
+
         for (key, versions) in &past {
             let found = db.get(key).unwrap().map(|value| value.to_vec());
             let (seq, newest) = versions.last().unwrap();
             if found == *newest {
                 continue;
             }
+
             let is_old = versions.iter().any(|(_, old)| *old == found) || found.is_none();
             assert!(is_old, "seed {seed}, {what}: {key:?} has an invented value\n{report}");
             let inside = |lost: &crate::lsm::handles::ops::repair::Lost| {
@@ -257,6 +266,7 @@ fn whatever_is_damaged_the_report_tells_of_all_that_is_lost() {
                 || newest.is_none() && !report.notes.is_empty();
             assert!(told, "seed {seed}, {what}: {key:?} is lost and not told of, written at {seq}\n{report}");
         }
+
         let invented = db.iter().map(|entry| entry.unwrap().key).find(|key| !past.contains_key(key));
         assert_eq!(invented, None, "seed {seed}, {what}");
         assert!(db.validate_integrity().unwrap().is_sound());
@@ -275,12 +285,14 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
         db.put(key(3), "behind").unwrap();
         db.close().unwrap();
     };
+
     let lose_manifest = |dir: &Path| {
         fs::remove_file(dir.join("CURRENT")).unwrap();
         for manifest in find(dir, "MANIFEST-") {
             fs::remove_file(manifest).unwrap();
         }
     };
+
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     ingested(dir);
@@ -291,6 +303,7 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
     assert!(report.to_string().contains("nothing says whether that had ended"), "{report}");
     assert!(report.to_string().contains("which operators merges were made for"), "{report}");
     assert_eq!(content(dir)[0].len(), 3);
+
     // The same table beside a log without any ingest.
     let other = TempDir::new().unwrap();
     let other = other.path();
@@ -298,6 +311,7 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
     for number in 0..5 {
         db.put(key(10 + number), "here").unwrap();
     }
+
     drop(db);
     lose_manifest(other);
     fs::write(other.join(table.file_name().unwrap()), bytes).unwrap();
@@ -319,6 +333,7 @@ fn an_ingest_that_the_manifest_lost_is_found_out_and_saved() {
         if goes_on {
             db.put(key(3), "behind").unwrap();
         }
+
         db.close().unwrap();
         let manifest = find(dir, "MANIFEST-").remove(0);
         let bytes = fs::read(&manifest).unwrap();
@@ -355,10 +370,12 @@ fn an_operand_in_the_log_and_in_a_compacted_table_counts_once() {
     let log = files(&dir.path().join("wal"));
     db.force_compaction().unwrap();
     drop(db);
+
     // The log is as a crash would have left it.
     for path in files(&wal).keys() {
         fs::remove_file(path).unwrap();
     }
+
     for (path, bytes) in &log {
         fs::write(path, bytes).unwrap();
     }

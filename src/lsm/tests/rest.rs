@@ -111,6 +111,7 @@ fn deletes_give_their_space_back_beside_a_writer() {
                 for number in 0..100 {
                     db.put(key(number), noise(number, 40_000)).unwrap();
                 }
+
                 db.flush().unwrap();
                 assert!(bytes(dir.path()) > 3 << 20);
 
@@ -133,15 +134,18 @@ fn few_deletes_of_large_values_give_their_space_back_at_rest() {
     for number in 0..20 {
         db.put(key(number), noise(number, 320_000)).unwrap();
     }
+
     for number in 20..2000 {
         db.put(key(number), value(number)).unwrap();
     }
     db.flush().unwrap();
     assert!(all_bytes(dir.path()) > 6 << 20);
+
     // Both deleted and overwritten values become garbage.
     for number in 0..10 {
         db.delete(key(number)).unwrap();
     }
+
     for number in 10..20 {
         db.put(key(number), "small").unwrap();
     }
@@ -165,6 +169,7 @@ fn a_keyspace_that_is_seldom_written_holds_back_little_of_the_log() {
             most = most.max(bytes(&dir.path().join("wal")));
         }
     }
+
     // The log covers full memtables, the active one, the data of a running flush, and spare segments.
     assert!(most < 40 << 20, "the log had {most} bytes");
     drop(db);

@@ -106,6 +106,7 @@ fn a_scan_of_more_than_the_cache_leaves_what_is_read_often() {
     for _ in 0..5 {
         read_hot();
     }
+
     assert_eq!(count(db.iter()) as u64, KEYS);
     let before = db.statistics();
     assert!(before.table_read_bytes > 3 << 20, "the scan was longer than the cache");

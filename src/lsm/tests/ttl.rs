@@ -46,6 +46,7 @@ fn a_value_is_there_until_it_expires() {
     let both = [b"new".to_vec(), b"stays".to_vec()];
     assert_eq!(all(db.iter()), both);
     wait(&env);
+
     for round in 0..3 {
         assert_eq!((db.get("a").unwrap(), other.get("a").unwrap()), (None, None), "round {round}");
         assert_eq!(all(db.iter()), both[1..]);
@@ -58,6 +59,7 @@ fn a_value_is_there_until_it_expires() {
             _ => db.force_compaction().unwrap(),
         }
     }
+
     assert_eq!(all(held), both, "an iterator judges by when it was made");
     drop(snapshot);
     db.force_compaction().unwrap();
@@ -103,6 +105,7 @@ fn what_is_merged_onto_a_value_expires_with_it() {
     db.force_compaction().unwrap();
     db.merge("a", "2").unwrap();
     env.suspend(SOON.as_micros() as u64);
+
     for round in 0..3 {
         assert_eq!((read(&db, "a"), db.iter().count(), db.iter().rev().count()), (None, 1, 1), "round {round}");
         assert_eq!(
@@ -114,6 +117,7 @@ fn what_is_merged_onto_a_value_expires_with_it() {
             _ => db.force_compaction().unwrap(),
         }
     }
+
     drop(snapshot);
     // The next merges start from an absent value, also after a restart.
     db.merge("a", "3").unwrap();
@@ -143,6 +147,7 @@ fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
         db.force_compaction().unwrap();
         assert_eq!(has(&db), [true, true], "the wall clock shows {wall}");
     }
+
     env.suspend(SOON.as_micros() as u64);
     assert_eq!(has(&db), [false, true]);
     drop(db);
@@ -173,6 +178,7 @@ fn a_leap_of_years_hides_values_and_removes_them_once_it_is_trusted() {
         assert_eq!((db.get("session").unwrap(), view.get("session").unwrap(), db.iter().count()), (None, None, 0));
         db.force_compaction().unwrap();
     }
+
     assert_eq!(open_in_year(56).ttl("session").unwrap(), Some(LATER));
     let db = open_in_year(58);
     db.put_with_ttl("next", "grace", LATER).unwrap();
@@ -196,6 +202,7 @@ fn operands_of_a_flush_are_joined_though_values_expire() {
     db.put_with_ttl("expires", number(0), LATER).unwrap();
     db.put("stays", number(0)).unwrap();
     db.flush().unwrap();
+
     for flushes in 1..4 {
         for _ in 0..100 {
             db.merge("expires", number(1)).unwrap();
@@ -220,6 +227,7 @@ fn a_merge_keeps_the_remaining_time() {
             Some([base.unwrap_or_default(), &operands.concat()].concat())
         }
     }
+
     let dir = TempDir::new().unwrap();
     let options = Options { merge_operator: Some(Arc::new(Joined)), ..tiny() };
     let env = by_hand();
@@ -287,6 +295,7 @@ fn a_filter_removes_and_changes_what_no_snapshot_sees() {
         batch.put(key(number), "default");
         batch.put_in(&filtered, key(number), "value");
     }
+
     db.write(batch).unwrap();
     let snapshot = db.snapshot();
     filtered.put(key(100), "later").unwrap();

@@ -36,6 +36,7 @@ fn own_writes_are_read_and_nobody_else_sees_them() {
     for key in ["a", "b", "c"] {
         db.put(key, "old").unwrap();
     }
+
     let mut transaction = begin(&db);
     transaction.put("b", "new").unwrap();
     transaction.delete("c").unwrap();
@@ -116,6 +117,7 @@ fn blind_writes_and_pure_reads_do_not_conflict() {
         transaction.rollback_to(savepoint).unwrap();
         transaction
     };
+
     db.put("key", "again").unwrap();
     undone.commit().unwrap();
     assert_eq!(db.get("key").unwrap().unwrap(), b"again");
@@ -158,6 +160,7 @@ fn what_an_iterator_has_passed_is_read_and_no_more() {
         (0, 1, &["l", "m", "nn"], &["k", "o", "p"]),
         (9, 0, &["c", "e", "l", "nn"], &["b", "o", "p"]),
     ];
+
     for (front, back, touched, free) in cases {
         for key in touched.iter().chain(free) {
             let (_dir, db) = ladder();
@@ -182,6 +185,7 @@ fn a_cursor_is_recorded_in_both_directions() {
         (|cursor| cursor.seek(b"h").and_then(|()| cursor.next()), "k", "m"),
         (|cursor| cursor.seek(b"l").and_then(|()| cursor.prev()), "i", "g"),
     ];
+
     for (number, (movement, touched, free)) in moves.into_iter().enumerate() {
         for key in [touched, free] {
             let (_dir, db) = ladder();
@@ -310,11 +314,13 @@ fn memory_is_bounded_for_writes_and_for_reads() {
     for number in 0..2_000 {
         db.put(key(number), value(number)).unwrap();
     }
+
     let options = TransactionOptions { bytes_max: 64 << 10, ..TransactionOptions::default() };
     let mut transaction = db.transaction(options);
     let refused = (0..).find_map(|number| transaction.put(key(number), vec![0; 1000]).err()).unwrap();
     assert_eq!(*refused.kind(), ErrorKind::InvalidArgument);
     assert!(refused.to_string().contains("bytes_max is 65536"), "{refused}");
+
     // The earlier writes are intact, and can still be committed.
     assert!(transaction.contains_key(key(0)).unwrap());
     transaction.commit().unwrap();
@@ -360,6 +366,7 @@ fn compare_views(random: &mut Random, transaction: &Transaction, model: &Model) 
     let mut both = transaction.range(low.as_slice()..high.as_slice());
     let mut front = Vec::new();
     let mut rest = Vec::new();
+
     loop {
         let entry = if random.below(2) == 0 {
             both.next().map(|entry| (true, entry))
@@ -372,6 +379,7 @@ fn compare_views(random: &mut Random, transaction: &Transaction, model: &Model) 
             None => break,
         }
     }
+
     front.extend(rest.into_iter().rev());
     assert_eq!(front, wanted.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>());
     let mut cursor = transaction.iter().into_cursor().unwrap();
@@ -409,6 +417,7 @@ fn merged_view_matches_a_map() {
             db.put(&key, &value).unwrap();
             committed.insert(key, value);
         }
+
         let mut transaction = begin(&db);
         let mut model = committed.clone();
         let mut savepoints = Vec::new();
@@ -433,10 +442,12 @@ fn merged_view_matches_a_map() {
                     model.insert(key, value);
                 }
             }
+
             if step % 5 == 0 {
                 compare_views(&mut random, &transaction, &model);
             }
         }
+
         let interferes = round % 3 == 0;
         if interferes {
             // Read all keys, so that every write conflicts.
@@ -447,6 +458,7 @@ fn merged_view_matches_a_map() {
             committed.insert(key, value);
             compare_views(&mut random, &transaction, &model);
         }
+
         let result = transaction.commit();
         match interferes {
             // The transaction may have nothing to commit. The contents of the engine are compared below.
@@ -485,6 +497,7 @@ fn concurrent_increments_add_up() {
         let threads: Vec<_> = (0..4).map(|number| scope.spawn(move || increment(number))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).sum::<u64>()
     });
+
     let total: u64 =
         pairs(db.iter()).iter().map(|(_, value)| std::str::from_utf8(value).unwrap().parse::<u64>().unwrap()).sum();
     assert_eq!(total, 800, "after {conflicts} conflicts");

@@ -78,6 +78,7 @@ fn locks_go_together_or_not() {
     first.get_for_update("b").unwrap();
     assert_kind(second.get_for_share("b"), &ErrorKind::TimedOut);
     assert_kind(second.delete("b"), &ErrorKind::TimedOut);
+
     // Other keys, and reads without locks, are not blocked.
     second.put("c", "2").unwrap();
     assert_eq!(second.get("b").unwrap().unwrap(), b"0");
@@ -147,6 +148,7 @@ fn a_deadlock_of_three_takes_one_victim() {
         for (transaction, key) in all.iter_mut().zip(["a", "b", "c"]) {
             transaction.get_for_update(key).unwrap();
         }
+
         let [first, second, mut third] = all;
         let first = waiting(scope, &db, first, |transaction| transaction.get_for_share("b"));
         let second = waiting(scope, &db, second, |transaction| transaction.get_for_update("c"));
@@ -235,6 +237,7 @@ fn waiting_ends_with_the_time_and_frees_those_behind() {
         assert!(begun.elapsed() >= timeout, "it stood behind the writer");
         let (result, mut writer) = writer.recv().unwrap();
         assert_kind(result, &ErrorKind::TimedOut);
+
         // The writer can continue with its other locks.
         writer.put("b", "1").unwrap();
         writer.commit().unwrap();
@@ -258,6 +261,7 @@ fn a_savepoint_gives_back_the_locks_taken_since() {
     second.get_for_share("a").unwrap();
     assert_kind(second.get_for_update("a"), &ErrorKind::TimedOut);
     assert_kind(second.get_for_share("b"), &ErrorKind::TimedOut);
+
     // The read under the released lock no longer counts.
     second.put("c", "2").unwrap();
     second.commit().unwrap();
@@ -278,6 +282,7 @@ fn who_heeds_no_lock_makes_it_conflict() {
         db.put("a", "in between").unwrap();
         assert_kind(transaction.commit(), &ErrorKind::Conflict);
     }
+
     // Blind writes, and reads under a lock taken later, cause no conflict.
     let mut transaction = begin(&db);
     transaction.put("b", "blind").unwrap();
@@ -313,6 +318,7 @@ fn transfers_keep_the_total_and_never_conflict() {
     for account in 0..ACCOUNTS {
         db.put(name(account), "100").unwrap();
     }
+
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
             let db = &db;
@@ -328,6 +334,7 @@ fn transfers_keep_the_total_and_never_conflict() {
                             let more = amount(&transaction.get_for_update(name(to))?.unwrap());
                             transaction.put(name(to), (more + 1).to_string())
                         };
+
                         match transfer() {
                             Ok(()) => {
                                 transaction.commit().unwrap();
@@ -340,6 +347,7 @@ fn transfers_keep_the_total_and_never_conflict() {
             });
         }
     });
+
     let total: i64 = (0..ACCOUNTS).map(|account| amount(&db.get(name(account)).unwrap().unwrap())).sum();
     assert_eq!(total, 100 * ACCOUNTS as i64);
     assert_eq!(db.core().locks.len(), (0, 0));

@@ -44,6 +44,7 @@ fn the_last_conflict_comes_out_and_errors_of_the_closure_do_at_once() {
         transaction.put("mine", "")
     });
     assert_eq!((failed.unwrap_err().kind(), runs, counter(&db)), (&ErrorKind::Conflict, 20, 20));
+
     for kind in [ErrorKind::Conflict, ErrorKind::NotFound] {
         runs = 0;
         let failed: Result<()> = db.transact(TransactionOptions::default(), |transaction| {
@@ -80,6 +81,7 @@ fn a_deadlock_is_a_conflict() {
         });
         done.map(|()| runs)
     };
+
     let runs = std::thread::scope(|scope| {
         let other = scope.spawn(|| add("b", "a").unwrap());
         add("a", "b").unwrap() + other.join().unwrap()
@@ -108,6 +110,7 @@ fn no_update_is_lost_beside_other_writers() {
             });
         }
     });
+
     assert_eq!((counter(&db), number(other.get("counter").unwrap().as_deref())), (600, 300));
 
     // A plain write that comes between is not overwritten unseen.

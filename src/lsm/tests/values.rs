@@ -40,6 +40,7 @@ fn everything_reads_as_without() {
     for number in 0..50 {
         db.put(key(number), if number % 2 == 0 { large(number, 0) } else { b"small".to_vec() }).unwrap();
     }
+
     db.put_with_ttl("ttl long", large(7, 7), Duration::from_secs(3600)).unwrap();
     db.put_with_ttl("ttl short", large(8, 8), Duration::from_micros(1)).unwrap();
     let snapshot = db.snapshot();
@@ -74,6 +75,7 @@ fn everything_reads_as_without() {
     db.close().unwrap();
     drop(db);
     check(&DB::open(dir.path(), options.clone()).unwrap());
+
     // Without the option, separated values stay readable.
     check(&DB::open(dir.path(), Options { separated_value_bytes_min: None, ..options }).unwrap());
 }
@@ -89,6 +91,7 @@ fn compactions_leave_values_where_they_are() {
         }
         db.flush().unwrap();
     }
+
     let before = db.statistics();
     assert!(before.value_bytes > 4 * before.table_bytes(), "{before}");
     assert_eq!(before.value_garbage_bytes, 0);
@@ -109,6 +112,7 @@ fn garbage_is_counted_collected_and_given_back() {
         }
         db.flush().unwrap();
     }
+
     db.force_compaction().unwrap();
     let full = db.statistics();
     assert!(full.value_garbage_bytes <= full.value_bytes, "{full}");
@@ -118,10 +122,12 @@ fn garbage_is_counted_collected_and_given_back() {
             db.delete(key(number)).unwrap();
         }
     }
+
     db.force_compaction().unwrap();
     let left = db.statistics();
     assert!(left.value_bytes < full.value_bytes / 3 && left.value_garbage_bytes <= left.value_bytes, "{left}");
     assert_sound(&db);
+
     // Until the close, a background compaction may still be removing its inputs.
     db.close().unwrap();
     let value_files = db.statistics().value_files;
@@ -143,18 +149,21 @@ fn a_cursor_over_keys_reads_no_values() {
     for number in 0..40 {
         db.put(key(number), large(number, 0)).unwrap();
     }
+
     db.flush().unwrap();
     let file = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
     for path in file.filter(|path| path.extension().is_some_and(|end| end == "val")) {
         let bytes = std::fs::metadata(&path).unwrap().len() as usize;
         std::fs::write(path, vec![0; bytes]).unwrap();
     }
+
     let mut cursor = db.iter().into_cursor().unwrap();
     cursor.seek_to_first().unwrap();
     for number in 0..40 {
         assert_eq!(cursor.key(), key(number));
         cursor.next().unwrap();
     }
+
     cursor.seek_to_last().unwrap();
     assert_eq!(cursor.key(), key(39));
     assert!(cursor.value().unwrap_err().is_corruption());
@@ -187,6 +196,7 @@ fn a_filter_sees_the_value() {
     for number in 0..9 {
         db.put(key(number), large(number, number % 3)).unwrap();
     }
+
     db.put_with_ttl("ttl", large(9, 2), Duration::from_secs(3600)).unwrap();
     db.flush().unwrap();
     let before = db.statistics().value_bytes;
@@ -199,6 +209,7 @@ fn a_filter_sees_the_value() {
         };
         assert_eq!(db.get(key(number)).unwrap().map(|value| value.to_vec()), expected);
     }
+
     assert!(db.get("ttl").unwrap().unwrap().starts_with(b"marked 2"));
     assert!(db.statistics().value_bytes < before);
     assert_sound(&db);
@@ -225,6 +236,7 @@ fn ingests_keyspaces_and_checkpoints_have_them_too() {
     for number in 0..30 {
         assert_eq!(blobs.get(key(number)).unwrap().unwrap(), large(number, 0));
     }
+
     assert_sound(&copy);
     let view = DB::open_read_only(dir.path().join("copy"), tiny()).unwrap();
     assert_eq!(view.keyspace("blobs").unwrap().get(key(7)).unwrap().unwrap(), large(7, 0));
@@ -253,6 +265,7 @@ fn overwritten(value_bytes: usize, separated_value_bytes_min: Option<usize>) -> 
         let number = if at < keys { at } else { (seed >> 33) % keys };
         db.put(key(number), vec![seed as u8; value_bytes]).unwrap();
     }
+
     db.flush().unwrap();
     let busy = db.statistics();
     db.force_compaction().unwrap();

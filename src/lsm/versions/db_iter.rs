@@ -221,6 +221,7 @@ impl DbIterator {
                 ValueKind::Delete => dead_max -= 1,
                 _ => live_max -= 1,
             }
+
             let mut versions = 0;
             while entries.valid() && entries.key() == key {
                 versions += 1;
@@ -307,6 +308,7 @@ impl DbIterator {
             }
             (None, None) => unreachable!("a missing cursor was opened"),
         }
+
         end.pending = false;
         let cursor = end.cursor.as_ref().expect("just used");
         if !cursor.valid() || other.passed(cursor.key(), !at_front) {

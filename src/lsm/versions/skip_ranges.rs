@@ -201,6 +201,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
             all.awaited.0.remove(&seen.0);
             all.known.insert(seen, at);
         }
+
         if is_awaited {
             return;
         }

@@ -66,6 +66,7 @@ impl<E: Env> Version<E> {
             let at = at.unwrap_or_else(|| panic!("table {file_no} is not in level {level}"));
             gone.push(levels[*level].remove(at));
         }
+
         for (level, table) in added {
             levels[*level].push(Arc::clone(table));
         }
@@ -101,6 +102,7 @@ impl<E: Env> Version<E> {
         for level in below {
             level.sort_by(|a, b| a.info().low().cmp(b.info().low()));
         }
+
         let has_ranges = levels.iter().flatten().any(|table| table.ranges().is_some());
         let mut sorted: Vec<Sorted<E>> = runs_of(&levels[0]).into_iter().map(Arc::from).collect();
         let runs = sorted.len();
@@ -192,6 +194,7 @@ impl<E: Env> Version<E> {
                 let misses = Misses { in_filter: u64::from(!passes), in_block: u64::from(passes) };
                 self.count_misses(at, table.lane(), misses, counters);
             }
+
             if let Some(found) = under(table.cover(key, seq), found) {
                 return Ok(Some(found));
             }
@@ -374,12 +377,14 @@ impl Edits {
                 scalars.clock = edit.clock;
                 scalars.wall = edit.wall;
             }
+
             scalars.settled = edit.settled.or(scalars.settled);
             scalars.mark = edit.mark.clone().or(scalars.mark.take());
             for tree in &edit.trees {
                 replayed.apply(tree, &mut names)?;
             }
         }
+
         for tree in replayed.trees.values_mut() {
             tree.keep_used()?;
         }
@@ -398,6 +403,7 @@ impl Edits {
                 return Err("version edit creates a keyspace twice");
             }
         }
+
         let tree = self.trees.get_mut(&edit.keyspace).ok_or("version edit of a keyspace that is not there")?;
         for (level, file_no) in &edit.removed {
             match tree.tables.remove(file_no) {
@@ -405,22 +411,26 @@ impl Edits {
                 _ => return Err("version edit removes a table that is not there"),
             }
         }
+
         for (level, info) in &edit.added {
             if tree.tables.insert(info.file_no, (*level, info.clone())).is_some() {
                 return Err("version edit adds a table twice");
             }
         }
+
         for file in &edit.values {
             if tree.values.insert(file.file_no, *file).is_some() {
                 return Err("version edit adds a file of values twice");
             }
         }
+
         tree.flushed = edit.flushed.unwrap_or(tree.flushed);
         if let Some(name) = &edit.merge_operator
             && tree.merge_operator.get_or_insert_with(|| name.clone()) != name
         {
             return Err("version edit with another merge operator");
         }
+
         if edit.dropped {
             if edit.keyspace == DEFAULT_KEYSPACE {
                 return Err("version edit drops the default keyspace");
@@ -605,6 +615,7 @@ impl<E: Env> SuperVersion<E> {
             let layer = |set| Layer { sets: vec![set], seq };
             sources.push((memtable.iter(), memtable.ranges().into_iter().map(layer).collect(), memtable.rewritten()));
         }
+
         let layer = |tables: &[Arc<Table<E>>]| {
             let sets: Vec<_> = match version.has_ranges {
                 true => tables.iter().filter_map(|table| table.ranges()).cloned().collect(),
@@ -612,6 +623,7 @@ impl<E: Env> SuperVersion<E> {
             };
             if sets.is_empty() { Vec::new() } else { vec![Layer { sets, seq }] }
         };
+
         for sorted in &version.sorted {
             let cursor: Box<dyn InternalIterator> = match &sorted[..] {
                 [table] => Box::new(table.iter(true).within(Some(Arc::clone(&limits)))),

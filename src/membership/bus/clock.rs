@@ -131,6 +131,7 @@ impl<P: Platform> Clocks<P> {
             self.dispute.store(NO_DISPUTE, Ordering::SeqCst);
             self.follow(own.offset_to(agreed_ms));
         }
+
         let of = reports.offsets.entry(node).or_default();
         of.truncate(KEPT - 1);
         of.push_front(own.offset_to(other_ms));
@@ -144,6 +145,7 @@ impl<P: Platform> Clocks<P> {
         let nearer = if low.abs_diff(current) <= high.abs_diff(current) { low } else { high };
         let agree = low.abs_diff(high) < AGREED_WITHIN;
         reports.is_agreed |= agree;
+
         // A reader takes the time first. So it never sees a jump of the time together with the dispute before it.
         self.dispute.store(if reports.is_agreed { NO_DISPUTE } else { low.abs_diff(high) }, Ordering::SeqCst);
         if !reports.is_agreed {
@@ -151,6 +153,7 @@ impl<P: Platform> Clocks<P> {
         } else if agree || nearer.abs_diff(current) < AGREED_WITHIN {
             self.follow(nearer);
         }
+
         // The first reports of a connection may have waited in its buffer.
         let is_settled = reports.offsets[&node].len() >= SETTLED;
         is_settled.then(|| reports.warning(self.correction_ms(own))).flatten()
@@ -169,6 +172,7 @@ impl Reports {
         if is_off == self.has_warned || !is_off && distance >= AGREED_WITHIN / 2 {
             return None;
         }
+
         self.has_warned = is_off;
         let way = if correction < 0 { "ahead of" } else { "behind" };
         let seconds = distance as f64 / 1000.0;

@@ -120,6 +120,7 @@ impl<P: Platform> Links<P> {
         if hello.version == WITHHELD {
             return Err(broken(UNPROVEN));
         }
+
         if !self.trusts(other) {
             return Err(broken("it lacks the password of this node: give it the same --requirepass or users"));
         }
@@ -130,6 +131,7 @@ impl<P: Platform> Links<P> {
             owner.has_met_successor(address);
             return Err(broken("its cluster has taken the place of this one"));
         }
+
         if self.is_of_former_cluster(greeting) {
             return Err(broken(format!("it has the data from before the recovery: start it with an empty {dir}")));
         }
@@ -140,6 +142,7 @@ impl<P: Platform> Links<P> {
         if self.cluster() != 0 && ![0, self.cluster()].contains(&greeting.cluster) {
             return Err(broken("it belongs to another cluster with the same list of nodes"));
         }
+
         if let Some(address) = address.as_ref().filter(|_| greeting.cluster != 0) {
             self.has_met_cluster(address);
         }
@@ -150,11 +153,13 @@ impl<P: Platform> Links<P> {
                 "it has met this node with other data: start this one with that {dir}, or an empty one"
             )));
         }
+
         let is_replacement = self.is_replacement(hello);
         planted!(P::current(), "cluster_empty_node_stays" => let is_replacement = false);
         if is_replacement {
             return Err(broken("it has an empty directory, and has to join as a new node"));
         }
+
         run_blocking::<P, _>(|| identities.check(node, hello.identity, hello.is_new)).map_err(broken)?;
         if hello.receiver == identities.own && !identities.is_own(greeting) {
             self.is_outdated.store(true, Ordering::Release);
@@ -162,10 +167,12 @@ impl<P: Platform> Links<P> {
         if self.is_outdated() {
             return Err(broken("it has met a later state of this node's directory, which is an older copy"));
         }
+
         run_blocking::<P, _>(|| identities.meet(node, greeting)).map_err(broken)?;
         if let Some(address) = address {
             self.relocate(node, address);
         }
+
         self.note_greeted(node);
         // Later versions report their clocks all the time.
         if greeting.speaks < VERSION_WITH_REQUESTS

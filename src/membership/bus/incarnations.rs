@@ -145,6 +145,7 @@ mod tests {
         let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
         assert_eq!(restored.last().count(), second.last().count());
         assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
+
         // Further starts do not change this.
         restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
         assert!(!restored.has(others.of(node)));

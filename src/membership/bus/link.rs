@@ -175,11 +175,13 @@ impl<P: Platform> Peer<P> {
                 planted!(P::current(), "link_message_repeated" => write_frame(writer, FrameKind::Published, &published).await?);
                 sent.count(&published);
             }
+
             for (kind, message) in messages {
                 write_frame(writer, kind, &message).await?;
                 sent.count(&message);
                 self.outbox.lock().bytes -= message.len();
             }
+
             writer.flush().await?;
             if is_idle && timeout::<P, _>(BEAT, self.filled.notified()).await.is_err() {
                 write_frame(writer, FrameKind::Raft, &[]).await?;
@@ -565,6 +567,7 @@ impl<P: Platform> Links<P> {
                 () = peer.is_gone.notified() => Ok(()),
                 result = self.talk_to(&*network, node, &peer, &changed) => result,
             };
+
             if peer.connected.load(Ordering::Acquire) {
                 *peer.lost_at.lock() = Some(Instant::<P>::now());
                 peer.connected.store(false, Ordering::Release);
@@ -579,15 +582,18 @@ impl<P: Platform> Links<P> {
                 pause = if began.elapsed() > PAUSE_MAX { Duration::ZERO } else { PAUSE_MIN };
                 changed();
             }
+
             if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
                 for owner in &self.owner() {
                     owner.node_ended(node);
                 }
             }
+
             let members = self.members();
             if members.has(node) {
                 self.log_refusal(result, format!("cannot talk to the node at {}", members.node(node)));
             }
+
             // Ignore the result: either is a reason to try again.
             let _ = timeout::<P, _>(pause, peer.retry.notified()).await;
             pause = (pause * 2).clamp(PAUSE_MIN / 2, PAUSE_MAX);
@@ -648,6 +654,7 @@ impl<P: Platform> Links<P> {
                 self.has_met_cluster(address);
             }
         }
+
         if self.check(&answer, ip)? != node {
             return Err(broken("another node listens there"));
         }
@@ -709,6 +716,7 @@ impl<P: Platform> Links<P> {
                 self.has_met_cluster(address);
             }
         }
+
         for (other, address) in
             gossip.addresses.iter().filter(|(other, _)| **other != members.own && !self.is_up(**other))
         {
@@ -716,6 +724,7 @@ impl<P: Platform> Links<P> {
                 self.relocate(*other, address);
             }
         }
+
         let terms = |leads: &[LedGroup]| leads.iter().map(|led| (led.group, led.term)).collect::<Vec<_>>();
         let now = terms(&status.leads);
         let groups = gossip.groups.clone();
@@ -750,10 +759,12 @@ impl<P: Platform> Links<P> {
         let other = read_hello::<P>(&mut reader).await?;
         let greeting = other.greeting;
         let is_trusted = self.trusts(&other);
+
         // This reply tells the connecting node why it is refused.
         write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
         let is_too_old = is_trusted && self.unmet_need(greeting.speaks).is_some();
         let too_old = if is_too_old { self.too_old(self.caller(&other), greeting.speaks) } else { None };
+
         // A node stops at a farewell, so that of another cluster gets none.
         let is_member = is_too_old && self.caller(&other) != NodeId(0) && greeting.purpose == Purpose::Raft;
         let farewell = self.farewell(&other.hello).or(if is_member { too_old.clone() } else { None });
@@ -762,10 +773,12 @@ impl<P: Platform> Links<P> {
         {
             write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
         }
+
         writer.flush().await?;
         if let Some(why) = self.members().program.stranger(other.hello.version) {
             return Err(broken(why));
         }
+
         if greeting.purpose == Purpose::Request
             && let Some(why) = too_old
         {
@@ -774,12 +787,14 @@ impl<P: Platform> Links<P> {
             writer.flush().await?;
             return Err(broken(why));
         }
+
         if greeting.purpose == Purpose::Request
             && let Some(owner) = self.owner()
         {
             return serve_requests::<P>(&owner, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer)
                 .await;
         }
+
         if is_trusted {
             self.check_rival(&other, from)?;
         }
@@ -787,11 +802,13 @@ impl<P: Platform> Links<P> {
         if greeting.purpose == Purpose::Client {
             return self.admit_client(node, reader, writer).await;
         }
+
         if let Some(local) = local {
             // A node that has moved learns its own address this way.
             let members = self.members();
             self.relocate(members.own, members.node(members.own).clone().seen_at(local.ip()));
         }
+
         self.retry(node);
         self.wait_for_hellos().await;
         tokio::select! {
@@ -814,6 +831,7 @@ impl<P: Platform> Links<P> {
                 }
                 return writer.flush().await;
             }
+
             if version >= VERSION_WITH_REQUESTS {
                 let (status, gossip) = self.own.lock().clone();
                 let mut body = Status { clock_ms: clock_ms::<P>(), ..status }.encode();
@@ -826,6 +844,7 @@ impl<P: Platform> Links<P> {
             } else {
                 write_frame(writer, FrameKind::Raft, &[]).await?;
             }
+
             writer.flush().await?;
             // Ignore the result: either is a reason to send.
             let _ = timeout::<P, _>(BEAT, changed).await;
@@ -874,6 +893,7 @@ impl<P: Platform> Links<P> {
         if self.check(&read_hello::<P>(&mut reader).await?, ip)? != node {
             return Err(broken("another node listens there"));
         }
+
         let mut body = Vec::new();
         let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
         let is_admitted = kind == FrameKind::Client && body == [1];
@@ -925,6 +945,7 @@ impl<P: Platform> Links<P> {
             if !is_understood {
                 return Err(broken("a message that is not understood"));
             }
+
             if !body.is_empty() {
                 self.received.count(&body);
             }

@@ -114,6 +114,7 @@ impl<P: Platform> PeerIdentities<P> {
             }
             _ => {}
         }
+
         let mut next = others.clone();
         next.insert(node.0, identity);
         let text: String = next.iter().map(|(node, identity)| format!("{node} {identity:016x}\n")).collect();

@@ -88,6 +88,7 @@ impl ClusterSecrets {
                 index + 1
             ));
         }
+
         let (_, first) =
             lines().next().ok_or("there is no secret in it; make one with: head -c 24 /dev/urandom | base64")?;
         let keys = lines().filter(|(_, line)| *line != NO_SECRET).map(|(_, line)| key_of(line));
@@ -267,6 +268,7 @@ mod tests {
         let mut client = ClientConnection::new(client, ClusterSecrets::server_name()).unwrap();
         let mut server = ServerConnection::new(server).unwrap();
         let mut wire = Vec::new();
+
         while client.wants_write() || server.wants_write() {
             client.write_tls(&mut wire).unwrap();
             server.read_tls(&mut &wire[..]).unwrap();

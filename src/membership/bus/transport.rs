@@ -228,6 +228,7 @@ mod tests {
                 let mut echo = [0; 5];
                 wire.read_exact(&mut echo).await.map(|_| echo == MESSAGE)
             };
+
             let there = async {
                 let mut wire = other.guard.accept(Box::new(far), from).await?;
                 let mut message = [0; 5];

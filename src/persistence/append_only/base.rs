@@ -221,6 +221,7 @@ impl<E: Env> CommandFile<E> {
             Kind::Hash => b"HSET",
             Kind::String | Kind::Stream => unreachable!("these have no elements"),
         };
+
         put_count(&mut self.out, self.count + 2);
         put_argument(&mut self.out, name);
         put_argument(&mut self.out, &self.key);

@@ -86,10 +86,12 @@ pub fn parse(bytes: &[u8], args: &mut Vec<Range<usize>>) -> Result<Found, Wrong>
             None => Err(Wrong { at: 0, expected: "an annotation that ends" }),
         };
     }
+
     let Some((count, mut at)) = number(bytes, 0, b'*', ARGS_MAX)? else { return short(0) };
     if count == 0 {
         return Err(Wrong { at: 1, expected: "a number of arguments" });
     }
+
     for _ in 0..count {
         let Some((len, start)) = number(bytes, at, b'$', ARGUMENT_BYTES_MAX)? else { return short(0) };
         let end = start + len as usize;
@@ -113,6 +115,7 @@ fn number(bytes: &[u8], at: usize, mark: u8, max: u64) -> Result<Option<(u64, us
         Some(&found) if found != mark => return Err(Wrong { at, expected }),
         Some(_) => {}
     }
+
     let line = &bytes[at + 1..];
     let digits = line.iter().take(DIGITS_MAX + 1).take_while(|byte| byte.is_ascii_digit()).count();
     let value = line[..digits].iter().fold(0, |value, digit| value * 10 + u64::from(digit - b'0'));

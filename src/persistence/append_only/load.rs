@@ -116,10 +116,12 @@ impl Files {
             }
             Err(error) => return Err(Error::io("read", &path, error)),
         };
+
         if manifest.parts().next().is_none() {
             let named = if old.is_some() { upgraded } else { Manifest::default() };
             return Ok(Files { manifest: Manifest { history: manifest.history, ..named }, is_old: old.is_some() });
         }
+
         // The manifest is written before the file is moved.
         let is_old = manifest.base == upgraded.base
             && old.is_some()
@@ -168,6 +170,7 @@ impl Files {
                 let what = format_args!("{advice}; aof-load-truncated yes loads what is before it, and cuts it off");
                 return Err(Error::persistence(path, torn, what));
             }
+
             for behind in &parts[number + 1..] {
                 if len(env.disk(), behind)?.is_some_and(|bytes| bytes > 0) {
                     let what = format_args!("{advice}, and {} goes on behind it", behind.display());
@@ -189,6 +192,7 @@ fn no_strangers<D: Disk>(disk: &D, paths: &LogPaths) -> Result<()> {
         entries => entries.map_err(|error| Error::io("list", &dir, error))?,
     };
     let is_part = |name: &str| name.starts_with(&paths.file_name) && !name.ends_with(".tmp");
+
     match entries.iter().find(|entry| entry.bytes > 0 && entry.name.to_str().is_some_and(is_part)) {
         None => Ok(()),
         Some(entry) => {
@@ -224,6 +228,7 @@ fn load_file<D: Disk>(
     };
     let mut reader = Reader::open(disk, path, from)?;
     let mut open: Option<Transaction> = None;
+
     loop {
         let step = reader.step_with(&mut |line| replay.remark(line))?;
         let offset = reader.offset();
@@ -231,12 +236,14 @@ fn load_file<D: Disk>(
             let torn = (step == Step::Torn).then_some(offset);
             return Ok(open.map(|open| open.begins).or(torn));
         }
+
         let args: Vec<&[u8]> = reader.args().collect();
         let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         let mut execute = |offset: u64, args: &[&[u8]]| {
             *commands += 1;
             replay.command(args).map_err(|what| Error::persistence(path, offset, what))
         };
+
         match &mut open {
             None if is("multi") => open = Some(Transaction { begins: offset, commands: Vec::new() }),
             None => execute(offset, &args)?,
@@ -248,6 +255,7 @@ fn load_file<D: Disk>(
             }
             Some(open) => open.commands.push((offset, args.iter().map(|arg| arg.to_vec()).collect())),
         }
+
         if open.is_none() {
             replay.end_batch();
         }

@@ -128,6 +128,7 @@ impl<E: Env> CommandLog<E> {
             // The manifest still names them until its next change.
             remove(&env, &dir.join(&part.name))?;
         }
+
         let torn = loaded.torn.as_ref();
         planted!(env, "cmdlog_tail_kept" => let torn = None);
         let whole = |path: &Path| match torn {
@@ -137,10 +138,12 @@ impl<E: Env> CommandLog<E> {
         if let Some(base) = base.filter(|base| torn.is_some_and(|(torn, _)| torn == base)) {
             drop(AppendFile::open(&env, &base, whole(&base)?)?);
         }
+
         let is_first = manifest.increments.is_empty();
         if is_first {
             manifest.increments.push(paths.increment(manifest.base.as_ref().map_or(1, |base| base.number)));
         }
+
         let path = dir.join(&manifest.increments.last().expect("there is one").name);
         let file = match renew_last(&env, &dir, &manifest, &whole) {
             // The disk is full, so start without appends. Reads work.
@@ -149,6 +152,7 @@ impl<E: Env> CommandLog<E> {
             }
             renewed => renewed.and_then(|()| AppendFile::open(&env, &path, whole(&path)?)),
         }?;
+
         if is_first || is_old {
             write_manifest(&env, &paths, &manifest)?;
         }
@@ -158,6 +162,7 @@ impl<E: Env> CommandLog<E> {
             let moved = moved.and_then(|()| disk.sync_dir(&dir));
             moved.map_err(|error| Error::io("take over", &from, error))?;
         }
+
         let log = CommandLog::new(env.clone(), paths, manifest, file, lock);
         log.earlier_bytes.store(loaded.bytes - log.writing.lock().file.bytes(), Ordering::Relaxed);
         Ok(log)
@@ -209,6 +214,7 @@ impl<E: Env> CommandLog<E> {
             has_deferred: false,
             room: Vec::new(),
         };
+
         CommandLog {
             writing: Mutex::<E, _>::new(writing),
             manifest: Mutex::<E, _>::new(manifest),
@@ -256,6 +262,7 @@ impl<E: Env> CommandLog<E> {
                 db = Some(wanted);
             }
         };
+
         room.clear();
         if *is_dated {
             let seconds = self.env.wall().millis() / 1000;
@@ -263,6 +270,7 @@ impl<E: Env> CommandLog<E> {
                 put_date(room, seconds);
             }
         }
+
         select(room, first);
         annotate(room);
         let begins = room.len();
@@ -273,6 +281,7 @@ impl<E: Env> CommandLog<E> {
             }
             return writing.write(db);
         });
+
         let mut count = 0;
         while let Some((wanted, command)) = entries.next() {
             if count == 0 && entries.peek().is_some() {
@@ -282,6 +291,7 @@ impl<E: Env> CommandLog<E> {
             room.extend_from_slice(command);
             count += 1;
         }
+
         assert!(room.len() > begins, "a command has bytes");
         if count > 1 {
             put_command(room, &["EXEC"]);
@@ -415,6 +425,7 @@ impl<E: Env> CommandLog<E> {
         if self.writing.lock().has_deferred {
             self.sync_last().inspect_err(|_| self.give_up(&switched))?;
         }
+
         let mut manifest = self.manifest.lock();
         let number = Manifest { increments: Vec::new(), ..manifest.clone() }.next_number();
         let kind = if is_snapshot { "rdb" } else { "aof" };
@@ -429,10 +440,12 @@ impl<E: Env> CommandLog<E> {
         for part in manifest.base.iter().chain(&manifest.history) {
             next.history.push(part.clone());
         }
+
         for part in &manifest.increments {
             let kept = part.number >= switched.number;
             if kept { &mut next.increments } else { &mut next.history }.push(part.clone());
         }
+
         for part in &next.increments {
             // The log has just started, and its file still has the temporary name.
             let from = dir.join(format!("{}{TEMPORARY}", part.name));
@@ -442,15 +455,18 @@ impl<E: Env> CommandLog<E> {
                 self.writing.lock().file.renamed(&to);
             }
         }
+
         disk.sync_dir(&dir).map_err(|error| Error::io("sync directory", &dir, error))?;
         write_manifest(&self.env, &self.paths, &next)?;
         self.earlier_bytes.store(len(disk, &to)?.unwrap_or(0), Ordering::Relaxed);
         self.env.reached("cmdlog.manifest_replaced");
+
         // If a file cannot be removed, the next open tries again.
         next.history.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
         *manifest = next;
         write_manifest(&self.env, &self.paths, &manifest)?;
         self.writing.lock().outdated.take_if(|number| *number < switched.number);
+
         // The increment with the unknown end was removed.
         let resumes = self.writing.lock().stopped.take_if(|(number, _)| *number < switched.number).is_some();
         if resumes && self.writing.lock().has_deferred {
@@ -494,6 +510,7 @@ impl<E: Env> Writing<E> {
         if let Some(error) = self.file.broken() {
             self.stopped.get_or_insert_with(|| (self.number, error.clone()));
         }
+
         self.room.clear();
         self.room.shrink_to(KEPT_BYTES_MAX);
         appended
@@ -560,6 +577,7 @@ fn renew_last<E: Env>(env: &E, dir: &Path, manifest: &Manifest, whole: &dyn Fn(&
         if len(disk, &path)?.unwrap_or(0) == 0 {
             continue;
         }
+
         let bytes = whole(&path)?;
         planted!(env, "cmdlog_tail_not_renewed" => return Ok(()));
         let temporary = dir.join(format!("{}{TEMPORARY}", part.name));
@@ -576,6 +594,7 @@ fn renew_last<E: Env>(env: &E, dir: &Path, manifest: &Manifest, whole: &dyn Fn(&
             disk.rename(&temporary, &path)?;
             disk.sync_dir(dir)
         };
+
         return copy().map_err(|error| {
             let _ = remove(env, &temporary);
             Error::io("copy", &path, error)

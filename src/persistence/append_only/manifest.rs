@@ -61,6 +61,7 @@ impl Manifest {
             }
             offset += line.len();
         }
+
         if manifest == Manifest::default() {
             return Err(Error::persistence(path, 0, "bad manifest: it names no file"));
         }
@@ -73,11 +74,13 @@ impl Manifest {
         if pairs.is_empty() || !odd.is_empty() {
             return Err("words that are not in pairs".to_owned());
         }
+
         let find = |name: &str| pairs.iter().find(|[word, _]| word.eq_ignore_ascii_case(name)).map(|[_, value]| value);
         let name = find("file").ok_or("no file is named")?.clone();
         if name.is_empty() || name.contains('/') || name == ".." || name == "." {
             return Err(format!("{name:?} is not the name of a file in this directory"));
         }
+
         let number = find("seq").ok_or("no number is given")?;
         let number = number.parse().ok().filter(|&number| number > 0);
         let part = Part { name, number: number.ok_or("the number is no positive number")? };
@@ -162,6 +165,7 @@ fn quoted(name: &str) -> String {
     if name.chars().all(plain) {
         return name.to_owned();
     }
+
     let mut text = "\"".to_owned();
     for c in name.chars() {
         match c {

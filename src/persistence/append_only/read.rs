@@ -135,6 +135,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
             );
             return Err(Error::persistence(self.path, torn, what));
         }
+
         // Restore the position of the torn command, with an empty buffer.
         self.base = torn;
         self.next = 0;
@@ -163,6 +164,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
                     return Ok(Some(self.base + at as u64));
                 }
             }
+
             if is_last {
                 break;
             }

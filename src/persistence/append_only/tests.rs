@@ -117,6 +117,7 @@ fn a_torn_end_is_left_out_then_cut_off() {
             let ErrorKind::Persistence { offset, .. } = refused.kind() else { panic!("{refused:?}") };
             assert_eq!((*offset, snapshot(dir.path())), (kept as u64, before), "{refused}");
         }
+
         let (_, log) = open(dir.path());
         append(&log, 0, "SET c 3");
         drop(log);
@@ -135,6 +136,7 @@ fn damage_is_refused_with_its_position_and_touches_nothing() {
         fs::write(path, bytes).unwrap();
         dir
     };
+
     let second = bytes_of("SET a 1").len();
     for (damaged, offset, what) in [
         (dir(|bytes| bytes[27] = b'!'), second, "expected here"),
@@ -164,6 +166,7 @@ fn files_that_are_missing_or_torn_in_the_middle_are_refused() {
     assert!(load(dir.path(), true).unwrap_err().to_string().contains("which is missing"));
     fs::remove_file(dir.path().join("appendonlydir/appendonly.aof.manifest")).unwrap();
     assert!(load(dir.path(), true).unwrap_err().to_string().contains("move it away"));
+
     // The manifest names the next increment before the first write to it.
     let dir = dir_of(&["SET a 1", ""], 0);
     let first = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
@@ -182,6 +185,7 @@ fn the_file_of_an_older_server_is_taken_over() {
     append(&log, 0, "SET b 2");
     drop(log);
     assert!(!old.exists());
+
     // The state after a crash before the move: the manifest already names the file.
     fs::rename(dir.path().join("appendonlydir/appendonly.aof"), &old).unwrap();
     let (data, log) = open(dir.path());
@@ -248,11 +252,13 @@ fn writing_anew_keeps_the_data_at_every_step() {
             log.give_up(&switched);
             continue;
         }
+
         fs::write(&switched.base, bytes_of(&format!("SET a {}", value(&data, "a").unwrap()))).unwrap();
         check(&log);
         log.finish(switched, false).unwrap();
         check(&log);
     }
+
     drop(log);
     let names: Vec<_> = snapshot(dir.path()).into_keys().map(|path| path.file_name().unwrap().to_owned()).collect();
     assert_eq!(

@@ -143,6 +143,7 @@ impl<E: Env> Shared<E> {
                 self.changed.wait(&mut writing);
                 continue;
             }
+
             self.changed.wait_for(&mut writing, Duration::from_secs(1));
             writing.waits = false;
             let sync = writing.file.sync();
@@ -189,6 +190,7 @@ pub fn load_aof_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<St
     if len(env.disk(), path)?.is_none() {
         return Err(Error::not_found(format_args!("there is no log at {}", path.display())));
     }
+
     let mut commands = Vec::new();
     let end = walk(env, path, &mut |offset, args| {
         let words = args.iter().map(|arg| std::str::from_utf8(arg).map(str::to_owned)).collect::<Result<Vec<_>, _>>();
@@ -197,6 +199,7 @@ pub fn load_aof_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<St
         commands.push((offset, words));
         Ok(())
     })?;
+
     if len(env.disk(), path)? != Some(end) {
         let name = path.display();
         tracing::warn!("{name} ends within a command or a transaction, at offset {end}: that is left out");
@@ -213,6 +216,7 @@ fn walk<E: Env>(env: &E, path: &Path, visit: Visit<'_>) -> Result<u64> {
     if begins_with_snapshot(env.disk(), path, bytes)? {
         return Err(Error::persistence(path, 0, "it begins with a snapshot (RDB), which only the server loads"));
     }
+
     let mut reader = Reader::open(env.disk(), path, 0)?;
     let mut open = None;
     while reader.step()? == Step::Command {

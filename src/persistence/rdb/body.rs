@@ -169,6 +169,7 @@ fn packed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
     let timed = first.is_some() || form == types::HASH_LISTPACK_TIMED_DRAFT;
     let kind = kind(form);
     let wrong = |what| input.wrong(offset, what);
+
     while let Some(item) = items.next().map_err(wrong)? {
         let mut other = || {
             items.next().map_err(wrong)?.ok_or_else(|| input.wrong(offset, "a packed collection ends within a pair"))

@@ -36,15 +36,18 @@ pub(super) fn expand(input: &[u8], len: usize) -> Option<Vec<u8>> {
                 count += usize::from(more);
                 rest = tail;
             }
+
             let (&low, tail) = rest.split_first()?;
             rest = tail;
             let distance = (usize::from(control & 31) << 8 | usize::from(low)) + 1;
             let from = out.len().checked_sub(distance)?;
+
             // Copy byte by byte, since the copy may read its own output.
             for at in from..from + count {
                 out.push(out[at]);
             }
         }
+
         if out.len() > len {
             return None;
         }
@@ -69,6 +72,7 @@ pub(super) fn compress(input: &[u8]) -> Option<Vec<u8>> {
             at += 1;
             continue;
         }
+
         put_literals(&mut out, &input[literal..at]);
         let longest = COPY_MAX.min(input.len() - at);
         let count = (3..longest).find(|&more| input[seen - 1 + more] != input[at + more]).unwrap_or(longest);

@@ -109,6 +109,7 @@ impl<'a> Items<'a> {
             let whole = left <= 1 && self.expected.is_none_or(|expected| expected == self.passed);
             return if whole { Ok(None) } else { Err("a packed collection has other items than it counts") };
         }
+
         self.passed += 1;
         let item = match self.form {
             Form::Listpack => self.listpack(),
@@ -154,6 +155,7 @@ impl<'a> Items<'a> {
             0xf4 => self.signed(8)?,
             _ => return None,
         };
+
         let mut backwards = Vec::new();
         put_backwards(&mut backwards, self.decoder.position() - from);
         (self.decoder.take(backwards.len())? == backwards).then_some(item)
@@ -168,6 +170,7 @@ impl<'a> Items<'a> {
         if before != self.width {
             return None;
         }
+
         let head = self.decoder.u8()?;
         let item = match head {
             0..0x40 => self.text(usize::from(head))?,

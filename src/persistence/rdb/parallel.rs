@@ -150,6 +150,7 @@ impl<E: Env, R> Sender<E, R> {
         while queue.parts.len() >= PARTS_MAX && !queue.is_over {
             self.channel.changed.wait(&mut queue);
         }
+
         if queue.is_over {
             return Err(PieceError::Failed(Error::closed()));
         }
@@ -275,6 +276,7 @@ fn take_all<E: Env, R>(
                 None => channel.changed.wait(&mut queue),
             }
         };
+
         drop(queue);
         channel.changed.notify_all();
         tick();

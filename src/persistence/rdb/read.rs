@@ -197,6 +197,7 @@ fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn 
         module::read(input, &mut |field| content.module_field(field))?;
         return input.explain(offset, content.end_key());
     }
+
     if form == format::types::ARRAY && !input.is_valkey {
         let key = input.string()?;
         content.offset(offset);
@@ -205,6 +206,7 @@ fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn 
         skip_array(input)?;
         return input.explain(offset, content.end_key());
     }
+
     let Some(kind) = known_kind(input, form) else { return Err(unknown_type(input, form, offset)) };
     let key = input.string()?;
     content.offset(offset);

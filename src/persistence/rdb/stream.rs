@@ -58,6 +58,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
             input.explain(offset, give(Piece::Entry(id, &fields)))?;
         }
     }
+
     let offset = input.offset();
     let counted = input.len()?;
     let mut state = StreamState { last: id(input)?, added: counted, ..StreamState::default() };
@@ -66,10 +67,12 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
         state.max_deleted = id(input)?;
         state.added = input.len()?;
     }
+
     if counted != entries || state.last < newest {
         return Err(input.wrong(offset, "a stream has other entries than it counts"));
     }
     input.explain(offset, give(Piece::Stream(state)))?;
+
     // Redis 5 and 6 do not store the number of entries that a group has read. It is known at both ends of the stream.
     let count_to = |last: StreamId| match last {
         _ if entries == 0 || last < oldest => Some(0),
@@ -94,11 +97,13 @@ fn skip_producers(input: &mut Input<'_>) -> Result<()> {
             id(input)?;
         }
     }
+
     if producers > 0 {
         tracing::warn!(
             "a stream has {producers} idempotent producers: its entries are loaded, but this server refuses IDMP from clients"
         );
     }
+
     for _ in 0..2 {
         input.len()?;
     }
@@ -132,6 +137,7 @@ fn group(
     };
     input.explain(offset, give(Piece::Group { name: &name, last, read }))?;
     let mut pending = BTreeMap::new();
+
     for _ in 0..input.count()? {
         let offset = input.offset();
         let id = parse_id(&input.array::<16>()?).expect("16 bytes");
@@ -140,6 +146,7 @@ fn group(
             return Err(input.wrong(offset, "an entry is pending twice"));
         }
     }
+
     let mut consumers = Vec::new();
     let mut unowned = Vec::new();
     for _ in 0..input.count()? {
@@ -157,12 +164,14 @@ fn group(
         }
         consumers.push((name, seen_ms, Some(active).filter(|time| *time != u64::MAX), owned));
     }
+
     if form >= types::STREAM_88 {
         unowned.extend(take_pending(input, &mut pending)?);
     }
     if !pending.is_empty() {
         return Err(input.wrong(offset, "a pending entry has no consumer"));
     }
+
     let piece = |&(id, (delivered_ms, count)): &Delivery| Piece::Pending { id, delivered_ms, count };
     let owned = consumers.iter().flat_map(|(name, seen_ms, active_ms, owned)| {
         std::iter::once(Piece::Consumer { name, seen_ms: *seen_ms, active_ms: *active_ms })
@@ -321,15 +330,18 @@ impl Packer {
         if self.entries == 0 {
             self.oldest = id;
         }
+
         let numbers = [0, id.ms.wrapping_sub(self.first.ms) as i64, id.seq.wrapping_sub(self.first.seq) as i64];
         let items = numbers.len() + 1 + fields.len();
         for number in &numbers {
             packed::put_number(&mut self.items, *number);
         }
+
         packed::put_number(&mut self.items, fields.len() as i64 / 2);
         for field in fields {
             packed::put_text(&mut self.items, field);
         }
+
         packed::put_number(&mut self.items, items as i64);
         self.items_len += items + 1;
         self.packed += 1;
@@ -347,11 +359,13 @@ impl Packer {
         put_id(&mut id, self.first.ms, self.first.seq);
         put_len(out, id.len() as u64);
         out.extend_from_slice(&id);
+
         // Each entry has its own names, so the pack has no common ones.
         let mut front = Vec::new();
         for number in &[self.packed as i64, 0, 0, 0] {
             packed::put_number(&mut front, *number);
         }
+
         packed::put_listpack(out, self.items_len + 4, &[&front, &self.items]);
         self.items.clear();
         self.items_len = 0;
@@ -367,6 +381,7 @@ impl Packer {
             put_len(out, id.ms);
             put_len(out, id.seq);
         }
+
         put_len(out, state.added);
         put_len(out, self.groups.len() as u64);
         for group in &self.groups {
@@ -380,6 +395,7 @@ impl Packer {
                 put_u64(out, *delivered_ms);
                 put_len(out, *count);
             }
+
             put_len(out, group.consumers.len() as u64);
             for (name, seen_ms, pending) in &group.consumers {
                 write::put_string(out, name);

@@ -219,6 +219,7 @@ fn no_damage_goes_unnoticed() {
     save(&StdEnv, &path, &[database]).unwrap();
     let whole = crate::env::read_file(&crate::env::StdDisk, &path).unwrap();
     assert!(read(&whole).is_ok());
+
     for at in 0..whole.len() {
         for mask in [1, 0x80, 0xff] {
             let mut damaged = whole.clone();
@@ -237,6 +238,7 @@ fn through_a_payload(shape: Shape, pieces: &[Piece<'_>]) -> Vec<String> {
     for piece in pieces {
         body.piece(&mut payload, *piece);
     }
+
     assert!(body.end(&mut payload));
     end_payload(&mut payload);
     assert!(is_whole(&payload));
@@ -263,6 +265,7 @@ fn every_kind_comes_back_from_a_payload() {
     stream.push(Piece::Consumer { name: b"d", seen_ms: 6, active_ms: Some(6) });
     let shape = |kind, len| Shape { kind, len, first_expiry: None };
     let field = |name, value, expiry| Piece::Field { name, value, expiry };
+
     for (shape, pieces) in [
         (shape(Kind::String, 5), vec![Piece::Text(b"ab"), Piece::Text(b"cde")]),
         (shape(Kind::List, 2), vec![Piece::Item(b"a"), Piece::Item(b"a")]),

@@ -30,6 +30,7 @@ pub(super) fn put_string_as(out: &mut Vec<u8>, text: &[u8], compresses: bool) {
     {
         return;
     }
+
     if compresses
         && (COMPRESSED_BYTES_MIN..=COMPRESSED_BYTES_MAX).contains(&text.len())
         && let Some(small) = lzf::compress(text)

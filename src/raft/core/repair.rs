@@ -185,6 +185,7 @@ impl<E: Env> RaftCore<E> {
             is_stalled: self.repair.is_stalled,
             anchor: self.repair.anchor.map_or(0, |anchor| anchor.index),
         };
+
         match message.kind {
             MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply if own != Condition::default() => {
                 message.data = own.encode()
@@ -247,6 +248,7 @@ impl<E: Env> RaftCore<E> {
             // The crate refuses if there is no leader, or if the request is already pending; the next tick repeats it.
             let _ = self.node.request_snapshot();
         }
+
         if self.lacks_data() && self.is_leader() && !self.is_transferring() {
             match self.best_successor() {
                 Some(successor) => self.transfer_leader(successor),
@@ -268,6 +270,7 @@ impl<E: Env> RaftCore<E> {
                     Some(fitness) => fitness <= Fitness::Damaged,
                 }
         };
+
         let asks = wants
             && leader.is_some()
             && self.ticks >= self.repair.rests_until
@@ -329,6 +332,7 @@ impl<E: Env> RaftCore<E> {
         if is_led || !self.lacks_data() || self.newcomer.is_some() || !self.has_entry(applied) {
             return Ok(());
         }
+
         let log = &self.node.store().log;
         let mut index = applied.index;
         let committed = self.node.raft.raft_log.committed.max(index);
@@ -338,6 +342,7 @@ impl<E: Env> RaftCore<E> {
             members = members.after(&change, next);
             index = next;
         }
+
         if members.voters().chain(members.former_voters()).any(|voter| voter == self.own()) {
             self.restart(committed, members, true)?;
             self.repair.relays_until = self.ticks + RELAY_TICKS;

@@ -94,6 +94,7 @@ fn elected() -> Alone {
     while !core.has_work() {
         core.tick();
     }
+
     let (sent, _) = settle(&mut core);
     assert!(sent.iter().all(|message| message.kind == MessageKind::PreVote && message.term == 2));
     core.step(message(MessageKind::PreVoteReply, 2)).unwrap();
@@ -128,6 +129,7 @@ fn what_was_applied_counts_as_committed() {
         members: Members::initial(3),
         applied: 0,
     };
+
     let config = Config { id: 1, applied: 3, ..Config::default() };
     let crate_alone = || RawNode::new(&config, stored, &slog::Logger::root(slog::Discard, slog::o!())).map(|_| ());
     assert!(catch_unwind(AssertUnwindSafe(crate_alone)).is_err(), "the crate ends the thread");
@@ -218,6 +220,7 @@ fn who_writes_a_large_entry_is_not_missed() {
             settle(&mut follower).0.iter().any(|message| message.kind == MessageKind::PreVote)
         })
     };
+
     let beat = Message { refusal_hint: 70, ..message(MessageKind::Heartbeat, 2) };
     assert!(!is_elected_after(beat.clone(), 70) && is_elected_after(beat, 100));
     assert!(is_elected_after(message(MessageKind::Heartbeat, 2), 30));
@@ -226,6 +229,7 @@ fn who_writes_a_large_entry_is_not_missed() {
     for _ in 0..70 {
         leader.tick();
     }
+
     assert!(leader.is_leader());
     for _ in 0..30 {
         leader.tick();
@@ -279,6 +283,7 @@ fn a_follower_logs_that_a_change_is_committed() {
         if let Some(bug) = bug {
             env.plant(bug);
         }
+
         let (log, group) = log_in(&env, 0);
         let mut node = Alone { log, core: RaftCore::new(group, replica(), 0, 7).unwrap() };
         let change =
@@ -386,6 +391,7 @@ fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
         if let Some(bug) = bug {
             env.plant(bug);
         }
+
         let log_config = LogConfig { replica, joins: true, groups: 1, later: 0, workers: 1, bytes_max: 0 };
         let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), log_config).unwrap();
         let mut group = groups.remove(0);
@@ -397,6 +403,7 @@ fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
         let members = Members::initial(3).after(&MemberChange::learner(replica), 8);
         let config = ReplicaConfig { replica, nodes: 0, members, preferred: NodeId(1) };
         let mut node = Alone { log, core: RaftCore::new(group, config, 9, 7).unwrap() };
+
         // The leader has made it a voter and died. The others need its vote.
         node.step(Message { to: NodeId(4), index: 11, log_term: 2, ..message(MessageKind::PreVote, 3) }).unwrap();
         assert_eq!(
@@ -430,6 +437,7 @@ fn the_only_voter_is_no_leader_for_others_before_its_vote_is_durable() {
     while !node.has_work() {
         node.tick();
     }
+
     let mut frame = Vec::new();
     let mut sent = Vec::new();
     let begun = node.begin(&mut frame, &mut |message| sent.push(message));

@@ -55,10 +55,12 @@ impl<E: Env> GroupDriver<E> {
             false if group.repair.is_slow.load(Relaxed) => Fitness::Slow,
             false => Fitness::Fit,
         });
+
         group.repair.lacks_data.store(core.lacks_data(), Relaxed);
         if !core.has_begun() || core.has_work() {
             return Ok(());
         }
+
         let needs_copy = core.fitness() >= Fitness::Damaged;
         let order = group.repair.order.load(Relaxed);
         let completed = needs_copy.then(|| group.snapshots.completed()).flatten();
@@ -77,6 +79,7 @@ impl<E: Env> GroupDriver<E> {
         } else if !core.ask_for_snapshot(needs_copy && order == RepairOrder::Copy as u8)? {
             return core.relay_entries();
         }
+
         // The algorithm has restarted, and returns these entries again.
         self.committed.clear();
         self.stuck = None;

@@ -125,6 +125,7 @@ impl<E: Env> GroupDriver<E> {
                 self.splice.used_at = now;
             }
         }
+
         snapshots.set_holders(holders);
 
         let has_failed = now - self.splice.held_at >= NEWS_TICKS && snapshots.lacks_a_part();

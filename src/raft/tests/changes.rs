@@ -85,6 +85,7 @@ impl Cluster {
         if is_whole || !is_begun || self.dice.roll(400) > 0 || !self.is_settled() {
             return generations;
         }
+
         let mut target = self.changes.as_ref().unwrap().target.clone();
         let one = self.dice.roll(target.len() as u64) as usize;
         let joins = target.len() < NODES_MAX && self.dice.roll(3) > 0;
@@ -92,6 +93,7 @@ impl Cluster {
             let number = self.join();
             target.push(ReplicaId(number));
         }
+
         if target.len() > 3 && self.dice.roll(3) > 0 {
             let gone = target.remove(one);
             if joins && self.dice.roll(2) == 0 {
@@ -99,6 +101,7 @@ impl Cluster {
                 self.changes.as_mut().unwrap().dead.insert(gone.node().0 as usize - 1);
             }
         }
+
         let changes = self.changes.as_mut().unwrap();
         changes.target = target;
         changes.count += 1;

@@ -311,12 +311,14 @@ pub fn put_message(out: &mut Vec<u8>, group: GroupId, message: &Message) {
     for number in &[message.from.0, message.to.0, message.term] {
         put_u64(out, *number);
     }
+
     for number in numbers.iter().filter(|number| **number != 0) {
         put_u64(out, *number);
     }
     if fields & CONTEXT != 0 {
         put_bytes(out, &message.context);
     }
+
     if fields & ENTRIES != 0 {
         put_u32(out, message.entries.len() as u32);
         for (index, entry) in (message.index + 1..).zip(&message.entries) {
@@ -324,6 +326,7 @@ pub fn put_message(out: &mut Vec<u8>, group: GroupId, message: &Message) {
             put_entry(out, entry.mark.term, &entry.data);
         }
     }
+
     if fields & DATA != 0 {
         put_bytes(out, &message.data);
     }
@@ -358,6 +361,7 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
     if group == 0 || refuses > 1 || fields >= DATA << 1 {
         return None;
     }
+
     let sender = from.u64()?;
     let receiver = from.u64()?;
     let term = from.u64()?;
@@ -367,6 +371,7 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
             *number = from.u64()?;
         }
     }
+
     let [index, log_term, commit, commit_term, refusal_hint, snapshot_min] = numbers;
     let mut message = Message {
         refuses: refuses == 1,
@@ -381,6 +386,7 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
     if fields & CONTEXT != 0 {
         message.context = take_bytes(from)?;
     }
+
     if fields & ENTRIES != 0 {
         let count = u64::from(from.u32()?);
         // Readers count up to the index after the next entry.
@@ -391,6 +397,7 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
             message.entries.push(Entry { mark, data: copy(body, &range) });
         }
     }
+
     if fields & DATA != 0 {
         message.data = take_bytes(from)?;
     }
@@ -438,6 +445,7 @@ mod tests {
             entries: entries.collect(),
             ..vote()
         };
+
         let refusal = Message {
             kind: MessageKind::AppendEntriesReply,
             refuses: true,
@@ -445,6 +453,7 @@ mod tests {
             snapshot_min: 9,
             ..vote()
         };
+
         let context = Bytes::from_static(b"from");
         let data = Bytes::from_static(b"data");
         let chunk = Message { kind: MessageKind::SnapshotChunk, index: 5, context, data, ..vote() };

@@ -120,6 +120,7 @@ mod tests {
         for saved in ["user r on\ruser w off\r", "# r and w\ruser r on\ruser w off", "\u{feff}user r on\nuser w off"] {
             assert_eq!(parse(&COMMANDS, saved.as_bytes(), "f", &config).unwrap().len(), 3, "{saved:?}");
         }
+
         for (text, expected) in [
             ("user r on\nuser w +foo", "f: line 2: user w: +foo: Unknown command"),
             ("user r on >secret <other", "user r: <...: The password you are trying to remove"),

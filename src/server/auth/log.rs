@@ -99,6 +99,7 @@ impl AclLog {
                 == (event.reason, event.context, &event.object, &event.user)
                 && now_ms.saturating_sub(entry.last_ms) <= JOIN_MS
         };
+
         let entry = match entries.iter().take(SEARCHED).position(is_equal).and_then(|at| entries.remove(at)) {
             Some(known) => Entry { count: known.count + 1, event, last_ms: now_ms, ..known },
             None => {
@@ -136,6 +137,7 @@ mod tests {
         for (object, now_ms) in [("a", 1000), ("b", 2000), ("a", 60_000), ("a", 130_000)] {
             note(object, now_ms);
         }
+
         let entries: Vec<_> = log.newest(9).into_iter().map(|entry| (entry.id, entry.count, entry.first_ms)).collect();
         assert_eq!(entries, [(2, 1, 130_000), (0, 2, 1000), (1, 1, 2000)]);
         log.set_entries_max(1);

@@ -87,6 +87,7 @@ fn a_refused_rule_is_named() {
     ] {
         assert_eq!(described(rules), format!("ERR Error in ACL SETUSER modifier {expected}"));
     }
+
     for rule in ["db=0,1", "resetdbs", "(db=0)"] {
         assert!(described(rule).contains(&format!("'{rule}': Rights for single databases")), "{rule}");
     }
@@ -102,6 +103,7 @@ fn one_selector_has_to_permit_all_of_a_request() {
         let request = words(request);
         user.check(COMMANDS.get(request[0]).unwrap().called(&request).unwrap(), &request)
     };
+
     for (rules, request, expected) in [
         ("", "get a", Err(Denial::Command)),
         ("", "auth a", Ok(())),

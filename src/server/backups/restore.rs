@@ -92,6 +92,7 @@ fn restore_if_empty(
         config.sources.backup_to_load = Some(backup.manifest.number);
         return files.iter().try_for_each(|(name, bytes)| write_file(&dir.join(name), bytes));
     }
+
     let plan = RestorePlan { dir: &dir, dump: None, files, allows_others: true };
     backup.restore_for(config.value(setting::COMPATIBLE_WITH), &plan, &mut loading.reporter())?;
     // The ACL file may have been among the remains of an earlier restore.
@@ -107,6 +108,7 @@ fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
     {
         return Err(failure!("{target} lacks backup {}: mount it, or start without this setting", last.number));
     }
+
     let advice = format!("Restore one with `aidb restore {target} {dir} --number N`, and start the server again");
     let Some(number) = repository.choose_unattended()?.number(&advice)? else {
         tracing::warn!("{target} has no backup to restore: this server starts empty");
@@ -127,6 +129,7 @@ fn restore_users(commands: &'static CommandTable, config: &mut Config, lines: &[
             && !config.has_file(&config.value(setting::ACLFILE));
         return if is_lost { write_file(&path, lines) } else { Ok(()) };
     }
+
     if config.sources.users.is_empty() && !lines.is_empty() {
         config.sources.users = auth::file::parse(commands, lines, "the users of the backup", config)?;
         let password = config.requirepass.reveal();

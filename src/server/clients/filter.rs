@@ -213,6 +213,7 @@ mod tests {
             notes.lib_version = "5.0".into();
             notes.db = 2;
         });
+
         clients[2].notes(|notes| {
             notes.user = "ann".into();
             notes.subscriptions[0] = 1;

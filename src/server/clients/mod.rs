@@ -458,6 +458,7 @@ impl Client {
                 flags.push(flag);
             }
         }
+
         if flags.is_empty() {
             flags.push('N');
         }

@@ -36,6 +36,7 @@ impl Notifier {
         if wanted.is_empty() || change.event.is_empty() || !wanted.has(change.class as u8) {
             return;
         }
+
         let db = change.db;
         let event = change.event;
         if wanted.has(b'K') {

@@ -117,6 +117,7 @@ impl PubSub {
             }
             receivers += clients.len();
         }
+
         if kind == ChannelKind::Channel {
             for (pattern, clients) in &by_kind[ChannelKind::Pattern as usize] {
                 if glob::matches(pattern, channel) {

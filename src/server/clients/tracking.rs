@@ -189,12 +189,14 @@ impl Tracking {
         if keys.is_empty() {
             return;
         }
+
         keys.sort_unstable();
         keys.dedup();
         let mut table = self.table.lock();
         for key in &keys {
             table.notify_readers(&self.clients, key, author);
         }
+
         if table.prefixes.is_empty() {
             return;
         }
@@ -258,6 +260,7 @@ impl Table {
         if tracker.targets.no_loop && author == Some(id) {
             return;
         }
+
         let redirect = tracker.targets.redirect;
         if redirect == 0 {
             return post(&tracker.client, keys, false);
@@ -268,6 +271,7 @@ impl Table {
         if std::mem::replace(&mut tracker.broken, true) {
             return;
         }
+
         tracker.client.post_as(|notes| {
             notes.tracking_broken = true;
             let mut out = Encoder::new(notes.protocol);
@@ -296,6 +300,7 @@ fn post(target: &Client, keys: Option<&[&[u8]]>, for_others: bool) {
             }
             Protocol::Resp2 => return None,
         }
+
         match keys {
             None => out.null(),
             Some(keys) => {

@@ -60,6 +60,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
             "a restore into {dir} did not finish (it holds {INCOMPLETE}): restore again, or empty it"
         ));
     }
+
     if is_node(&config.data_dir) {
         return Err(failure!("{dir} is a part of the directory of a node of a cluster: --dir names the one above it"));
     }
@@ -80,6 +81,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
             _ => Ok(()),
         };
     }
+
     let has_own = match config.engine {
         EngineKind::Aidb => has_keys(config),
         EngineKind::Memory => files(config).is_some(),
@@ -150,6 +152,7 @@ mod tests {
             let refused = super::check(&config(&NodeDir::within(node.path()).0, is_node)).unwrap_err().to_string();
             assert!(refused.contains("the one above it"), "{refused}");
         }
+
         // Released versions allowed both in one directory.
         serve(&NodeDir::within(dir.path()).0, true);
         assert_eq!((check(false), check(true)), (Ok(()), Ok(())));

@@ -183,6 +183,7 @@ impl Cluster {
         if !config.is_in_cluster() {
             return Ok(None);
         }
+
         let dir = NodeDir::within(&config.data_dir);
         let secret_file = config.value(setting::CLUSTER_SECRET_FILE);
         let guard = guard_of(config)?;
@@ -194,6 +195,7 @@ impl Cluster {
         if !place.has_joined {
             groups_in(&dir, config)?;
         }
+
         let members = &place.members;
         let has_one_group = place.members.groups == 1;
         parts.settings.update(|config| {
@@ -208,11 +210,13 @@ impl Cluster {
                 "cluster-secret-file: the first line of {secret_file} is a secret if there are other machines"
             ));
         }
+
         let listener = bind_link_port(members, config)?;
         let node_listener = if has_one_group { Some(bind_node_port(config)?) } else { None };
         if !place.has_joined {
             load(config, members, &mut |_, _| ())?;
         }
+
         let keys = options.encryption.clone();
         dir.create()?;
         note_groups(&dir, members.groups)?;
@@ -223,6 +227,7 @@ impl Cluster {
             drop(node_listener);
             return Cluster::open(parts);
         }
+
         let membership = opened.map_err(|error| match error.kind() {
             ErrorKind::Locked => failure!("{dir} is in use by another process: each node needs a --dir of its own"),
             _ => failure!("cannot open the data of this node in {dir}: {error}"),
@@ -364,6 +369,7 @@ impl Cluster {
                 client.call(call::LEAD);
             }
         }
+
         if self.has_one_group() {
             if let Some(leader) = self.leader(0) {
                 let before = self.last_leader.lock().replace(leader);
@@ -375,6 +381,7 @@ impl Cluster {
             }
             return;
         }
+
         // Sessions check whether the slots of their sharded channels have moved.
         let listeners = clients.all().into_iter().filter(|client| client.notes(|notes| notes.subscriptions[2] > 0));
         for client in listeners {
@@ -402,6 +409,7 @@ impl Cluster {
             {
                 tracing::info!("{status}");
             }
+
             match disagreement.changed(self.disagreement()) {
                 Some("") => tracing::info!("the settings of the connected nodes agree"),
                 Some(settings) => {
@@ -507,6 +515,7 @@ impl Replicated for Cluster {
                     .map_err(Error::timed_out)
             }));
         }
+
         // A leader may lose writes that nobody has confirmed.
         let lead = self.lead(0).ok_or("ERR this node does not lead: it has nothing to save")?;
         Ok(Box::new(move |freeze| {

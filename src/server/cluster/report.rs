@@ -61,6 +61,7 @@ impl Cluster {
             Some(metadata) => metadata.groups[group].nodes().filter(|node| self.answers(*node)).count(),
             None => members.all().filter(|node| self.answers(*node)).count(),
         };
+
         // The leader of a group knows which of the target's copies are complete.
         let reached = |group: usize| {
             let led = reports.values().flat_map(|status| &status.leads).filter(|led| led.group.index() == group);
@@ -96,6 +97,7 @@ impl Cluster {
             None if listed.ip().is_some() => Some(if ip.is_empty() { listed.host.clone() } else { ip.clone() }),
             None => Some(if hostname.is_empty() { listed.host.clone() } else { hostname.clone() }),
         };
+
         Peer {
             name: members.name(node),
             host,
@@ -130,6 +132,7 @@ impl Cluster {
         if own.ip.is_empty() {
             own.ip.clone_from(&self.own_ip.lock());
         }
+
         Status {
             port: port(setting::CLUSTER_ANNOUNCE_PORT, own.port),
             tls_port: port(setting::CLUSTER_ANNOUNCE_TLS_PORT, tls_port),
@@ -157,12 +160,14 @@ impl Cluster {
             let count = groups.iter().filter(|placement| placement.kept_by(node).is_some()).count();
             return format!("{} leaves, {count} groups to go", name(node));
         }
+
         let unsettled = self.seen(metadata).unsettled;
         let copying = unsettled.iter().filter_map(|group| {
             let newest = groups.get(group.index())?.replicas.last().filter(|replica| replica.count() > 0)?;
             let is_copied = !self.node.members(group.index()).votes(*newest) && members.has(newest.node());
             is_copied.then_some((group.0, newest.node()))
         });
+
         match (copying.collect::<Vec<_>>().split_first(), unsettled.first()) {
             (Some(((group, node), others)), _) => {
                 let more = others.len() + metadata.copies_to_come();
@@ -183,6 +188,7 @@ impl Cluster {
             let left = self.time_until_replaced(metadata, node).filter(|_| has_target && has_copies)?;
             Some(left.as_secs().div_ceil(60))
         };
+
         let words = |node| match minutes(node) {
             Some(minutes) => {
                 format!("{} (its copies are made anew in {minutes} min, or after CLUSTER FORGET)", name(node))
@@ -212,6 +218,7 @@ impl Cluster {
         let missing = if absent.is_empty() { String::new() } else { format!("; missing: {absent_names}") };
         let missing = missing + &self.troubles_in_words(members, name);
         let named = |node| format!("{}{}", name(node), if node == self.number { " (this node)" } else { "" });
+
         match self.metadata().filter(|metadata| self.is_changing(metadata)) {
             _ if self.node.is_new() && (absent.is_empty() || self.links.cluster() != 0) => {
                 "this node is new, and gets the data of the others".to_owned()

@@ -103,6 +103,7 @@ fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
     if let Err(error) = changed {
         return state.fail(&error);
     }
+
     state.out.integer(deleted as i64);
     // The client may have deleted its own user. It still gets the reply.
     if state.principal.renewed().is_none() { Flow::Close } else { Flow::Continue }
@@ -163,11 +164,13 @@ fn get_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     for flag in &flags {
         out.bulk(flag.as_bytes());
     }
+
     out.bulk(b"passwords");
     out.array(user.passwords.len());
     for hash in &user.passwords {
         out.bulk(hex(hash).as_bytes());
     }
+
     put_selector(out, &user.selectors[0]);
     out.bulk(b"selectors");
     out.array(user.selectors.len() - 1);
@@ -247,10 +250,12 @@ fn put_entry(out: &mut Encoder, entry: &Entry, now_ms: u64) {
         (b"object", &event.object),
         (b"username", &event.user),
     ];
+
     for (name, text) in texts {
         out.bulk(name);
         out.bulk(text);
     }
+
     out.bulk(b"age-seconds");
     out.double(now_ms.saturating_sub(entry.last_ms) as f64 / 1000.0);
     out.bulk(b"client-info");

@@ -59,20 +59,24 @@ fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if !all_known || given(b"save") && given(b"nosave") || given(b"abort") && args.len() > 2 {
         return state.refuse(SYNTAX);
     }
+
     if given(b"abort") {
         return match server.replication.pending_shutdown.abort() {
             true => state.ok(),
             false => state.refuse("ERR No shutdown in progress."),
         };
     }
+
     if state.client.route().is_passed_on {
         return state.refuse(
             "ERR SHUTDOWN would end another node than the one you have connected to: see cluster-sentinel-port",
         );
     }
+
     if given(b"save") || given(b"nosave") {
         server.saves.save_at_end(given(b"save"));
     }
+
     // As in Redis, a successful shutdown sends no reply and closes the connection.
     let waits = !given(b"now");
     if server.saves.saves_at_end() || waits && server.replication.has_lagging_replicas() {

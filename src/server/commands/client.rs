@@ -111,6 +111,7 @@ fn unblock(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         Some(word) if word.eq_ignore_ascii_case(b"error") => call::UNBLOCK_ERROR,
         Some(_) => return state.refuse("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
     };
+
     let Some(id) = integer(args[2]) else { return state.refuse("ERR value is not an integer or out of range") };
     let waits =
         |client: &&Arc<Client>| Some(client.id) == u64::try_from(id).ok() && client.notes(|notes| notes.blocked);
@@ -133,10 +134,12 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         Some(word) if word.eq_ignore_ascii_case(b"write") => Whom::Writers,
         Some(_) => return state.refuse("ERR CLIENT PAUSE mode must be WRITE or ALL"),
     };
+
     let until = Mono(server.env.now().0.saturating_add(millis.saturating_mul(1_000_000)));
     server.pause.begin(PauseCause::Client, whom, until);
     let rest = server.pause.rest(&server.env).as_millis() as u64;
     server.backend.databases().pause_expiry(server.now_ms().saturating_add(rest));
+
     // A transaction holds locks, for which other requests may wait.
     if state.messages.is_some() {
         return state.ok();

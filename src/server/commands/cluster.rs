@@ -283,6 +283,7 @@ fn links(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             out.bulk(name.as_bytes());
             out.bulk(text.as_bytes());
         }
+
         out.bulk(b"create-time");
         out.integer(i64::try_from(node.since_ms).unwrap_or(i64::MAX));
         out.bulk(b"events");
@@ -306,6 +307,7 @@ fn nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             (false, false) if report.has_majority() => "master,fail",
             (false, false) => "master,fail?",
         };
+
         let link = if node.connected { "connected" } else { "disconnected" };
         let slots: String = report.ranges_of(at).map(|range| format!(" {}-{}", range.start(), range.end())).collect();
         let name = &node.name;
@@ -336,6 +338,7 @@ fn slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             Some(host) => out.bulk(host.as_bytes()),
             None => out.null(),
         }
+
         out.integer(node.port_for(has_tls).into());
         out.bulk(node.name.as_bytes());
         // The names of the node besides the one that clients are sent to.
@@ -362,6 +365,7 @@ fn shards(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         for slot in ranges.iter().flat_map(|range| [*range.start(), *range.end()]) {
             out.integer(slot.into());
         }
+
         out.bulk(b"nodes");
         out.array(1);
         let endpoint = node.host.as_deref().unwrap_or("?");
@@ -375,6 +379,7 @@ fn shards(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             out.bulk(name.as_bytes());
             out.bulk(text.as_bytes());
         }
+
         for (name, number) in numbers {
             out.bulk(name.as_bytes());
             out.integer(number.into());
@@ -393,6 +398,7 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
     if state.messages.is_some() {
         return state.refuse("ERR CLUSTER tells no keys within transactions and scripts");
     }
+
     let slot = integer(args[2]).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
     let count = if lists { integer(args[3]).and_then(|count| usize::try_from(count).ok()) } else { Some(usize::MAX) };
     let Some((slot, count)) = slot.zip(count) else {
@@ -412,6 +418,7 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
         }
         ControlFlow::Continue(())
     });
+
     match walked {
         Err(failure) => state.out.error(failure.text().as_bytes()),
         Ok(()) if lists => {

@@ -105,10 +105,12 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
     let before = server.config();
     let next = changed(&before, changes)?;
     let tls = of_tls.map(|name| tls::Context::load(&next).map_err(|why| refusal(name, why))).transpose()?;
+
     // Sockets can be given back, and a change of the cluster cannot, so that comes last.
     if let Some(name) = of_network {
         server.endpoints.change(&before, &next).map_err(|why| refusal(name, why))?;
     }
+
     let common = server.cluster.as_ref().map(|cluster| cluster.common_among(changes, &next)).unwrap_or_default();
     let password = named(&|name| name == setting::REQUIREPASS.name()).map(|_| next.requirepass.reveal());
     let has_shared_password = share(server, &common, password).map_err(|error| {
@@ -120,6 +122,7 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
             _ => refusal(common.first().map_or(setting::REQUIREPASS.name(), |(name, _)| name), error.reason()),
         }
     })?;
+
     // The common settings come from the metadata, which may have later values by now.
     let is_own = |(name, _): &(&str, &str)| common.iter().all(|(common, _)| !common.eq_ignore_ascii_case(name));
     let own: Vec<(&str, &str)> = changes.iter().copied().filter(is_own).collect();
@@ -130,6 +133,7 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
         }
         Ok::<_, ReplyError>(next)
     })?;
+
     if let Some(tls) = tls {
         server.tls.adopt(tls);
     }

@@ -66,6 +66,7 @@ fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         notes.no_touch = false;
         notes.monitors = false;
     });
+
     state.no_touch = false;
     state.queue = None;
     transaction::forget(server, state);
@@ -95,6 +96,7 @@ fn select(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         let (min, max) = (i32::MIN, i32::MAX);
         return state.refuse(format!("ERR value is out of range, value must between {min} and {max}"));
     }
+
     match usize::try_from(index).ok().filter(|&index| index < server.config().databases) {
         None => state.refuse("ERR DB index is out of range"),
         Some(index) => {
@@ -141,6 +143,7 @@ fn hello(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             None => return state.refuse("ERR Protocol version is not an integer or out of range"),
         };
     }
+
     let mut name = None;
     let mut credentials = None;
     let mut rest = args.get(2..).unwrap_or_default();
@@ -157,22 +160,26 @@ fn hello(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             _ => return state.refuse([&b"ERR Syntax error in HELLO option '"[..], option, b"'"].concat()),
         };
     }
+
     if let Some((user, password)) = credentials
         && !authenticate(state, args[0], user, password)
     {
         return state.refuse(WRONG_PASSWORD);
     }
+
     if state.is_stranger() {
         return state.refuse(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         );
     }
+
     if let Some(name) = name
         && !client::set_name(state, name)
     {
         return Flow::Continue;
     }
+
     speak(state, protocol);
     greet(server, state);
     Flow::Continue
@@ -186,6 +193,7 @@ fn greet(server: &Server, state: &mut SessionState) {
         out.bulk(key.as_bytes());
         out.bulk(value.as_bytes());
     }
+
     out.bulk(b"proto");
     out.integer(if out.protocol == Protocol::Resp3 { 3 } else { 2 });
     out.bulk(b"id");

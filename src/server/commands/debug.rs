@@ -57,6 +57,7 @@ fn debug(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
              server.",
         );
     }
+
     let name = args[1].to_ascii_lowercase();
     match (name.as_slice(), &args[2..]) {
         (b"sleep", [seconds]) => {
@@ -223,6 +224,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             }
         })
         .collect();
+
     let mut out = Encoder::new(Protocol::Resp2);
     let mut plan = crate::command::Plan::new();
     let mut done = 0;
@@ -264,6 +266,7 @@ fn object(server: &Server, state: &mut SessionState, key: &[u8]) -> Flow {
     let Some(encoding) = String::from_utf8_lossy(&encoding).lines().nth(1).map(str::to_owned) else {
         return state.refuse("ERR no such key");
     };
+
     // Exclude the version and the checksum at the end of the payload.
     let length =
         payload.iter().position(|byte| *byte == b'\n').map_or(0, |line| payload.len().saturating_sub(line + 13));

@@ -92,17 +92,20 @@ fn describe(out: &mut Encoder, command: &Registered) {
     for position in [first, last, step] {
         out.integer(position);
     }
+
     let categories: Vec<String> = category_names(command.categories()).map(|name| format!("@{name}")).collect();
     words(out, categories.iter().map(String::as_str));
     out.set(command.tips.len());
     for tip in command.tips {
         out.bulk(tip.as_bytes());
     }
+
     let key_specs = command.key_specs();
     out.set(key_specs.len());
     for keys in &key_specs {
         describe_keys(out, keys);
     }
+
     if command.subcommands.is_empty() {
         out.set(0);
     } else {
@@ -139,6 +142,7 @@ fn describe_keys(out: &mut Encoder, keys: &KeySpec) {
         }
         Begin::Unknown => search(out, "unknown", &[]),
     }
+
     out.bulk(b"find_keys");
     match keys.find {
         Find::Range { last, step, limit } => {
@@ -184,6 +188,7 @@ fn document(out: &mut Encoder, command: &Registered) {
     if command.has(SYSCMD) {
         doc_flags.push("syscmd");
     }
+
     let texts = [
         ("summary", command.summary),
         ("since", command.since),
@@ -200,6 +205,7 @@ fn document(out: &mut Encoder, command: &Registered) {
     for (key, text) in texts {
         pair(out, key, text);
     }
+
     if !doc_flags.is_empty() {
         out.bulk(b"doc_flags");
         words(out, doc_flags.into_iter());
@@ -208,6 +214,7 @@ fn document(out: &mut Encoder, command: &Registered) {
         out.bulk(b"arguments");
         document_arguments(out, &arguments, &mut 0, command.key_specs().len());
     }
+
     if !command.subcommands.is_empty() {
         out.bulk(b"subcommands");
         out.map(command.subcommands.len());
@@ -236,6 +243,7 @@ fn document_arguments(out: &mut Encoder, list: &[Argument], keys: &mut usize, ke
         if !is_group {
             pair(out, "display_text", &argument.name);
         }
+
         if is_key {
             number(out, "key_spec_index", (*keys).min(key_specs - 1) as i64);
             *keys += 1;
@@ -247,6 +255,7 @@ fn document_arguments(out: &mut Encoder, list: &[Argument], keys: &mut usize, ke
             out.bulk(b"flags");
             words(out, flags.into_iter());
         }
+
         if is_group {
             out.bulk(b"arguments");
             document_arguments(out, &argument.arguments, keys, key_specs);
@@ -319,6 +328,7 @@ fn keys_of<'a>(request: &[&'a [u8]]) -> Result<Vec<(&'a [u8], &'static str)>, &'
     if !command.accepts(request.len()) {
         return Err("ERR Invalid number of arguments specified for command");
     }
+
     let mut keys = Vec::new();
     command.key_uses(request, &mut |at, uses| keys.push((request[at], uses)));
     if keys.is_empty() && !command.has(NO_MANDATORY_KEYS) {

@@ -27,6 +27,7 @@ fn failover(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             false => state.refuse("ERR No failover in progress."),
         };
     }
+
     match parse(server, &args[1..]).and_then(|plan| server.replication.begin_failover(plan)) {
         Ok(()) => state.ok(),
         Err(text) => state.refuse(text),

@@ -171,6 +171,7 @@ fn persistence_section(server: &Server, list: &mut FigureList) {
         let left = server.uptime().as_secs_f64() * all.saturating_sub(read) as f64 / read.max(1) as f64;
         list.field("loading_eta_seconds", Decimal(left, 0));
     }
+
     let saves = server.saves.progress();
 let now = server.env.now();
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
@@ -184,6 +185,7 @@ let now = server.env.now();
     list.gauge("rdb_current_bgsave_time_sec", seconds(saves.began.map(|began| now.since(began))),
         "Seconds since the running snapshot began, or -1.").named(&["rdb_current_bgsave_duration_sec"]);
     list.counter("rdb_saves", saves.saves, "Snapshots written.");
+
     // Nothing forks here, so nothing is copied on writes.
     list.zeros(&["rdb_last_cow_size", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
     list.zeros(&["module_fork_in_progress", "module_fork_last_cow_size"]);
@@ -200,6 +202,7 @@ let now = server.env.now();
         let counts = vec![("keys", left_out.keys.into()), ("commands", left_out.commands.into())];
         list.field(format!("aidb_left_out_{}", left_out.name), Parts(counts));
     }
+
     list.field("aidb_left_out_index_commands", modules.index_commands());
     list.field("aidb_bloom_filters_with_local_defaults", modules.guessed_filters());
     let report = server.backend.appending().report();
@@ -216,6 +219,7 @@ let now = server.env.now();
     list.field("aof_rewrites_consecutive_failures", report.failures);
     list.gauge("aof_last_write_status", Status(!refuses, "ok", "err"), "0 while the disk refuses writes or syncs, else 1.");
     list.field("aof_last_cow_size", 0);
+
     if let Some((bytes, base)) = report.bytes.or(server.backend.log_bytes().map(|bytes| (bytes, 0))) {
         list.gauge("aof_current_size", bytes, "Bytes in the log of writes.").named(&["aof_current_size_bytes"]);
         list.gauge("aof_base_size", base, "Bytes of the append-only file after its last load or rewrite.").named(&["aof_base_size_bytes"]);

@@ -93,6 +93,7 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         _ if events.is_empty() => format!("Nothing has taken {threshold} milliseconds since the last reset.\n"),
         _ => format!("Since the last reset these have taken {threshold} milliseconds and more:\n"),
     };
+
     for (name, event) in &events {
         let count = event.samples.len();
         let mean = event.samples.iter().map(|sample| sample.millis).sum::<u64>() / count.max(1) as u64;
@@ -113,6 +114,7 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             _ => "SLOWLOG GET shows which commands: one of them may touch many elements.\n",
         };
     }
+
     if let Some(copy) = server.saves.copy_under_way() {
         text += &format!("{copy} is being written now, which takes time of processor and device from clients.\n");
     }
@@ -131,6 +133,7 @@ fn histogram(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
             named.iter().any(|named| named == name || *named == container)
         });
     }
+
     state.out.map(calls.len());
     for (name, calls) in calls {
         state.out.bulk(name.as_bytes());

@@ -56,11 +56,13 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     if used.buffers > used.total() / 4 && used.buffers > 64 << 20 {
         text += "- Clients have much of it for input and output: CLIENT LIST names them in `tot-mem`.\n";
     }
+
     if let Some(copy) = server.saves.copy_under_way() {
         text += &format!(
             "- {copy} is being written: until its end, values that change meanwhile are kept as they were too.\n"
         );
     }
+
     if text.is_empty() {
         text += "Nothing is wrong with the use of memory.\n";
     }
@@ -95,6 +97,7 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         ("allocator.active", allocator.active),
         ("allocator.resident", allocator.resident),
     ];
+
     let percent = |part: u64, of: u64| 100.0 * part as f64 / of.max(1) as f64;
     let signed = [
         ("allocator-fragmentation.bytes", over(allocator.active, allocator.allocated)),
@@ -102,6 +105,7 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         ("rss-overhead.bytes", over(resident, allocator.resident)),
         ("fragmentation.bytes", over(resident, used.total())),
     ];
+
     let ratio = |a: u64, b: u64| a as f64 / b.max(1) as f64;
     let broken = [
         ("dataset.percentage", percent(used.data, used.total())),
@@ -116,6 +120,7 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         state.out.bulk(name.as_bytes());
         state.out.integer(number);
     }
+
     for (name, number) in broken {
         state.out.bulk(name.as_bytes());
         state.out.double(number);

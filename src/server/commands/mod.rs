@@ -61,6 +61,7 @@ pub(crate) static COMMANDS: LazyLock<Commands> = LazyLock::new(|| {
         transaction::COMMANDS,
         wait::COMMANDS,
     ];
+
     let data = Registry::new(&[])
         .and(command::COMMANDS, Dispatch::Data)
         .and(&[crate::server::script::run::COMMANDS], Dispatch::Data);

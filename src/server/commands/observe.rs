@@ -105,6 +105,7 @@ fn reply_newest(log: &SlowLog, state: &mut SessionState, count: Option<&[u8]>) -
     let entries = log.newest(count);
     let out = &mut state.out;
     out.array(entries.len());
+
     for SlowCommand { id, at, amount, args, peer, name } in entries {
         out.array(6);
         out.integer(id as i64);
@@ -191,6 +192,7 @@ fn record(server: &Server, state: &mut SessionState, execution: &Execution<'_>) 
     if is_shown(server, command) {
         server.monitors.show(at, state.db, &state.client.peer, &args);
     }
+
     for Called { db, command, args, took } in *called {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let args = without_secrets(command, &args);
@@ -209,6 +211,7 @@ fn record(server: &Server, state: &mut SessionState, execution: &Execution<'_>) 
             log.note(&args, entry(bytes));
         }
     }
+
     if is_slow(server, command, *took) {
         let entry = entry(micros(*took));
         if *waits {
@@ -242,6 +245,7 @@ fn without_secrets<'a>(command: &str, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
         "acl|setuser" | "acl|getuser" | "acl|deluser" => 2..args.len(),
         _ => return args.to_vec(),
     };
+
     // In `CONFIG SET`, every second argument is a value. Hide passwords only.
     let is_shown = |at: usize| command == "config|set" && (at.is_multiple_of(2) || !is_password(args[at - 1]));
     let show = |(at, arg): (usize, &&'a [u8])| if secret.contains(&at) && !is_shown(at) { HIDDEN } else { *arg };

@@ -79,6 +79,7 @@ fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if !rest.is_empty() {
         return state.refuse(SYNTAX);
     }
+
     let mut asks_for_condition = false;
     for [option, value] in pairs {
         let replica = &mut state.replica;
@@ -121,6 +122,7 @@ fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             _ => return state.refuse([&b"ERR Unrecognized REPLCONF option: "[..], option].concat()),
         }
     }
+
     if asks_for_condition {
         state.out.simple(&server.replication.own_condition().reply());
         return Flow::Continue;

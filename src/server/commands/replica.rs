@@ -28,6 +28,7 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         Ok(master) => master,
         Err(text) => return state.refuse(text),
     };
+
     // Tools repeat this command. For a link that is up it decides nothing.
     let linked = server.replication.replica.role().filter(|(_, state, _)| *state == LinkState::Up);
     let is_choice = master.is_some() && linked.map(|(linked, ..)| linked) != master;

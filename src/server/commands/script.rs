@@ -124,6 +124,7 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
     if let Err(why) = compiled {
         return state.refuse(format!("ERR Error compiling script (new function): {why}"));
     }
+
     server.scripts.bodies.lock().keep(&body, true);
     state.out.bulk(body.digest.as_bytes());
     Flow::Continue
@@ -147,6 +148,7 @@ fn load_library(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Fl
     if let Some(unknown) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
         return state.refuse([b"ERR Unknown option given: ", *unknown].concat());
     }
+
     let library = match server.scripts.read_library(code) {
         Ok(library) => library,
         Err(text) => return state.refuse(text),
@@ -239,6 +241,7 @@ fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             return state.refuse([b"ERR Unknown argument ", *option].concat());
         }
     }
+
     let libraries = server.scripts.libraries();
     let wanted = |library: &&Arc<Library>| {
         let name = library.name.to_ascii_lowercase();
@@ -259,6 +262,7 @@ fn describe(state: &mut SessionState, library: &Library, with_code: bool) {
         out.bulk(key);
         out.bulk(value);
     }
+
     out.bulk(b"functions");
     out.array(library.functions.len());
     for function in &library.functions {
@@ -270,12 +274,14 @@ fn describe(state: &mut SessionState, library: &Library, with_code: bool) {
             Some(text) => out.bulk(text),
             None => out.null(),
         }
+
         out.bulk(b"flags");
         out.set(function.flags.len());
         for flag in &function.flags {
             out.simple(flag);
         }
     }
+
     if with_code {
         out.bulk(b"library_code");
         out.bulk(&library.text);
@@ -301,6 +307,7 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             out.integer(HostEnv.now().since(run.since).as_millis() as i64);
         }
     }
+
     let libraries = server.scripts.libraries();
     out.bulk(b"engines");
     out.map(1);

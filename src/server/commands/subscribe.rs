@@ -118,6 +118,7 @@ fn leave(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &st
     for (name, count) in all.iter().zip(counts) {
         confirm(state, word, Some(name), count);
     }
+
     if all.is_empty() {
         confirm(state, word, None, count(state, kind));
     }
@@ -178,6 +179,7 @@ pub(crate) fn refusal(state: &SessionState, name: &str) -> Option<String> {
         "quit",
         "reset",
     ];
+
     let listens = state.out.protocol == Protocol::Resp2 && !state.subscriptions.is_empty();
     (listens && !ALLOWED.contains(&name)).then(|| {
         format!(

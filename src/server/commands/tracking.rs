@@ -113,12 +113,14 @@ fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice),
             _ => return Err(SYNTAX),
         };
     }
+
     if !targets.broadcast && !targets.prefixes.is_empty() {
         return Err("ERR PREFIX option requires BCAST mode to be enabled");
     }
     if targets.broadcast && (opt_in || opt_out) {
         return Err("ERR OPTIN and OPTOUT are not compatible with BCAST");
     }
+
     match (opt_in, opt_out) {
         (true, true) => Err("ERR You can't use both OPTIN mode and OPTOUT mode"),
         (true, false) => Ok((targets, Choice::OptIn)),
@@ -159,6 +161,7 @@ pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -
         }
         _ => return state.refuse(SYNTAX),
     }
+
     if let Some((before, chosen)) = &state.tracks.on {
         if before.broadcast != targets.broadcast {
             return state.refuse(
@@ -166,12 +169,14 @@ pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -
                  with a different mode.",
             );
         }
+
         if matches!((chosen, choice), (Choice::OptIn, Choice::OptOut) | (Choice::OptOut, Choice::OptIn)) {
             return state.refuse(
                 "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it \
                  with a different mode.",
             );
         }
+
         if let Some(text) = overlap(&before.prefixes, &targets.prefixes) {
             return state.refuse(text);
         }
@@ -180,6 +185,7 @@ pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -
     } else if let Some(text) = overlap(&[], &targets.prefixes) {
         return state.refuse(text);
     }
+
     if targets.broadcast && args[3..].iter().all(|arg| !arg.eq_ignore_ascii_case(b"prefix")) {
         targets.prefixes.push(Vec::new());
     }
@@ -226,12 +232,14 @@ pub(super) fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Fl
         flags.extend(targets.no_loop.then_some("noloop"));
         flags.extend(server.tracking.is_broken(client.id).then_some("broken_redirect"));
     }
+
     out.map(3);
     out.bulk(b"flags");
     out.set(flags.len());
     for flag in &flags {
         out.bulk(flag.as_bytes());
     }
+
     out.bulk(b"redirect");
     out.integer(tracks.on.as_ref().map_or(-1, |(targets, _)| targets.redirect as i64));
     out.bulk(b"prefixes");

@@ -158,6 +158,7 @@ fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     for key in &args[1..] {
         plan.add_key(key);
     }
+
     let mut batch = match state.turn.hold(databases, &mut plan) {
         Ok(held) => databases.begin_with(held, &mut plan, state.context(server)),
         Err(why) => return state.locked_out(why),
@@ -167,6 +168,7 @@ fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         if watching.keys.iter().any(|watched| watched.db == state.db && watched.key == *key) {
             continue;
         }
+
         watching.group = state.group;
         match batch.watch(state.db, key, &watching.watch) {
             Ok(watched) => {
@@ -251,6 +253,7 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     {
         return state.refuse(format!("EXECABORT Transaction discarded because of: {}", refusal.text()));
     }
+
     if server.backend.lacks_space() && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
         return state.refuse(format!("EXECABORT Transaction discarded because of: {}", Failure::LACKS_SPACE.text()));
     }
@@ -262,12 +265,14 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     if room.locks_all {
         plan.add_all();
     }
+
     let flow = loop {
         match attempt(server, state, &requests, &mut plan, context) {
             Some(flow) => break flow,
             None => plan.widen(),
         }
     };
+
     server.memory.evict_after(context, room);
     let flushes = requests.iter().any(|(command, _)| command.name == "flushall");
     if flow == Flow::Continue && server.saves.has_to_save(&plan, flushes) { Flow::Run(Task::Emptied) } else { flow }
@@ -286,11 +291,13 @@ fn attempt(
         Ok(held) => held,
         Err(why) => return Some(state.locked_out(why)),
     };
+
     // Session commands take effect at once, and data commands only with the commit.
     let has_session_commands = requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Session(_)));
     if has_session_commands && !state.client.begin_effects() {
         return Some(Flow::Close);
     }
+
     state.gather();
     let mut batch = databases.begin_with(held, plan, context);
     batch.read_clock(may_reach(requests), &|| server.now_us());
@@ -301,6 +308,7 @@ fn attempt(
         state.out.null_array();
         return Some(Flow::Continue);
     }
+
     batch.warm(state.db);
     let db = state.db;
     let mut flow = Flow::Continue;
@@ -308,6 +316,7 @@ fn attempt(
     state.messages = Some(Vec::new());
     let mut calls = Vec::new();
     let mut traces = Vec::new();
+
     for (command, args) in requests {
         let errors = state.out.errors();
         let began = server.env.now();
@@ -329,6 +338,7 @@ fn attempt(
                 other => flow = other,
             },
         }
+
         for message in state.messages.iter_mut().flat_map(std::mem::take) {
             batch.publish(message.into());
         }
@@ -337,17 +347,20 @@ fn attempt(
         calls.push((command.name, one));
         traces.push((state.out.len().saturating_sub(start), batch.take_called()));
     }
+
     if !has_session_commands && !state.client.begin_effects() {
         state.out.truncate(state.reply_at);
         state.messages = None;
         return Some(Flow::Close);
     }
+
     note(server, state, requests, &calls, &traces);
     // Keys that have expired meanwhile serve no blocked client.
     batch.read_clock(false, &|| server.now_us());
     batch.serve(0);
     server.tracking.read(state.client.id, batch.take_reads());
     let ran_write_command = batch.ran_write_command();
+
     // Any node runs a transaction without data, and it may never lead `state.group`.
     let has_group = !server.is_divided()
         || !state.watching.keys.is_empty()

@@ -114,6 +114,7 @@ fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Fl
         Some(cluster) => cluster.copies(&cluster.written()),
         None => wanted.replicas(server),
     };
+
     // The first replica may have connected a moment ago, before the stream begins.
     let has_replicas = databases.stream().is_on() || !server.replication.replicas.is_empty();
     if copies < wanted.copies && may_wait && has_replicas {
@@ -141,6 +142,7 @@ fn wait(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
              to be writable (which is not the default) writes to replicas are just local and are not propagated.",
         );
     }
+
     let Some(copies) = integer(args[1]) else { return state.refuse(NOT_INTEGER) };
     match timeout(args[2]) {
         Err(text) => state.refuse(text),
@@ -170,6 +172,7 @@ fn waitaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
              not propagated.",
         );
     }
+
     if server.cluster.is_some() {
         return count_copies(server, state, Wanted { copies, timeout, own: Some(true), offset: 0 });
     }

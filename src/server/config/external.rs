@@ -87,6 +87,7 @@ impl Config {
             if !self.get(password).is_empty() {
                 return Err(failure!("{} and {file} are both set: leave one out", password.name));
             }
+
             let line = only_line(env, Path::new(&path)).map_err(|why| failure!("{file} {path}: {why}"))?;
             if line.trim() != line {
                 self.sources.warnings.push(format!(

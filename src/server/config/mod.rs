@@ -273,6 +273,7 @@ impl Config {
             }
             SettingKind::Text => value.to_owned(),
         };
+
         if parameter.name == setting::DBFILENAME.name() && (value.is_empty() || value.contains('/')) {
             return Err("dbfilename can't be a path, just a filename".to_owned());
         }
@@ -283,6 +284,7 @@ impl Config {
         if is_period && value.trim().parse().is_ok_and(|seconds: u32| seconds > 0) {
             self.sources.periods_without_unit.insert(parameter.name);
         }
+
         self.sources.replaced.remove(parameter.name);
         if number != given {
             self.sources.replaced.insert(parameter.name, number);
@@ -467,6 +469,7 @@ impl Config {
         if target.is_empty() && self.value(setting::BACKUP_RESTORE_IF_EMPTY) {
             return Err("backup-restore-if-empty: name the place of the backups with --backup-target".to_owned());
         }
+
         let in_cluster = self.is_in_cluster();
         if self.value(setting::CLUSTER_NODES).is_empty() && !self.value(setting::CLUSTER_LOAD).is_empty() {
             return Err("cluster-load: a cluster begins with that data; --cluster-nodes lists its nodes".to_owned());
@@ -474,27 +477,32 @@ impl Config {
         if self.value(setting::CLUSTER_RECOVER) && self.value(setting::CLUSTER_NODES).is_empty() {
             return Err("cluster-recover: a new cluster begins here; --cluster-nodes lists its nodes".to_owned());
         }
+
         if !self.value(setting::CLUSTER_RECOVER) && !self.value(setting::CLUSTER_RECOVER_WITH).is_empty() {
             return Err(
                 "cluster-recover-with: only a recovery reads those directories; add --cluster-recover".to_owned()
             );
         }
+
         if in_cluster && self.engine == EngineKind::Memory {
             return Err(
                 "a cluster has its data on disk: leave out --engine memory, or add --engine aidb to a redis.conf"
                     .to_owned(),
             );
         }
+
         if in_cluster && self.value(setting::REPLICAOF).is_some() {
             return Err(
                 "replicaof: leave it out; the command REPLICAOF makes a running cluster follow a server".to_owned()
             );
         }
+
         if in_cluster && self.value(setting::BIND_SOURCE_ADDR).is_some() {
             return Err("bind-source-addr: the system chooses the address from which a node of a cluster connects; \
                         leave it out, and set the route there"
                 .to_owned());
         }
+
         let MaxMemory { bytes, policy, .. } = self.max_memory();
         if self.engine == EngineKind::Aidb && bytes > 0 && policy.by != By::Nothing {
             return Err(
@@ -521,12 +529,14 @@ impl Config {
             {
                 return refuse("duplicate parameter");
             }
+
             let is_immutable = parameter.effect == Effect::AtStart;
             // Redis can change it, so setting the current value must succeed.
             let is_unchanged = parameter.name == "dir" && value == self.get(parameter);
             if is_immutable && !is_unchanged {
                 return refuse("can't set immutable config");
             }
+
             next.set(name, value).map_err(|why| (name.to_owned(), Some(why)))?;
             if ["port", "bind"].contains(&parameter.name)
                 && next.get(parameter) != self.get(parameter)
@@ -564,6 +574,7 @@ mod tests {
             assert_eq!(config.get(Parameter::find(name).unwrap()), used);
             assert!(config.warnings().iter().any(|warning| warning.starts_with(&format!("{name}: {used} is used"))));
         }
+
         config.set("hz", "100").unwrap();
         assert!(!config.warnings().iter().any(|warning| warning.starts_with("hz")));
         for (name, given) in [

@@ -22,6 +22,7 @@ impl Config {
         if self.value(setting::COMPATIBLE_WITH) == Some(Release::V0_1_0) {
             return BTreeMap::new();
         }
+
         let usual = Config { engine: self.engine, ..Config::default() };
         let is_recorded = |parameter: &&Parameter| match (parameter.name, self.engine) {
             _ if self.is_in_cluster() => false,
@@ -51,6 +52,7 @@ impl Config {
         if self.is_in_cluster() || disk.open(&path, OpenMode::Read).is_err() || self.has_file(INCOMPLETE) {
             return Ok(());
         }
+
         let failed = |why: &dyn std::fmt::Display| failure!("{}: {why}", path.display());
         let text = String::from_utf8_lossy(&read_file(disk, &path).map_err(|error| failed(&error))?).into_owned();
         let lines = || {
@@ -61,6 +63,7 @@ impl Config {
         let mut restored = Config { data_dir: self.data_dir.clone(), ..Config::default() };
         lines().try_for_each(|(parameter, value)| restored.set(parameter.name, value)).map_err(|why| failed(&why))?;
         let takes_all = restored.has_data() && self.needs_settings_of(&restored)?;
+
         for (parameter, value) in
             lines().filter(|(parameter, _)| takes_all || ["appendfsync", "databases"].contains(&parameter.name))
         {
@@ -69,6 +72,7 @@ impl Config {
                 self.set(parameter.name, value)?;
             }
         }
+
         self.validate()?;
         let Some(rest) = text.strip_prefix(UNUSED_LINE) else { return Ok(()) };
         if self.engine == EngineKind::Memory && !self.has_data() {
@@ -79,6 +83,7 @@ impl Config {
                 _ => {}
             }
         }
+
         // Ignore the result: a server in memory may start from a disk that is read-only.
         let _ = disk.sync_dir(&self.data_dir).and_then(|()| write_file_atomic(disk, &path, rest.as_bytes()));
         Ok(())
@@ -90,6 +95,7 @@ impl Config {
             let has_chosen = self.has(setting::SAVE.parameter) || self.has(setting::APPENDONLY.parameter);
             return Ok(!has_chosen && !self.logs_writes() && self.save_points.is_empty());
         }
+
         match (self.has(setting::ENGINE.parameter), self.has_data()) {
             // An RDB file beside data on disk is only an export.
             (false, has_data) => Ok(!has_data || self.engine == EngineKind::Memory),

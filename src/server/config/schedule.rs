@@ -151,6 +151,7 @@ mod tests {
             config.set(name, value).unwrap();
             assert_eq!(retention(&config), expected);
         }
+
         for value in ["", "-1", "12m", "0d", "7 4w"] {
             assert!(config.set("backup-keep", value).is_err(), "{value}");
         }

@@ -44,6 +44,7 @@ pub(super) fn serves_clients(server: &Server) -> Verdict {
     } else {
         has_data(server)?;
     }
+
     unless(server.clients.len() >= server.config().maxclients, "maxclients is reached")?;
     unless(server.scripts.busy().is_some(), "a script runs for too long")?;
     unless(server.pause.holds(&server.env, || false), "clients are paused")
@@ -73,11 +74,13 @@ pub(super) fn serves_all(server: &Server) -> Verdict {
     is_alive(server)?;
     let state = server.health().state;
     unless(!state.is_ready(), describe(state))?;
+
     // In a cluster, the disks of other nodes may be full.
     unless(server.backend.refuses_writes() || server.backend.lacks_space(), describe(HealthState::Full))?;
     if server.replication.follows() {
         return Ok(());
     }
+
     unless(server.saves.refuses_writes(), "writes are refused, since the last snapshot has failed")?;
     unless(server.backend.databases().lacks_replicas(), "writes are refused by min-replicas-to-write")?;
     unless(server.memory.is_used_up(), "writes are refused by maxmemory")?;

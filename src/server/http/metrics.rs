@@ -25,6 +25,7 @@ pub(super) fn text(server: &Server, fields: &FigureList) -> String {
             None => show(&mut redis, &figure.name, figure),
         }
     }
+
     show_instance(&mut redis, server, fields);
     show_commands(&mut redis, server);
     show_replicas(&mut redis, fields);
@@ -66,6 +67,7 @@ fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
     );
     let seconds = slowest.map_or(0.0, |slow| slow.amount as f64 / 1e6);
     text.gauge("last_slow_execution_duration_seconds", "Seconds that the last slow command took.", seconds);
+
     for (name, part, help) in [
         ("db_keys", "keys", "Keys in a database."),
         ("db_keys_expiring", "expires", "Keys with an expiry in a database."),
@@ -77,6 +79,7 @@ fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
             text.series(name, &[("db", &format!("db{db}"))], count);
         }
     }
+
     text.head("errors_total", "Error replies with a code.", COUNTER);
     // A script may begin its error with any data.
     for (code, errors) in server.stats.error_codes() {
@@ -111,6 +114,7 @@ fn show_commands(text: &mut Exposition, server: &Server) {
         }
         totals(text, "commands_latencies_usec", command, calls);
     }
+
     text.head("latency_percentiles_usec", "Microseconds of calls at a percentile.", "summary");
     for (command, calls) in timed() {
         for percent in [50.0, 99.0, 99.9] {

@@ -129,12 +129,14 @@ async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAd
             "protected mode refuses other machines: set a password, or protected-mode no",
         );
     }
+
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         return line(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are served");
     }
     if !request.body().is_end_stream() {
         return line(StatusCode::PAYLOAD_TOO_LARGE, "a request has no body");
     }
+
     let checked = |check: health::Verdict| check.map(|()| (TEXT, "ok\n".to_owned()));
     let content = match request.uri().path() {
         "/healthz" => checked(health::is_alive(&server)),
@@ -148,6 +150,7 @@ async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAd
         "/" => documents(server).await.map(|all| ("text/html; charset=utf-8", all.page.clone())),
         _ => return line(StatusCode::NOT_FOUND, "the paths are /, /metrics, /healthz, /readyz and /stopz"),
     };
+
     match content {
         Ok((kind, body)) => response(StatusCode::OK, kind, body),
         Err(why) => line(StatusCode::SERVICE_UNAVAILABLE, why),
@@ -159,6 +162,7 @@ async fn documents(server: Arc<Server>) -> Result<Arc<Documents>, &'static str> 
     if let Some(fresh) = last.as_ref().filter(|last| Instant::now() < last.made + FRESH_TIME) {
         return Ok(fresh.clone());
     }
+
     // The thread has the lock, since it may outlive this connection.
     let made = unblock("figures", move || {
         let mut fields = info::figures(&server);

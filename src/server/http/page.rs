@@ -181,6 +181,7 @@ fn cards(server: &Server, fields: &FigureList) -> String {
         ("sent", rate("instantaneous_output_kbps")),
         ("error replies", plain("total_error_replies")),
     ];
+
     let data = [
         ("keys", Some(count(keys as f64))),
         ("of which led here", divided.map(|_| count(served as f64))),
@@ -190,6 +191,7 @@ fn cards(server: &Server, fields: &FigureList) -> String {
         ("memory in use", bytes("used_memory")),
         ("resident memory", bytes("used_memory_rss")),
     ];
+
     let disk = [
         ("tables", bytes("aidb_disk_table_bytes")),
         ("free", bytes("aidb_disk_free_bytes")),
@@ -199,6 +201,7 @@ fn cards(server: &Server, fields: &FigureList) -> String {
         ("scrub", (fields.text("aidb_scrub_in_progress") == "1").then(|| "running".to_owned()).or(scrubbed)),
         ("repairs", plain("aidb_disk_repairs")),
     ];
+
     let backups = [
         ("schedule", Some(schedule)),
         ("next", Schedule::of(&config).map(|of| format!("in {}", time(of.left_ms(server.now_ms()) / 1000)))),

@@ -42,12 +42,14 @@ impl Trends {
         for of in server.stats.calls().into_values() {
             calls.add(of);
         }
+
         let mut samples = self.0.lock();
         let Some((then, earlier, synced)) = samples.totals.replace((now, calls, syncs)) else { return };
         let timed = calls.histogram.since(&earlier.histogram);
         if samples.values.len() == SAMPLES_MAX {
             samples.values.pop_front();
         }
+
         samples.values.push_back([
             calls.calls.saturating_sub(earlier.calls) as f64 / now.since(then).as_secs_f64().max(0.001),
             if timed.calls() == 0 { 0.0 } else { timed.percentile(99.0) },

@@ -104,6 +104,7 @@ impl Event {
         text += &"-".repeat(80);
         text.push('\n');
         let height = |millis: u64| 1 + (millis - low) * (GRAPH_LINES - 1) / (high - low).max(1);
+
         for line in (1..=GRAPH_LINES).rev() {
             let mark = |millis| match height(millis) {
                 height if height == line => '_',
@@ -113,6 +114,7 @@ impl Event {
             text += millis().map(mark).collect::<String>().trim_end();
             text.push('\n');
         }
+
         let ages: Vec<Vec<char>> =
             self.samples.iter().map(|sample| age(now.saturating_sub(sample.at)).chars().collect()).collect();
         for line in 0..ages.iter().map(Vec::len).max().unwrap_or(0) {
@@ -205,6 +207,7 @@ mod tests {
         for (at, millis) in [(1, 5), (1, 9), (1, 7), (3, 20)] {
             log.add("command", Sample { at, millis });
         }
+
         log.add("expire-cycle", Sample { at: 1, millis: 1 });
         let event = log.events()["command"].clone();
         assert_eq!((event.samples.len(), event.samples[0].millis, event.millis_max), (2, 9, 20));

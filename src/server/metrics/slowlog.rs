@@ -127,6 +127,7 @@ mod tests {
         for number in 0..3u8 {
             log.note(&[b"get", &[number]], entry(10));
         }
+
         let ids: Vec<u64> = log.newest(10).iter().map(|entry| entry.id).collect();
         assert_eq!((ids, log.len()), (vec![2, 1], 2));
         log.reset();

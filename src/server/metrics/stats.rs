@@ -187,6 +187,7 @@ impl Stats {
         for counter in all {
             counter.set(0);
         }
+
         for by_name in &self.by_name {
             *by_name.lock() = ByName::default();
         }

@@ -112,6 +112,7 @@ pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Boun
             .find(|kind| address.port() == config.value(kind.setting()))
             .unwrap_or(PortKind::Plain)
     };
+
     let addressed = passed.into_iter().filter_map(|listener| Some((Listener::local_addr(&listener).ok()?, listener)));
     let of_passed = |(address, listener)| {
         let endpoint = Endpoint { address, kind: kind(address), only_v6: false, is_optional: false };
@@ -260,6 +261,7 @@ impl Endpoints {
             // Port 0 would now stand for any free port, which nobody has asked for.
             return Err("clients would have no port: set port as well".into());
         }
+
         let mut open = self.0.lock();
         let Some((Some(server), serving)) = open.as_mut().map(|open| (open.server.upgrade(), &mut open.serving)) else {
             return Err("the program around this server has given it its addresses".into());
@@ -275,6 +277,7 @@ impl Endpoints {
             close(&mut old);
             bound = bind_all(&missing, next, false);
         }
+
         let start = |bound: Vec<Bound>| bound.into_iter().filter_map(|bound| Serving::start(&server, bound));
         let result = match bound {
             Ok(bound) => {
@@ -290,6 +293,7 @@ impl Endpoints {
                 Err(refusal.text)
             }
         };
+
         kept.sort_by_key(|known| known.endpoint.kind);
         *serving = kept;
         drop(open);

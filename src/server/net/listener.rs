@@ -53,6 +53,7 @@ pub(super) async fn accept_for<C, F: Future<Output = io::Result<C>>>(
         };
         accept_each(accept, count).await;
     };
+
     tokio::select! {
         biased;
         () = server.stopping.wait() => {}

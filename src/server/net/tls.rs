@@ -33,6 +33,7 @@ pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpS
         // This connection has one of the last file descriptors: close it at once.
         return server.stats.rejected.add(1);
     }
+
     let server = server.clone();
     Host::spawn("handshake", async move {
         let handshaken = tokio::select! {

@@ -52,6 +52,7 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
     if name.is_empty() {
         return Ok(None);
     }
+
     let path = HostEnv.disk().absolute(Path::new(&name));
     make_way(&path)?;
     let failed = |error: std::io::Error| format!("cannot listen on {name}: {error}; see unixsocket");
@@ -62,6 +63,7 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
         let refused = |error| format!("cannot give {name} to the group {group}: {error}; see unixsocketgroup");
         rustix::fs::chown(&local.path, None, Some(group_id(&group)?)).map_err(refused)?;
     }
+
     let FileMode(mode) = config.value(setting::UNIXSOCKETPERM);
     if mode != 0 {
         rustix::fs::chmod(&local.path, Mode::from_raw_mode(mode)).map_err(|error| failed(error.into()))?;

@@ -40,6 +40,7 @@ pub fn log_line(level: Level, message: &str) -> String {
         Level::DEBUG => "verbose",
         _ => "debug",
     };
+
     match is(LogFormat::Json) {
         true => format!(r#"{{"timestamp":"{time}","pid":{pid},"level":"{level}","message":{message}}}"#),
         false => format!("timestamp={time} pid={pid} level={level} message={message}"),

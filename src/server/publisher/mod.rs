@@ -106,6 +106,7 @@ impl Publisher {
         if plan.messages().is_empty() && self.notifier.settings.events().is_empty() {
             return;
         }
+
         let mut posts = Vec::new();
         for notice in plan.notices() {
             match notice {
@@ -115,6 +116,7 @@ impl Publisher {
                 Notice::Message(message) => posts.push(Post { is_event: false, message: message.clone().into() }),
             }
         }
+
         planted!(HostEnv, "cluster_event_before_commit" => return self.send(&posts));
         match &self.cluster {
             _ if posts.is_empty() => {}

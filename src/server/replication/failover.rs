@@ -86,6 +86,7 @@ impl Replication {
         if self.replicas.is_empty() {
             return Err("ERR FAILOVER requires connected replicas.");
         }
+
         if plan.forces && (plan.until.is_none() || plan.target.is_none()) {
             return Err("ERR FAILOVER with force option requires both a timeout and target HOST and IP.");
         }
@@ -94,6 +95,7 @@ impl Replication {
         if plan.target.as_ref().is_some_and(|(host, port)| !is_target((host, port))) {
             return Err("ERR FAILOVER target HOST and PORT is not a replica.");
         }
+
         self.pause.begin(PauseCause::Failover, Whom::Writers, self.env.now().after(PATIENCE));
         *step = Step::WaitingForSync(plan);
         drop(step);
@@ -128,6 +130,7 @@ impl Replication {
             *self.failover.0.lock() = Step::None;
             self.pause.end(PauseCause::Failover);
         };
+
         match step {
             Step::None => {}
             Step::WaitingForSync(plan) => {
@@ -138,6 +141,7 @@ impl Replication {
                 let ready = replicas.find(|(host, port, acked)| *acked >= written && is_wanted(host, *port));
                 let target = ready.filter(|_| is_drained).map(|(host, port, _)| (host, port));
                 let forced = || plan.target.clone().filter(|_| plan.forces && is_late(&plan));
+
                 if let Some(target) = target.or_else(forced) {
                     self.env.reached("server.failed_over");
                     tracing::info!("failover: {}:{} becomes the master", target.0, target.1);

@@ -33,6 +33,7 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
         },
         _ => Ok(problem),
     })?;
+
     define(lua, host, "locate", locate)?;
     define(lua, host, "fits", |_, pattern: mlua::LuaString| Ok(fits_stack(&pattern.as_bytes())))?;
     define(lua, host, "clock", |_, ()| Ok(HostEnv.now().0 as f64 / 1e9))?;
@@ -139,6 +140,7 @@ fn define_log(lua: &Lua, redis: &Table) -> mlua::Result<()> {
         for word in words {
             text.extend(lua.coerce_string(word.clone())?.map(|word| word.to_string_lossy()));
         }
+
         let text = text.join(" ");
         match number_at(&args, 1, "log")? as i64 {
             0 => tracing::trace!("script: {text}"),
@@ -157,6 +159,7 @@ fn redis(lua: &Lua, control: &Arc<Control>) -> mlua::Result<Table> {
     for (name, value) in [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_REPLICA", 2), ("REPL_SLAVE", 2), ("REPL_ALL", 3)] {
         redis.raw_set(name, value)?;
     }
+
     define(lua, &redis, "sha1hex", |lua, args: Args| {
         let [value] = &args[..] else { return refuse("wrong number of arguments") };
         let text = lua.coerce_string(value.clone())?;
@@ -171,6 +174,7 @@ fn redis(lua: &Lua, control: &Arc<Control>) -> mlua::Result<Table> {
         let coded = text.contains(&b' ');
         Ok(error_table(lua, &if coded { text.to_vec() } else { [b"ERR ", text].concat() })?)
     })?;
+
     define(lua, &redis, "status_reply", |lua, args: Args| {
         let [Value::String(text)] = &args[..] else {
             return Ok(error_table(lua, b"ERR wrong number or type of arguments")?);
@@ -179,6 +183,7 @@ fn redis(lua: &Lua, control: &Arc<Control>) -> mlua::Result<Table> {
         table.raw_set("ok", text)?;
         Ok(table)
     })?;
+
     let protocol = control.clone();
     define(lua, &redis, "setresp", move |_, args: Args| {
         if args.len() != 1 {
@@ -190,6 +195,7 @@ fn redis(lua: &Lua, control: &Arc<Control>) -> mlua::Result<Table> {
         }
         Ok(())
     })?;
+
     define(lua, &redis, "set_repl", |_, args: Args| {
         if args.len() != 1 {
             return refuse("redis.set_repl() requires two arguments.");
@@ -200,6 +206,7 @@ fn redis(lua: &Lua, control: &Arc<Control>) -> mlua::Result<Table> {
             _ => refuse("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
         }
     })?;
+
     define(lua, &redis, "replicate_commands", |_, _: Args| Ok(true))?;
     define(lua, &redis, "breakpoint", |_, _: Args| Ok(false))?;
     define(lua, &redis, "debug", |_, _: Args| Ok(()))?;

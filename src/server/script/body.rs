@@ -46,6 +46,7 @@ impl Body {
         if engine != b"#!lua" {
             return Err([b"ERR Unexpected engine in script shebang: ", &engine[..]].concat());
         }
+
         let mut writes = true;
         let mut allows_oom = false;
         for word in options {
@@ -106,6 +107,7 @@ impl Bodies {
             Some(_) => return,
             None => {}
         }
+
         let used = (!stays).then(|| {
             self.clock += 1;
             self.evaluated.insert(self.clock, body.digest.clone());
@@ -151,10 +153,12 @@ mod tests {
         for number in 1..=EVALUATED_MAX {
             bodies.keep(&body(number), false);
         }
+
         assert!(bodies.get(&digest(1)).is_some());
         bodies.keep(&body(EVALUATED_MAX + 1), false);
         let known = [0, 1, 2, 3].map(|number| bodies.get(&digest(number)).is_some());
         assert_eq!(known, [true, true, false, true]);
+
         // Loading an evaluated script protects it from eviction.
         bodies.keep(&body(3), true);
         for number in 1000..2000 {

@@ -95,6 +95,7 @@ fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
             _ => return take(Err("ERR Lua redis lib command arguments must be strings or integers")),
         }
     }
+
     for (at, text) in &numbers {
         words[*at] = text.as_bytes();
     }
@@ -133,6 +134,7 @@ impl HostSlot {
             (host, "lists", lists),
             (host, "reply", write_reply),
         ];
+
         for (table, name, function) in functions {
             let slot = self.clone();
             let control = control.clone();
@@ -145,9 +147,11 @@ impl HostSlot {
                 None => Err(mlua::Error::runtime("no script runs")),
             };
             let upvalues = (LightUserData(Arc::as_ptr(self).cast_mut().cast()), lua.create_function(fail)?);
+
             // SAFETY: these are the upvalues of `enter`. The second one keeps the slot alive.
             table.raw_set(name, unsafe { closure(lua, function, upvalues) }?)?;
         }
+
         // SAFETY: these are the upvalues of `watched`.
         let watch = |lua: &Lua, upvalues: (Function, Table, Function)| unsafe { closure(lua, watched, upvalues) };
         host.raw_set("watch", lua.create_function(watch)?)

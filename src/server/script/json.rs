@@ -121,6 +121,7 @@ fn define_settings(lua: &Lua, cjson: &Table, settings: &Shared) -> mlua::Result<
         settings.sparse_safe = whole(&args, 3, "encode_sparse_array", 0, settings.sparse_safe)?;
         Ok((settings.sparse_converts, settings.sparse_ratio, settings.sparse_safe))
     })?;
+
     let numbers: [(&str, Field, i64); 3] = [
         ("encode_max_depth", |settings| &mut settings.write_depth, 1000),
         ("decode_max_depth", |settings| &mut settings.read_depth, 1000),
@@ -135,6 +136,7 @@ fn define_settings(lua: &Lua, cjson: &Table, settings: &Shared) -> mlua::Result<
             Ok(*field)
         })?;
     }
+
     let shared = settings.clone();
     define(lua, cjson, "encode_keep_buffer", move |_, args: Args| {
         let mut settings = shared.0.lock();

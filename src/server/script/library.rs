@@ -111,6 +111,7 @@ impl Libraries {
             writes.delete(function_key(name));
             logged.push(vec![&b"FUNCTION"[..], b"DELETE", name]);
         }
+
         for (name, library) in &next.by_name {
             if !self.by_name.get(name).is_some_and(|other| Arc::ptr_eq(other, library)) {
                 writes.put(function_key(name), encode_library(&library.text));
@@ -164,6 +165,7 @@ impl Scripts {
             }
             walk.next()?;
         }
+
         let before = self.libraries();
         let deleted = before.by_name.keys().filter(|name| !libraries.by_name.contains_key(*name));
         let deleted = before.deleted.clone().into_iter().chain(deleted.map(|name| (name.clone(), HostEnv.now())));
@@ -192,6 +194,7 @@ impl Scripts {
             let written = databases.write_aside(&mut writes, &logged);
             written.map_err(|error| format!("MISCONF Errors writing to storage: {error}").into_bytes())?;
         }
+
         *current = Arc::new(next);
         // Idle states may hold functions of removed libraries.
         self.idle.lock().clear();
@@ -238,6 +241,7 @@ fn parse(text: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Vec<u8>> {
     let (engine, options) = words.split_first().expect("the line begins with two characters");
     let engine = &engine[2..];
     let mut name = None;
+
     for word in options {
         let (option, given) = word.split_at(word.len().min(5));
         if !option.eq_ignore_ascii_case(b"name=") {
@@ -247,6 +251,7 @@ fn parse(text: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Vec<u8>> {
             return Err(b"ERR Invalid metadata value, name argument was given multiple times".to_vec());
         }
     }
+
     let name = name.ok_or(b"ERR Library name was not given")?;
     check_name(name)?;
     if !engine.eq_ignore_ascii_case(b"lua") {
@@ -289,6 +294,7 @@ fn register(vm: &Vm, code: &[u8]) -> Result<Registered, Vec<u8>> {
     if fine {
         return Ok(registered);
     }
+
     let text = match &value {
         Value::Table(table) => table.raw_get::<mlua::LuaString>("err").map_err(reported)?.as_bytes().to_vec(),
         _ => b"ERR error in error handling".to_vec(),
@@ -358,6 +364,7 @@ fn described(named: &Table) -> Result<(Function, Callback), Raised> {
             _ => return refuse("unknown argument given to redis.register_function"),
         }
     }
+
     let no_text = |what: &str| refuse(&format!("{what} argument given to redis.register_function must be a string"));
     let description = description.transpose().or_else(no_text)?;
     let Some(name) = name.transpose().or_else(no_text)? else {

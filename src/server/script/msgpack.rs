@@ -112,6 +112,7 @@ fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
         16..65536 => put(out, long, len as u64, 2),
         _ => put(out, long + 1, len as u64, 4),
     }
+
     if !is_array {
         return stack.for_each(|stack, key| {
             for index in key..key + 2 {
@@ -119,6 +120,7 @@ fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
             }
         });
     }
+
     for number in 1..=len {
         stack.element(TOP, number);
         write(stack, TOP, out, depth);
@@ -133,14 +135,17 @@ fn unpack(call: &mut Call<'_>, limit: Option<usize>, offset: f64) -> Outcome {
     if offset < 0.0 {
         return Err(format!("Invalid request to unpack with offset of {offset} and limit of {len}."));
     }
+
     let mut reader = Reader { rest: bytes.get(offset as usize..).unwrap_or_default() };
     if offset > len as f64 {
         return Err(format!("Start offset {offset} greater than input length {len}."));
     }
+
     while !reader.rest.is_empty() && limit.is_none_or(|limit| ((call.len() - call.arguments) as usize) < limit) {
         call.reserve();
         reader.push_value(call, 0)?;
     }
+
     if limit.is_some() {
         call.push_number(if reader.rest.is_empty() { -1.0 } else { (len - reader.rest.len()) as f64 });
         call.stack.insert(call.arguments + 1);

@@ -74,6 +74,7 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
             ffi::lua_concat(state, 2);
             ffi::lua_error(state);
         }
+
         call.buffer.clear();
         call.buffer.shrink_to(KEPT_BYTES_MAX);
         call.len() - call.arguments

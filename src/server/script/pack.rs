@@ -172,6 +172,7 @@ fn unpack(call: &mut Call<'_>) -> Outcome {
     let Some(mut at) = (from as usize).checked_sub(1) else {
         return Err(bad_argument(3, "unpack", "offset must be 1 or greater"));
     };
+
     while let Some(mut item) = layout.next(at)? {
         call.reserve();
         at = at.saturating_add(item.padding);
@@ -182,6 +183,7 @@ fn unpack(call: &mut Call<'_>) -> Outcome {
             };
             call.pop();
         }
+
         let rest = data.get(at..).filter(|rest| rest.len() >= item.size);
         let rest = rest.ok_or_else(|| bad_argument(2, "unpack", "data string too short"))?;
         let bytes = &rest[..item.size];

@@ -91,6 +91,7 @@ fn run_body(
         check_replicas(ctx, writes)?;
         check_memory(ctx, body.allows_oom || !writes)?;
     }
+
     let mut vm = scripts.vm().map_err(broken)?;
     let compiled = vm.script(&body.digest, &body.code);
     let function = match compiled {
@@ -100,6 +101,7 @@ fn run_body(
             return Err(Failure::Message(format!("ERR Error compiling script (new function): {why}")));
         }
     };
+
     scripts.bodies.lock().keep(body, false);
     let reads = reads || body.writes == Some(false);
     run(ctx, scripts, vm, &Task { function, name: &body.digest, args, given, reads, named: false }, out)
@@ -113,6 +115,7 @@ fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, reads: bool) -> O
     if reads && found.writes {
         return Err(MAY_WRITE);
     }
+
     check_replicas(ctx, found.writes)?;
     check_memory(ctx, !found.writes || found.flags.contains(&"allow-oom"))?;
     let mut vm = scripts.vm().map_err(broken)?;
@@ -217,6 +220,7 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
             Err(end)
         }
     };
+
     outcome.inspect_err(|_| {
         out.truncate(start);
         ctx.undo_to(mark);
@@ -277,6 +281,7 @@ impl Host for Calls<'_, '_, '_, '_> {
         if self.end.is_some() || self.control.is_over(began) {
             return Err(CallError::Ended);
         }
+
         out.protocol = if self.control.resp3.load(Ordering::Relaxed) { Protocol::Resp3 } else { Protocol::Resp2 };
         match (words.map_err(Vec::from).and_then(|args| self.execute(args, began, out)), out.bytes()) {
             (Ok(()), [b'-', text @ ..]) => Err(CallError::Reply(text.trim_ascii_end().to_vec())),
@@ -323,6 +328,7 @@ impl Calls<'_, '_, '_, '_> {
         if command.has(NOSCRIPT) && !command.has(BLOCKING) {
             return Err(NOT_ALLOWED.into());
         }
+
         let rights = self.ctx.rights();
         planted!(HostEnv, "acl_script_free" => let rights = None);
         if let Some(rights) = rights {
@@ -331,6 +337,7 @@ impl Calls<'_, '_, '_, '_> {
         if self.task.reads && (command.has(WRITE) || has_side_effects(command.name)) {
             return Err(WRITES.into());
         }
+
         let db = self.ctx.db();
         let result = self.carry_out(command, args, out);
         self.observe(command, args, db, HostEnv.now().since(began));

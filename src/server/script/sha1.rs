@@ -10,6 +10,7 @@ pub(super) fn hex(text: &[u8]) -> String {
     for block in blocks {
         mix(&mut state, block);
     }
+
     // Padding: a one bit, zeros, and the length in bits in the last eight bytes of a block.
     let mut end = rest.to_vec();
     end.push(0x80);
@@ -19,6 +20,7 @@ pub(super) fn hex(text: &[u8]) -> String {
     for at in 0..8 {
         end[len - 1 - at] = (bits >> (8 * at)) as u8;
     }
+
     for block in end.as_chunks::<BLOCK>().0 {
         mix(&mut state, block);
     }
@@ -30,6 +32,7 @@ fn mix(state: &mut [u32; 5], block: &[u8; BLOCK]) {
     for (word, bytes) in words.iter_mut().zip(block.as_chunks::<4>().0) {
         *word = bytes.iter().fold(0, |word, &byte| word << 8 | u32::from(byte));
     }
+
     for at in 16..80 {
         words[at] = (words[at - 3] ^ words[at - 8] ^ words[at - 14] ^ words[at - 16]).rotate_left(1);
     }
@@ -44,6 +47,7 @@ fn mix(state: &mut [u32; 5], block: &[u8; BLOCK]) {
         let next = a.rotate_left(5).wrapping_add(choice).wrapping_add(e).wrapping_add(constant).wrapping_add(*word);
         (a, b, c, d, e) = (next, a, b.rotate_left(30), c, d);
     }
+
     for (sum, part) in state.iter_mut().zip([a, b, c, d, e]) {
         *sum = sum.wrapping_add(part);
     }

@@ -65,6 +65,7 @@ impl Client {
                     admits_all: false,
                     principal: None,
                 };
+
                 let mut plan = Plan::new();
                 let ran = self.server.backend.execute(&mut plan, run, &mut self.state.out);
                 assert_eq!(ran.requests, 1);
@@ -196,6 +197,7 @@ async fn errors_name_file_and_line() {
         assert!(reported.starts_with(&format!("-{text}")), "{script}: {reported}");
         assert!(reported.contains(" script: ") && reported.contains(", on @user_script:"), "{script}: {reported}");
     }
+
     assert!(
         client.eval("return (").starts_with("-ERR Error compiling script (new function): user_script:1: unexpected")
     );
@@ -205,6 +207,7 @@ async fn errors_name_file_and_line() {
         "$44 ERR Unknown Redis command called from script"
     );
     assert_eq!(client.eval("return redis.pcall('foo')"), "-ERR Unknown Redis command called from script");
+
     for (args, reply) in [
         (["eval", "return 1", "-1"], "-ERR Number of keys can't be negative"),
         (["eval", "return 1", "a"], "-ERR value is not an integer or out of range"),
@@ -233,6 +236,7 @@ async fn globals_cannot_be_changed() {
         let reported = client.eval(script);
         assert!(reported.contains("Attempt to modify a readonly table"), "{script}: {reported}");
     }
+
     // A script that bypasses the metatables spoils its Lua state, which is then discarded.
     client.eval("table.insert(_G, 'left')");
     assert_eq!(client.eval("return #_G"), ":0");
@@ -241,6 +245,7 @@ async fn globals_cannot_be_changed() {
         let reported = client.eval(&format!("return {name}"));
         assert!(reported.contains("nonexistent global variable"), "{name}: {reported}");
     }
+
     assert_eq!(client.eval("return tostring(loadstring(string.dump(function() end)))"), "$3 nil");
     assert_eq!(client.eval("return loadstring('return 1 + 1')()"), ":2");
     assert!(client.eval("loadstring('x = 1')()").contains("readonly"));
@@ -317,6 +322,7 @@ async fn a_script_that_runs_for_ever_is_ended() {
         while server.scripts.running.lock().is_empty() || server.scripts.busy().is_none() {
             tokio::task::yield_now().await;
         }
+
         assert_eq!(client.ask(&["set", "other", "1"]), "+OK");
         let reported = client.ask(&["get", "a"]);
         assert!(reported.starts_with("-BUSY") && reported.contains("SCRIPT KILL"), "{reported}");
@@ -344,6 +350,7 @@ async fn a_snapshot_beside_an_endless_script_lacks_its_changes() {
     while server.scripts.busy().is_none() {
         tokio::task::yield_now().await;
     }
+
     let beside = digest();
     assert_eq!(client.ask(&["script", "kill"]), "+OK");
     looping.await.expect("it ends");
@@ -509,6 +516,7 @@ async fn a_library_that_registers_wrongly_is_refused() {
         let reported = client.ask(&["function", "load", &format!("#!lua name=a\n{code}")]);
         assert_eq!(reported, format!("-ERR Error registering functions: {why}"), "{code}");
     }
+
     assert_eq!(client.ask(&["function", "load", "#!lua name=a\nreturn 1"]), "-ERR No functions registered");
     assert!(
         client.ask(&["function", "load", "#!lua name=a\nfoo("]).starts_with("-ERR Error compiling function: user_f")
@@ -526,6 +534,7 @@ async fn libraries_outlive_the_server() {
             config.set("dir", &dir.path().display().to_string()).expect("a path");
         })
     };
+
     let stop = async |server: Arc<Server>| {
         server.stop();
         server.stopped().await;
@@ -569,6 +578,7 @@ async fn libraries_are_gone_through_and_globals_exchanged() {
         let got = client.eval(script);
         assert!(got.starts_with(reply), "{script}: {got}");
     }
+
     let refused = "-ERR Write commands are not allowed from read-only scripts.";
     for call in ["'PUBLISH', 'a', 'b'", "'SPUBLISH', 'a', 'b'", "'PFCOUNT', 'p'"] {
         let got = client.eval(&format!("#!lua flags=no-writes\nreturn redis.call({call})"));

@@ -31,6 +31,7 @@ pub(super) fn admit<'r>(
         false => parsed.list.len(),
     };
     let first = parsed.list[..free].first().ok_or(Flow::Paused)?;
+
     // The lease comes before the rights: a node renews it after it has taken over new users.
     let has_lease = cluster_routing::has_lease(server, first).ok_or(Flow::Lease)?;
     if let Some(cluster) = &server.cluster
@@ -40,6 +41,7 @@ pub(super) fn admit<'r>(
     {
         return Err(Flow::Stalled);
     }
+
     state.begin_reply();
     if !state.renew_rights() {
         // The user was deleted.
@@ -62,6 +64,7 @@ pub(super) fn authorize(
         && state.subscriptions.is_empty()
         && server.loading.is_over()
         && !server.replication.replica.hides_data();
+
     let most = if state.replies != Replies::On || state.tracks.is_for_one() { 1 } else { usize::MAX };
     let may_be_slow = |request: &Request| {
         request.command.is_some_and(|command| command.has(REACHES))
@@ -92,6 +95,7 @@ fn authorize_one(
             Err(text) => refuse(state, args, text),
         });
     }
+
     let check =
         |command| server.replication.admit_on_replica(server.loading.admit(check_rights(state, command, args)?)?);
     let command = command.and_then(check);
@@ -103,10 +107,12 @@ fn authorize_one(
     if state.queue.is_some() && transaction::queue(server, state, command.clone(), args) {
         return Err(Flow::Continue);
     }
+
     let command = command.map_err(|text| refuse(state, args, text))?;
     if let Some(text) = subscribe::refusal(state, command.name) {
         return Err(state.refuse(text));
     }
+
     match command.run {
         Dispatch::Data(_) => Ok(Unit::Data(1)),
         Dispatch::Session(_) if server.memory.is_full_for(state.context(server), command, args) => {

@@ -49,6 +49,7 @@ pub(super) fn execute(
         }
         _ => join(&groups.iter().map(|group| ask(state, *group)).collect::<Vec<_>>()),
     };
+
     if reply.starts_with(b"-") {
         state.out.error(reply[1..].trim_ascii_end());
     } else {
@@ -141,6 +142,7 @@ fn scan(server: &Server, groups: &[usize], ask: &mut dyn FnMut(usize) -> Vec<u8>
         if !reply.starts_with(b"*") {
             break;
         }
+
         // The reply is an array of the cursor, a string, and the array of keys.
         let (_, cursor) = line(&reply);
         let (_, cursor) = line(cursor);
@@ -148,6 +150,7 @@ fn scan(server: &Server, groups: &[usize], ask: &mut dyn FnMut(usize) -> Vec<u8>
         if cursor != b"0" {
             break;
         }
+
         if !keys.starts_with(b"*0\r\n") {
             let cursor = (u64::from(server.backend.groups()[*next].slots().start) << 32).to_string();
             reply = [format!("*2\r\n${}\r\n{cursor}\r\n", cursor.len()).as_bytes(), keys].concat();

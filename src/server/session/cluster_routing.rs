@@ -270,6 +270,7 @@ impl PendingReplies {
             // If requests were executed under an earlier leadership, answer them first.
             return if cluster.lead(group) == Some(known) { Ok(group) } else { Err(RouteError::Later(group)) };
         }
+
         match cluster.pin_lead(group) {
             Some((lead, pin)) => {
                 self.leads.push((group, lead));
@@ -285,6 +286,7 @@ impl PendingReplies {
                 if cluster.has_one_group() && (is_led || state.leaderless.contains(&group)) {
                     return Err(RouteError::Ended);
                 }
+
                 // The client has waited for an election in vain. Refuse its requests until there is a leader.
                 if is_led || state.leaderless.contains(&group) {
                     refuse(cluster.moved(slot, state.client.has_tls()))
@@ -317,6 +319,7 @@ impl PendingReplies {
         if cluster.has_one_group() {
             return self.admit_all(cluster, state, requests.len());
         }
+
         let mut entered = None;
         for (number, request) in requests.iter().enumerate() {
             let command = request.command.expect("data commands are known");
@@ -388,6 +391,7 @@ impl PendingReplies {
             }
             return Ok(depends);
         }
+
         let entered = scope_of_session(state, command, args).and_then(|scope| match scope {
             Some(SlotScope::Slot(slot)) => self.enter(cluster, state, slot).map(|group| Some((group, slot))),
             Some(_) => self.enter_any(cluster, state).map(|group| Some((group, first_slot(cluster, group)))),
@@ -396,6 +400,7 @@ impl PendingReplies {
         if command.name == "exec" && matches!(entered, Err(RouteError::Reply(_))) {
             transaction::abandon(server, state);
         }
+
         // A subscription holds at once, so its reply cannot be withdrawn. It ends by a message when its slot moves.
         let entered = entered?.filter(|_| !command.name.ends_with("subscribe"));
         if let Some((group, slot)) = entered {
@@ -458,11 +463,13 @@ impl PendingReplies {
             HostEnv.reached("server.confirming");
             server.publisher.confirm(cluster, &self.leads, state.client.id).await
         };
+
         self.pins.clear();
         let is_unknown = self.replies.iter().any(|reply| reply.wrote && lost.contains(&reply.group));
         if !lost.is_empty() {
             HostEnv.reached(if is_unknown { "server.write_in_doubt" } else { "server.read_withdrawn" });
         }
+
         let is_lost =
             |waiting: &mut BlockedRequest| waiting.binding.is_some_and(|binding| lost.contains(&binding.group));
         let stranded = waiting.take_if(is_lost).map(|waiting| (server.backend.leave(&waiting), waiting));
@@ -471,6 +478,7 @@ impl PendingReplies {
             // Wait for the new leader, which the replies name.
             cluster.wait_for_leaders(&lost).await;
         }
+
         let has_tls = state.client.has_tls();
         let mut goes_on =
             lost.is_empty() || self.correct(&mut state.out, &lost, ends, &|slot| cluster.moved(slot, has_tls));
@@ -502,10 +510,12 @@ impl PendingReplies {
                 // The reply was removed, or already replaced because of another group.
                 continue;
             }
+
             out.raw(&given[at..span.start]);
             if slots.is_empty() {
                 out.error(AGAIN);
             }
+
             for slot in &self.slots[slots.clone()] {
                 out.error(moved(*slot));
             }

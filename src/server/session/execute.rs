@@ -100,6 +100,7 @@ impl Executor {
         for index in from..parser.len() {
             requests.push(request(server, parser.request(index, input).iter(), &mut args));
         }
+
         self.writes.clear();
         (self.executed, self.reply_off, self.needs_sync, self.blocked) = Default::default();
         let mut flow = Flow::Continue;
@@ -116,11 +117,13 @@ impl Executor {
                 state.key_wait = Duration::ZERO;
             }
         }
+
         if let Some(last) = requests[..self.executed].last() {
             self.last_command = last.command.map_or(self.last_command, |command| command.name);
             server.stats.commands.add(self.executed as u64);
             server.stats.batches.add(1);
         }
+
         self.report(server, state);
         requests.clear();
         self.requests = requests;
@@ -186,6 +189,7 @@ impl Executor {
                 flow
             }
         };
+
         if self.executed > executed {
             self.reply(state, first);
         }
@@ -214,6 +218,7 @@ impl Executor {
                 admitted.map(|awaits_commit| Routed::Session(SessionCall { command, handler, awaits_commit }))
             }
         };
+
         routed.map_err(|refusal| match refusal {
             RouteError::Reply(text) => state.refuse(text),
             RouteError::Later(group) => Flow::Elect(group),
@@ -238,6 +243,7 @@ impl Executor {
         if call.command.name != "exec" && !state.client.begin_effects() {
             return self.abandon(call.awaits_commit.then_some(state.group));
         }
+
         let errors = state.out.errors();
         let began = server.env.now();
         let flow = COMMANDS.run(call.handler, server, state, args);
@@ -248,6 +254,7 @@ impl Executor {
             self.pending_replies.note(0..0, RoutedRequests { requests: 1, group }, 0, false);
             return flow;
         }
+
         let reply = state.reply_at..state.out.len();
         let wrote = state.take_wrote(server);
         let reply_bytes = reply.len();
@@ -259,10 +266,12 @@ impl Executor {
                 wrote,
             );
         }
+
         if std::mem::take(&mut state.syncs) || wrote && server.awaits_syncs() {
             self.needs_sync = true;
             self.writes.push(reply);
         }
+
         let pause = if let Flow::Sleep(pause) = flow { pause } else { Duration::ZERO };
         let command = call.command;
         let took = server.env.now().since(began) + pause;
@@ -316,6 +325,7 @@ impl Executor {
             admits_all: room.is_granted,
             principal: Some(&state.principal),
         };
+
         let plan = self.plan.get_or_insert_default();
         plan.set_no_touch(state.no_touch);
         let mut report = server.backend.execute(plan, run, &mut state.out);
@@ -325,11 +335,13 @@ impl Executor {
         if report.requests == 0 {
             return if report.is_locked_out { Flow::Queue } else { Flow::Continue };
         }
+
         self.executed += report.requests;
         self.blocked = report.waiting.take();
         if let Some(waiting) = &mut self.blocked {
             self.pending_replies.bind(waiting);
         }
+
         self.record(server, state, Requests { list: requests, args }, &mut report, self.blocked.is_some());
         let saves = !report.is_refused
             && server.saves.has_to_save(
@@ -341,6 +353,7 @@ impl Executor {
             server.backend.write_succeeded();
             server.memory.evict_after(context, room);
         }
+
         if self.expenses.iter().map(|expense| expense.time).sum::<Duration>() >= LONG {
             // Long commands may leave much memory to free.
             run_blocking(|| self.plan = None);
@@ -366,6 +379,7 @@ impl Executor {
         let wrote =
             all_slots::execute(server, state, self.plan.get_or_insert_default(), request, requests.args, groups);
         self.pending_replies.note_everywhere(&(start..state.out.len()), groups, wrote);
+
         if let Some(command) = request.command {
             let args = requests.args_of(request);
             let took = server.env.now().since(began);
@@ -414,6 +428,7 @@ impl Executor {
                 if command.has(REACHES) {
                     state.quick_scripts.note(args, took);
                 }
+
                 observe::executed(
                     server,
                     state,

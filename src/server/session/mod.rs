@@ -101,6 +101,7 @@ where
         sync_request: None,
         upkeep: Upkeep::default(),
     };
+
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;
     if let Some(request) = session.sync_request.take() {
@@ -119,6 +120,7 @@ where
         ))
         .await;
     }
+
     session.leave();
     // Ignore the result: the peer may have disconnected, or may not read the end of a TLS connection.
     let _ = timeout(CLOSE_TIME, writer.shutdown()).await;
@@ -190,6 +192,7 @@ impl Session {
                     Host::yield_now().await;
                 }
             }
+
             if !self.exchange(reader, writer).await {
                 return;
             }
@@ -229,11 +232,13 @@ impl Session {
                 self.ending = true;
                 return;
             }
+
             self.parser.limits = Limits {
                 bulk_bytes_max: self.server.settings.bulk_bytes_max(),
                 unauthenticated: self.state.is_stranger(),
                 ..Limits::default()
             };
+
             // Stricter limits apply until a request authenticates the client, so parse one request at a time.
             let requests_max = if self.state.is_stranger() { 1 } else { BATCH_REQUESTS_MAX };
             self.broken =
@@ -244,6 +249,7 @@ impl Session {
                 Box::pin(self.server.backend.prefetch(self.state.db, keys)).await;
             }
         }
+
         if self.next < self.parser.len() {
             self.server.pause.enter(&self.state.client);
             let flow = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
@@ -264,6 +270,7 @@ impl Session {
             let settled = self.executor.pending_replies.confirm(&self.server, &mut self.state, &mut blocked);
             self.ending |= !settled.await;
         }
+
         if self.executor.needs_sync
             && let Err(error) = self.server.syncer.synced().await
         {
@@ -273,6 +280,7 @@ impl Session {
                 flow = Flow::Continue;
             }
         }
+
         self.executor.count_errors(&self.server, &mut self.state, false);
         match flow {
             Flow::Continue | Flow::Queue => {}
@@ -299,6 +307,7 @@ impl Session {
                 }
             }
         }
+
         let is_put_off = flow == Flow::Paused || executed == 0 && matches!(flow, Flow::Queue | Flow::Stalled);
         let repeated = if is_put_off { None } else { self.retry.take().filter(|_| executed == 1) };
         if let Some(waiting) = blocked {
@@ -315,6 +324,7 @@ impl Session {
             }
             self.hold = BlockedOn::Key(waiting, again.or(deadline));
         }
+
         let bytes_max = self.server.settings.reply_bytes_max();
         if bytes_max != 0 && self.state.out.len() as u64 > bytes_max && self.state.subscriptions.is_empty() {
             self.state.out.truncate(0);
@@ -375,6 +385,7 @@ impl Session {
         if self.output.is_empty() {
             self.take_output();
         }
+
         let mut idle = self.output.is_empty() && !self.unflushed;
         let drains = self.state.client.called(call::DRAIN) != 0;
         // A successor may have the data already, so this server must not execute a suspended request any more.
@@ -382,6 +393,7 @@ impl Session {
         if idle && (self.ending || is_abandoned || (drains || self.peer_closed) && !self.more) {
             return false;
         }
+
         if !idle {
             self.upkeep.schedule();
             // The peer usually takes all replies at once. Then wait for its next request here, unless there is something else to do.
@@ -393,6 +405,7 @@ impl Session {
                 return true;
             }
         }
+
         let waits = matches!(self.hold, BlockedOn::Key(..));
         let reads = !self.ending && !self.peer_closed;
         let takes_mail = idle;
@@ -420,11 +433,13 @@ impl Session {
             reply = self.hold.over(&self.server) => held = Some(reply),
             () = self.upkeep.due() => self.keep_up(),
         }
+
         if let Some(reply) = held
             && (reply.is_some() || !self.repeat())
         {
             self.release(reply).await;
         }
+
         if client.called(call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD) != 0 {
             self.unblock().await;
         }
@@ -442,6 +457,7 @@ impl Session {
             self.state.begin_reply();
             subscribe::leave_moved(&self.server, &mut self.state);
         }
+
         if !self.ending {
             self.state.begin_reply();
         }
@@ -480,6 +496,7 @@ impl Session {
             self.peer_closed = true;
             return !matches!(self.hold, BlockedOn::Copies(_));
         }
+
         self.more = true;
         self.upkeep.schedule();
         let input_bytes = self.input.len();
@@ -490,6 +507,7 @@ impl Session {
         if received == room {
             self.read_bytes = (self.read_bytes * 2).clamp(READ_BYTES_BUSY, READ_BYTES_MAX);
         }
+
         self.server.stats.reads.add(1);
         self.server.stats.input_bytes.add(received as u64);
         let held = self.input.len() + self.parser.memory();
@@ -543,6 +561,7 @@ impl Session {
             BlockedOn::Copies(copies) => return copies.reply(&self.server, &mut self.state.out),
             _ => return,
         };
+
         self.retry = None;
         self.state.begin_reply();
         self.answer(waiting, reply).await;
@@ -572,6 +591,7 @@ impl Session {
             }
             None => None,
         };
+
         match reply {
             None => waiting.empty.reply(&mut self.state.out),
             Some(Err(text)) => self.state.out.error(text),
@@ -584,12 +604,14 @@ impl Session {
                     self.ending = true;
                     return;
                 }
+
                 if self.server.awaits_syncs()
                     && let Err(error) = self.server.syncer.synced().await
                 {
                     self.server.backend.write_failed(&error);
                     return self.state.out.error(format!("MISCONF Errors writing to storage: {error}"));
                 }
+
                 self.state.note_write(&self.server);
                 match reply.strip_prefix(b"-") {
                     Some(text) => self.state.out.error(text.trim_ascii_end()),
@@ -598,6 +620,7 @@ impl Session {
                 waiting.invalidate_outdated(&self.server.tracking, self.state.client.id);
             }
         }
+
         if served {
             self.server.backend.leave(&waiting);
         }
@@ -631,6 +654,7 @@ impl Session {
             }
             return;
         }
+
         if !self.leave_key().await {
             return;
         }
@@ -642,6 +666,7 @@ impl Session {
             ),
             None => Some("UNBLOCKED client unblocked via CLIENT UNBLOCK".to_owned()),
         };
+
         match text {
             Some(text) if !self.executor.reply_off => self.state.out.error(text),
             Some(_) => {}
@@ -659,6 +684,7 @@ impl Session {
             return false;
         }
         let BlockedOn::Key(waiting, _) = &self.hold else { return true };
+
         // The input still has the request that blocks the client.
         let mut args: Vec<&[u8]> = self.parser.request(self.next - 1, &self.input).iter().collect();
         let command = self.server.names.find(&mut args).and_then(|command| command.called(&args).ok());

@@ -103,6 +103,7 @@ async fn nothing_comes_behind_the_reply_that_ends_a_mode() {
         subscribe::leave_all(&server, &mut client.state);
         server.tracking.end(client.state.client.id);
     }
+
     let mut client = Talk::begin(&server);
     client.say("MONITOR");
     other.say("ECHO secret");
@@ -170,10 +171,12 @@ async fn a_cancelled_snapshot_leaves_no_file_and_refuses_no_write() {
     {
         config.set(name, value).unwrap();
     }
+
     let server = Server::start(config).unwrap();
     while !server.loading.is_over() {
         tokio::task::yield_now().await;
     }
+
     let mut client = Talk::begin(&server);
     assert!(client.say("BGSAVE CANCEL").starts_with("-ERR Background saving is currently not in progress"));
 
@@ -182,6 +185,7 @@ async fn a_cancelled_snapshot_leaves_no_file_and_refuses_no_write() {
     while server.saves.progress().began.is_some() {
         tokio::task::yield_now().await;
     }
+
     assert!(!server.config().dump_path().exists());
     assert!(client.say("INFO persistence").contains("rdb_last_bgsave_status:ok"));
     assert_eq!(client.say("SET k w"), "+OK ");
@@ -232,12 +236,14 @@ async fn arrives_over_tls(server: &Arc<Server>, len: usize) -> bool {
         ours.read_exact(&mut reply).await.unwrap();
         assert!(reply == expected);
     });
+
     for _ in 0..TURNS_MAX {
         if reading.is_finished() {
             break;
         }
         tokio::task::yield_now().await;
     }
+
     let arrives = reading.is_finished();
     reading.abort();
     session.await.unwrap();

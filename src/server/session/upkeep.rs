@@ -52,6 +52,7 @@ impl Session {
             self.upkeep.seconds_over_limit = 0;
             return self.free_memory();
         }
+
         let limit = self.server.config().value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_others();
         let upkeep = &mut self.upkeep;
         let is_over = limit.soft != 0 && unsent > limit.soft && self.state.subscriptions.is_empty();
@@ -70,11 +71,13 @@ impl Session {
             self.parser = Parser::new(Limits::default());
             self.next = 0;
         }
+
         // The input of a blocked client has its request. Other input is the beginning of a request, and grows further.
         if self.input.is_empty() || !matches!(self.hold, BlockedOn::No) {
             self.input.shrink_to_fit();
             self.read_bytes = READ_BYTES_MIN;
         }
+
         let input_bytes = self.input.len();
         let buffer_bytes = self.input.capacity() - self.input.len();
         self.state.client.notes(|notes| {

@@ -176,6 +176,7 @@ impl AppendOnlyLog {
             let path = path.display();
             tracing::warn!("{path} ends within a command or a transaction: what begins at offset {at} is cut off");
         }
+
         HostEnv.reached("server.append_only_loaded");
         tracing::info!("{} commands loaded from {}", files.commands, paths.dir().display());
         let mut work = self.work.lock();
@@ -237,6 +238,7 @@ impl AppendOnlyLog {
             drop(work);
             self.env.sleep(TURN);
         }
+
         self.run();
         let mut work = self.work.lock();
         work.asked |= work.failed.is_some();
@@ -312,6 +314,7 @@ impl AppendOnlyLog {
                 work.writing_since = (job != Job::End).then(|| self.env.now());
                 (job, work.settings)
             };
+
             let done = match job {
                 Job::Begin => self.begin(settings),
                 Job::Rewrite => append_only::rewrite(&self.env, &self.databases, settings.has_snapshot),
@@ -320,6 +323,7 @@ impl AppendOnlyLog {
             let now = self.env.now();
             let mut work = self.work.lock();
             let took = work.writing_since.take().map(|since| now.since(since));
+
             match done {
                 Ok(bytes) => {
                     work.failed = None;

@@ -189,6 +189,7 @@ impl CommandRun<'_> {
             let errors = out.errors();
             let (command, spec) = data_command(request);
             let args = &self.args[request.args.clone()];
+
             // Earlier requests are stored first if that may make room, or if this one reads all keys without their locks.
             if report.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.ran_write_command()) {
                 break;
@@ -196,28 +197,33 @@ impl CommandRun<'_> {
             if report.requests == 0 || spec.has(REACHES) {
                 self.read_clock(batch, spec.has(REACHES));
             }
+
             let outcome = batch.execute(self.db, command, spec, args, out);
             if outcome == Executed::Unlocked {
                 break;
             }
+
             // A slow script may have outlasted its client. It can be dropped until the batch has served other clients.
             if report.requests == 0 && self.principal.is_some_and(|principal| !principal.client().begin_effects()) {
                 out.truncate(start);
                 report.is_killed = true;
                 break;
             }
+
             report.called.extend(batch.take_called().into_iter().map(|called| (report.requests, called)));
             let now = HostEnv.now();
             if now.since(clock_read) >= CLOCK_AGE_MAX {
                 self.read_clock(batch, false);
                 clock_read = now;
             }
+
             batch.serve(changes);
             self.expenses.push(Expense { time: now.since(before), reply_bytes: out.len() - start });
             before = now;
             if out.errors() > errors {
                 report.failed.push(report.requests);
             }
+
             report.requests += 1;
             if let Executed::Empty(empty) = outcome
                 && self.may_wait
@@ -226,11 +232,13 @@ impl CommandRun<'_> {
                 report.waiting = Some(block(self, batch, request, out.protocol, empty));
                 break;
             }
+
             if let Some(writes) = &mut self.writes
                 && spec.flags & (WRITE | REACHES) != 0
             {
                 writes.push(start..out.len());
             }
+
             if out.len() >= BATCH_BYTES_MAX {
                 break;
             }
@@ -388,6 +396,7 @@ fn open_replica(
         Databases::<HostEnv>::open_part(store, databases, Arc::default(), slots_of(0, 1))?.stream_history()?;
         Ok(engine)
     };
+
     match open_patiently(&HostEnv, || false, checked) {
         Err(error) if error.damaged_file().is_some() => {
             tracing::error!(
@@ -509,12 +518,14 @@ impl Backend {
             let dir = config.data_dir.display();
             tracing::warn!("{dir} holds data on disk too, which this server does not use: see --engine aidb");
         }
+
         let count = stores.len();
         let common = cluster.map_or_else(Arc::<Common>::default, Replicated::common);
         if let Some(release) = config.value(setting::COMPATIBLE_WITH) {
             common.stay_compatible_with(release);
             tracing::info!("compatible-with {release}: this server writes only what that release reads");
         }
+
         let open = |group: usize| {
             let store = Arc::new(YieldingStore(stores[group].clone()));
             let databases = Databases::open_part(store, config.databases, common.clone(), slots_of(group, count))?;
@@ -525,6 +536,7 @@ impl Backend {
         for databases in &groups {
             HostEnv.observe(databases);
         }
+
         let databases = &groups[0];
         let dir = engine.as_ref().map(|_| config.data_dir.clone());
         databases.measure_free_bytes(move || match &dir {
@@ -537,11 +549,13 @@ impl Backend {
         if let Some(store) = &engine {
             databases.refuse_growth_while(store.engine().nearly_full_flag());
         }
+
         let budget = engine.as_ref().and_then(|store| store.engine().memory_budget());
         if let Some(bytes) = budget {
             budget::announce(config, Some(bytes as usize));
             databases.limit_companions(Some(budget::companion_bytes_max(bytes)));
         }
+
         Ok(Backend {
             groups,
             compaction: ManualCompaction::default(),
@@ -647,6 +661,7 @@ impl Backend {
         if run.admits_all {
             batch.admit_all();
         }
+
         batch.warm(run.db);
         batch.warm_members(
             run.db,
@@ -656,6 +671,7 @@ impl Backend {
         if report.requests == 0 {
             return report.is_killed.then_some(report);
         }
+
         run.tracking.read(run.client, batch.take_reads());
         report.ran_write_command = batch.ran_write_command();
         match batch.commit_and_notify(run.announce) {
@@ -819,6 +835,7 @@ impl Backend {
         for (setting, limit) in setting::LIMITS {
             databases.limits().set(*limit, config.value(*setting));
         }
+
         databases.limits().set_stream_node_bytes(config.value(setting::STREAM_NODE_MAX_BYTES));
         setting::adopt_for_modules(config, databases.module_settings());
         databases.set_max_memory(if is_loaded {

@@ -42,6 +42,7 @@ impl ManualCompaction {
         if progress.is_running {
             return false;
         }
+
         *progress = CompactionProgress { is_running: true, completed: progress.completed, ..Default::default() };
         drop(progress);
 

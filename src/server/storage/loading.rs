@@ -139,12 +139,14 @@ mod tests {
         for (name, value) in [("port", "0"), ("engine", "memory"), ("save", "900 1"), ("dir", path)] {
             config.set(name, value).unwrap();
         }
+
         let ran = crate::Host::run(2, async {
             let server = Server::open(config, Arc::default()).unwrap();
             let client = &mut TcpStream::connect(server.addresses()[0]).await.unwrap();
             for line in ["PING", "GET a", "SAVE", "EVAL 'return 1' 0", "DEBUG RELOAD"] {
                 assert!(ask(client, line).await.starts_with("-LOADING "), "{line}");
             }
+
             for line in ["SELECT 0", "CONFIG SET timeout 0 appendonly yes", "MULTI"] {
                 assert_eq!(ask(client, line).await, "+OK\r\n", "{line}");
             }

@@ -81,6 +81,7 @@ impl MemoryLimit {
                 counted_bytes: 0,
             };
         }
+
         let mut coming = 0;
         let mut requests_max = usize::MAX;
         // Scripts call commands that take memory.
@@ -92,10 +93,12 @@ impl MemoryLimit {
             }
             coming += bytes;
         }
+
         if coming > COMING_BYTES_MAX && databases.bytes_beside() >= coming {
             // The request has been counted while it arrived.
             databases.set_bytes_beside(self.bytes_beside().saturating_sub(coming));
         }
+
         let made = if coming == 0 { Some(Eviction::Enough) } else { self.make_room(context, coming, coming) };
         let locks_all = made.is_none();
         let made = made.unwrap_or(Eviction::Some);

@@ -33,6 +33,7 @@ pub(crate) fn read(config: &Config) -> PasswordHistory {
         }
         bytes => Ok(unseal(data_keys(config)?.as_ref(), &path, &bytes?)?),
     };
+
     // Its key may be retired. A password that has no effect then shows as such.
     let warn = |why: &ServerError| {
         tracing::warn!("cannot read {}: {why}; a change of the password may be missed", path.display())
@@ -52,6 +53,7 @@ pub(crate) fn write(config: &Config) {
         }
         Ok(disk.create_dir_all(&config.data_dir).and_then(|()| write_file_atomic(disk, &path, &bytes))?)
     };
+
     if is_kept(config)
         && let Err(why) = write()
     {

@@ -167,6 +167,7 @@ impl Saves {
             };
             Ok((changes, saved?))
         })();
+
         self.set_keys(0, 0);
         let now = env.now();
         let seconds = env.wall().0 / 1_000_000;
@@ -187,6 +188,7 @@ impl Saves {
                 tracing::error!("cannot save the data to {}: {error}", path.display());
             }
         }
+
         drop(progress);
         self.judge_writes();
         self.ended.notify_all();
@@ -234,6 +236,7 @@ impl Saves {
         if progress.began.is_some() || self.stopping.load(Ordering::Acquire) {
             return Err(IN_PROGRESS.into());
         }
+
         progress.began = Some(HostEnv.now());
         progress.is_in_background = false;
         self.is_cancelled.store(false, Ordering::Release);
@@ -305,6 +308,7 @@ impl Saves {
         if config.engine != EngineKind::Memory || config.save_points.is_empty() {
             return;
         }
+
         let progress = self.progress();
         let changes = self.unsaved_changes();
         let now = HostEnv.now();
@@ -357,6 +361,7 @@ impl Saves {
             planted!(HostEnv, "server_replica_reloads" => return false);
             databases.follows()
         };
+
         for _ in 0..RELOADS_MAX {
             // Another snapshot may have later changes, while this one is being read.
             let before = changes(&self.backend);
@@ -366,6 +371,7 @@ impl Saves {
             if is_replica() {
                 return if saves { Ok(()) } else { Err(AT_REPLICA.into()) };
             }
+
             let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
             let is_unchanged = || {
                 planted!(HostEnv, "server_reload_trusts_any_snapshot" => return self.unsaved_changes() == 0);
@@ -380,6 +386,7 @@ impl Saves {
             if loaded.is_none() {
                 continue;
             }
+
             self.tracking.flushed();
             // Until the log is rewritten, a crash would bring the old data back, or cost the position in the new stream for replicas.
             if (!saves || databases.stream().is_on()) && databases.command_log().is_some() {
@@ -435,6 +442,7 @@ pub(crate) fn load_at_start(
     if config.engine != EngineKind::Memory || has_log {
         return Ok(Loaded::default());
     }
+
     if let Some(log) = backend.appending().left_out() {
         tracing::warn!(
             "{} is not loaded, since appendonly is no: what was written after {} is missing if it went there; to have it, stop the \
@@ -443,14 +451,17 @@ pub(crate) fn load_at_start(
             path.display()
         );
     }
+
     if !exists(env, &path) {
         return Ok(Loaded::default());
     }
+
     // A process may have died between renaming the file and syncing the directory.
     let dir = path.parent().unwrap_or(&path);
     if let Err(error) = env.disk().sync_dir(dir) {
         tracing::warn!("cannot sync {}: {error}", dir.display());
     }
+
     // A replica keeps expired keys until its master removes them.
     let now_ms = if config.value(setting::REPLICAOF).is_none() { env.wall().millis() } else { 0 };
     let context = Context { now_ms, seed: env.rand_u64() };

@@ -137,6 +137,7 @@ impl Syncer {
                 planted!(HostEnv, "server_sync_answers_late_write" => let group = group.into_iter().chain(self.state.lock().waiting.drain(..)).collect());
                 self.syncs.fetch_add(1, Ordering::Relaxed);
                 let has_failed = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
+
                 match &outcome {
                     Ok(()) if has_failed => tracing::warn!("writes are durable again"),
                     Ok(()) => {}
@@ -148,6 +149,7 @@ impl Syncer {
                         }
                     }
                 }
+
                 for waiter in group {
                     // The session may have ended meanwhile.
                     let _ = waiter.send(outcome.clone());
@@ -188,6 +190,7 @@ mod tests {
             let (a, b) = tokio::join!(syncer.synced(), syncer.synced());
             assert!(a.is_err() && b.is_err());
         });
+
         syncer.stop();
         assert!(on_runtime(syncer.synced()).is_err());
         assert_eq!(syncer.counts().0 - syncer.counts().1, 3);

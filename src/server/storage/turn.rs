@@ -78,6 +78,7 @@ impl Turn {
                 *self = Turn::Busy(text);
                 return true;
             }
+
             if is_brief {
                 return false;
             }

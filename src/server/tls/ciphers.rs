@@ -80,6 +80,7 @@ fn selected(
             }
         }
     }
+
     let chosen: Vec<_> = suites.iter().zip(is_chosen).filter_map(|(suite, chosen)| chosen.then_some(suite.2)).collect();
     if chosen.is_empty() {
         let names: Vec<&str> = suites.iter().map(|(name, ..)| *name).collect();
@@ -105,6 +106,7 @@ pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocol
             _ => return Err(failure!("tls-protocols: {word} is no version; choose from TLSv1.2 and TLSv1.3")),
         }
     }
+
     if versions.is_empty() && !text.trim().is_empty() {
         return Err(failure!("tls-protocols \"{text}\" leaves no version; choose from TLSv1.2 and TLSv1.3"));
     }
@@ -134,6 +136,7 @@ mod tests {
         ] {
             assert_eq!(count("tls-ciphers", words), Ok(left), "{words}");
         }
+
         assert!(
             count("tls-ciphers", "RC4-SHA")
                 .unwrap_err()

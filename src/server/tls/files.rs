@@ -137,6 +137,7 @@ pub(super) fn identity(
         let end = first.tbs_certificate().validity().not_after;
         return Err(certificate.wrong(&format!("has expired at {end}: renew the certificate")));
     }
+
     let signing = signing_key(&key)?;
     let public = first.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes();
     if !signing.public_key().is_some_and(|known| known.ends_with(public)) {
@@ -158,6 +159,7 @@ fn signing_key(source: &Source) -> Result<Arc<dyn rustls::sign::SigningKey>, Ser
             source.setting
         )));
     }
+
     let key = PrivateKeyDer::from_pem_slice(&bytes)
         .map_err(|_| source.wrong("has no private key; it begins with `-----BEGIN PRIVATE KEY-----`"))?;
     any_supported_type(&key).map_err(|_| {
@@ -198,6 +200,7 @@ pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, Server
             found.extend(certificates(&Source { setting: dir.setting, path }).unwrap_or_default());
         }
     }
+
     let mut roots = RootCertStore::empty();
     let mut summary = None::<Summary>;
     let now = now_seconds();

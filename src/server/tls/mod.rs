@@ -98,6 +98,7 @@ impl Context {
         if !has_port && !has_links {
             return Ok(Context::default());
         }
+
         let provider = Arc::new(ciphers::provider(config)?);
         let versions = ciphers::versions(config)?;
         let authorities = files::authorities(config)?;
@@ -112,10 +113,12 @@ impl Context {
             },
             ..Context::default()
         };
+
         if has_links {
             let own = client.as_ref().or(server.as_ref());
             context.client = Some(link::config(&provider, &versions, own, authorities.as_ref())?);
         }
+
         if has_port {
             let own =
                 server.ok_or("tls-port needs tls-cert-file and tls-key-file, the server's certificate and its key")?;
@@ -148,6 +151,7 @@ impl Tls {
         if is_off || interval.is_zero() || now.since(renewal.at) < interval {
             return;
         }
+
         renewal.at = now;
         let failure = match Context::load(&config) {
             Ok(next) if next.certificates == context.certificates => None,
@@ -246,6 +250,7 @@ fn client_verifier(
     if checks == ClientAuth::No {
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
+
     let authorities = authorities.ok_or_else(|| {
         let word = checks.word();
         format!(

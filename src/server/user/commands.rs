@@ -85,6 +85,7 @@ impl CommandSet {
         if !command.subcommands.is_empty() {
             return Err(RuleError::Unknown);
         }
+
         let first = (command.id, first.as_bytes().to_vec());
         if !self.first_args.contains(&first) {
             self.first_args.push(first);
@@ -113,6 +114,7 @@ impl CommandSet {
         } else {
             self.exceptions[word] |= bit
         }
+
         while self.exceptions.pop_if(|last| *last == 0).is_some() {}
         self.first_args.retain(|(of, _)| *of != command.id);
         for sub in &command.subcommands {

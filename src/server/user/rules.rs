@@ -164,6 +164,7 @@ fn join_selectors(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, Refusal> {
             None => rules.push(word.to_vec()),
         }
     }
+
     match open {
         Some((first, _)) => Err(Refusal::Unmatched(first.to_vec())),
         None => Ok(rules),

@@ -71,6 +71,7 @@ impl Selector {
                 return Err(Denial::Key(at));
             }
         }
+
         match &self.channels {
             Some(patterns) => check_channels(patterns, command, args),
             None => Ok(()),

@@ -68,6 +68,7 @@ impl Bench {
                 bench.run_line(workload.grow, step);
             }
         }
+
         for step in 0..edits {
             bench.run_line(workload.edit, LONG_STEPS + step);
         }
@@ -155,11 +156,13 @@ impl Bench {
                 self.run_line(self.workload.edit, LONG_STEPS + self.edits + step);
             }
         }
+
         if self.engine.is_some() {
             for key in ["key", "twin"] {
                 self.run_line(&format!("EXISTS{}", format!(" {key}").repeat(READS_UNTIL_CACHED)), 0);
             }
         }
+
         if !writes {
             self.run_line(line, STEPS);
         }

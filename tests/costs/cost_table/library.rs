@@ -60,6 +60,7 @@ fn engine() {
         }
         db.write(batch).unwrap();
     });
+
     add_row(&mut sheet, "get", |db, number| assert!(db.get(key(number)).unwrap().is_some()));
     add_row(&mut sheet, "get of an absent key", |db, number| assert!(db.get(key(number + 1)).unwrap().is_none()));
     add_row(&mut sheet, "multi_get of 10 keys", |db, number| {

@@ -90,6 +90,7 @@ impl Sheet {
         for column in self.columns {
             write!(text, "{:>FIGURE_WIDTH$}", column.name).unwrap();
         }
+
         text.push('\n');
 
         for (name, measured) in &self.rows {

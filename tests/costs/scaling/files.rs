@@ -78,6 +78,7 @@ fn the_log() {
             }
         });
         costs.linear("verify", || assert!(log.verify().unwrap().is_clean()));
+
         for (name, start) in [
             ("seek to an id", CursorStart::Id(middle.id)),
             ("seek to a position", CursorStart::Lsn(middle.lsn)),
@@ -86,12 +87,14 @@ fn the_log() {
         ] {
             costs.logarithmic(name, || drop(log.cursor(start).unwrap().next().unwrap().unwrap()));
         }
+
         costs.linear("open_read_only", || {
             let view = Aof::open_read_only(env.clone(), dir, config.clone()).unwrap();
             assert_eq!(view.read(middle.id).unwrap().lsn, middle.lsn);
             // The last records show only once the writer has marked them as durable.
             assert!(view.cursor(CursorStart::First).unwrap().count() as u64 > size / 2);
         });
+
         let readers = || (0..size / 10).map(|reader| format!("reader-{reader}"));
         costs.linear("pin", || {
             for reader in readers() {
@@ -124,6 +127,7 @@ fn directories_of_the_engine() {
         for number in 0..size {
             db.put(job(0, number), [7; 50]).unwrap();
         }
+
         costs.linear("open_read_only", || drop(Engine::open_read_only_in(env.clone(), db.path(), options()).unwrap()));
         drop(db);
         costs.linear("open", || drop(open()));

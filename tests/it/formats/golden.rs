@@ -61,6 +61,7 @@ pub(crate) fn write_all() {
     for (name, compression) in TABLES {
         write(name, &written_table(compression));
     }
+
     fs::create_dir_all(v3("")).unwrap();
     fs::create_dir_all(v4("")).unwrap();
     fs::write(v4(MANIFEST), written_manifest()).unwrap();
@@ -198,6 +199,7 @@ pub(crate) fn manifest_edits() -> Vec<manifest::VersionEdit> {
         key_id: 0,
         values: Vec::new(),
     };
+
     let default = manifest::TreeEdit::default;
     let first = manifest::VersionEdit {
         next_file: Some(4),
@@ -206,6 +208,7 @@ pub(crate) fn manifest_edits() -> Vec<manifest::VersionEdit> {
         trees: vec![manifest::TreeEdit { flushed: Some(SeqNum(0)), ..default() }],
         ..manifest::VersionEdit::default()
     };
+
     let flushed =
         manifest::TreeEdit { flushed: Some(SeqNum(130)), added: vec![(0, info(4)), (0, info(5))], ..default() };
     let flush = manifest::VersionEdit {
@@ -215,6 +218,7 @@ pub(crate) fn manifest_edits() -> Vec<manifest::VersionEdit> {
         trees: vec![flushed],
         ..manifest::VersionEdit::default()
     };
+
     let compacted = manifest::TreeEdit { removed: vec![(0, 4), (0, 5)], added: vec![(6, info(6))], ..default() };
     let compaction =
         manifest::VersionEdit { next_file: Some(7), trees: vec![compacted], ..manifest::VersionEdit::default() };
@@ -416,6 +420,7 @@ fn write_database(name: &str, options: Options) {
     for number in 0..100 {
         batch.put(database_key(number), format!("value {number}"));
     }
+
     db.write(batch).unwrap();
     let events = db.keyspace("events", appending()).unwrap();
     let entries = keyspace_entries();
@@ -423,16 +428,19 @@ fn write_database(name: &str, options: Options) {
     for (key, value) in old {
         events.put(key, value).unwrap();
     }
+
     db.flush().unwrap();
     for (key, value) in new {
         events.put(key, value).unwrap();
     }
+
     for (key, _) in old {
         events.merge(key, "more").unwrap();
     }
     for number in 50..60 {
         db.delete(database_key(number)).unwrap();
     }
+
     for number in 0..10 {
         db.put(database_key(number), format!("newer {number}")).unwrap();
     }
@@ -473,6 +481,7 @@ fn open_golden(golden: &Path, files: &[&str], events: &[(Vec<u8>, Vec<u8>)], opt
     for (key, value) in database_entries() {
         assert_eq!(db.get(key).unwrap().unwrap(), value);
     }
+
     assert_eq!(db.keyspaces().len(), usize::from(!events.is_empty()));
     let keyspace = db.keyspace("events", appending()).unwrap();
     assert_eq!(read(keyspace.iter()), events);

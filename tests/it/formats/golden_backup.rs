@@ -50,6 +50,7 @@ fn manifest() -> Manifest {
         added: vec![(1, info(5))],
         ..TreeEdit::default()
     };
+
     Manifest {
         created: 1_700_000_000_000_000,
         seq: SeqNum(0x1237),

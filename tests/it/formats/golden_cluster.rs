@@ -30,6 +30,7 @@ fn records() -> Vec<Line> {
     put_entries(&mut entries, GroupId(1), 2, &[entry(8, b""), entry(9, b"abc")]);
     let both = [&record[..], &entries].concat();
     let mut change = Vec::new();
+
     // The second replica of node 4 learns.
     put_entries(&mut change, GroupId(1), 3, &[entry(8, b"\0members\x01\x02\x04\0\x01\0\0\0\0\0")]);
     let joint = [(ReplicaId(1), 5), (ReplicaId(2), 4), (ReplicaId::new(NodeId(4), 1), 1)];
@@ -44,6 +45,7 @@ fn records() -> Vec<Line> {
     for write in &all {
         put_write(&mut writes, *write);
     }
+
     let mut lines = vec![
         ("raft_log", "state", record),
         ("raft_log", "entries", entries),
@@ -77,6 +79,7 @@ fn messages(entries: &[Entry]) -> Vec<Line> {
         entries: Vec::new(),
         data: Default::default(),
     };
+
     let context = b"from".as_slice().into();
     let data = b"data".as_slice().into();
     let encode = |message| {
@@ -94,6 +97,7 @@ fn messages(entries: &[Entry]) -> Vec<Line> {
         clock_ms: 1_700_000_000_000,
     }
     .encode();
+
     vec![
         (
             "node_message",

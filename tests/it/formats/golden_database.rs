@@ -111,6 +111,7 @@ fn live(db: &DB) -> [Content; 2] {
     writer.put(0..400, "old");
     dropped.put("a", "b").unwrap();
     db.force_compaction().unwrap();
+
     // First into tables, then into the log alone.
     for (from, flush) in [(0, true), (200, false)] {
         writer.put(from..from + 20, "newer");
@@ -155,6 +156,7 @@ fn check(db: &DB, expected: &[Content; 2]) {
         assert_eq!(differing.map(|(key, value)| (key.escape_ascii().to_string(), value)), None, "it is not there");
         assert_eq!(found.len(), expected.len());
     }
+
     for number in 0..400 {
         assert_eq!(db.get(key(number)).unwrap().as_deref(), expected[0].get(&key(number)).map(|value| &value[..]));
     }

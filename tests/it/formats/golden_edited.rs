@@ -66,10 +66,12 @@ fn written() -> (DB, Databases<StdEnv>) {
         format!("SET first {}", "text".repeat(300)),
         "RENAME first text".to_owned(),
     ];
+
     for at in 20..27 {
         requests.push(format!("HSET older f{at} {}", long(at)));
         requests.push(format!("SADD members {}", long(100 - at)));
     }
+
     for request in requests {
         assert!(!run(&databases, &request).starts_with('-'), "{request}");
     }
@@ -93,6 +95,7 @@ fn edited_collections_are_written_as_before_and_can_be_read() {
         fs::create_dir_all(corpus("formats/v8")).unwrap();
         fs::write(golden(), &text).unwrap();
     }
+
     same_as(&golden(), text.as_bytes());
 
     let (engine, restored) = open();
@@ -100,6 +103,7 @@ fn edited_collections_are_written_as_before_and_can_be_read() {
         let (key, value) = line.split_once('=').unwrap();
         engine.put(unhex(key), unhex(value)).unwrap();
     }
+
     for read in READS {
         assert_eq!(run(&restored, read), run(&databases, read), "{read}");
     }

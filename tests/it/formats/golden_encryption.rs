@@ -81,6 +81,7 @@ fn encrypted_table_and_manifest() {
         let (found, bytes) = table.get(&key, SeqNum::MAX).unwrap().unwrap();
         assert_eq!((found, bytes.as_slice()), (tag, &value[..]));
     }
+
     let mut bytes = fs::read(v4(MANIFEST)).unwrap();
     let header = key_header(&bytes, MANIFEST_NO).unwrap().unwrap();
     let key = FileKey::open(Some(&keys), FileKind::Manifest, MANIFEST_NO, header, path).unwrap();

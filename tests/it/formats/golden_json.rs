@@ -53,11 +53,13 @@ fn a_document_in_leaves_is_written_and_read_as_in_version_8() {
         lines += &format!("{} {}\n", hex(key), hex(walk.value().unwrap()));
         walk.next().unwrap();
     }
+
     let golden = corpus("formats/v8").join(FILE);
     if rewriting() {
         fs::create_dir_all(corpus("formats/v8")).unwrap();
         fs::write(&golden, &lines).unwrap();
     }
+
     same_as(&golden, lines.as_bytes());
 
     let read = open();
@@ -66,6 +68,7 @@ fn a_document_in_leaves_is_written_and_read_as_in_version_8() {
         let (key, value) = line.split_once(' ').unwrap();
         writes.put(unhex(key), unhex(value));
     }
+
     read.store().write(&mut writes).unwrap();
     assert_eq!(ask(&read, &["JSON.GET", "k"]), document());
     assert_eq!(ask(&read, &["JSON.GET", "k", "$.map['m100','m199'][0]"]), "[100,199]");

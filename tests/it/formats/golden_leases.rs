@@ -89,6 +89,7 @@ fn a_directory_of_version_8_keeps_its_leases_and_revisions() {
     if rewriting() {
         write_directory(&archive);
     }
+
     let dir = tempfile::tempdir().unwrap();
     assert!(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path()).status().unwrap().success());
 

@@ -122,6 +122,7 @@ fn manifest_edits() -> Vec<Edit> {
         archived_bytes: 900,
         archived_crc64: u64::MAX,
     };
+
     vec![
         Edit::FirstId(5),
         Edit::Fence(9),
@@ -194,6 +195,7 @@ fn archived_objects() {
         if level.is_none() {
             same(name, &written(&object_image(), level, keyed.then(ring).as_ref()));
         }
+
         let bytes = fs::read(v2(name)).unwrap();
         let length = bytes.len() as u64;
         let reader = ObjectReader::open(Arc::new(OneObject(bytes)), name, length, Some(&rotated)).unwrap();

@@ -91,6 +91,7 @@ fn merges_with_their_commit_times() {
         let (tag, found) = table.get(key, SeqNum(seq)).unwrap().unwrap();
         assert_eq!((tag, &found[..]), (Tag::new(SeqNum(seq), kind), value));
     }
+
     let bytes = fs::read(corpus(RECORD)).unwrap();
     assert_eq!(bytes, record());
     let read = decode_record(&bytes).unwrap();

@@ -87,12 +87,14 @@ fn range_deletes() {
         assert_eq!(table.info(), &written_table(entries).1);
         let found = Salvage::open(&env, path, TABLE_NO, None).unwrap();
         assert_eq!((found.ranges(), found.info().as_ref()), (&fragments()[..], Some(table.info())));
+
         // The last bytes are the footer; the range deletes are found without it.
         env.put(path, bytes[..bytes.len() - 1].to_vec());
         let mut found = Salvage::open(&env, path, TABLE_NO, None).unwrap();
         found.blocks(&mut |_, _| Ok(())).unwrap();
         assert_eq!(found.ranges(), fragments());
     }
+
     same("edit_ranges", &edit());
     same("wal_batch_ranges", &record());
     let bytes = fs::read(v1("wal_batch_ranges")).unwrap();

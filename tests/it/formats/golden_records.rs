@@ -58,6 +58,7 @@ fn lines() -> (Vec<String>, Vec<String>) {
         record.extend_from_slice(b"payload");
         common.push(format!("{name} {}", hex(&record)));
     }
+
     let mut today = common.split_off(4);
     let position = position(b"user", key_hash(b"user"));
     let mut record_key = Vec::new();
@@ -117,6 +118,7 @@ fn table_lines() -> Vec<String> {
         hashed::put_packed(&mut packed, kind, timed, b"", Cell::default());
         add(&format!("{name}_packed"), &packed);
     }
+
     for (name, member) in [("member", &b"member"[..]), ("long_member", &long)] {
         let mut key = element_range(2, 0x1562_0000_0000_0009).0;
         let mut time = key.clone();
@@ -126,6 +128,7 @@ fn table_lines() -> Vec<String> {
         hashed::put_time_key(&mut time, 1_700_000_000_123, &location);
         add(&format!("{name}_key"), &key);
         add(&format!("{name}_time_key"), &time);
+
         for (name, kind, cell) in [
             (format!("{name}_of_set"), Kind::Set, Cell::default()),
             (format!("{name}_of_hash"), Kind::Hash, Cell { expiry: None, ..cell }),
@@ -216,6 +219,7 @@ fn records_and_keys_of_the_databases() {
     if rewriting() {
         return fs::write(v5(FILE), text).unwrap();
     }
+
     let released = fs::read_to_string(v1(FILE)).unwrap();
     assert!(common.iter().all(|line| released.contains(line)), "{common:?}");
     let bytes = |name: &str| {

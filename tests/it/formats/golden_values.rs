@@ -51,6 +51,7 @@ fn edit() -> VersionEdit {
         key_id: 0,
         values: vec![ValueUse { file_no: 13, records: 12, bytes: 3000 }],
     };
+
     let values = vec![ValueFileInfo { file_no: 13, file_bytes: 3080, records: 12 }];
     VersionEdit {
         trees: vec![TreeEdit { added: vec![(0, table)], values, ..TreeEdit::default() }],

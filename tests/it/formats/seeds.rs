@@ -75,6 +75,7 @@ fn assembled_tables() {
             builder.finish(&mut payload);
             put_slice(&mut input, &payload);
         }
+
         let mut bytes = Vec::new();
         filter.finish(10, &mut bytes);
         put_slice(&mut input, &bytes);
@@ -93,6 +94,7 @@ fn assembled_tables() {
         for number in [0, 0, raw_bytes, 1, number, 0, 10] {
             put_varint(&mut input, number);
         }
+
         seed("sst_table", &format!("assembled_{blocks}"), &input);
         let seqs = vec![SeqNum(number), SeqNum(1)];
         let mut bytes = Vec::new();
@@ -127,6 +129,7 @@ fn object_seeds() {
             seed("aof_object", &format!("{name}_cut"), &[&[4], &file[..file.len() - 70]].concat());
         }
     }
+
     let image: Vec<u8> = (0..300u32).flat_map(|number| format!("record {number}; ").into_bytes()).collect();
     for flags in 0..4u8 {
         let small = fuzz::object::written(
@@ -152,6 +155,7 @@ fn log_v2_seeds() {
         seed("aof_index", name, &[&[0; 8], &file[end - length..end]].concat());
         seed("aof_index", &format!("{name}_cut"), &[&[0; 8], &file[end - length..end - 8]].concat());
     }
+
     let file = fs::read(super::golden_log::v2("manifest.log")).unwrap();
     let mut at = 4096;
     let mut commits = Vec::new();
@@ -232,6 +236,7 @@ fn rdb_seeds() {
     ] {
         seed("rdb", name, bytes);
     }
+
     let id = StreamId { ms: 5, seq: 1 };
     let mut payload = Vec::new();
     let mut body = Body::of_payload(&mut payload, Shape { kind: Kind::Stream, len: 1, first_expiry: None });
@@ -288,6 +293,7 @@ fn every_fuzz_seed_holds_the_properties_of_its_target() {
         seed("sst_filter", "too_many_blocks", &[255, 255, 255, 255, 6, 0, 0, 0]);
         seed("sst_index", "no_blocks", &[0; 16]);
     }
+
     for (name, check) in fuzz::TARGETS {
         let entries = fs::read_dir(corpus("fuzz").join(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
         let mut seeds: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();

@@ -77,6 +77,7 @@ fn combine(db: &mut Db, call: Call<'_>) -> Outcome {
     for source in &mut sources {
         source.resize(length, 0);
     }
+
     let operation = call.word(1);
     let combined = sources.into_iter().reduce(|all, next| {
         let pairs = all.into_iter().zip(next);

@@ -103,6 +103,7 @@ fn expire(hash: &mut Hash, call: Call<'_>) -> Result<Reply, Code> {
         if !applies {
             return 0;
         }
+
         field.expiry = Some(at);
         if at > call.now_ms {
             return 1;

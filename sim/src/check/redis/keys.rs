@@ -68,6 +68,7 @@ fn expire(db: &mut Db, call: Call<'_>) -> Outcome {
         "lt" => current.is_none_or(|current| at < current),
         _ => true,
     };
+
     if applies && at <= call.now_ms as i64 {
         db.keys.remove(&call.args[1]);
     } else if applies {

@@ -101,6 +101,7 @@ fn remove(list: &mut List, call: Call<'_>) -> Outcome {
     if count != 0 {
         matches.truncate(count.unsigned_abs() as usize);
     }
+
     matches.sort_unstable();
     for at in matches.iter().rev() {
         list.remove(*at);
@@ -114,6 +115,7 @@ fn lmove(db: &mut Db, call: Call<'_>) -> Outcome {
     if db.collection(from, |list: &mut List| Ok(list.is_empty()))? {
         return Ok(Reply::Null);
     }
+
     db.collection(to, |_: &mut List| Ok(()))?;
     if from == to {
         return db.collection(from, |list: &mut List| {
@@ -122,6 +124,7 @@ fn lmove(db: &mut Db, call: Call<'_>) -> Outcome {
             Ok(Reply::Bulk(element))
         });
     }
+
     let element = db.collection(from, |list: &mut List| pop(list, call.word(3) == "left").ok_or(ERR))?;
     db.collection(to, |list: &mut List| {
         push(list, call.word(4) == "left", element.clone());

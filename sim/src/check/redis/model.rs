@@ -143,6 +143,7 @@ impl Db {
             }
             return Ok(done);
         };
+
         let collection = C::of(&mut entry.value).ok_or(WRONG_TYPE)?;
         let done = work(collection)?;
         if collection.is_empty() {
@@ -211,10 +212,12 @@ pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> 
             }
             _ => continue,
         };
+
         let time = args.get_mut((at + 1).max(2))?;
         *time = (number(time).ok()? * unit - if is_absolute { now_ms as i64 } else { 0 }).max(0).to_string().into();
         args[at] = becomes.into();
     }
+
     let known = KNOWN.split(' ').find(|known| known.split(':').next().map(str::as_bytes) == Some(&args[0]))?;
     let is_plain = match &args[0][..] {
         b"zpopmin" | b"zpopmax" => args.len() == 3,
@@ -225,6 +228,7 @@ pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> 
         b"xautoclaim" | b"geosearch" => args.len() == 8,
         _ => true,
     };
+
     for option in args
         .iter_mut()
         .filter(|arg| arg.first().is_some_and(|first| first.is_ascii_uppercase() || b"=~".contains(first)))

@@ -59,6 +59,7 @@ fn smove(db: &mut Db, call: Call<'_>) -> Outcome {
     if !db.keys.contains_key(from) {
         return Ok(Reply::Integer(0));
     }
+
     let has = db.collection(from, |set: &mut Set| Ok(set.contains(member)))?;
     db.collection(to, |_: &mut Set| Ok(()))?;
     if has && from != to {

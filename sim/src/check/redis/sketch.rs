@@ -23,6 +23,7 @@ fn hash(bytes: &[u8]) -> u64 {
     for word in words {
         hash = (hash ^ mix(u64::from_le_bytes(*word))).wrapping_mul(FACTOR);
     }
+
     if !rest.is_empty() {
         let rest = rest.iter().rev().fold(0, |rest, byte| rest << 8 | u64::from(*byte));
         hash = (hash ^ rest).wrapping_mul(FACTOR);
@@ -56,6 +57,7 @@ pub fn read(bytes: &[u8]) -> Option<Sketch> {
         }
         at += count;
     };
+
     match head.strip_prefix(b"HYLL")?[0] {
         0 if rest.len() != REGISTERS as usize * 6 / 8 => return None,
         0 => {

@@ -142,6 +142,7 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
     if given == Some((0, 0)) {
         return Err(ERR);
     }
+
     let last = match db.stream(key)? {
         Some(stream) => stream.last,
         None if call.word(2) == "nomkstream" => return Ok(Reply::Null),
@@ -154,6 +155,7 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
     if !db.keys.contains_key(key) {
         db.insert(key, Value::Stream(Stream::default()), None);
     }
+
     if let Some(stream) = db.stream(key)? {
         stream.entries.insert(new, args[at + 1..].to_vec());
         stream.last = new;
@@ -222,6 +224,7 @@ fn groups(db: &mut Db, call: Call<'_>) -> Outcome {
         }
         db.insert(key, Value::Stream(Stream::default()), None);
     }
+
     let stream = db.stream(key)?.ok_or(ERR)?;
     let behind = |stream: &Stream| if args[4] == b"$" { Ok(stream.last) } else { id(&args[4], 0).ok_or(ERR) };
     match call.word(1).as_str() {
@@ -267,6 +270,7 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
         let own = group.pending.range(next(behind)..).filter(|(_, pending)| pending.consumer == *consumer);
         own.map(|(id, _)| *id).take(count).collect()
     };
+
     group.consumers.insert(consumer.clone());
     let mut found = Vec::new();
     for id in ids {
@@ -281,6 +285,7 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
         }
         group.last = if is_new { id } else { group.last };
     }
+
     if is_new && found.is_empty() {
         return Ok(Reply::Null);
     }
@@ -300,6 +305,7 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
         let inside = group.pending.iter().filter(|(id, _)| (start..=end).contains(id));
         return Ok(Reply::Array(inside.take(call.number(5)? as usize).map(tell).collect()));
     }
+
     let (Some(first), Some(last)) = (group.pending.keys().next(), group.pending.keys().last()) else {
         return Ok(Reply::Array(vec![Reply::Integer(0), Reply::Null, Reply::Null, Reply::Null]));
     };
@@ -338,6 +344,7 @@ fn claim_any(db: &mut Db, call: Call<'_>) -> Outcome {
     group.consumers.insert(call.args[3].clone());
     let mut found = Vec::new();
     let mut gone = Vec::new();
+
     // The command examines this many entries for each one that it may return.
     let mut ids = group.pending.range(start..).map(|(id, _)| *id).collect::<Vec<_>>().into_iter();
     let mut looks = count * 10;

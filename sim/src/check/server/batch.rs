@@ -155,6 +155,7 @@ impl ServerModel {
         let is_live = self.copy(place).content.is_some() && now_us > 0 && waiter.is_none();
         let batch = self.batches.entry(place.fiber).or_default();
         let (after_us, offset) = wall(place.node);
+
         if is_live && self.is_cluster {
             self.clock_error_us = self
                 .clock_error_us
@@ -171,6 +172,7 @@ impl ServerModel {
             let is_stepped = self.has_clock_stepped && now_us.abs_diff(after_us) > HOUR_US;
             ensure(is_stepped || (batch.wall.0..=after_us).contains(&now_us), "time-goes-back", why)?;
         }
+
         crate::host::log(|| {
             format!("runs {} in database {db} at {}: {:.100}", show(&args), now_us / 1000, reply.to_string())
         });
@@ -241,6 +243,7 @@ impl ServerModel {
         if commit.is_transaction && !batch.commands.is_empty() {
             self.judge_watches(place, first_ms, true)?;
         }
+
         self.horizon_ms = self.horizon_ms.max(commit.now_ms);
         let Some(content) = self.copy(place).content.take() else {
             batch.ends = vec![(self.clock, 0); batch.commands.len()];
@@ -253,6 +256,7 @@ impl ServerModel {
             self.batches.insert(place.fiber, batch);
             return Ok(());
         };
+
         let mut draft = Draft {
             content,
             changes: Vec::new(),
@@ -263,18 +267,21 @@ impl ServerModel {
         if batch.commands.iter().all(|command| command.served.is_some()) {
             self.remove_keys(place, &mut draft, commit, true)?;
         }
+
         self.judge_commands(place, &mut draft, &mut batch, commit)?;
         self.remove_keys(place, &mut draft, commit, false)?;
         let Draft { mut content, mut changes, request, has_exchange, .. } = draft;
         if !has_exchange {
             judge_notices(&changes, commit)?;
         }
+
         let is_foreign = commit.is_at_replica && commit.has_changes && !changes.is_empty();
         ensure(!is_foreign, "copy-apart", || format!("a replica changes its data by itself; {request}"))?;
         if !commit.has_changes && changes.iter().all(|change| change.delta(self.horizon_ms) == 0) {
             // Reads leave expired data in the store of a replica, and during a pause.
             undo(&mut content, &std::mem::take(&mut changes));
         }
+
         batch.changes = changes.into();
         batch.is_relayed = commit.is_relayed;
         let copy = self.copies.entry((place.node, place.group)).or_default();
@@ -286,6 +293,7 @@ impl ServerModel {
             });
             batch.number = Some(self.history.append(branch, batch.changes.clone()));
         }
+
         copy.content = Some(content);
         // A transaction without data belongs to none of several groups.
         if self.groups == 1
@@ -322,6 +330,7 @@ impl ServerModel {
                 self.judge_offer(place, draft, offered, batch.began, commit.now_ms);
                 offered = draft.changes.len();
             }
+
             draft.unit = if commit.is_transaction { draft.unit } else { self.tick() };
             draft.request = format!("`{}` at node {}", show(&command.args), place.node).into();
             self.judge_command(place, draft, command, commit.is_transaction)?;
@@ -345,6 +354,7 @@ impl ServerModel {
             for watch in &mut self.watches {
                 watch.is_touched |= change.event == "hexpired" && watch.key == key;
             }
+
             // A key may also expire after the batch has written it, when that looks for clients to serve.
             let is_last = || commit.plan.changes().skip(at + 1).all(|later| later.key != change.key);
             let is_new =
@@ -404,12 +414,14 @@ impl ServerModel {
             }
             return Ok(());
         }
+
         if spec.name == "function|load" && !self.is_cluster {
             draft.put(LIBRARY, args.last().map(|code| KeyValue::library(code)));
         }
         if spec.name.starts_with("bf.") {
             self.reference.set_bloom_defaults(self.bloom_defaults(place.node));
         }
+
         // Outside scripts and transactions, a listing locks no key.
         let expected = match spec.has(WHOLE | READONLY) && !is_isolated {
             true => Default::default(),
@@ -417,17 +429,20 @@ impl ServerModel {
                 self.reference.run(&draft.content, *db, Call { args, now_ms: now_us / 1000, given: reply }, *protocol)
             }
         };
+
         self.counts.operations += 1;
         self.counts.unjudged += u64::from(expected.reply.is_none());
         if let Some(why) = expected.objection {
             return Err(("wrong-reply", format!("{} is wrong; {}: {why}", spec.name, show(args))));
         }
+
         draft.has_exchange |= spec.has(EXCLUSIVE);
         let named = keys_of(spec, args);
         let may_write = !spec.has(READONLY) || spec.name == "pfcount";
         for watch in self.watches.iter_mut().filter(|watch| watch.place.node == place.node && may_write) {
             watch.is_touched |= spec.has(EXCLUSIVE) || named.contains(&&watch.key.1);
         }
+
         for (key, value) in expected.changes {
             let last = self.copy(place).written_us.insert(key.clone(), *now_us);
             let goes_back =
@@ -466,6 +481,7 @@ impl ServerModel {
             if !waiter.keys.iter().any(is_it) || self.is_restricted(waiter.place) || self.may_refuse {
                 continue;
             }
+
             let mut content = content.clone();
             content.retain(|key, _| is_it(key) || !waiter.keys.contains(key));
             let call = Call { args: &waiter.args, now_ms, given: &Reply::Null };
@@ -492,11 +508,13 @@ impl ServerModel {
         {
             return Err(("broken-pause", format!("a client writes during a pause; {}", change.request)));
         }
+
         let now = self.tick();
         let copy = self.copies.entry((place.node, place.group)).or_default();
         for number in &batch.number {
             self.history.writes[*number].is_stored = Some(is_stored);
         }
+
         if let Some(content) = copy.content.as_mut().filter(|_| !is_stored) {
             undo(content, &batch.changes);
         } else if let Some(number) = batch.number {
@@ -504,6 +522,7 @@ impl ServerModel {
                 set.insert(number);
             }
         }
+
         for change @ KeyChange { key, after, unit, request, .. } in batch.changes.iter().filter(|_| is_stored) {
             // A request counts as a whole: two swaps in one script leave the databases as they were.
             let own = || batch.changes.iter().filter(|other| other.key == *key && Rc::ptr_eq(&other.request, request));
@@ -519,12 +538,14 @@ impl ServerModel {
                 watch.is_touched |= watch.value.is_some() || after.is_some();
             }
         }
+
         if has_written {
             copy.disk_seq = super::disk(place.node, |disk| disk.seq);
         }
         if batch.is_relayed && is_stored && !batch.commands.is_empty() && copy.content.is_some() {
             self.adopt(place, "after a batch of its master")?;
         }
+
         self.commit_messages(place, &batch.messages, is_stored);
         self.hand_over(place, batch, is_stored, has_written);
         Ok(())
@@ -542,10 +563,12 @@ impl ServerModel {
             if is_write && !is_stored {
                 return;
             }
+
             let waiter = command.served.take();
             for waiter in &waiter {
                 command.args.clone_from(&waiter.request.args);
             }
+
             let write = batch.number.filter(|_| is_write && has_written);
             let began = batch.began;
             let rests_on = rests_on.clone();

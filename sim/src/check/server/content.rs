@@ -105,6 +105,7 @@ impl KeyValue {
                 );
             }
         };
+
         let mut rest = Vec::new();
         let mut group = Vec::new();
         let mut consumer = Vec::new();
@@ -159,6 +160,7 @@ impl KeyValue {
         for (at, piece) in self.rest.iter().enumerate() {
             part(format!("piece {at}"), piece.as_bytes());
         }
+
         match &self.entry.value {
             Value::String(text) => visit(b"value", text, None),
             Value::Sketch(registers) => visit(b"registers", format!("{registers:?}").as_bytes(), None),
@@ -272,6 +274,7 @@ pub(super) fn difference(key: &DbKey, found: &Content, expected: &Content, horiz
         }
         parts
     });
+
     let part = found
         .keys()
         .chain(expected.keys())

@@ -122,6 +122,7 @@ impl WriteHistory {
             }
             return Ok(all);
         }
+
         let mut all = (sum(content) == 0).then(WriteSet::default);
         for branch in self.branches.iter().filter(|branch| branch.group == group) {
             let mut gap = sum(content) ^ sum(&branch.base);
@@ -130,6 +131,7 @@ impl WriteHistory {
             if gap == 0 {
                 found(&has);
             }
+
             for number in &branch.writes {
                 let write = &self.writes[*number];
                 if write.is_stored == Some(true) {

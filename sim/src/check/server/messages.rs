@@ -123,6 +123,7 @@ impl ServerModel {
             let channel = format!("__keyevent@{}__:{}", change.db, change.event).into();
             self.posts.push(Post { channel, text: change.key.to_vec(), begun: began, ..Post::default() });
         }
+
         for number in &numbers {
             let post = &mut self.posts[*number];
             post.batch = Some((place, began, Time::MAX));
@@ -162,6 +163,7 @@ impl ServerModel {
             // Its publisher is not followed.
             return Ok(());
         }
+
         let is_here = |post: &Post| {
             post.batch.map(|(place, ..)| place.node).or(post.left.keys().next().copied()) == Some(session.place.node)
         };
@@ -169,6 +171,7 @@ impl ServerModel {
         let may_repeat = |post: &Post| !is_here(post) && (!self.is_cluster || post.author.is_none());
         let is_new = |(number, post): &&(usize, &Post)| !subscription.received.contains(number) || may_repeat(post);
         let possible = || equal.iter().filter(|(_, post)| !post.is_undone && post.reaches(&key)).filter(is_new);
+
         // Equal events cannot be told apart, so take one that is owed.
         let owed = possible().find(|(_, post)| post.begun > subscription.since && is_here(post));
         let &(number, post) =
@@ -176,6 +179,7 @@ impl ServerModel {
         if let Some((place, began, _)) = post.batch.filter(|_| self.is_cluster && equal.len() == 1) {
             self.require_answer(place, began, || post.show())?;
         }
+
         let is_late = subscription.received.insert(number)
             && subscription.received.iter().any(|other| post.precedes(&self.posts[*other]));
         if is_late && (is_here(post) || !self.may_discard) { Err(wrong("a message after a later one")) } else { Ok(()) }

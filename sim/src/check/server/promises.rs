@@ -136,6 +136,7 @@ impl ServerModel {
         } else {
             return Ok(());
         }
+
         self.acknowledged.entry(place.group).or_default().add(&promised);
         let now = self.tick();
         self.acknowledgements.push((now, promised));
@@ -182,6 +183,7 @@ impl ServerModel {
         if is_local == Some(true) {
             self.promise_durable(place, &write, last.disk_seq);
         }
+
         let having = self
             .copies
             .iter()
@@ -280,12 +282,14 @@ impl ServerModel {
         if occasion != Occasion::Inspection {
             self.copy(place).is_unreadable = read.is_err();
         }
+
         let mut content = read.unwrap_or_default();
         if self.is_cluster {
             for content in &mut content {
                 content.remove(&LIBRARY);
             }
         }
+
         let is_cluster = self.is_cluster;
         let copy = self.copies.entry((place.node, place.group)).or_default();
         if occasion == Occasion::Inspection || occasion == Occasion::Start && is_cluster {
@@ -296,20 +300,24 @@ impl ServerModel {
                 .unwrap_or(Ok(()))
                 .map_err(|why| ("copy-apart", format!("a store differs from its batches; {why}")));
         }
+
         copy.is_loaded |= occasion == Occasion::Start || is_cluster;
         let mut promised = std::mem::take(&mut copy.has);
         if copy.content.is_some() {
             copy.deposed_ns = now_ns();
         }
+
         copy.content = content.filter(|_| copy.is_loaded);
         if let Some((old, new)) = copy.replaced.take().zip(copy.content.as_ref()).filter(|_| !is_cluster) {
             let keys = differing(&old, new, self.horizon_ms).into_iter().filter(|key| **key != LIBRARY);
             self.modified.extend(keys.map(|key| ((place.node, key.1.clone()), (self.clock, Time::MAX, 0))));
         }
+
         copy.disk_seq = disk(place.node, |disk| disk.seq);
         for watch in &mut self.watches {
             watch.is_touched |= watch.place.node == place.node;
         }
+
         if copy.content.is_none() {
             return Ok(());
         }
@@ -319,6 +327,7 @@ impl ServerModel {
         if is_cluster {
             return Ok(());
         }
+
         for writes in [&copy.kept, &copy.durable] {
             promised.add(writes);
         }
@@ -341,6 +350,7 @@ impl ServerModel {
                     .map_err(|why| format!("a copy has data that no master had; {why}"))?,
             );
         }
+
         self.history
             .require(&has, &self.acknowledged_before(requested))
             .map_err(|why| format!("a backup misses an acknowledged write; {why}"))
@@ -352,11 +362,13 @@ impl ServerModel {
         let own = &self.copies[&(master, 0)];
         let due = own.content.iter().flatten().find(|(_, value)| value.is_due(wall(master).0 / 1000));
         due.map_or(Ok(()), |(key, _)| Err(("no-progress", format!("an expired key stays; {}", key.1.escape_ascii()))))?;
+
         // Writes that have expired or undone each other may count for only one of two equal copies.
         let mut has = WriteSet::default();
         for copy in self.copies.values() {
             has.add(&copy.has);
         }
+
         let judged = self.history.require(&has, &self.acknowledged_before(Time::MAX));
         judged.map_err(|why| ("lost-write", format!("the last master misses an acknowledged write; {why}")))?;
         for (found, expected) in self.copies.values().filter_map(|copy| copy.content.as_ref().zip(own.content.as_ref()))

@@ -82,18 +82,21 @@ impl Reference {
         if spec.flags & (WHOLE | REACHES | EXCLUSIVE) != 0 {
             names.extend(content.keys().chain(self.held.keys()).filter(|key| **key != LIBRARY).map(|key| &key.1));
         }
+
         let is_local = !spec.has(EXCLUSIVE) && !["copy", "move"].contains(&spec.name);
         let dbs = if is_local { db..db + 1 } else { 0..DATABASES };
         let keys: Vec<DbKey> = dbs.flat_map(|db| names.iter().map(move |name| (db, name.to_vec()))).collect();
         for key in &keys {
             self.load(key, content.get(key));
         }
+
         let popped: Words = leaves(call.given).into_iter().filter(|_| spec.name == "spop").collect();
         let removal = (!popped.is_empty()).then(|| [vec![b"srem".to_vec(), call.args[1].clone()], popped].concat());
         let (reply, has_written) =
             self.execute(db, call.now_ms, &views(removal.as_deref().unwrap_or(call.args)), protocol);
         let changes = keys.iter().filter(|_| has_written).filter_map(|key| self.read_back(key)).collect();
         let is_refused = matches!(&reply, Reply::Error(text) if text.starts_with("ERR"));
+
         // The members of a set have no order among equal weights, unless they are stored.
         let has_ties = spec.name.starts_with("sort")
             && !matches!(reply, Reply::Integer(_))
@@ -113,6 +116,7 @@ impl Reference {
                     leaves(&self.execute(db, call.now_ms, &args, protocol).0)
                 },
             );
+
         let drawn =
             if spec.name.ends_with("scan") { call.given.elements().last().unwrap_or(call.given) } else { call.given };
         let is_foreign =
@@ -123,6 +127,7 @@ impl Reference {
             false if is_refused || call.now_ms == 0 => None,
             false => self.ask_model(content, &keys, (db, spec), call, protocol),
         };
+
         Expected {
             changes,
             reply: (is_predictable || whole.is_some() || removal.is_some()).then_some(reply),
@@ -149,6 +154,7 @@ impl Reference {
         {
             return;
         }
+
         let expiry = value.and_then(|value| value.entry.expiry).unwrap_or(0).to_string();
         let request: &[&[u8]] = match value {
             Some(value) => &[b"restore", name, expiry.as_bytes(), &value.payload, b"replace", b"absttl"],
@@ -200,6 +206,7 @@ impl Reference {
         if protocol == Protocol::Resp2 && !reply.allows(call.given) {
             return Some(format!("it replies {}, and the model {reply}", call.given));
         }
+
         model::expire(&mut model, call.now_ms);
         keys.iter().find_map(|(db, name)| {
             let [found, expected] = [&found, &model]

@@ -60,6 +60,7 @@ impl UserRights {
             }
             changed.answered += 1;
         }
+
         let has_run = match reply.error() {
             Some(text) if ["NOPERM", "WRONGPASS", "ERR ACL failure"].iter().any(|code| text.starts_with(code)) => false,
             Some(text) if !text.starts_with("WRONGTYPE") => return Ok(()),

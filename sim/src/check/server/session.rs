@@ -143,6 +143,7 @@ impl ServerModel {
         };
         session.place = place;
         let mut rest = bytes;
+
         while let frame @ [kind, ..] = rest {
             let reply = Reply::read(&mut rest).ok_or(("wrong-reply", "a session sends half a reply".to_owned()))?;
             session.unread.extend(&frame[..frame.len() - rest.len()]);
@@ -168,6 +169,7 @@ impl ServerModel {
         let (sent, args) = request.ok_or_else(|| ("wrong-reply", format!("a reply belongs to no request; {reply}")))?;
         self.judge_cache(session, sent)?;
         self.judge_subscriber(session, sent)?;
+
         // A change of the libraries has an error of its own after a failed sync.
         session.is_in_doubt |=
             reply.error().is_some_and(|text| text.starts_with("MISCONF") || self.may_refuse && args[0] == b"FUNCTION");
@@ -178,6 +180,7 @@ impl ServerModel {
             session.queue.get_or_insert_default().push(args);
             return Ok(());
         }
+
         self.judge_result(session, sent, &args, reply)?;
         // Each channel has a reply of its own.
         if name.ends_with("subscribe") && args.len() > 2 && reply.error().is_none() {
@@ -193,6 +196,7 @@ impl ServerModel {
                 self.judge_result(session, sent, args, reply)?;
             }
         }
+
         if has_ended || ["unwatch", "reset"].contains(&name) && reply.error().is_none() {
             self.watches.retain(|watch| watch.place.fiber != session.place.fiber);
         }
@@ -213,6 +217,7 @@ impl ServerModel {
             _ => (ran, given) == (args, reply) && (*db == session.db || session.doubtful_dbs.contains(db)),
         };
         let mut moment = (sent, sent);
+
         if spec.has(WHOLE) && self.groups > 1 {
             // It runs in each group that the node leads, and has one reply.
             session.executions.retain(|execution| execution.command.args != *args);
@@ -233,6 +238,7 @@ impl ServerModel {
                 format!("no stored batch has given a reply; {reply} to {} in database {}", show(args), session.db),
             ));
         }
+
         session.db = selected(args, reply).unwrap_or(session.db);
         self.follow(session, moment, (spec, args), reply)?;
         for (at, call) in script_calls(args).unwrap_or_default().iter().enumerate() {
@@ -263,6 +269,7 @@ impl ServerModel {
                 format!("{} fails, and no fault explains it; {text}", spec.name)
             });
         }
+
         let count = |reply: &Reply| if let Reply::Integer(count) = reply { *count as usize } else { 0 };
         match (spec.name, &session.last_write, reply.elements()) {
             ("wait", Some(last), _) => self.judge_wait(last, None, count(reply))?,
@@ -299,6 +306,7 @@ impl ServerModel {
             (name, ..) if name.ends_with("subscribe") => session.subscriber.confirm(reply, now),
             _ => {}
         }
+
         // A blocking command that has timed out has read nothing.
         let has_read = spec.has(READONLY) && !spec.has(REACHES) && (spec.name != "xread" || *reply != Reply::Null);
         if let Some(cache) = session

@@ -129,11 +129,13 @@ impl Command {
             plan: Mutex::new(Plan::new(turns, self.shrink)),
             failure: OnceLock::new(),
         });
+
         let stopped = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
             signal_hook::flag::register(signal, Arc::clone(&stopped))
                 .map_err(|error| format!("cannot wait for signals: {error}"))?;
         }
+
         let start = Instant::now();
         let jobs = self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
         println!("{names}, {jobs} at once");
@@ -143,6 +145,7 @@ impl Command {
             let slot = Arc::clone(slot);
             std::thread::spawn(move || sweep.work(&slot));
         }
+
         self.wait(&sweep, start, &stopped);
         clear_progress();
         // Held from here on: a worker that is killed now has not died of its run.
@@ -152,11 +155,13 @@ impl Command {
                 let _ = child.kill().and_then(|()| child.wait());
             }
         }
+
         if let Some(message) = sweep.failure.get() {
             return Err(message.clone());
         }
         self.report(&plan, &sweep.planted, start.elapsed());
         let is_clean = plan.findings.is_empty();
+
         // Never given back, or the threads would still report the workers that were killed.
         std::mem::forget(plan);
         Ok(is_clean)
@@ -172,10 +177,12 @@ impl Command {
             let is_late = |more| self.time.is_some_and(|time| start.elapsed() > time + more);
             plan.is_open &= !is_late(Duration::ZERO);
             let failed = sweep.failure.get().is_some();
+
             // Work that was started in time, or a violation that was just found, may still be finished.
             if stopped.load(Ordering::Relaxed) || plan.is_over() || failed || is_late(self.shrink) {
                 return;
             }
+
             if is_terminal && told.elapsed() > Duration::from_millis(500) {
                 told = Instant::now();
                 let done: u64 = plan.shares.iter().map(|share| share.done).sum();
@@ -193,6 +200,7 @@ impl Command {
             println!("\n{} of {}: {}", number + 1, plan.findings.len(), headline(finding));
             self.tell(finding, planted);
         }
+
         println!();
         for share in &plan.shares {
             println!("{:8} {:>8} seeds, {} violations", share.profile.name(), share.done, share.violations);
@@ -206,6 +214,7 @@ impl Command {
                 println!("  never reached: {}", missed.join(", "));
             }
         }
+
         let seconds = took.as_secs_f64();
         println!("{} causes of violations in {seconds:.0} s", plan.findings.len());
         let rest = plan.rest();
@@ -221,6 +230,7 @@ impl Command {
             let more = if names.len() as u64 + 1 < *count { ", .." } else { "" };
             println!("  also:    {}{more}", names.join(", "));
         }
+
         let mut case = first.profile.case(first.seed, planted);
         println!("  replay:  {}", replay_line(&case));
         case.violation = Some(violation.clone());
@@ -247,6 +257,7 @@ impl Command {
             Ok(()) => println!("  case:    {}", path.display()),
             Err(message) => println!("  no case was written: {message}"),
         }
+
         if self.print_cases {
             println!("{}", serde_json::to_string(case).expect("a case becomes JSON"));
         }
@@ -334,6 +345,7 @@ impl Sweep {
                     Ok(_) => unreachable!("a run was asked for"),
                     Err(died) => Some((died, Small::Impossible("each try would end its process".into()))),
                 };
+
                 if let Some(finding) = plan.ran(trial, took, met) {
                     clear_progress();
                     println!("new: {}", headline(finding));

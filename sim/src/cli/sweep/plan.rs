@@ -104,6 +104,7 @@ impl Plan {
             self.shrinking += self.shrink_max;
             return Some(Job::Shrink(number, finding.first));
         }
+
         let share = share?;
         let seed = share.seeds.next()?;
         share.running.insert(seed);
@@ -199,6 +200,7 @@ mod tests {
                 assert_eq!(plan.next(), Some(Job::Shrink(0, trial)));
             }
         }
+
         let trial = run(&mut plan);
         plan.shrunk(0, 4 * SECOND, Small::Impossible("a test".into()));
         plan.ran(trial, SECOND, violation("something else is lost"));

@@ -272,6 +272,7 @@ impl AofOptions {
             }),
             ..AofConfig::default()
         };
+
         if self.archive {
             let mut archive = ArchiveConfig::new(Arc::new(SimArchive));
             archive.local_segments = self.local_segments;

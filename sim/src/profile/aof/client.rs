@@ -113,6 +113,7 @@ impl Client {
             Wait::Await => block_on(&mut ticket),
             Wait::Drop | Wait::Try => return,
         };
+
         match waited {
             Ok(()) => {
                 self.shared.promise(ticket.ids().end);

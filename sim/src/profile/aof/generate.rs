@@ -59,6 +59,7 @@ fn options(random: &mut Salted) -> AofOptions {
         3 => Strategy::Periodic(pick(&[1, 20, 500])),
         _ => Strategy::Both { records: pick(&[2, 10, 1000]), ms: pick(&[1, 50, 500]) },
     };
+
     let segment_bytes = pick(&[8 << 10, 8 << 10, 12 << 10, 32 << 10]);
     let archive = pick(&[0, 1, 1]) == 1;
     let (age, bytes) = match pick(&[0, 0, 1, 2, 3]) {
@@ -67,6 +68,7 @@ fn options(random: &mut Salted) -> AofOptions {
         3 => (Some(pick(&[50_000, 10_000_000])), Some(pick(&[16 << 10, 64 << 10]))),
         _ => (None, None),
     };
+
     AofOptions {
         segment_bytes,
         strategy,
@@ -99,6 +101,7 @@ fn mix(random: &mut Salted, segment_bytes: u64) -> Mix {
         2 => [1, 1, 0, 1, 1],
         _ => [2, 1, 1, 1, 1],
     };
+
     Mix {
         weights,
         waits,

@@ -98,6 +98,7 @@ fn archive_faults(faults: &mut FaultConfig, seed: u64) {
     if draw(3) == 0 {
         return;
     }
+
     let mut some = |one_in: u64, rates: [u32; 3]| {
         if draw(one_in) == 0 { Rate::one_in(rates[draw(3) as usize]) } else { Rate(0) }
     };

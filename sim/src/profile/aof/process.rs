@@ -51,6 +51,7 @@ impl common::Subject for Subject {
             leave(shared, &aof, false);
             return true;
         }
+
         let spawn = |(number, &Follower { from, written, pause_us }): (usize, &Follower)| {
             let mine = env.clone();
             let aof = aof.clone();
@@ -67,6 +68,7 @@ impl common::Subject for Subject {
             leave(shared, &aof, true);
             return true;
         }
+
         shared.end_opening(|close| {
             // A follower ends only when the log is closed.
             leave(shared, &aof, close || !followers.is_empty());
@@ -88,6 +90,7 @@ impl common::Subject for Subject {
             leave(shared, &aof, true);
             return;
         }
+
         append_once_more(shared, &aof);
         shared.verify(&aof, "of the last opening");
         // Allow time for the background thread.
@@ -160,6 +163,7 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
             }
             lenient.map_err(|_| fault)
         });
+
         judged.map(|known| {
             let history = &mut state.history;
             let before = std::mem::replace(&mut history.known, known);
@@ -200,6 +204,7 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
         if !truncated {
             shared.complain(|| "reading everything".into(), &error);
         }
+
         let next = recovered.records.last().map_or(recovered.first_id, |last| last.id + 1);
         let next = recovered.unreadable.last().map_or(next, |(_, to)| next.max(*to));
         attempts += 1;
@@ -219,11 +224,13 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
             from = CursorStart::Id(behind.next_id);
             attempts = 0;
         }
+
         if attempts > ATTEMPTS {
             return None;
         }
         env.sleep(Duration::from_millis(10));
     }
+
     // Retention truncates meanwhile: the records read count, if there were any.
     let read =
         recovered.records.first().map(|first| first.id).into_iter().chain(recovered.unreadable.first().map(|of| of.0));

@@ -71,6 +71,7 @@ impl Reading<'_> {
             Bound::Bytes(bytes) => cursor.until(Until::Bytes(bytes)),
             Bound::Back(_) => cursor.until(Until::Id(end)),
         };
+
         for (round, position) in [Some(from), seek].into_iter().flatten().enumerate() {
             if round > 0 {
                 cursor.seek(super::client::position(self.shared, position).0);
@@ -93,6 +94,7 @@ impl Reading<'_> {
                     next.is_none_or(|next| next >= end)
                 }
             };
+
             let most = self.shared.first_most(self.env);
             let behind = next.or(started.id.filter(|id| *id >= most)).is_some_and(|next| next < durable);
             self.check(stopped || !behind || count >= 400, || {
@@ -130,10 +132,12 @@ impl Reading<'_> {
                     return Ended::Error;
                 }
             };
+
             match next {
                 Some(due) => self.check(record.id == due, || format!("gave id {} where {due} was due", record.id)),
                 None => self.first(&record, start),
             }
+
             if !self.shared.judge(&self.who, &record) || self.shared.failed() {
                 return Ended::Error;
             }
@@ -233,6 +237,7 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
     };
     let may_go = || if shared.plan().workload.options.archive { u64::MAX } else { shared.first_most(env) };
     let mut next = None;
+
     for record in cursor {
         match record {
             Ok(record) => {
@@ -259,6 +264,7 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
             }
         }
     }
+
     // It returns only records that the log reports as durable.
     shared.promise(next.unwrap_or(1));
 }

@@ -44,6 +44,7 @@ pub(super) fn is_gone(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>, due: u64
         }
         env.sleep(Duration::from_secs(1));
     }
+
     let first = aof.first_id();
     // A background thread that has failed permanently has stopped.
     if first < due && aof.background_errors().is_empty() {
@@ -62,17 +63,20 @@ pub(super) fn are_accounted_for(env: &SimEnv, shared: &Shared) {
         let names: Vec<String> = entries.iter().map(|entry| entry.name.to_string_lossy().into_owned()).collect();
         let is_spare = |name: &&String| name.ends_with(".spare");
         let spares = names.iter().filter(is_spare).count();
+
         // One was created ahead, and one comes from the last dropped segment.
         let most = RESERVES + shared.plan().workload.options.spare_segments.max(1) + 2;
         if spares < RESERVES {
             shared.fail_unless_damaged("reserve", format!("{} holds {spares} spares: {names:?}", dir.display()));
         }
+
         if spares > most {
             shared.fail_unless_damaged(
                 "stray-file",
                 format!("{} holds {spares} spares, at most {most} are kept", dir.display()),
             );
         }
+
         // The last one was moved aside by this profile.
         let known = ["LOCK", "manifest", "manifest.aside"];
         let is_numbered = |name: &str| [".log", ".spare", ".upload"].iter().any(|suffix| name.ends_with(suffix));
@@ -81,6 +85,7 @@ pub(super) fn are_accounted_for(env: &SimEnv, shared: &Shared) {
             shared.fail_unless_damaged("stray-file", format!("{} holds {stray}", dir.display()));
         }
     }
+
     if shared.with(|state| state.own.manifest_always_kept) {
         objects(env, shared);
     }

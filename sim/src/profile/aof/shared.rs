@@ -98,11 +98,13 @@ impl Shared {
             if ids.end - ids.start != records.len() as u64 {
                 return Some(format!("step {step} appended {} records and got the ids {ids:?}", records.len()));
             }
+
             if ids.start < id_min {
                 return Some(format!(
                     "step {step} got the ids {ids:?}; {id_min} and later ones were free when it began"
                 ));
             }
+
             let taken = |bytes: u32| varint_len(bytes.into()) as u64 + u64::from(bytes);
             // An append that began a frame has the position of the frame's header; its records follow the header.
             let shares_frame = end - lsn == records.iter().copied().map(taken).sum::<u64>();
@@ -189,11 +191,13 @@ pub(super) fn retained(history: &History, limits: &[Limits], wall_peak_us: u64) 
     let end = last_lsn + in_last.map(|known| size(known.stamp.bytes)).sum::<u64>() + open_bytes;
     let peak = wall_peak_us.max(last_ts);
     let mut first = 1;
+
     for (age, bytes) in limits {
         let expired = |ts: u64| age.is_some_and(|age| ts.saturating_add(age) <= peak);
         if expired(last_ts) || bytes.is_some_and(|bytes| open_bytes >= bytes) {
             first = first.max(all);
         }
+
         // Unanswered appends may also precede the first known record. They may be as old as the log.
         let known = history.known.iter().map(|(id, known)| (*id, known.ts, known.lsn));
         let mut known = [(0, 0, 0)].into_iter().chain(known).peekable();

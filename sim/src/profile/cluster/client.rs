@@ -51,6 +51,7 @@ impl Client {
                 self.env.sleep(PAUSE);
                 continue;
             }
+
             let (executed, answer) = match told {
                 Some(Told::Done(replies)) => {
                     let (executed, replies) = without_failed(calls, &replies);

@@ -62,12 +62,14 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
     if roll(seed, "copies", 0).is_multiple_of(3) {
         interrupt_copies(shared.clone(), seed);
     }
+
     let supervisor = |node| {
         let mine = env.clone();
         let shared = shared.clone();
         env.spawn_local(format!("keeper of node {node}"), move || keep_up(&mine, &shared, node))
     };
     let supervisors: Vec<SimJoin> = nodes.map(supervisor).collect();
+
     for (index, segment) in shared.segments.iter().enumerate() {
         let client = |(address, steps): (u8, &Vec<(StepId, Op)>)| {
             let mut client = Client::new(env, shared, address);
@@ -83,6 +85,7 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
         for client in clients {
             client.join();
         }
+
         if index + 1 == shared.segments.len() {
             break;
         }
@@ -93,6 +96,7 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
             env.crash_nodes(None, Some(loss).filter(|_| segment.end.power_loss));
         }
     }
+
     heal(env, shared);
     shared.with(|state| state.is_over = true);
     close(&net, shared);
@@ -114,6 +118,7 @@ fn interrupt_copies(shared: Rc<Shared>, seed: u64) {
             .limits
             .extend([("cluster.part_bytes", 100), ("cluster.parts_at_once", 1)]);
     }
+
     let observer = move |event: &dyn Any| {
         if event.downcast_ref() == Some(&"raft.snapshot_part_stored") && !shared.with(|state| state.is_healing) {
             let node = 1 + roll(seed, "part", parts.replace(parts.get() + 1)) % (3 * u64::from(nodes));
@@ -158,10 +163,12 @@ fn heal(env: &SimEnv, shared: &Rc<Shared>) {
         env.end_left();
         dead.clear();
     }
+
     shared.with(|state| state.dead.clone_from(&dead));
     for node in &dead {
         env.crash_nodes(Some(*node), Some(env.loss((*node).into())));
     }
+
     insist_on_keys(env, shared);
     env.end_left();
     shared.with(|state| state.dead.clear());

@@ -17,6 +17,7 @@ pub(super) fn workload(seed: u64) -> Workload {
     let clients = [1, 2, 3, 5][random.below(4) as usize];
     let pause_ms_max = [10, 100, 400, 1500][random.below(4) as usize];
     let several_percent = [0, 0, 20][random.below(3) as usize];
+
     // GET, SET, INCR, APPEND, DEL.
     let kinds = [[8, 4, 4, 4, 1], [6, 1, 8, 0, 0], [6, 0, 0, 8, 0], [10, 5, 0, 0, 2]][random.below(4) as usize];
     let count = 20 + random.below(130);
@@ -27,6 +28,7 @@ pub(super) fn workload(seed: u64) -> Workload {
             steps.push(Step::Reopen(End { close: random.below(2) == 0, power_loss: random.below(2) == 0 }));
             continue;
         }
+
         let client = random.below(clients) as u8;
         let several = if random.below(100) < several_percent { 1 + random.below(3) } else { 1 };
         let mut call = |_| match random.weighted(&kinds) {
@@ -41,6 +43,7 @@ pub(super) fn workload(seed: u64) -> Workload {
         let pause_ms = random.below(pause_ms_max) as u32;
         steps.push(Step::Client { id, client, op: Op { pause_ms, key, calls } });
     }
+
     Workload {
         nodes: if random.below(8) == 0 { 5 } else { 3 },
         memtable_bytes: [4 << 10, 16 << 10, 1 << 20][random.below(3) as usize],

@@ -88,6 +88,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) {
         let error = Error::io("start threads of", dir, error);
         shared.complain(format!("starting node {number}"), &error);
     }
+
     opened.serve();
     let closed = opened.node.close();
     let failure = opened.node.failure().map_or(closed, Err);
@@ -109,6 +110,7 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<Ope
     let acknowledged = shared.acknowledged.clone();
     let watched = Watched { env: env.clone(), promises, acknowledged, net, log: dir.join("raft") };
     let node = Arc::new(Node::open(env.clone(), dir, options, groups, member, Arc::new(watched))?);
+
     // These nodes have no metadata that would tell their version.
     let common = Arc::<Common>::default();
     common.set_cluster_version(aidb::Release::CURRENT.protocol());
@@ -130,6 +132,7 @@ impl Opened {
                 }
                 continue;
             }
+
             match serde_json::from_slice(&frame.bytes).expect("a frame from outside") {
                 Asked::Batch { number, key, calls } => {
                     let opened = self.clone();
@@ -208,6 +211,7 @@ impl Opened {
         let key = format!("key{key}");
         reply.term = lead.0;
         let Some(replies) = self.execute(group, &key, calls) else { return tell(elsewhere()) };
+
         // A command whose read of the disk has failed writes nothing.
         let is_good = !replies.lines().any(|line| line.starts_with('-'));
         reply.write = LastWrite::of(&key, calls).filter(|_| is_good);
@@ -229,6 +233,7 @@ impl Opened {
             // Each expiry time replaces a key of the index, so a copy that keeps deleted keys differs.
             words.push(vec!["setex".into(), format!("{key}ballast"), "900000".into(), "x".repeat(ballast)]);
         }
+
         let views: Vec<Vec<&[u8]>> = words.iter().map(|words| words.iter().map(String::as_bytes).collect()).collect();
         let row = |args: &Vec<&[u8]>| COMMANDS.get(args[0])?.called(args).ok();
         let rows: Vec<_> = views.iter().map(|args| row(args).expect("a known command with its arguments")).collect();
@@ -237,6 +242,7 @@ impl Opened {
         for (row, args) in rows.iter().zip(&views) {
             plan.add(row, args);
         }
+
         let context = Context { now_ms: self.env.wall().0 / 1000, seed: self.env.rand_u64() };
         let mut batch = self.databases[group].begin(&mut plan, context);
         let mut unheard = Encoder::new(Protocol::Resp2);
@@ -294,6 +300,7 @@ impl Reply {
         {
             self.env.violation("unproved-reply", message);
         }
+
         let Some(write) = &self.write else { return };
         let now = self.acknowledged.disks_lost();
         let holds = |(node, (before, now)): &(u8, (&u64, &u64))| {
@@ -326,6 +333,7 @@ impl Net for Watched {
         if let Err(what) = durable.is_sound() {
             self.env.violation("broken-promise", what);
         }
+
         for (group, message) in decode_messages(&message).expect("a message of a node") {
             let allowed = || self.promises.allows(group, &message, &durable);
             if let Err(what) = durable.covers(group, &message).and_then(|()| allowed()) {

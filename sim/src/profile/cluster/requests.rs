@@ -20,6 +20,7 @@ pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
         }
         Step::Reopen(end) => steps::Step::Reopen(*end),
     };
+
     let changes = workload.changes.iter().flat_map(|change| {
         let pauses = [change.pause_ms].into_iter().chain(std::iter::repeat(0));
         pauses.zip(operations(change.kind)).map(|(pause_ms, (node, action))| (0, node::Op { pause_ms, node, action }))
@@ -28,6 +29,7 @@ pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
         .saves
         .iter()
         .map(|save| (1, node::Op { pause_ms: save.pause_ms, node: 1, action: Action::Save(false) }));
+
     // The operators come after the clients in the list, so that no client waits for them.
     let first = steps::Work::clients(workload);
     let operations = (0..u32::MAX).rev().zip(changes.chain(saves));

@@ -84,6 +84,7 @@ impl Client {
                 last.extend((write.key..until).map(|key| (key, None)));
                 return Change::DeleteRange(bounds(keys, (write.key, until)));
             }
+
             let before = last.get(&write.key).copied();
             // The history cannot represent two operands merged onto an unknown value.
             let merge = write.merge && !before.flatten().is_some_and(Stamp::is_operand);
@@ -92,6 +93,7 @@ impl Client {
             let after = before.map_or(stamp, |before| stamp.map(|stamp| stamp.onto(before)));
             last.insert(write.key, after);
             let name = keys.bytes(write.key);
+
             match stamp.map(|stamp| encode(write.key, stamp)) {
                 Some(operand) if merge => Change::Merge(name, operand),
                 Some(value) if write.ttl_us.is_some() => {
@@ -101,6 +103,7 @@ impl Client {
                 None => Change::Delete(name),
             }
         }));
+
         // If a batch writes a key several times, the last write counts.
         let ttls: BTreeMap<KeyId, Option<u32>> = writes.iter().map(|write| (write.key, write.ttl_us)).collect();
         let expiring = || ttls.iter().filter_map(|(key, ttl)| Some((*key, u64::from((*ttl)?))));
@@ -126,11 +129,13 @@ impl Client {
             let writes: Vec<Write> = keys.iter().map(|key| Write::plain(*key, Some(bytes))).collect();
             return self.write(id, &writes, Level::Sync);
         }
+
         if keys.is_empty() {
             return;
         }
         let shared = self.shared.clone();
         let entries = keys.iter().map(|key| (shared.keys().bytes(*key), encode(*key, stamp)));
+
         // Each table takes a sequence number, and the number of tables is unknown, so the last one represents all.
         let writes = keys.iter().map(|key| (*key, Some(stamp))).collect();
         let index = shared.commit_called(id, writes, 1, Promise::Power);
@@ -156,6 +161,7 @@ impl Client {
             return;
         };
         let mut sights = Vec::with_capacity(wanted.len());
+
         for (key, value) in wanted.iter().zip(values) {
             let mut found = Vec::new();
             if let Some(value) = value {

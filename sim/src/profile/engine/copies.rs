@@ -121,6 +121,7 @@ pub(super) fn judge(env: &SimEnv, shared: &Shared) {
             remove_all(env, &checkpoint_dir(copy.step));
         }
     }
+
     if shared.with(|state| state.own.backups) {
         look_after_backups(env, shared);
     }
@@ -209,10 +210,12 @@ fn saw(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
         let what = format!("it opens at sequence {seq}, told was {told}");
         return shared.complain_beside(|| copy.name(), &Error::corruption(&checkpoint_dir(copy.step), 0, what));
     }
+
     // Without an acknowledgement, nothing tells whether damage has cost the end of its log.
     if copy.made.is_none() && is_damaged() {
         return;
     }
+
     let end = shared.keys().count();
     shared.with(|state| {
         let opened = copy.made.map_or_else(|| state.history.tick(), |(at, _)| at);

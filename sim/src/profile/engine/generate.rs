@@ -117,6 +117,7 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
     if random.below(2) != 0 && !stacked {
         return;
     }
+
     let mut one = (random.below(3) == 0).then(|| random.below(4) != 0);
     if stacked {
         one = Some(true);
@@ -129,6 +130,7 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
             *op = Op::Flush;
         }
     }
+
     let more = if one.is_some() { 6 + random.below(20) } else { random.below(8) };
     let keys = u64::from(workload.keys);
     let longest = [8, 100, 600][random.below(3) as usize];
@@ -137,6 +139,7 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
         // Ingests require a single keyspace.
         workload.options.twin_memtable_bytes = 0;
     }
+
     let ops = (0..=more).map(|_| {
         let key = random.below(keys) as KeyId;
         let most = if random.below(3) == 0 { keys } else { 12 };
@@ -207,6 +210,7 @@ pub(super) fn stay_in_log(workload: &mut Workload, seed: u64) {
     if random.below(2) == 0 {
         return;
     }
+
     workload.options.memtable_bytes = 64 << 10;
     workload.options.wal_segment_bytes = 64 << 10;
     workload.steps.retain(|step| !matches!(step, Step::Reopen(_) | Step::Client { op: Op::Flush | Op::Compact, .. }));
@@ -250,6 +254,7 @@ pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
         }
         write.merge &= expire || !filter;
     }
+
     if !expire && filter {
         // Two keyspaces are compacted, and so filtered, at different times.
         workload.options.filter = true;
@@ -383,6 +388,7 @@ fn scan(random: &mut Salted, mix: &Mix) -> Scan {
         2 => Walk::Inward,
         _ => Walk::Cursor { seek: random.below(mix.keys) as KeyId, moves: random.bits() },
     };
+
     Scan {
         start: start as KeyId,
         end: end as KeyId,

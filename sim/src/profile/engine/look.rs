@@ -24,6 +24,7 @@ pub(super) fn look(env: &SimEnv, shared: &Shared, step: StepId) {
         let commits = state.history.commits.iter().filter(|commit| kept(state.history.promise(commit)));
         commits.filter_map(|commit| commit.seqs()).map(|(_, last)| last).max().unwrap_or(0)
     });
+
     match read(env, shared) {
         Ok(None) => {}
         Ok(Some((_, seq))) if seq < least => {

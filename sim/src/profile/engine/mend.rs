@@ -137,6 +137,7 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
             losses
         }
     };
+
     let report = repair(false)?;
     let again = loop {
         // Unreadable data counts as damage, so only a run without a failed read is judged.
@@ -149,10 +150,12 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
     if again.needed && !is_struck() {
         shared.fail("repair", format!("step {step}: {report}; a second one finds: {again}"));
     }
+
     let Some(after) = read(env, shared, dir, &options, |_| Ok(()))? else { return Ok(()) };
     if is_struck() {
         return Ok(());
     }
+
     for key in 0..shared.keys().count() {
         let before = before.get(&key);
         let after = after.get(&key);
@@ -173,6 +176,7 @@ fn load_anew(engine: &Engine<SimEnv>, step: StepId) -> aidb::Result<()> {
     if below(step, 5, 3) == 0 {
         return Ok(());
     }
+
     engine.delete_range(&first.key[..]..=&last.key[..])?;
     engine.force_compaction()?;
     for stretch in entries.chunks(entries.len().div_ceil(2 + below(step, 6, 6))) {

@@ -134,6 +134,7 @@ pub(super) fn note(state: &mut State, behind: impl FnOnce() -> String) {
         };
         answers.push(format!("step {} {told}", commit.step));
     }
+
     for view in &history.views {
         let at = view.seq.map_or(String::new(), |seq| format!(" at sequence number {seq}"));
         answers.push(format!("step {} read{at}: {}", view.step, sights(view)));
@@ -254,11 +255,13 @@ impl fmt::Display for Difference {
                 Step::Reopen(_) => writeln!(f, "  reopens")?,
             }
         }
+
         let options = fields(&self.options);
         for name in self.changed() {
             let value = options.get(&name).map(ToString::to_string).unwrap_or_default();
             writeln!(f, "  option {name} = {value}")?;
         }
+
         let shown = |answer: &str| if answer.is_empty() { "nothing".to_owned() } else { answer.to_owned() };
         writeln!(f, "  plain options answer:  {}", shown(&self.answers.0))?;
         write!(f, "  these options answer:  {}", shown(&self.answers.1))

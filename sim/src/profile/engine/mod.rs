@@ -72,6 +72,7 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
         }
         drawn => generate::make_ingests(&mut workload, seed, drawn == 4),
     }
+
     generate::make_copies(&mut workload, seed);
     if generate::make_fading(&mut workload, seed) && roll(seed, "fading", 0).is_multiple_of(2) {
         world.faults.wall_step = Rate::one_in([2, 5, 20][roll(seed, "fading", 1) as usize % 3]);

@@ -68,6 +68,7 @@ impl Opened {
                 Change::Delete(key) => batch.delete(key),
                 Change::DeleteRange(range) => batch.delete_range::<&[u8]>(*range),
             }
+
             let Some(twin) = &self.twin else { continue };
             match &change {
                 Change::Put(key, value) => batch.put_in(twin, key, value),

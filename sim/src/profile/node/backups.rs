@@ -77,6 +77,7 @@ impl Client {
         let mut outcome = self.ask_node(node, "BACKUP");
         let is_other_target =
             matches!(&outcome, Outcome::Failed(text) | Outcome::Refused(text) if text.contains("BACKUP ANEW"));
+
         if is_other_target
             && self.shared.topology().is_cluster()
             && world().disks[usize::from(node)].borrow().unmounted.is_none()
@@ -85,6 +86,7 @@ impl Client {
             outcome = self.ask_node(node, "BACKUP ANEW");
             self.shared.with(|state| state.open_anews -= u32::from(!matches!(outcome, Outcome::Open)));
         }
+
         set_quota(None);
         let requested = outcome.clone().reply().map(|_| requested);
         let copy =
@@ -139,6 +141,7 @@ impl Client {
                 response = String::from_utf8_lossy(bytes).into_owned();
             }
         }
+
         let text = response.lines().last().unwrap_or_default();
         self.tell(node, || format!("gets from {path}: {text}"));
         let is_limited = self.shared.workload().flags.iter().any(|flag| flag.text.starts_with("maxmemory "));
@@ -166,6 +169,7 @@ pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
             harness.violation("backup-gap", why);
         }
     }
+
     for (at, target) in targets.iter().enumerate() {
         let least = acknowledged.entry(target.node).or_insert(0);
         if let Err((kind, why)) = judge_target(&env, shared, target, &format!("/target{at}"), least) {
@@ -193,6 +197,7 @@ fn judge_target(
     if target.requested.is_some() {
         *least = newest;
     }
+
     for ListedBackup { number, is_sound, .. } in listed {
         let backup = repository.backup(Some(number)).map_err(broken)?;
         let groups = [empty_databases(env)];
@@ -202,6 +207,7 @@ fn judge_target(
             Err(error) if excuses.any(|piece| error.to_string().contains(piece)) => continue,
             loaded => loaded.map_err(broken)?,
         };
+
         // A replica may lag.
         let began = target.requested.filter(|_| number == newest && !is_replaced && !shared.topology().has_replicas());
         check_cut(shared, &groups[0], began.unwrap_or(0)).map_err(|why| ("backup-gap", why))?;
@@ -222,6 +228,7 @@ fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Res
     if shared.with(|state| state.model.judge_backup(content, began).map(|()| state.model.groups == 1))? {
         return Ok(());
     }
+
     let read = |counter: u8| {
         let key = counter_key(counter);
         let words = [b"INCRBY", key.as_bytes(), b"0"];
@@ -242,12 +249,14 @@ fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], 
     if !shared.workload().old_nodes.is_empty() {
         return Ok(());
     }
+
     let allowed = |register| shared.with(|state| state.registers.entry(register).or_default().allowed(began));
     let libraries = databases.freeze(0).and_then(|data| data.libraries()).expect("memory has no faults").concat();
     let version = super::metadata::version_of(&libraries);
     if shared.topology().is_cluster() && !allowed((Metadata::Library, 0)).contains(&version) {
         return Err(format!("a backup has an old library; it is that of step {version:?}"));
     }
+
     let needs_user = !allowed((Metadata::User, (!shared.topology().is_cluster()).into())).contains(&None);
     if needs_user && !String::from_utf8_lossy(users).contains("user app ") {
         return Err("a backup lacks a user".to_owned());

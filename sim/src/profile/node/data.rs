@@ -76,6 +76,7 @@ impl Client {
             let left = self.scan(node, &format!("{name} {}", key.escape_ascii()), 1 + members.len() / 8, members);
             missed.extend(left.first().map(|_| key.clone()));
         }
+
         // A node that has just lost a group drops its content a moment later.
         self.env.sleep(LOOK * u32::from(!missed.is_empty()));
         let after = self.shared.with(|state| state.model.lasting_keys(node));

@@ -31,6 +31,7 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
         if !action.is_of_operator() {
             return true;
         }
+
         let harm = random.pick(&[Harm::Flip, Harm::Flip, Harm::Cut, Harm::BadSector]);
         let weights = match workload.topology {
             Topology::Single => [0, 0, 0, 1, 0],
@@ -47,6 +48,7 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
             3 => DiskFault::Hang,
             _ => DiskFault::Replaced,
         });
+
         *client = *operator.get_or_insert(*client);
         *node = random.pick(&[MASTER, 2, 3]);
         count += 1;
@@ -64,6 +66,7 @@ impl Client {
             }
             self.env.sleep(LOOK);
         }
+
         if !self.await_health() {
             return;
         }
@@ -136,6 +139,7 @@ impl Client {
         self.write_for(node, 1500);
         let is_hanging = syncs(self) > before;
         let last = self.write_for(node, 4500);
+
         // Settings may excuse a single server from syncs.
         let is_bound = topology == Topology::Single
             && !format!("{:?}", self.shared.workload()).contains("fsync no")
@@ -161,6 +165,7 @@ impl Client {
             self.env.delay_syncs(node, SECOND / 50, SECOND);
             self.env.sleep(LOOK / 5);
         }
+
         self.stop(next, Stop::Kill, ns_after(6000));
         self.env.sleep(4 * SECOND);
         if self.ask_readiness(node).is_err() && self.is_calm() {

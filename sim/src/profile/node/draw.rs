@@ -136,6 +136,7 @@ impl Draw {
         if typed.contains(&leading.group.name) {
             groups[0] = leading.group.name;
         }
+
         let mut commands = Vec::new();
         let rarity = random.pick(&[1, 2, 4]);
         for spec in all.into_iter().filter(|spec| may_flush || !spec.has(WHOLE | WRITE)) {
@@ -150,6 +151,7 @@ impl Draw {
             };
             commands.extend((0..weight).map(|_| spec));
         }
+
         commands.extend(vec![leading; commands.len() / 4]);
         commands.push(specs()["set"]);
         self.commands = commands;
@@ -232,6 +234,7 @@ impl Draw {
         let mut words =
             vec![if self.is_odd { spec.name.to_uppercase() } else { spec.name.to_owned() }.replace('|', " ")];
         self.sequence(spec, &spec.arguments(), &mut words);
+
         // A blocking command must keep its timeout.
         if self.is_odd
             && words.len() > 2
@@ -260,6 +263,7 @@ impl Draw {
             {
                 continue;
             }
+
             if argument.name.starts_with("num") && argument.kind == Kind::Integer && !argument.optional {
                 count_at = Some(words.len());
             }
@@ -274,6 +278,7 @@ impl Draw {
                 false => 1 + u64::from(self.is_odd && argument.optional && self.random.one_in(2)),
             };
             let choice = self.random.bits();
+
             for time in 0..times {
                 let repeats_token = time == 0 || argument.multiple_token || !argument.multiple;
                 words.extend(
@@ -292,6 +297,7 @@ impl Draw {
                     _ => words.push(self.value(spec, argument, times)),
                 }
             }
+
             if let Some(at) = count_at.take_if(|_| argument.multiple) {
                 words[at] = times.to_string();
             }

@@ -57,11 +57,13 @@ impl Pace {
             return env
                 .sleep(Duration::from_nanos(roll(world().seed(), "lead", id.into()) % (LEAD_TRIPS_MAX * latency_ns)));
         }
+
         let mut begun = self.begun.lock();
         let is_early = |begun: &BTreeSet<StepId>| self.gates.get(&id).is_some_and(|gate| !begun.contains(gate));
         if !pause.is_zero() && !is_early(&begun) {
             self.changed.wait_for(&mut begun, pause);
         }
+
         while is_early(&begun) {
             self.changed.wait(&mut begun);
         }
@@ -92,11 +94,13 @@ fn outside(env: &SimEnv, shared: &Shared) {
     for _ in 0..workload.topology.nodes() {
         add_node(env, shared, Origin::Initial);
     }
+
     let mut operator = Client::new(env, shared, u8::MAX);
     let pace = Rc::new(Pace::of(workload));
     if !workload.is_hasty {
         operator.await_health();
     }
+
     let mut subscribers = operator.subscribe_everywhere();
     operator.cache_everywhere();
     let segments = segments(workload);
@@ -116,6 +120,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
         for client in clients {
             client.join();
         }
+
         if index + 1 == segments.len() {
             operator.heal(std::mem::take(&mut subscribers));
         } else if segment.end.close {
@@ -124,6 +129,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
             operator.kill(None, segment.end.power_loss);
         }
     }
+
     shared.with(|state| {
         state.backups.extend((1..=state.nodes.len() as u8).filter_map(saved_file).map(|file| (0, file)));
         state.targets.extend((1..=state.nodes.len() as u8).map(|node| TargetCopy::of(node, None)));

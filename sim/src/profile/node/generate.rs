@@ -62,6 +62,7 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
         _ if seed % CLUSTER_ONE_IN == 1 && cfg!(target_os = "linux") => 2,
         _ => usize::from(seed.is_multiple_of(REPLICAS_ONE_IN)),
     };
+
     let turn = (seed / CLUSTER_ONE_IN) as usize;
     let focus = (kind == 2 && turn % 2 == 1).then(|| focus::ALL[turn / 2 % focus::ALL.len()]);
     let is_divided = kind == 2 && random.weighted(&focus.map_or([1, 1], |focus| focus.groups)) == 1;
@@ -73,6 +74,7 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
             groups: if is_divided { random.pick(&[2, 2, 3, 4]) } else { 1 },
         },
     };
+
     let is_gentle = focus.map_or(random.one_in(4), |focus| focus.is_gentle);
     // The counters that judge the backups of several groups must stay.
     let draw =
@@ -144,11 +146,13 @@ impl Generator {
         for (at, operation) in operations.into_iter().enumerate().rev() {
             ops.insert(count * (at + 1) / parts, operation);
         }
+
         let mut steps: Vec<Step> = (0..).zip(ops).map(|(id, (client, op))| Step::Client { id, client, op }).collect();
         if !self.is_gentle && self.one_in(4) {
             let end = End { close: self.one_in(3), power_loss: self.one_in(2) };
             steps.insert(self.below(steps.len() as u32) as usize, Step::Reopen(end));
         }
+
         Workload {
             topology: self.topology,
             has_names: self.one_in(5),
@@ -180,6 +184,7 @@ impl Generator {
                 blow: Blow::Kill,
             }];
         }
+
         let count = if self.is_gentle { 0 } else { self.one_of(&[0, 4, 12]) };
         let frequent =
             vec!["server.replying", if self.topology.is_cluster() { "server.confirming" } else { "server.syncing" }];
@@ -196,6 +201,7 @@ impl Generator {
                 Blow::Delay(150),
                 self.disk_error(),
             ];
+
             Strike {
                 mark: self.one_of(&lists[at % 4]).to_owned(),
                 visit: 1 + self.below(visits),
@@ -204,12 +210,14 @@ impl Generator {
             }
         };
         let mut strikes: Vec<_> = (0..count).map(strike).collect();
+
         // A leader is deposed while replies wait for their confirmation.
         for (mark, visits) in [("server.confirming", 20), ("server.confirming", 100), ("cmd.waiter_served", 3)] {
             let strike =
                 Strike { mark: mark.to_owned(), visit: 1 + self.below(visits), node: None, blow: Blow::Isolate(2500) };
             strikes.extend((count > 0 && self.topology.is_cluster()).then_some(strike));
         }
+
         // A disk fails while clients write. Faults at a rate mostly meet the start of a server.
         for mark in ["server.replying", "server.replying", "server.syncing"] {
             let strike =
@@ -244,6 +252,7 @@ impl Generator {
                 3 => Action::HarmTarget(TargetFault::RefuseDeletes(self.one_in(2))),
                 _ => Action::Backup(self.one_in(4).then(|| self.below(2000))),
             };
+
             match action {
                 Action::Save(_) if self.one_in(2) => *action = backup,
                 Action::Beside(_, _, second) if **second == Action::Save(false) => **second = backup,
@@ -267,6 +276,7 @@ impl Generator {
             // One application alone meets its rare states more often.
             kinds = focus::weights(self.one_of(&APPLICATIONS));
         }
+
         let keys = self.one_of(&[1, 2, 4]);
         let count = if 4 * kinds[TALK] > kinds.iter().sum() { 10 + self.below(30) } else { 20 + self.below(100) };
         let role = self.focus.and_then(|focus| focus.role).filter(|_| self.one_in(2));
@@ -299,6 +309,7 @@ impl Generator {
             if self.topology.is_cluster() && self.one_in(10) {
                 ops.push((operator, Op { pause_ms: 0, node: self.node(), action: Action::Intrude }));
             }
+
             let mut longest_ms = self.one_of(&[1, 100, 3 * length_ms / count, 3 * length_ms / count]);
             let role =
                 self.focus.and_then(|focus| focus.role).or(self.one_of(&[None, None, Some(MASTER), Some(FOLLOWER)]));
@@ -321,6 +332,7 @@ impl Generator {
         {
             return vec![Action::GoBack(how)];
         }
+
         if matches!(operation, Action::Stop(Stop::Terminate, Some(0))) {
             // An upgrade restarts one node after the other.
             return [0; 3]
@@ -329,11 +341,13 @@ impl Generator {
                 .take(self.one_of(&[1, 5]))
                 .collect();
         }
+
         let hands_over = matches!(operation, Action::Failover | Action::Stop(Stop::Shutdown, _));
         if hands_over && self.topology.has_replicas() && !self.is_gentle && self.one_in(2) {
             // Replicas lag when it begins.
             return vec![Action::Cut(ALL_NODES.collect(), 500, true), operation];
         }
+
         if operation == Action::Reload(true) {
             // The server may die before its log has the loaded data.
             let kill = Action::Stop(Stop::Kill, Some(0));
@@ -341,6 +355,7 @@ impl Generator {
             let interrupted = Action::Beside(Box::new(operation.clone()), self.below(delay_ms), Box::new(kill));
             return vec![Action::Save(false), if self.is_gentle || self.one_in(2) { operation } else { interrupted }];
         }
+
         if self.topology.is_cluster()
             && !self.is_gentle
             && self.focus.is_none_or(|focus| focus.overlaps)
@@ -366,6 +381,7 @@ impl Generator {
                 _ => {}
             }
         }
+
         if !matches!(operation, Action::Forget(_, true)) || self.is_gentle {
             return vec![operation];
         }
@@ -484,6 +500,7 @@ impl Generator {
         for _ in 0..self.one_of(&[0, 4, 12]) {
             add(None, &self.draw.setting(false));
         }
+
         add(None, self.one_of(&["", "", "", "tracking-table-max-keys 1"]));
         if let Topology::Cluster { nodes, .. } = self.topology {
             add(None, self.one_of(&["", "cluster-log-bytes 1048576"]));
@@ -492,6 +509,7 @@ impl Generator {
             add(None, if nodes > 3 { self.one_of(&["", "cluster-replace-after 2"]) } else { "" });
             return flags;
         }
+
         add(None, self.one_of(&["", "", "appendfsync no", "appendfsync always", "appendfsync always"]));
         add(None, self.one_of(&["repl-timeout 5;repl-ping-replica-period 1", "repl-timeout 15"]));
         if self.topology.has_replicas() {
@@ -499,6 +517,7 @@ impl Generator {
             add(None, if needs_replica { "min-replicas-to-write 1;min-replicas-max-lag 1" } else { "" });
             add(None, self.one_of(&["", "repl-backlog-ttl 1"]));
         }
+
         for node in (1..=self.topology.nodes()).map(Some) {
             let storages = [
                 "engine memory;appendonly yes;save ",
@@ -507,6 +526,7 @@ impl Generator {
                 "",
                 "",
             ];
+
             let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4);
             add(node, self.one_of(&storages[..if is_cache { 2 } else { 5 }]));
             if is_cache {
@@ -515,6 +535,7 @@ impl Generator {
                 );
                 add(node, &format!("maxmemory {}kb;maxmemory-policy {policy}", self.one_of(&[150, 300, 600])));
             }
+
             add(
                 node,
                 self.one_of(&["", "", "repl-backlog-size 200", "repl-backlog-size 200;repl-backlog-disk-size 0"]),
@@ -543,6 +564,7 @@ impl Generator {
                 ..FaultConfig::default()
             };
         }
+
         let faults = FaultConfig::survivable(seed);
         let mut some = |rates: &[u32]| Rate::one_in(self.one_of(rates));
         FaultConfig {

@@ -42,11 +42,13 @@ impl Client {
         for node in &members {
             self.check_tables(*node)?;
         }
+
         let is_up =
             |node: &u8| self.shared.node(*node, |of| of.is_running && !of.is_stopping && of.next_disk.is_none());
         if changes(self) != before || !members.iter().all(is_up) {
             return Err("a node has restarted meanwhile".to_owned());
         }
+
         self.shared.with(|state| {
             state.is_well = true;
             state.is_replacing = false;
@@ -64,6 +66,7 @@ impl Client {
             let error = self.shared.node(node, |of| of.last_error.clone()).unwrap_or_default();
             return Err(format!("a node does not answer: {error}; node {node}, {outcome:?}"));
         };
+
         let count = members.to_string();
         let status = field(&info, "aidb_cluster_status");
         let has = |name| !["", "0"].contains(&field(&info, name));
@@ -73,6 +76,7 @@ impl Client {
             of.has_served |= field(&info, "cluster_state") == "ok";
             of.master.is_some()
         });
+
         let wanted = match is_cluster {
             true => vec![
                 ("cluster_known_nodes", &*count),
@@ -83,6 +87,7 @@ impl Client {
             false if is_replica => vec![("loading", "0"), ("master_link_status", "up")],
             false => vec![("loading", "0"), ("role", "master")],
         };
+
         if field(&info, "cluster_known_nodes") == "1" {
             self.introduce(node);
         }
@@ -90,6 +95,7 @@ impl Client {
             let why = field(&info, "master_link_error");
             return Err(format!("{name} stays {}, not {wanted}; node {node} says: {status}{why}", field(&info, name)));
         }
+
         match CHANGING.iter().find(|word| status.contains(*word)) {
             Some(word) => Err(format!("the status stays at '{word}'; node {node} says: {status}")),
             None => Ok(()),
@@ -132,6 +138,7 @@ impl Client {
         while self.shared.with(|state| state.has_burst) {
             self.env.sleep(LOOK);
         }
+
         self.patience_ms = PATIENCE_MS;
         if self.shared.topology().has_replicas()
             && self.shared.with(|state| state.nodes.iter().any(|of| !of.is_running))
@@ -140,6 +147,7 @@ impl Client {
             self.env.sleep(Duration::from_secs(3));
             self.ask_node(self.shared.pick(MASTER), "INCR last");
         }
+
         world().tcp.borrow_mut().cuts.clear();
         self.shared.with(|state| {
             for of in &mut state.nodes {
@@ -150,6 +158,7 @@ impl Client {
             // After a failed sync the storage takes writes only when it is opened again.
             self.kill(None, false);
         }
+
         if self.shared.topology() == Topology::Single && roll(world().seed(), "rest", 0).is_multiple_of(3) {
             // No later write prompts the sync or the snapshot that the last ones need.
             if let Some(copy) = ["BGSAVE", "BGREWRITEAOF"].get(roll(world().seed(), "rest", 1) as usize % 3) {
@@ -158,6 +167,7 @@ impl Client {
             self.env.sleep(Duration::from_nanos(2 * SYNCED_NS) + LOOK);
             self.kill(None, true);
         }
+
         // The upgrade is completed. A newcomer that still waits for a node that has left gets another contact.
         let waiting = self
             .shared
@@ -168,6 +178,7 @@ impl Client {
         {
             self.stop(node, Stop::Kill, 0);
         }
+
         self.settle();
         self.shared.with(|state| state.is_healed = true);
         self.check_unanswered();
@@ -177,6 +188,7 @@ impl Client {
         self.check_subscribers(subscribers);
         self.check_backups();
         let Some(node) = self.shared.workload().last_blow else { return };
+
         if self.shared.topology().is_cluster() {
             let members = self.shared.with(|state| state.members());
             self.stop(members[usize::from(node) % members.len()], Stop::PowerLoss, u64::MAX);
@@ -204,6 +216,7 @@ impl Client {
                 None => Ok(()),
             }
         });
+
         if let Topology::Replicas(nodes) = self.shared.topology() {
             self.persist(|client| {
                 let offset = |node| {
@@ -218,6 +231,7 @@ impl Client {
                 }
             });
         }
+
         if !self.shared.topology().is_cluster() {
             let master = self.shared.pick(MASTER);
             self.persist_as(|client| client.shared.with(|state| state.model.judge_settled(master)));
@@ -262,6 +276,7 @@ impl Client {
             self.env.sleep(Duration::from_nanos(SYNCED_NS));
             self.kill(Some(master), true);
         }
+
         self.kill(None, false);
         for (node, offset) in replicas.into_iter().zip(before) {
             self.await_offset(node, offset);
@@ -311,15 +326,18 @@ impl Client {
                 outcome => outcome.reply().map(drop),
             });
         }
+
         for node in self.shared.with(|state| state.members()) {
             self.persist_as(|client| client.inspect(node));
         }
+
         // A cluster outvotes one wrong clock, unless its node has restarted with it.
         let is_outvoted = |state: &mut State| {
             let stepped = state.stepped.clone();
             stepped.len() <= 1 && stepped.iter().all(|(node, starts)| state.node(*node).starts == *starts)
         };
         let error_ms = self.shared.with(|state| if is_outvoted(state) { state.model.clock_error_us / 1000 } else { 0 });
+
         // Its nodes agree on the time only roughly.
         if error_ms > if self.shared.is_rough() { 1_800_000 } else { 1000 } {
             self.env.violation("lost-lease", format!("keys expire by a wrong clock; it is off by {error_ms} ms"));
@@ -359,6 +377,7 @@ impl Client {
                 client.shared.with(|state| state.members()).into_iter().try_for_each(|node| client.ask_readiness(node))
             });
         }
+
         if has_target {
             // With tiny pieces on a slow disk, a backup takes longer than its period.
             self.patience_ms = HEALED;
@@ -419,6 +438,7 @@ impl Client {
             if !(0..PUBLICATIONS).all(is_missed) {
                 continue;
             }
+
             let until = deadline(PATIENCE_MS);
             if connection.write(&[command("PING")], until).is_ok() && connection.read(until).is_ok() {
                 self.env
@@ -434,6 +454,7 @@ impl Client {
         for node in &running {
             self.stop(*node, Stop::Terminate, 0);
         }
+
         let until_ns = ns_after(HEALED);
         let goes_on = |client: &Client, (node, starts): (&u8, &u64)| {
             client.shared.node(*node, |of| of.is_running && of.starts == *starts)

@@ -42,6 +42,7 @@ impl Client {
         if what == Metadata::Setting && !is_cluster {
             return;
         }
+
         self.shared.with(|state| {
             let now = state.tick();
             state.registers.entry(register).or_default().begin(step, now);
@@ -63,6 +64,7 @@ impl Client {
             }
             Metadata::Setting => vec![self.ask_node(node, format!("CONFIG SET {COMMON} {}", COMMON_OFFSET + step))],
         };
+
         if outcomes.iter().all(|outcome| matches!(outcome, Outcome::Done(_))) {
             self.shared.with(|state| {
                 let now = state.tick();
@@ -128,11 +130,13 @@ impl Client {
         let (called, values) =
             self.shared.with(|state| (state.tick(), state.registers.entry(register).or_default().values()));
         let mut connection = Connection::open((node, PORT), until).ok()?;
+
         // A node without a majority lets operators log in by its last users, and refuses all other commands.
         connection.write(&[command("ACL WHOAMI")], until).ok()?;
         if matches!(connection.read(until).ok()?, Reply::Error(_)) {
             return None;
         }
+
         let attempts: Vec<_> = values.iter().map(|value| command(format!("AUTH app password{value}"))).collect();
         connection.write(&attempts, until).ok()?;
         let mut working = None;
@@ -147,6 +151,7 @@ impl Client {
             self.tell(node, || format!("logs in with the password of step {value}"));
             self.judge(Metadata::User, (node, called), working);
         }
+
         // Its rules have passed through a file, or through the metadata.
         for line in ["DEL nothing", "PUBLISH other text", "TIME"].into_iter().filter(|_| working.is_some()) {
             connection.write(&[command(line)], until).ok()?;
@@ -154,6 +159,7 @@ impl Client {
                 self.env.violation("wrong-rights", format!("a stored user has gained a right; {line}"));
             }
         }
+
         // While a change is under way, each attempt may meet the other password.
         if working.is_none() && self.allowed(Metadata::User, node, called).len() == 1 {
             self.judge(Metadata::User, (node, called), None);
@@ -167,10 +173,12 @@ impl Client {
         let values: Vec<u32> = (0..u32::from(count)).map(|at| 1000 + step * 20 + at).collect();
         let pair = |value: &u32| [format!("CONFIG SET {name} {value}"), format!("CONFIG GET {name}")].map(command);
         let outcomes = self.send(self.own_port(node), &values.iter().flat_map(pair).collect::<Vec<_>>());
+
         // A request without a reply may still be executed, on the connection that was given up.
         if self.open_tunings.contains(&node) {
             return;
         }
+
         self.open_tunings.extend(outcomes.contains(&Outcome::Open).then_some(node));
         for (value, outcomes) in values.iter().zip(outcomes.chunks(2)) {
             if let [Outcome::Done(_), Outcome::Done(reply)] = outcomes

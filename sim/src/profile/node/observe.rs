@@ -119,6 +119,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
             take_snapshot_beside(&shared, place.node);
         }
     }
+
     match event {
         Observed::Reached(mark) => env.reached(mark),
         Observed::Shown(occasion, snapshot) => {
@@ -127,6 +128,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         }
         event => report(shared.with(|state| state.model.judge(place, event))),
     }
+
     let suspect = shared.with(|state| {
         std::mem::take(&mut state.model.suspects).pop().filter(|_| !state.is_healing && state.probes < PROBES_MAX)
     });
@@ -223,12 +225,14 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
         let visit = *state.visits.entry(mark).and_modify(|visits| *visits += 1).or_insert(1);
         Some(visit).filter(|_| !state.is_healing)
     });
+
     if mark.starts_with("server.") || mark.starts_with("cmd") {
         hesitate(shared);
     }
     if visit.is_some_and(|visit| visit <= BURSTS_MAX) && BULK_WORK.iter().any(|word| mark.contains(word)) {
         write_beside(shared, outside);
     }
+
     for Strike { blow, node: target, .. } in
         shared.workload().strikes.iter().filter(|strike| strike.mark == mark && Some(strike.visit) == visit)
     {
@@ -252,6 +256,7 @@ impl Client {
         if !world().core.borrow().is_alive(node) {
             return Ok(());
         }
+
         let shared = self.shared.clone();
         let findings = Rc::new(RefCell::new(Vec::new()));
         let found = findings.clone();
@@ -264,6 +269,7 @@ impl Client {
                     found.borrow_mut().extend(wrong);
                 }
             }
+
             for store in applied.iter().filter_map(|data| data()) {
                 let content = read(&|| DatabaseSnapshot::of(store.clone(), 0));
                 let judged = content

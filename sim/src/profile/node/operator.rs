@@ -69,6 +69,7 @@ impl Client {
             node.has_gone_back = false;
             node.is_stopping |= how != Stop::Shutdown;
         });
+
         let handler = world().machines.borrow_mut().get(node).terminate.clone();
         match (how, handler) {
             (Stop::Terminate, Some(handler)) => handler(),
@@ -110,6 +111,7 @@ impl Client {
                     .iter()
                     .all(|flag| self.shared.workload().has_flag(flag))
         };
+
         // Another operator may have added a node, or shortened a cut.
         let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
         let is_cut_off = world().tcp.borrow().cuts == cuts && (1..=world().machines.borrow().nodes).all(is_cut);
@@ -154,12 +156,14 @@ impl Client {
         if self.shared.with(|state| state.is_replacing) {
             return;
         }
+
         self.shared.with(|state| {
             state.is_well = false;
             state.removals += 1;
             state.node(target).open_forgets += 1;
             name.clone_into(&mut state.node(target).forgotten_name);
         });
+
         self.note(target, || format!("asks node {node} to forget it"));
         self.patience_ms += PATIENCE_MS;
         let outcome = self.ask_node(node, format!("CLUSTER FORGET {name}"));
@@ -211,10 +215,12 @@ impl Client {
         if has_old_nodes || !self.await_health() {
             return;
         }
+
         let removals = |client: &Client| client.shared.with(|state| state.removals);
         let copy = world().disks[usize::from(node)].borrow().clone();
         let before = removals(self);
         self.note(node, || "copies its directory".to_owned());
+
         // The node renews its start, reports it, and the others record it.
         for _ in 0..3 {
             self.env.sleep(Duration::from_millis(RENEWAL_MS) + LOOK);
@@ -222,11 +228,13 @@ impl Client {
                 return;
             }
         }
+
         let members = self.shared.with(|state| state.members());
         let Some(lagging) = members.iter().copied().rfind(|other| *other != node) else { return };
         if has_disk_failed() || removals(self) != before || !self.replace_disk(node, Some(copy)) {
             return;
         }
+
         self.stop(lagging, Stop::Kill, u64::MAX);
         self.env.sleep(2 * LOOK);
         self.extend(at, false);
@@ -244,6 +252,7 @@ impl Client {
         if self.shared.topology() == Topology::Single {
             return false;
         }
+
         self.shared.with(|state| {
             // A request to forget a node may still arrive.
             let is_forgetting =
@@ -254,6 +263,7 @@ impl Client {
             if state.is_replacing || !state.is_well || is_forgetting || !is_member {
                 return false;
             }
+
             state.is_replacing = true;
             state.is_well = false;
             state.removals += 1;
@@ -329,6 +339,7 @@ impl Client {
         });
         self.send((master, PORT), &["INCR last", "FAILOVER TIMEOUT 2000"].map(command));
         let until_ns = ns_after(PATIENCE_MS);
+
         while let Some(info) = self.ask_node(master, "INFO replication").text().filter(|_| now_ns() < until_ns) {
             if field(&info, "master_failover_state") == "no-failover" {
                 let ip = field(&info, "master_host").parse().ok();

@@ -22,6 +22,7 @@ impl Client {
         };
         let like = Hello { node: other, identity: known.receiver, receiver: known.identity, ..known };
         let starts = self.shared.node(node, |of| of.starts);
+
         for hello in [
             None,
             Some(Hello { version: VERSION + 1, ..like }),
@@ -49,6 +50,7 @@ impl Client {
         while let Ok(input) = connection.fill(until) {
             input.clone_into(&mut answer);
         }
+
         let (head, rest) = answer.split_first_chunk::<FRAME_HEAD_BYTES>()?;
         if rest.len() > decode_frame_head(head)?.1 {
             self.env.violation("stranger-admitted", format!("a node talks to a stranger; node {node} to {hello:?}"));

@@ -66,12 +66,14 @@ pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
     if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
         machines.borrow_mut().get(node).limits.insert("cluster_groups", groups.into());
     }
+
     if !roll(world().seed(), "packing", node.into()).is_multiple_of(4) {
         machines.borrow_mut().get(node).limits.extend(LOW_LIMITS);
     }
     if shared.workload().strikes.iter().any(|strike| strike.mark == "raft.snapshot_part_stored") {
         machines.borrow_mut().get(node).limits.extend([("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)]);
     }
+
     let mine = env.clone();
     let shared = shared.clone();
     env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &shared, node));
@@ -93,6 +95,7 @@ fn arguments(shared: &Shared, node: u8) -> Vec<String> {
         (Topology::Cluster { .. }, Origin::Met) => flags.push("cluster-enabled yes".to_owned()),
         _ => flags.push(format!("aclfile {USERS}")),
     }
+
     flags.extend(workload.topology.has_one_group().then(|| "cluster-groups 1".to_owned()));
     flags.extend(
         (workload.has_names && workload.topology.is_cluster()).then(|| format!("cluster-secret-file {SECRET}")),
@@ -122,15 +125,18 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
     if has_action(shared, &Action::RollBack) {
         world().machines.borrow_mut().get(node).limits.insert("cluster_renewal_ms", RENEWAL_MS);
     }
+
     while !shared.with(|state| state.is_over || state.node(node).is_retired) {
         if shared.node(node, |of| of.down_until_ns) > now_ns() {
             env.sleep(LOOK);
             continue;
         }
+
         let disk = &world().disks[usize::from(node)];
         if shared.node(node, |of| of.next_disk.is_some()) {
             shared.with(|state| state.model.excuse_disk(node));
         }
+
         let starts = shared.node(node, |of| {
             (of.databases, of.applied) = Default::default();
             match of.next_disk.take() {
@@ -142,11 +148,13 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
                 }
                 None => of.older_disk = keeps_copies.then(|| disk.borrow().clone()),
             }
+
             of.starts += 1;
             of.is_running = true;
             of.is_stopping = false;
             of.starts
         });
+
         releases::install(shared, node);
         let arguments = arguments(shared, node);
         let status = Rc::new(RefCell::new(None));
@@ -171,6 +179,7 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
                 away_ms as u32
             }
         };
+
         shared.with(|state| state.model.counts.recoveries += 1);
         shared.node(node, |of| {
             of.is_running = false;
@@ -208,6 +217,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
         shared.node(node, |of| of.origin != Origin::Initial || of.is_replaced) || shared.workload().has_names;
     let is_restored = shared.node(node, |of| of.is_restored);
     let wipe = || shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
+
     if why.contains("has let this node go") {
         retire(env, shared, node, &why);
     } else if releases::is_refused(&why) {

@@ -49,6 +49,7 @@ pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
     if topics.contains(&Topic::User) {
         talk.change_user();
     }
+
     for connection in 1..CONNECTIONS as u8 {
         let mut requests = Vec::new();
         let is_pushed = topics.contains(&Topic::Cache) || topics.contains(&Topic::Messages);
@@ -58,11 +59,13 @@ pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
         requests.extend(topics.contains(&Topic::Messages).then(|| talk.subscription("")));
         talk.rounds.extend((!requests.is_empty()).then_some(Round { connection, requests, waits: false, pause_ms: 0 }));
     }
+
     let fillings = [talk.draw.filling(), talk.draw.filling()].concat();
     // Clients block only on empty keys.
     if talk.draw.random.one_in(if topics.contains(&Topic::Block) { 6 } else { 2 }) {
         talk.push(0, fillings);
     }
+
     for _ in 0..talk.draw.random.pick(&[3, 8, 20]) {
         talk.round();
     }
@@ -127,6 +130,7 @@ impl Talker<'_> {
                     let write = self.draw.request(WRITE);
                     self.push(connection, vec![write]);
                 }
+
                 let wait = [
                     "wait 1 50",
                     "wait 2 50",
@@ -245,17 +249,20 @@ impl Talker<'_> {
                 connection,
                 expiry.into_iter().chain([format!("watch {key}")]).chain(other).chain(elsewhere).collect(),
             );
+
             // A rival watches the same key, and gives up before it writes.
             if self.draw.random.one_in(4) {
                 let rival = vec![format!("watch {key}"), "unwatch".to_owned(), format!("pexpire {key} 900000")];
                 self.push((connection + 1) % CONNECTIONS as u8, rival);
             }
         }
+
         let mut requests = [vec!["multi".to_owned()], self.requests(true)].concat();
         // A script may make the transaction start again, after it has changed the session.
         if let Some(select) = self.selection(4) {
             requests.extend([select, self.script()]);
         }
+
         if connection > 0 && self.draw.random.one_in(2) {
             self.push(connection, std::mem::take(&mut requests));
             let write = self.draw.request(WRITE);
@@ -351,6 +358,7 @@ impl Client {
         for key in key {
             self.route(node, &[command(format!("DEL {key}"))]);
         }
+
         let node = self.last_node;
         let patience_ms = self.patience_ms + 1200;
         let mut connections = BTreeMap::new();
@@ -361,6 +369,7 @@ impl Client {
                 .entry(round.connection)
                 .or_insert_with(|| Connection::open((node, PORT), deadline(self.patience_ms)).ok());
         }
+
         for Round { connection: number, requests, waits, pause_ms } in
             rounds.iter().take_while(|_| self.shared.node(node, |of| of.starts) == starts)
         {
@@ -374,11 +383,13 @@ impl Client {
                 if *waits { self.await_or_keep(connection, (node, starts), until) } else { Some(connection) }
             });
         }
+
         // The reply to a last request comes after all messages that are owed.
         let until = deadline(patience_ms);
         for connection in connections.values_mut().flatten() {
             connection.await_replies(until);
         }
+
         connections.retain(|_, slot| {
             slot.as_ref().is_some_and(|connection| connection.write(&[command("ping")], until).is_ok())
         });

@@ -29,6 +29,7 @@ pub(super) fn add_troubles(workload: &mut Workload, random: &mut Salted) {
         if !matches!(op.action, Action::Ail(_)) || random.one_in(2) {
             continue;
         }
+
         let mut troubles = vec![Trouble::ReadErrors(random.one_in(2)), Trouble::GarbledReads(random.one_in(2))];
         match workload.topology {
             Topology::Single => {}
@@ -167,6 +168,7 @@ impl Client {
             unready_rounds += u32::from(!is_ready);
             self.env.sleep(LOOK);
         }
+
         self.patience_ms = patience_ms;
 
         if unready_rounds > 1 && self.is_calm() {
@@ -184,6 +186,7 @@ impl Client {
         for node in spares {
             self.stop(node, Stop::Kill, ns_after(13_000));
         }
+
         self.env.sleep(SECOND);
 
         self.stop(stopped, Stop::Kill, ns_after(12_000));
@@ -217,6 +220,7 @@ impl Client {
                 self.env.violation("data-given-up", format!("a replica goes back to a backup unasked; node {node}"));
             }
         }
+
         for node in self.members() {
             self.assign_role(node);
         }

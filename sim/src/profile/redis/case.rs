@@ -118,6 +118,7 @@ fn expand(word: &str) -> Vec<Vec<u8>> {
     {
         return vec![unit.bytes().cycle().take(length).collect()];
     }
+
     let (range, beside) = match word.find(['@', '=']) {
         Some(at) => (&word[..at], &word[at..]),
         None => (word, ""),
@@ -160,6 +161,7 @@ impl Work for Workload {
             Op::Wait { patience_us, .. } => *patience_us = 1,
             _ => {}
         })];
+
         if let Any::Client { op, .. } = &self.steps[at] {
             let count = op.clone().commands().map_or(0, |commands| commands.len());
             if count > 1 {

@@ -145,6 +145,7 @@ impl Work for Workload {
                 }
             })
         };
+
         vec![
             each(|node| node.storage = Storage::Engine),
             each(|node| node.backlog_disk_bytes = 0),

@@ -20,6 +20,7 @@ pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
         }
         Step::Reopen(end) => steps::Step::Reopen(End { close: false, power_loss: end.power_loss }),
     };
+
     node::Workload {
         flags: own.chain([memtable]).collect(),
         segment_bytes_max: Some(workload.frame_bytes_max),
@@ -40,6 +41,7 @@ fn flags(settings: Settings) -> Vec<String> {
         "repl-ping-replica-period 1".to_owned(),
         "repl-timeout 5".to_owned(),
     ];
+
     if let Storage::Log { snapshot } = settings.storage {
         let preamble = format!("aof-use-rdb-preamble {}", if snapshot { "yes" } else { "no" });
         flags.extend(["engine memory", "appendonly yes", "save ", &preamble].map(str::to_owned));

@@ -276,6 +276,7 @@ impl MapClient {
             (Some(seen), 3) => Condition::unchanged_since(key, seen.modified),
             (Some(seen), _) => Condition::created(key, seen.created),
         };
+
         let is_negated = draws.one_of(&[false, true]);
 
         let values = [(); 3].map(|()| self.new_value(draws, Lifetime::Lasting));
@@ -292,6 +293,7 @@ impl MapClient {
         let (then, otherwise) = values.split_at(2);
         let (written, unwritten) = if outcome.succeeded { (then, otherwise) } else { (otherwise, then) };
         self.settle(written, began, Ok(()))?;
+
         // Ignore the result: it is the error that is given.
         let _ = self.settle::<()>(unwritten, began, Err(Error::conflict("the other batch was written")));
         self.require_revision(&written[written.len() - 1], began, outcome.revision);
@@ -391,6 +393,7 @@ impl MapClient {
         if handles.is_watching.replace(true) {
             return Ok(());
         }
+
         let former = handles.watch.take().filter(|_| !is_anew);
         let mut watch = former.unwrap_or_else(|| self.db().watch(handles.prefix, self.watched()));
 

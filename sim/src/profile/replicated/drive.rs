@@ -47,6 +47,7 @@ impl MapRun {
                 open_steps.entry(*client).or_default().push_back((*id, pause, Action::of(op)));
             }
         }
+
         MapRun {
             seed,
             workload: workload.clone(),

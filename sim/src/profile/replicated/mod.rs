@@ -126,6 +126,7 @@ fn workload(random: &mut Salted) -> Workload {
             Op { pause_ms: random.below(pause_ms_max) as u32, key: random.weighted(&weights) as u8, calls: Vec::new() };
         steps.push(Step::Client { id, client, op });
     }
+
     Workload {
         nodes: NODES,
         groups: 0,

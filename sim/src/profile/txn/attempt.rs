@@ -93,6 +93,7 @@ impl<'a> Attempt<'a> {
             options.pessimistic = true;
             options.lock_timeout = Duration::from_micros(timeout_us.into());
         }
+
         let begun = shared.tick();
         let txn = opened.engine.transaction(options);
         let view = shared.view(id, begun, Some(txn.seq().0));
@@ -135,6 +136,7 @@ impl<'a> Attempt<'a> {
                         self.write(key, None)?;
                     }
                 }
+
                 if *clear {
                     self.delete_range(range)?;
                 }
@@ -177,6 +179,7 @@ impl<'a> Attempt<'a> {
             let now_ns = self.env.now().0;
             self.shared.with(|state| state.own.locks.called(me, key, mode, state.history.tick(), now_ns));
         }
+
         let done = call(self.txn.as_mut().expect("it is under way"));
         if asks {
             let answer = match done.as_ref().map_err(aidb::Error::kind) {
@@ -185,6 +188,7 @@ impl<'a> Attempt<'a> {
                 Err(ErrorKind::Deadlock) => Answer::Deadlock,
                 Err(_) => Answer::Failed,
             };
+
             let now_ns = self.env.now().0;
             let judged = self.shared.with(|state| state.own.locks.answered(me, answer, state.history.tick(), now_ns));
             if let Err(fault) = judged {
@@ -223,6 +227,7 @@ impl<'a> Attempt<'a> {
         };
         let stamp = found.first().map(|(_, stamp)| *stamp);
         let sight = Sight { start: key, end: key + 1, found };
+
         if newest {
             let view = shared.view(self.id, called, None);
             shared.saw(view, [sight.clone()]);
@@ -257,6 +262,7 @@ impl<'a> Attempt<'a> {
             let sight = sights.into_iter().find(|sight| (sight.start, sight.end) == part).ok_or(Over::Failed)?;
             all.extend(sight.found);
         }
+
         if range == (0, self.shared.keys().count()) {
             // Reads under locks may be newer than the snapshot, until the commit confirms that they are equal.
             match self.pessimistic {
@@ -282,6 +288,7 @@ impl<'a> Attempt<'a> {
             others.push((start, *key));
             start = key + 1;
         }
+
         others.push((start, sight.end));
         for (start, end) in others.into_iter().filter(|(start, end)| start < end) {
             let found = sight.found.iter().filter(|(key, _)| (start..end).contains(key)).copied().collect();
@@ -409,6 +416,7 @@ impl<'a> Attempt<'a> {
         reads.extend(self.did.locked.iter().map(|read| read.sight.clone()));
         let index = (!writes.is_empty())
             .then(|| shared.commit_called(id, writes.into_iter().collect(), operations, level.promise()));
+
         if let Some(index) = index {
             shared.with(|state| {
                 let end = TxnEnd::Commit(index);
@@ -417,6 +425,7 @@ impl<'a> Attempt<'a> {
                 state.own.locked.extend((self.pessimistic && !has_ranges).then_some(index));
             });
         }
+
         match (self.end(|txn| txn.commit_with(level.durability())), index) {
             (Ok(info), Some(index)) => shared.commit_acknowledged(index, info.seq.0),
             (Ok(info), None) => shared.with(|state| {
@@ -438,6 +447,7 @@ impl<'a> Attempt<'a> {
                 return Err(Over::Failed);
             }
         }
+
         for found in self.did.whole.drain(..) {
             shared.balanced(|| format!("the transaction of step {id}"), found);
         }
@@ -456,6 +466,7 @@ impl<'a> Attempt<'a> {
             };
             by_others || self.did.locked.iter().any(heedless)
         });
+
         if !has_cause {
             let asked = &self.did.asked;
             let locked: Vec<KeyId> = self.did.locked.iter().map(|read| read.sight.start).collect();

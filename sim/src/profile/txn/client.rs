@@ -53,6 +53,7 @@ impl Client {
             if self.shared.failed() {
                 return;
             }
+
             let done = done.and_then(|()| match close {
                 Close::Commit(level) => attempt.commit(level),
                 Close::RollBack | Close::Drop => {
@@ -79,10 +80,12 @@ impl Client {
             }
             last.insert(write.key, stamp);
         }
+
         let operations = batch.len() as u64;
         if operations == 0 {
             return;
         }
+
         let index = self.shared.commit_called(id, last.into_iter().collect(), operations, level.promise());
         let written = self.opened.engine.write_opt(batch, WriteOptions { durability: Some(level.durability()) });
         self.shared.committed(|| format!("write in step {id}"), index, written);

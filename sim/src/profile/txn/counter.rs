@@ -75,6 +75,7 @@ pub(super) fn open(env: &SimEnv, shared: &Shared) -> Option<Engine<SimEnv>> {
         let value = number(engine.get(KEY)?.as_deref())?;
         Ok((engine, value))
     });
+
     match opened {
         Ok((engine, value)) => {
             judge(shared, |counted| counted.reopens(value, is_damaged()));
@@ -99,6 +100,7 @@ pub(super) fn increment(shared: &Shared, engine: &Engine<SimEnv>, id: StepId, wa
         }
         Way::CompareAndSet => compare(engine),
     };
+
     match done {
         Ok(Some(before)) => judge(shared, |counted| counted.counts(before)),
         Err(error) if !error.is_retryable() => shared.complain_beside(|| format!("{way:?} in step {id}"), &error),

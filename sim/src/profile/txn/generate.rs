@@ -48,6 +48,7 @@ fn count_instead(seed: u64, steps: &mut [Step]) {
     if random.below(4) != 0 {
         return;
     }
+
     for op in steps::ops_mut(steps) {
         if random.below(3) == 0 {
             let way = match random.below(3) {

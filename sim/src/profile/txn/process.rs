@@ -42,6 +42,7 @@ impl common::Subject for Subject {
             shared.leave(opened.engine, false);
             return true;
         }
+
         opened.counter = counter::open(env, shared);
         let client = || Client { env: env.clone(), opened: opened.clone(), shared: shared.clone() };
         shared.run_clients(env, client, |client, id, op| client.step(id, op));
@@ -107,11 +108,13 @@ fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
         let txns = &state.own.txns;
         let replay = || serial::check(history, txns).map_err(wrong("not-serial"));
         let no_cycle = || cycles::check(history, txns).map_err(wrong("cycle"));
+
         // Both checkers may find the same violation. Alternate which one runs first, so that either can report it.
         match history.commits.len() % 2 {
             0 => replay().and_then(|()| no_cycle())?,
             _ => no_cycle().and_then(|()| replay())?,
         }
+
         let found = content.iter().map(|(key, stamp)| (*key, *stamp));
         bank::check(found, &state.own.amounts).map_err(|message| wrong("bank")(format!("recovered: {message}")))?;
         state.own.txns.clear();

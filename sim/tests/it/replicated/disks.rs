@@ -259,6 +259,7 @@ fn set_aside_in_vain(stage: &mut Stage, nodes: &[u8]) -> Result<()> {
     for node in nodes {
         flip(stage, node, "/db/node/CURRENT");
     }
+
     for node in 1..=3 {
         stage.open(node)?;
     }
@@ -293,6 +294,7 @@ fn all_are_repaired_by_hand(stage: &mut Stage, nodes @ [lossy, whole, _]: [u8; 3
         stage.harm(node, "MANIFEST", Harm::Flip);
         stage.open(node)?;
     }
+
     stage.until("all say what to do", || {
         stage.nodes.values().all(|db| health(db).is_some_and(|health| health.cause.contains("aidb repair")))
     });
@@ -399,6 +401,7 @@ fn former_majority_returns(stage: &mut Stage, [survivor, first, second]: [u8; 3]
     for node in [first, second] {
         stage.open(node)?;
     }
+
     for node in [first, second] {
         assert!(stage.nodes[&node].put("late", "write").is_err(), "the former cluster acknowledges a write");
     }
@@ -433,6 +436,7 @@ fn empty_nodes_that_wait_for_a_majority_take_part_in_the_recovery() {
             };
             stage.places[&node].0.spawn("open", open).unwrap();
         }
+
         stage.env.sleep(5 * SECOND);
         assert!(opened.lock().is_empty(), "one node of three admits nobody");
 
@@ -641,10 +645,12 @@ fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
         if next < KEYS && db.put(next.to_string(), value(next)).is_ok() {
             ward.acknowledged.set(ward.acknowledged.get().max(next + 1));
         }
+
         let key = env.below(next + 1);
         if let Ok(found) = db.get(key.to_string()) {
             assert!(key == next || found.as_deref() == Some(&value(key)), "key {key} is lost");
         }
+
         if next > KEYS / 2 && ward.patients.borrow().len() < 2 && !ward.patients.borrow().contains(&number) {
             ward.patients.borrow_mut().push(number);
             match env.below(6) {
@@ -653,6 +659,7 @@ fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
                 _ => _ = env.harm(number, TABLE, harm, env.below(1000) as u16),
             }
         }
+
         let status = db.status();
         env.tell(|| format!("sees {:?}", status.map(|status| status.to_string())));
         env.sleep(SECOND / 3);

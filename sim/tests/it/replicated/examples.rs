@@ -25,6 +25,7 @@ fn no_line_under_the_lock_is_lost() {
                 db.close()?;
                 return Err(aidb::Error::not_found("the holder stops"));
             }
+
             for line in (0..2).map(|line| format!("line {line} of node {}", node.number())) {
                 if !written.borrow().contains(&line) {
                     lease_lock::append(&db, &line)?;

@@ -108,6 +108,7 @@ fn puts_that_have_waited_through_an_outage_keep_their_keys() {
         while let Some(change) = watch.next_timeout(SECOND / 10)? {
             assert_eq!(change.kind, ChangeKind::Put);
         }
+
         for service in services {
             service.join();
         }
@@ -203,6 +204,7 @@ fn waiters_get_a_lock_in_their_order() {
             waiters.push(nodes[number % 3].to_async().lock("job", 5 * SECOND));
             nodes[number % 3].put("entered", "")?;
         }
+
         // The second one gives up.
         drop(waiters.remove(1));
 
@@ -266,6 +268,7 @@ fn revisions_stay_exact_while_a_node_joins() {
         for revision in &revisions {
             assert_eq!(watch.next().unwrap()?.revision, *revision);
         }
+
         let last = fourth.get_versioned("key")?.unwrap();
         assert_eq!((last.created, last.modified), (revisions[0], revisions[revisions.len() - 1]));
         Ok(())
@@ -285,6 +288,7 @@ fn new_forms_wait_for_the_last_node_and_then_keep_older_ones_out() {
                 db.get_versioned("key").unwrap_err(),
                 db.transact(Txn::new()).unwrap_err(),
             ];
+
             for error in errors {
                 assert!(
                     *error.kind() == ErrorKind::InvalidArgument && error.to_string().contains("compatible_with"),
@@ -336,10 +340,12 @@ fn a_lease_takes_all_its_keys_and_no_other() {
         let lease = db.grant(SECOND)?;
         let id = lease.id();
         let mut batch = WriteBatch::new();
+
         // They are more than one portion.
         for key in 0..200u8 {
             batch.put([key; 400], "");
         }
+
         db.transact(Txn::new().then(batch).with_lease(id))?;
 
         // Three keys leave the lease, each in another way.
@@ -361,6 +367,7 @@ fn a_lease_takes_all_its_keys_and_no_other() {
         for ended in [id, LeaseId(0)] {
             assert_eq!(kind(db.put_with_lease("late", "", ended)), ErrorKind::NotFound);
         }
+
         assert_eq!(kind(db.grant(SECOND / 100)), ErrorKind::InvalidArgument);
 
         node.env().sleep(2 * SECOND);
@@ -377,10 +384,12 @@ fn calls_neither_wait_for_a_mass_expiry_nor_see_its_keys() {
         let open = || open_alone(node, |cluster| cluster.command("count", count));
         let db = open()?;
         let mut batch = WriteBatch::new();
+
         // Each portion removes one of them.
         for key in 0..40u8 {
             batch.put_with_ttl([key; 30_000], "", SECOND);
         }
+
         db.write(batch)?;
         let revision = db.snapshot()?.revision();
         db.close()?;
@@ -409,6 +418,7 @@ fn a_quiet_watch_and_a_cache_outlast_the_log() {
         for _ in 0..20 {
             db.put("other", vec![0; 250_000])?;
         }
+
         node.env().sleep(SECOND);
         assert_eq!(kind(db.watch("config/", Revision::default()).next().unwrap()), ErrorKind::NotFound);
 
@@ -463,6 +473,7 @@ fn queries_that_have_timed_out_keep_their_permits() {
             let calls: Vec<_> = (0..10).map(|_| db.to_async().query("report", "")).collect();
             assert!(calls.into_iter().all(|call| kind(call.wait()) == ErrorKind::TimedOut));
         }
+
         assert_eq!(begun.load(Ordering::Relaxed), 16);
         node.env().sleep(5 * SECOND);
         db.query("report", "")?;

@@ -87,6 +87,7 @@ fn a_stuck_command_fails_and_its_leader_hands_over() {
         db.put("apple", "red")?;
         let mut changes = db.changes();
         let before = db.status()?;
+
         if before.is_leader() && !has_called.replace(true) {
             let [stuck, next] = ["audit", "where"].map(|name| db.to_async().call(name, ""));
             assert_eq!(kind(stuck.wait()), ErrorKind::TimedOut);
@@ -100,6 +101,7 @@ fn a_stuck_command_fails_and_its_leader_hands_over() {
             node.env().sleep(3 * SECOND);
             assert_eq!(failed.get(), Some(&[true; 2]));
         }
+
         node.done();
         assert!(has_called.get());
         Ok(())
@@ -201,6 +203,7 @@ fn replies_are_not_kept_and_queries_write_nothing() {
             assert_eq!((db.query("echo", "hello")?, db.snapshot()?.revision()), (b"hello".to_vec(), before));
             db.close()?;
         }
+
         let engine = aidb::lsm::Engine::open_read_only_in(node.env(), "/db/node", Options::default())?;
         assert_eq!(engine.iter().filter(|entry| entry.as_ref().unwrap().value.len() > 1000).count(), 1);
         Ok(())
@@ -225,15 +228,18 @@ fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
             ("job/2", ChangeKind::Delete, true),
             ("job/1", ChangeKind::Expire, true),
         ];
+
         for (key, kind, ends_batch) in wanted {
             let change = watch.next().unwrap()?;
             assert_eq!((change.key, change.kind, change.ends_batch), (key.into(), kind, ends_batch));
         }
+
         assert_eq!(watch.next_timeout(SECOND)?, None);
         assert_eq!(kind(db.watch("", "2.0@1".parse()?).next().unwrap()), ErrorKind::NotFound, "another cluster");
         for _ in 0..20 {
             db.put("job/3", vec![0; 250_000])?;
         }
+
         node.env().sleep(SECOND);
         assert_eq!(watch.next().unwrap()?.key, b"job/3", "the first change has waited in its buffer");
         assert_eq!((kind(watch.next().unwrap()), watch.next().is_none()), (ErrorKind::NotFound, true));
@@ -253,6 +259,7 @@ fn keys_expire_in_a_cluster_that_begins_with_a_backup() {
         for key in 0..200u8 {
             batch.put_with_ttl([key; 400], "", 5 * SECOND);
         }
+
         batch.put("kept", "");
         db.write(batch)?;
         db.backup("/backup")?;

@@ -129,6 +129,7 @@ impl S3Config {
         if let Some(endpoint) = &self.endpoint {
             check_endpoint(endpoint, self.allow_http)?;
         }
+
         if !self.prefix.is_empty() && self.prefix.split('/').any(bad_piece) {
             return refuse(
                 "prefix",
@@ -136,6 +137,7 @@ impl S3Config {
                 "names of a-z, A-Z, 0-9, -, . and _ with single slashes between them",
             );
         }
+
         self.validate_keys()?;
         if !(PART_BYTES_MIN..=PART_BYTES_MAX).contains(&self.part_bytes) {
             return refuse("part_bytes", self.part_bytes, "5 MiB to 5 GiB");
@@ -156,6 +158,7 @@ impl S3Config {
                 return refuse("profile", &self.profile, "none beside keys");
             }
         }
+
         if self.profile.as_deref().is_some_and(|name| name.trim().is_empty() || name.contains([']', '\n'])) {
             return refuse("profile", &self.profile, "a name of a section");
         }
@@ -175,6 +178,7 @@ impl S3Config {
         if self.backoff_min.is_zero() || self.backoff_min > self.backoff_max {
             return refuse("backoff_min", self.backoff_min, "more than 0, at most backoff_max");
         }
+
         if self.backoff_max > Duration::from_secs(60) {
             return refuse("backoff_max", self.backoff_max, "at most 60 s");
         }
@@ -291,6 +295,7 @@ mod tests {
             ("backoff_min", base().backoff_min(Duration::from_secs(16))),
             ("backoff_max", base().backoff_max(Duration::from_secs(61))),
         ];
+
         for (field, builder) in cases {
             let shown = format!("{builder:?}");
             let error = builder.build().unwrap_err();

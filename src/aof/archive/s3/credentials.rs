@@ -57,12 +57,14 @@ pub(super) fn find(config: &S3Config, world: &Surroundings<'_>) -> Result<Access
         region: config.region.clone().or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION")),
         endpoint: config.endpoint.clone(),
     };
+
     if let Some(keys) = &config.keys {
         access.keys = Some(keys.clone());
         access.origin = "the configuration".into();
     } else if config.profile.is_none() {
         environment_keys(&mut access, &variable)?;
     }
+
     let decided = access.keys.is_some() || access.origin == WEB_IDENTITY;
     let named = config.profile.clone().or_else(|| variable("AWS_PROFILE").filter(|_| !decided));
     let profile = find_profile(named.as_deref(), decided, world, &variable)?;
@@ -70,6 +72,7 @@ pub(super) fn find(config: &S3Config, world: &Surroundings<'_>) -> Result<Access
         access.keys = Some(keys);
         access.origin = format!("the profile {}", named.as_deref().unwrap_or("default"));
     }
+
     let endpoints = [access.endpoint, variable("AWS_ENDPOINT_URL_S3"), variable("AWS_ENDPOINT_URL"), profile.endpoint];
     access.endpoint = endpoints.into_iter().flatten().next();
     if let (None, Some(services)) = (&access.endpoint, profile.missing_services) {
@@ -77,6 +80,7 @@ pub(super) fn find(config: &S3Config, world: &Surroundings<'_>) -> Result<Access
             format_args!("the profile refers to services {services:?}, and there is no section [services {services}]");
         return Err(Error::invalid_argument(what));
     }
+
     access.region = access.region.or(profile.region);
     if let Some(endpoint) = &access.endpoint {
         check_endpoint(endpoint, config.allow_http)?;
@@ -136,6 +140,7 @@ fn find_profile(
         let config = show(&config);
         Error::invalid_argument(format_args!("profile {name:?} of {credentials} and {config} {error}"))
     };
+
     match found {
         Ok(profile) if named.is_none() || profile.keys.is_some() => Ok(profile),
         Ok(_) => Err(refuse(ProfileError::Half { missing: "aws_access_key_id" })),

@@ -58,17 +58,20 @@ impl Failure {
                 words.join(" ")
             }
         };
+
         let retryable = match (error, status) {
             (Store::NotSupported { .. } | Store::NotImplemented { .. } | Store::InvalidPath { .. }, _) => false,
             (_, Some(_)) if matches!(code, Some(TIMEOUT | SKEW)) => true,
             (_, Some(status)) => matches!(status, 408 | 409 | 412 | 429 | 500..),
             _ => !text.contains("redirect"),
         };
+
         let what = keys.map_or(what.clone(), |keys| keys.redact(&what));
         let mut what: String = what.chars().take(WORDS_MAX).collect();
         if code == Some(SKEW) {
             what.push_str("; set this machine's clock");
         }
+
         Failure {
             what,
             refusal: refusal(status, code, &text),
@@ -215,6 +218,7 @@ mod tests {
             ("400 Bad Request: <Code>MissingContentMD5</Code>", Refusal::Checksum, false),
             ("403 Forbidden: <Code>AccessDenied</Code>", Refusal::Other, false),
         ];
+
         for (answer, refusal, retryable) in answers {
             let text = format!("Server returned non-2xx status code: {answer}");
             let failure = Failure::of(&Store::Generic { store: "S3", source: said(&text) }, None);

@@ -208,6 +208,7 @@ impl S3ArchiveStorage {
             Ok(Some(_)) => return Ok(Ok(PutOutcome::Exists)),
             Err(failure) => return Ok(Err(failure)),
         }
+
         let store = self.store();
         let at = location.clone();
         let upload = match self.run(async move { store.create_multipart(&at).await }) {
@@ -221,6 +222,7 @@ impl S3ArchiveStorage {
                 return refused.map(|failed| Err(failed.expect_err("the other case is above")));
             }
         };
+
         let store = self.store();
         let at = location.clone();
         let name = upload.clone();
@@ -229,6 +231,7 @@ impl S3ArchiveStorage {
             // If the upload was not completed, this removes its parts; otherwise it has no effect.
             self.abort(location, &upload);
         }
+
         Ok(match (self.length(location), completed) {
             (Ok(Some(length)), _) if length == bytes => Ok(PutOutcome::Created),
             (Ok(Some(length)), _) => Err(Failure::new(format!("{length} bytes arrived of {bytes}"), true)),
@@ -255,6 +258,7 @@ impl S3ArchiveStorage {
             if outcome.is_err() {
                 break;
             }
+
             let store = self.store();
             let at = location.clone();
             let upload = upload.to_string();
@@ -270,10 +274,12 @@ impl S3ArchiveStorage {
             if flying.len() == PARTS_IN_FLIGHT {
                 outcome = Ok(self.take_part(&mut flying, &mut parts));
             }
+
             if !matches!(outcome, Ok(Ok(()))) {
                 break;
             }
         }
+
         while !flying.is_empty() {
             let taken = self.take_part(&mut flying, &mut parts);
             if matches!(outcome, Ok(Ok(()))) {
@@ -369,6 +375,7 @@ impl ArchiveStorage for S3ArchiveStorage {
             let length = self.length(&location).map_err(refuse)?;
             return length.map(|_| Vec::new()).ok_or_else(|| refuse(absent()));
         }
+
         let store = self.plain.clone();
         let shown = range.clone();
         let bytes = self.run(async move { store.get_range(&location, range).await }).map_err(refuse)?;
@@ -466,6 +473,7 @@ fn client(config: &S3Config, access: &Access, summing: bool) -> Result<AmazonS3>
     if let Some(endpoint) = &access.endpoint {
         builder = builder.with_endpoint(endpoint);
     }
+
     if summing {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
@@ -482,6 +490,7 @@ fn client(config: &S3Config, access: &Access, summing: bool) -> Result<AmazonS3>
             }
         }
     }
+
     builder.build().map_err(|error| {
         let failure = Failure::of(&error, access.keys.as_ref());
         Error::invalid_argument(format_args!("S3: {}", failure.what))

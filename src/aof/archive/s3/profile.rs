@@ -66,6 +66,7 @@ pub(super) fn find(credentials: &str, config: &str, name: &str) -> Result<Profil
     if !named {
         return Err(ProfileError::Unknown);
     }
+
     let value = |key: &str| lines.iter().rev().find(|(k, v)| *k == key && !v.is_empty()).map(|(_, v)| v.to_string());
     let keys = match (value("aws_access_key_id"), value("aws_secret_access_key")) {
         (Some(id), Some(secret)) => Some(S3Keys::new(id, secret, value("aws_session_token"))),
@@ -76,6 +77,7 @@ pub(super) fn find(credentials: &str, config: &str, name: &str) -> Result<Profil
         (None, Some(_)) => return Err(ProfileError::Half { missing: "aws_access_key_id" }),
         (Some(_), None) => return Err(ProfileError::Half { missing: "aws_secret_access_key" }),
     };
+
     let services = value("services");
     let is_meant = |section: &str| match section.strip_prefix("services") {
         Some(rest) if rest.starts_with([' ', '\t']) => Some(rest.trim()) == services.as_deref(),

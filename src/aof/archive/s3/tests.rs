@@ -33,6 +33,7 @@ fn failures_are_typed_and_show_no_key() {
         ("list", store.list("a/").unwrap_err()),
         ("delete", store.delete("a/b").unwrap_err()),
     ];
+
     for (tried, error) in &errors {
         assert_eq!(error.kind(), &ErrorKind::Remote, "{error}");
         let Some(LogError::RemoteStorage { operation, key, what, retryable }) = LogError::of(error) else {
@@ -41,6 +42,7 @@ fn failures_are_typed_and_show_no_key() {
         assert_eq!((operation, *retryable), (tried, true), "{error}");
         assert!(key.starts_with("a/") && what.starts_with("cannot connect"), "{error}");
     }
+
     let shown = format!("{store:?} {store:#?} {:?} {:?} {errors:?}", store.config, store.access);
     let said: String = errors.iter().map(|(_, error)| error.to_string()).collect();
     for secret in SECRETS {

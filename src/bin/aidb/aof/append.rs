@@ -74,6 +74,7 @@ impl FromStr for Strategy {
             "async" => return Ok(Strategy(FlushStrategy::Async)),
             _ => {}
         }
+
         for part in text.split(',') {
             match part.split_once(':') {
                 Some(("batched", value)) => records = Some(number(value)?),
@@ -81,6 +82,7 @@ impl FromStr for Strategy {
                 _ => return Err("sync, async, batched:RECORDS, periodic:MS, or both of these with a comma".into()),
             }
         }
+
         Ok(Strategy(match (records, ms) {
             (Some(records), Some(ms)) => FlushStrategy::BatchedOrPeriodic { records, ms },
             (Some(records), None) => FlushStrategy::Batched(records),
@@ -102,10 +104,12 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     if let Some(archive) = options.archived.for_writing()? {
         config = config.archive(archive);
     }
+
     let config = config.build().map_err(words)?;
     let (aof, _) = Aof::open(StdEnv, &options.location.dir, config).map_err(words)?;
     let mut output = Output::new();
     let appended = copy(&aof, options, &mut std::io::stdin().lock(), &mut output);
+
     // Keep the records that were read before a failure.
     let closed = aof.close().map_err(words);
     let records = appended?;
@@ -139,6 +143,7 @@ fn put(aof: &Aof, options: &Options, batch: &mut Vec<Vec<u8>>, output: &mut Outp
     if options.wait {
         ticket.wait().map_err(words)?;
     }
+
     if options.print_ids {
         for id in ticket.ids() {
             output.line(&id.to_string())?;
@@ -147,6 +152,7 @@ fn put(aof: &Aof, options: &Options, batch: &mut Vec<Vec<u8>>, output: &mut Outp
             output.flush()?;
         }
     }
+
     let records = batch.len() as u64;
     batch.clear();
     Ok(records)
@@ -165,6 +171,7 @@ fn next(input: &mut impl BufRead, format: Input) -> Result<Option<Vec<u8>>, Stri
         }
         return Ok((read > 0).then_some(record));
     }
+
     let mut length = Vec::new();
     input.take(4).read_to_end(&mut length).map_err(failed)?;
     let bytes = match length[..] {
@@ -175,6 +182,7 @@ fn next(input: &mut impl BufRead, format: Input) -> Result<Option<Vec<u8>>, Stri
     if bytes > RECORD_BYTES_MAX {
         return Err(format!("standard input: a length of {bytes}, at most {RECORD_BYTES_MAX}"));
     }
+
     // The buffer grows with the received bytes: the length alone allocates nothing.
     input.take(bytes).read_to_end(&mut record).map_err(failed)?;
     match record.len() as u64 == bytes {

@@ -81,6 +81,7 @@ fn archive_all(aof: &Aof, options: &Options) -> Result<(), String> {
         count(SegmentStatus::Sealed) + count(SegmentStatus::UploadIntent) == 0
             && count(SegmentStatus::Archived) <= options.keep
     };
+
     while !is_done() {
         if let Some(error) = aof.background_errors().into_iter().last() {
             return Err(words(error));

@@ -57,6 +57,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let name = options.file.display();
     let start = image.read(0, HEADER_BYTES)?;
     let header = SegmentHeader::decode(&start).map_err(|fault| format!("{name}: the segment header {fault}"))?;
+
     // Headers can be printed without the key, and so can the frames if payloads are not requested.
     let key = match options.records {
         Some(_) => segment_key(keys.as_ref(), &header, &options.file).map_err(words)?,
@@ -115,6 +116,7 @@ impl Dump<'_> {
         if frame.stored_bytes() > self.image.bytes().saturating_sub(offset + FRAME_BYTES as u64) {
             return Ok(Err(Fault::Overrun));
         }
+
         let stored = self.image.read(offset + FRAME_BYTES as u64, frame.stored_bytes() as usize)?;
         if !frame.payload_is_good(&stored) {
             return Ok(Err(Fault::PayloadChecksum));
@@ -148,6 +150,7 @@ impl Dump<'_> {
                     offset = next;
                 }
             }
+
             if offset >= self.image.bytes() {
                 break;
             }
@@ -163,6 +166,7 @@ impl Dump<'_> {
             FrameKind::Meta => "meta",
             FrameKind::Rewrite => "rewrite",
         };
+
         let lsn = self.lsn(offset);
         let durable = frame.durable(lsn).map_or_else(|| "-".into(), |durable| durable.to_string());
         let ts = time(frame.ts);
@@ -179,6 +183,7 @@ impl Dump<'_> {
         {
             return output.line(&format!("\t{}", Fault::Authentication));
         }
+
         let payload = stored.get(..frame.len as usize).unwrap_or_default();
         let show = |record: &[u8]| match self.shown {
             Some(Shown::Hex) => hex(record),
@@ -190,6 +195,7 @@ impl Dump<'_> {
         if self.shown == Some(Shown::Operations) {
             return operations(output, payload);
         }
+
         for (id, record) in (frame.first_id..).zip(Records::new(payload, frame.count)) {
             match record {
                 Ok(record) => output.line(&format!("\t{id}\t{}", show(record)))?,
@@ -217,6 +223,7 @@ impl Dump<'_> {
                 }
                 at += ALIGN as usize;
             }
+
             if window.len() < STEP {
                 return Ok(None);
             }

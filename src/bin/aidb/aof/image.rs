@@ -53,6 +53,7 @@ impl Image {
         if let Some(bytes) = inside(*start, window) {
             return Ok(bytes);
         }
+
         let mut fresh = std::mem::take(window);
         fresh.resize(len.max(WINDOW_BYTES), 0);
         let read = self.source.read_at(&mut fresh, offset).map_err(words)?;

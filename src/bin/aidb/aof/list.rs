@@ -43,12 +43,14 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     for (segment, next) in segments.iter_mut().zip(bounds.into_iter().skip(1)) {
         segment.next = Some(next);
     }
+
     let mut output = Output::new();
     if !options.json {
         output.line(
             "segment   status  first id      records       from lsn          frame bytes   file bytes    key  begun",
         )?;
     }
+
     for entry in &archived {
         output.line(&if options.json { archived_json(entry) } else { archived_row(entry) })?;
     }
@@ -71,6 +73,7 @@ pub(super) fn read_all(dir: &Path) -> Result<Vec<Segment>, String> {
             segments.push(segment);
         }
     }
+
     segments.sort_by_key(|segment| segment.header.segment_no);
     // Names below the newest segment's first number remain from an interrupted removal.
     let first = segments.last().map_or(0, |segment| segment.header.first_no);

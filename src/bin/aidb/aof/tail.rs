@@ -84,6 +84,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     if let Some(id) = options.until_id {
         cursor = cursor.until(Until::Id(id));
     }
+
     if let Some(count) = options.count {
         cursor = cursor.until(Until::Count(count));
     }
@@ -93,11 +94,13 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
             print(&record.map_err(words)?, options.format, &mut output)?;
             continue;
         }
+
         // There are no more records yet: flush the output before the wait.
         output.flush()?;
         if !output.is_open() {
             break;
         }
+
         match cursor.next_ref() {
             Some(record) => print(&record.map_err(words)?, options.format, &mut output)?,
             None => break,

@@ -37,6 +37,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     for fault in &report.faults {
         output.line(&format!("{}: offset {}: {}", fault.file.display(), fault.offset, fault.what))?;
     }
+
     output.line(&format!(
         "{} segments, {} frames, {} records, {} bytes read, {} objects, {} torn bytes, {} faults",
         report.segments,
@@ -47,6 +48,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         report.torn_bytes,
         report.faults.len()
     ))?;
+
     output.flush()?;
     match report.is_clean() {
         true => Ok(()),

@@ -73,10 +73,12 @@ impl<'a> Target<'a> {
                 self.values.write(*number, self.generation, &mut value);
                 batch.push(key.set(*number), &value);
             }
+
             self.store.write(&batch)?;
             for number in &taken {
                 self.ledger.set(*number, self.generation);
             }
+
             if !meter.tick(taken.len() as u64, taken.len() as u64 * self.entry_bytes()) {
                 break;
             }
@@ -130,10 +132,12 @@ impl<'a> Target<'a> {
                 format!("wrong answer: key {number} has a value of {} bytes that is not its own", value.len())
             })?,
         };
+
         // While another thread writes, both the old and the new generation are right. Without such a thread, the generation is 0.
         if found == before || found != 0 && found == self.generation {
             return Ok(());
         }
+
         Err(match (found, before) {
             (0, _) => format!("wrong answer: key {number} was written but is not there"),
             (_, 0) => format!("wrong answer: key {number} was deleted or never written, but is there"),

@@ -58,6 +58,7 @@ impl BenchDir {
         if !names.iter().all(|entry| entry.belongs_to_volume()) && !dir.join(MARKER).is_file() {
             return Err(format!("{} is not empty and not a benchmark's directory: name another one", dir.display()));
         }
+
         fs::write(dir.join(MARKER), "made by aidb bench; its next run may delete what is in here\n").map_err(fail)?;
         let lock = StdEnv.disk().lock_dir(&dir).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => format!("{} is in use by another run", dir.display()),
@@ -119,6 +120,7 @@ impl BenchDir {
         if ledger.len() as u64 != state.num {
             return Err(damaged());
         }
+
         if state != State::of(options, state.generation) {
             let State { num, key_bytes, value_bytes, seed, .. } = state;
             return Err(format!(

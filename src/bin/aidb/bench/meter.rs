@@ -93,6 +93,7 @@ impl<'a> Meter<'a> {
             self.outcome.latency.saturating_record(nanos.max(1));
             self.last = now;
         }
+
         self.since_progress += entries;
         if self.since_progress >= PROGRESS_EVERY {
             self.progress.done.fetch_add(self.since_progress, Ordering::Relaxed);

@@ -58,6 +58,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         options.durability.name(),
         dir.dir().display()
     ));
+
     print(&report::head());
     let mut bench = Bench::new(options, &dir)?;
     let mut rows = Vec::new();
@@ -66,6 +67,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         print(&report::line(&row));
         rows.push(row);
     }
+
     bench.close()?;
     if let Some(file) = &options.json {
         let json = report::json(options, dir.dir(), &rows)? + "\n";
@@ -124,6 +126,7 @@ impl<'a> Bench<'a> {
             self.dir.forget()?;
             ledger.last = generation;
         }
+
         let progress = Progress::default();
         let store = &Aidb(
             db.clone(),
@@ -141,6 +144,7 @@ impl<'a> Bench<'a> {
             row.write_amplification = write_amplification(&before, &db.statistics());
             self.dir.remember(self.options, &ledger)?;
         }
+
         let live_bytes = ledger.present() * u64::from(self.options.key_bytes + self.options.value_bytes);
         row.space_amplification = (live_bytes > 0).then(|| self.dir.database_bytes() as f64 / live_bytes as f64);
         self.loaded = Some((db, ledger));
@@ -165,10 +169,12 @@ impl<'a> Bench<'a> {
                 bar.set_position(job.progress.done());
                 std::thread::sleep(POLL_TIME);
             }
+
             let outcomes: Result<Vec<Outcome>, String> = threads.into_iter().map(joined).collect();
             job.progress.stop();
             (outcomes, beside.map(joined))
         });
+
         let cpu = meter::process_cpu().saturating_sub(cpu);
         bar.finish_and_clear();
         let outcomes = outcomes?;
@@ -215,6 +221,7 @@ fn settle(db: &DB, options: &Options) -> aidb::Result<()> {
         }
         over || statistics.levels.first().is_some_and(|level| level.files >= engine.l0_compaction_files as u64)
     };
+
     let start = Instant::now();
     while due(&db.statistics()) && start.elapsed() < SETTLE_TIME_MAX {
         std::thread::sleep(POLL_TIME);

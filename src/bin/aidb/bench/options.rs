@@ -167,6 +167,7 @@ impl Options {
         if u64::from(self.batch) * u64::from(self.key_bytes + self.value_bytes) > 1 << 30 {
             return Err(format!("--batch {} of --value-bytes {} is over 1 GiB", self.batch, self.value_bytes));
         }
+
         if let Some(file) = self.json.as_deref().and_then(|file| file.to_str())
             && Workload::from_str(file, true).is_ok()
         {
@@ -184,12 +185,14 @@ impl Options {
         if let Some(bytes) = self.memtable_bytes {
             options.memtable_bytes = bytes;
         }
+
         if let Some(memtable) = self.memtable {
             options.memtable = match memtable {
                 Memtable::Wide => MemtableKind::Wide,
                 Memtable::SkipList => MemtableKind::SkipList,
             };
         }
+
         if let Some(bits) = self.filter_bits {
             options.filter_bits_per_key = bits;
         }

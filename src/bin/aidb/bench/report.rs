@@ -48,6 +48,7 @@ impl Row {
         for outcome in outcomes {
             latency.add(&outcome.latency).expect("all histograms have the same bounds");
         }
+
         let operations = outcomes.iter().map(|outcome| outcome.operations).sum::<u64>();
         let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum::<u64>();
         let seconds = elapsed.as_secs_f64().max(1e-9);
@@ -138,6 +139,7 @@ pub(super) fn line(row: &Row) -> String {
     if row.operations_per_sample > 1 {
         line += &format!("  (latency of {} entries)", row.operations_per_sample);
     }
+
     if let Some(retries) = row.retries {
         line += &format!("  ({retries} run again)");
     }

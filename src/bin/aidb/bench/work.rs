@@ -38,6 +38,7 @@ impl Job<'_> {
         let draw = || Random::new(options.seed ^ u64::from(thread) << 32 ^ u64::from(target.generation) << 24);
         let random = draw().all_below(options.num).take(count as usize);
         let meter = Meter::start(self.progress, workload.entries_per_sample(options.batch));
+
         match workload {
             Workload::FillSeq => target.each(meter, range, Client::put),
             Workload::FillRandom | Workload::FillSync | Workload::Overwrite => target.each(meter, random, Client::put),
@@ -100,6 +101,7 @@ impl Job<'_> {
             self.target.values.write(number, self.target.generation, &mut value);
             transaction.put(key.set(number), &value)?;
         }
+
         transaction.commit()?;
         for number in numbers {
             self.target.ledger.set(number, self.target.generation);

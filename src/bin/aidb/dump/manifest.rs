@@ -51,6 +51,7 @@ pub(super) fn edits(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit
     if let Some(key) = &key {
         out.line(&format!("# encrypted with key {}", key.header().key_id))?;
     }
+
     let parts = parts(bytes, number, key.as_ref());
     let last_good = parts.iter().rposition(|part| part.content.is_ok());
     let mut sound = last_good.is_some();
@@ -76,15 +77,18 @@ fn print_edit(out: &mut Output, edit: &VersionEdit) -> Result<(), String> {
         ("clock", edit.clock),
         ("ingests settled up to", edit.settled.map(|seq| seq.0)),
     ];
+
     for (name, number) in numbers {
         if let Some(number) = number {
             out.line(&format!("{name} {number}"))?;
         }
     }
+
     if let Some(mark) = &edit.mark {
         let [release, feature] = [&mark.release, &mark.feature].map(|text| escape(text.as_bytes()));
         out.line(&format!("needs release {release}, for the feature {feature}"))?;
     }
+
     for tree in &edit.trees {
         print_tree(out, tree)?;
     }
@@ -99,6 +103,7 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
     if let Some(seq) = tree.flushed {
         out.line(&format!("keyspace {keyspace}: tables hold all up to {seq}"))?;
     }
+
     for (level, number) in &tree.removed {
         out.line(&format!("keyspace {keyspace}: level {level} without table {number:06}"))?;
     }
@@ -108,6 +113,7 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
         let records = file.records;
         out.line(&format!("keyspace {keyspace}: file of values {number:06}: {bytes} bytes, {records} values"))?;
     }
+
     for (level, info) in &tree.added {
         out.line(&format!(
             "keyspace {keyspace}: level {level} with table {:06}: {} bytes, {} entries, {} tombstones, {}..={}, {}..={}",
@@ -120,6 +126,7 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
             escape(&info.smallest.0),
             escape(&info.largest.0),
         ))?;
+
         if info.is_cold {
             out.line(&format!("keyspace {keyspace}:   in the cold directory"))?;
         }
@@ -129,6 +136,7 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
             let begin = escape(&ranges.begin);
             out.line(&format!("keyspace {keyspace}:   with {count} range tombstones, from {begin} to below {end}"))?;
         }
+
         for used in &info.values {
             let number = used.file_no;
             let bytes = used.bytes;
@@ -136,6 +144,7 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
             out.line(&format!("keyspace {keyspace}:   refers to {records} values, {bytes} bytes, in {number:06}"))?;
         }
     }
+
     if let Some(name) = &tree.merge_operator {
         out.line(&format!("keyspace {keyspace}: merges are made for operator {name:?}"))?;
     }
@@ -158,6 +167,7 @@ pub(super) fn backup(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limi
         }
         Err(damage) => Err(damage),
     };
+
     let manifest = match opened {
         Ok(manifest) => manifest,
         Err((offset, what)) => {
@@ -170,12 +180,14 @@ pub(super) fn backup(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limi
     if let Some(log) = &manifest.log {
         out.line(&format!("log: {} bytes, {} records, checksum {:016x}", log.bytes, log.records, log.crc))?;
     }
+
     for table in manifest.tables.iter().take(limit) {
         out.line(&format!("table {:06}: {} bytes, checksum {:016x}", table.file_no, table.bytes, table.crc))?;
     }
     for file in manifest.values.iter().take(limit) {
         out.line(&format!("file of values {:06}: {} bytes, checksum {:016x}", file.file_no, file.bytes, file.crc))?;
     }
+
     out.line(&format!("# MANIFEST-{:06} of a restore", manifest.manifest_no))?;
     print_edit(out, &manifest.state)?;
     Ok(true)
@@ -195,6 +207,7 @@ pub(super) fn backup_log(out: &mut Output, file: &Path, keys: Option<&KeyRing>, 
     };
     let mut at = backup::LOG_HEADER_BYTES + if header.is_some() { KEY_HEADER_BYTES } else { 0 };
     let key = key_of(FileKind::BackupLog, file, number, header, keys)?;
+
     for _ in 0..limit {
         let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) else { break };
         let record = rest.split_first_chunk().and_then(|(header, rest)| {
@@ -206,6 +219,7 @@ pub(super) fn backup_log(out: &mut Output, file: &Path, keys: Option<&KeyRing>, 
             }
             Some((len, payload))
         });
+
         let Some((len, payload)) = record else {
             out.line(&format!("# offset {at}: a record that is damaged, and nothing tells where the next one begins"))?;
             return Ok(false);

@@ -71,6 +71,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             options.limit,
         ));
     }
+
     let mut out = Output::new();
     let keys = options.keys.ring()?;
     let keys = keys.as_ref();
@@ -115,6 +116,7 @@ fn kind(path: &Path) -> Result<Option<Kind>, String> {
         file.read_exact_at(&mut first, 0).map_err(words)?;
         file.read_exact_at(&mut last, tail).map_err(words)?;
     }
+
     let by_bytes = match &first {
         _ if last == aidb::lsm::table::format::MAGIC => Some(Kind::Table),
         [_, _, _, _, magic @ ..] if *magic == aof::MAGIC => Some(Kind::Segment),
@@ -127,6 +129,7 @@ fn kind(path: &Path) -> Result<Option<Kind>, String> {
         },
         _ => None,
     };
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let in_wal = path.parent().and_then(Path::file_name).is_some_and(|dir| dir == "wal");
     let by_name = || match name.as_ref() {

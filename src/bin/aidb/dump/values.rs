@@ -35,6 +35,7 @@ pub(super) fn print(
         }
         Ok(())
     });
+
     failed.map_or(Ok(()), Err)?;
     if let Err(error) = &read {
         out.line(&format!("# {error}"))?;

@@ -190,11 +190,13 @@ impl Gossip {
                 }
             }
         }
+
         put_count(out, self.addresses.len());
         for (node, address) in &self.addresses {
             put_node(out, *node);
             put_text(out, address);
         }
+
         put_count(out, self.recovering.len());
         for group in &self.recovering {
             put_u32(out, group.0);
@@ -212,6 +214,7 @@ impl Gossip {
             let mut nodes = || (0..from.u8()?).map(|_| take_node(from)).collect::<Option<Vec<_>>>();
             gossip.groups.insert(group, GroupView { term, leader, voters: nodes()?, former_voters: nodes()? });
         }
+
         for _ in 0..from.u8()? {
             gossip.addresses.insert(take_node(from)?, take_text(from)?);
         }

@@ -192,6 +192,7 @@ mod tests {
         for outcome in [done, refused, Outcome::Elsewhere(NodeId(3))] {
             assert_eq!(Outcome::decode(&outcome.encode()), Some(outcome));
         }
+
         assert_eq!((Outcome::decode(b""), Outcome::decode(b"\x02\x01")), (None, None));
         assert_eq!(Outcome::Refused("no".to_owned()).encode(), [0x01, 0x6e, 0x6f]);
         for reply in [KeysReply::Summary(9, 2, true), KeysReply::Part(b"keys"), KeysReply::End(9)] {

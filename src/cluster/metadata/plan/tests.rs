@@ -88,6 +88,7 @@ impl World {
                 assert!(nodes.iter().all(answers), "{before:?} becomes {nodes:?}");
             }
         }
+
         if before != *nodes {
             self.seen.unsettled.insert(group);
         }
@@ -168,6 +169,7 @@ impl World {
             assert!(placement.former.is_empty() && placement.nodes().all(|node| staying.contains(&node)));
             assert_eq!((placement.replicas.len(), zones_of(&mut placement.nodes())), (metadata.copies(), zones));
         }
+
         let spread = |count: &dyn Fn(NodeId) -> usize| {
             let counts: Vec<usize> = staying.iter().copied().map(count).collect();
             assert!(self.zones > 0 || counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "{counts:?}");

@@ -12,6 +12,7 @@ pub(in crate::command::db) fn changes(name: &str, args: &[&[u8]], reply: &[u8]) 
     {
         return 1;
     }
+
     let words = args.len() as u64;
     let count = match name {
         "lpush" | "rpush" | "lpushx" | "rpushx" | "pfadd" => words - 2,

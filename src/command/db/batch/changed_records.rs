@@ -137,6 +137,7 @@ impl ChangedRecords {
         if !self.ordered.is_empty() {
             self.ordered.clear();
         }
+
         self.keys.clear();
         self.expired.clear();
         self.deltas.clear();
@@ -164,6 +165,7 @@ impl ChangedRecords {
         if self.entries.len() <= LINEAR_MAX {
             return self.entries.iter().position(matches);
         }
+
         let mut at = *self.index.get(&key.hash)?;
         loop {
             let entry = &self.entries[at as usize];

@@ -135,6 +135,7 @@ impl Ctx<'_> {
             "zunion",
             "zunionstore",
         ];
+
         const FAMILIES: [&str; 5] = ["georadius", "geosearch", "zrange", "zremrange", "zrevrange"];
         let collected = &self.work.collected;
         let command = self.command;

@@ -370,6 +370,7 @@ impl<'c> Ctx<'c> {
             }
             header => header,
         };
+
         if counts {
             let counter =
                 if header.is_some() { &mut self.work.output.tally.hits } else { &mut self.work.output.tally.misses };
@@ -379,6 +380,7 @@ impl<'c> Ctx<'c> {
                 self.announce(key.bytes, Class::Missed, "keymiss");
             }
         }
+
         let Some(header) = header else { return Ok(None) };
         let bytes = match (value, changed) {
             (Some(value), _) => Bytes::Store(value),
@@ -816,6 +818,7 @@ impl<'c> Ctx<'c> {
             }
             self.work.memo = Memo { address, len: bytes.len(), hash, position, epoch: self.epoch, seen: None };
         }
+
         let memo = &mut self.work.memo;
         if memo.epoch != self.epoch {
             memo.epoch = self.epoch;
@@ -883,11 +886,13 @@ impl<'c> Ctx<'c> {
             }
             None => self.store.get(&self.work.raw)?,
         };
+
         if !self.no_touch
             && let Some(uses) = self.shared.last_uses()
         {
             uses.note(key.hash, self.now_ms);
         }
+
         let Some(value) = found else {
             self.work.memo.seen = Some(None);
             return Ok(None);
@@ -956,6 +961,7 @@ impl<'c> Ctx<'c> {
             self.expire(key)?;
             old = None;
         }
+
         let changes = &mut self.work.output.changes;
         if changes.all && (old.is_none() || changes.replaces) && matches!(now, KeyState::Present { .. }) {
             changes.note_new(self.db, key.bytes);

@@ -149,6 +149,7 @@ impl Elements {
             let old = self.entries.remove(&*key);
             self.save(Undo::Entry(key, old));
         }
+
         let (mut from, mut to) = (from.to_vec(), to.to_vec());
         // Merge ranges that overlap or touch.
         while let Some((low, high)) =
@@ -251,6 +252,7 @@ impl<'e> Merged<'e> {
             Last::Stored => self.stored.next()?,
             Last::Changed => self.changed.advance(self.backward),
         }
+
         self.last = Last::None;
         loop {
             self.skip_deleted()?;
@@ -262,6 +264,7 @@ impl<'e> Merged<'e> {
                 (Some(stored), Some((key, _))) if self.backward => key.cmp(stored),
                 (Some(stored), Some((key, _))) => stored.cmp(key),
             };
+
             if order == Ordering::Less {
                 self.last = Last::Stored;
                 let key = self.stored.key().expect("compared above");
@@ -271,6 +274,7 @@ impl<'e> Merged<'e> {
                 }
                 return Ok(Some((key, value)));
             }
+
             if order == Ordering::Equal {
                 self.stored.next()?;
             }

@@ -67,9 +67,11 @@ impl InPlace {
         for step in &steps {
             *counts.entry(step.log).or_default() += 1;
         }
+
         for (log, count) in &mut counts {
             self.kept_bytes -= trees.0.compact(*log, count);
         }
+
         // Logs have no key in common, so only the number of steps in each matters.
         for step in steps {
             if let Some(count @ 1..) = counts.get_mut(&step.log) {

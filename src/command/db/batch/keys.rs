@@ -74,6 +74,7 @@ impl Ctx<'_> {
         let high = end.map_or(high, |end| records_from(self.epoch, end).0);
         let mut changed = self.work.records.listed_from(low.clone()).take_while(|(raw, _)| *raw < high).peekable();
         let mut stored = self.store.walk(&low, &high, false)?;
+
         loop {
             let changed_first = match (stored.key(), changed.peek()) {
                 (None, None) => return Ok(()),
@@ -81,6 +82,7 @@ impl Ctx<'_> {
                 (None, Some(_)) => true,
                 (Some(_), None) => false,
             };
+
             let stop = if changed_first {
                 let (key, header) = changed.next().expect("peeked");
                 if stored.key() == Some(&key[..]) {

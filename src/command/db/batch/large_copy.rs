@@ -32,6 +32,7 @@ impl Ctx<'_> {
         let mut bytes = 0;
         let mut is_marked = false;
         let mut walk = self.elements(&low, &high, false)?.counted((!in_parts).then_some(&self.work.collected), true);
+
         while let Some((raw, value)) = walk.next()? {
             copies.push(([&prefix, &raw[prefix.len()..]].concat(), value.to_vec()));
             bytes += (raw.len() + value.len()) as u64;
@@ -50,10 +51,12 @@ impl Ctx<'_> {
                 is_marked = true;
             }
         }
+
         drop(walk);
         for (raw, value) in copies {
             self.put_element(&raw, value);
         }
+
         if is_marked {
             self.delete_element(&mark);
         }

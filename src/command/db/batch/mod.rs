@@ -222,6 +222,7 @@ impl<'d, E: Env> Batch<'d, E> {
             }
             self.take_room(args);
         }
+
         let is_full = self.is_limited && spec.has(REACHES) && !self.databases.fits_memory(0);
         let shares = self.plan.locks.scope == Scope::SharedReads && only_reads(spec);
         let mut ctx = self.ctx(db);
@@ -232,12 +233,14 @@ impl<'d, E: Env> Batch<'d, E> {
         if ctx.reaches && ctx.slots != (0..SLOTS) {
             ctx.slots = named_slot(spec, args);
         }
+
         ctx.command = spec.name;
         let result = ctx.run(run, spec, args, out);
         ctx.work.output.reads.note(spec, args);
         if shares && !ctx.shares {
             self.plan.locks.raise(Scope::Keys);
         }
+
         let mut outcome = Executed::Done;
         if let Err(failure) = result {
             self.block_options = std::mem::take(&mut self.plan.work.output.block_options);
@@ -246,6 +249,7 @@ impl<'d, E: Env> Batch<'d, E> {
             if !(self.block_options.keeps && matches!(failure, Failure::Empty(_))) {
                 self.undo();
             }
+
             out.truncate(start);
             match failure {
                 Failure::Empty(empty) => {
@@ -260,6 +264,7 @@ impl<'d, E: Env> Batch<'d, E> {
                 failure => out.error(failure.text().as_bytes()),
             }
         }
+
         // A refused batch sends none of its messages either.
         if self.plan.work.changed || !self.plan.messages().is_empty() {
             self.plan.work.output.replies.push((start, out.len()));
@@ -376,6 +381,7 @@ impl<'d, E: Env> Batch<'d, E> {
                 counter.fetch_add(events, Ordering::Relaxed);
             }
         }
+
         let is_dropped = self.plan.work.changed && self.must_keep_expired();
         let work = &mut self.plan.work;
         if is_dropped {
@@ -384,11 +390,13 @@ impl<'d, E: Env> Batch<'d, E> {
             work.layout = None;
             work.output.changes.drop_modifying();
         }
+
         self.databases.observe(|| Observed::Committing(ObservedCommit::of(self.plan, self.context.now_ms)));
         if !self.plan.work.changed {
             self.raise_watches();
             return Ok(Commit::default());
         }
+
         self.databases.begin_uses(self.context.now_ms);
         let collected = collect(self.databases, &mut self.plan.work);
         if self.plan.work.writes.is_empty() && self.plan.work.in_place.len() == 0 && self.plan.work.layout.is_none() {
@@ -397,10 +405,12 @@ impl<'d, E: Env> Batch<'d, E> {
             self.raise_watches();
             return Ok(Commit::default());
         }
+
         self.put_position();
         if self.plan.work.layout.is_some() {
             self.note_exchanged();
         }
+
         let written = self.plan.work.in_place.check_size().and_then(|()| match self.plan.work.layout.take() {
             Some(layout) => self.write_layout(layout),
             None => self.write_counted(),
@@ -418,6 +428,7 @@ impl<'d, E: Env> Batch<'d, E> {
                 if !self.plan.work.records.expired.is_empty() {
                     stats.expired_keys.fetch_add(self.plan.work.records.expired.len() as u64, Ordering::Relaxed);
                 }
+
                 self.databases.due.sooner(collected.due);
                 self.databases.apply_touches(&mut self.plan.work);
                 self.raise_watches();
@@ -477,6 +488,7 @@ impl<'d, E: Env> Batch<'d, E> {
             planted!(databases, "cmd_watch_raises_itself" => let expired = false);
             databases.watchers.raise(databases.lock_of(change.key), change.db, change.key, expired);
         }
+
         for db in std::mem::take(&mut self.exchanged) {
             self.raise_exchanged(db);
         }
@@ -538,6 +550,7 @@ impl<'d, E: Env> Batch<'d, E> {
                 delete_epoch(&mut work.writes, epoch);
             }
         }
+
         work.writes.put(LAYOUT_KEY, layout.encode());
         work.records
             .deltas
@@ -551,6 +564,7 @@ impl<'d, E: Env> Batch<'d, E> {
             }
             dbs.push(Arc::new(db));
         }
+
         work.output.exchanged = state.dbs.iter().zip(&dbs).any(|(old, new)| old.epoch != new.epoch);
         *self.databases.sizes.lock() = dbs.clone();
         *state = State { dbs, next_epoch: layout.next_epoch };
@@ -587,6 +601,7 @@ pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay)
     elements.write_to(writes);
     planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
     planted!(databases, "cmd_elements_written_first" => _ = databases.store.write(writes));
+
     // The store copies a write once more, and can reuse this memory for that.
     if writes.bytes() >= LARGE_WRITE_BYTES {
         elements.reset();
@@ -599,6 +614,7 @@ pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay)
         if matches!(entry.now, KeyState::Unchanged) || (entry.before.is_none() && now.is_none()) {
             continue;
         }
+
         collected.changes += 1;
         raw.clear();
         records::put_record_key(raw, entry.epoch, entry.position, key);
@@ -606,6 +622,7 @@ pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay)
             KeyState::Present { record, .. } => writes.put(&*raw, record),
             _ => writes.delete(&*raw),
         }
+
         let states = [entry.before.as_ref(), now.as_ref()];
         let expiry = states.map(|header| header?.expiry);
         let fields = states.map(|header| header?.fields);

@@ -30,16 +30,19 @@ impl Ctx<'_> {
         if spec.has(WHOLE) && self.locks.as_mut().is_some_and(|locks| !locks.reach_all(&mut self.work.locks.lacked)) {
             return Err(Failure::Unlocked);
         }
+
         // Once a command has changed something, finish it.
         if self.is_full && spec.has(DENYOOM) && !self.work.changed {
             return Err(Failure::OUT_OF_MEMORY);
         }
+
         let start = out.len();
         let mark = self.work.mark();
         let outer = (self.command, self.reading, self.no_touch);
         self.command = spec.name;
         self.reading = spec.has(READONLY);
         self.is_called = true;
+
         // The arguments of another call may have had the same addresses.
         self.work.memo = Memo::default();
         self.work.output.changes.begin_call();

@@ -209,6 +209,7 @@ impl BatchOverlay {
         if bytes(self) <= 2 * self.undo.compacted_in_command + COMPACTED_BYTES_MIN {
             return;
         }
+
         let mut seen = Set::default();
         self.undo.states.retain(|(at, _)| seen.insert(*at));
         self.undo.bytes = self.undo.states.iter().map(|(_, state)| state.bytes()).sum();
@@ -271,6 +272,7 @@ impl BatchOverlay {
             let undone = self.records.replace(at as usize, now);
             self.records.recycle(undone);
         }
+
         Lasting {
             expired: self.records.expired.split_off(mark.expired),
             missed: self.output.changes.undo_to(mark.changes, mark.messages),

@@ -128,6 +128,7 @@ impl<E: Env> BlockedClient<E> {
         if first == last {
             return all.collect();
         }
+
         let mut args: Vec<&[u8]> = all.clone().take(first).collect();
         if matches!(self.spec.keys, Keys::Found(_)) {
             // In stream commands, an id for each key follows the keys.
@@ -136,6 +137,7 @@ impl<E: Env> BlockedClient<E> {
             args.extend(own().map(|&at| &self.args[at + self.keys.len()][..]));
             return args;
         }
+
         if let Some(count) = self.spec.keys.count_at() {
             args[count] = b"1";
         }
@@ -203,11 +205,13 @@ impl<E: Env> Batch<'_, E> {
         if empty.first_key {
             targets = keys.drain(1..).map(|at| key_hash(request.args[at])).collect();
         }
+
         let block_options = std::mem::take(&mut self.block_options);
         let mut args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
         for (at, arg) in block_options.args {
             args[at] = arg;
         }
+
         let number = self.databases.watchers.next_arrival();
         planted!(self.databases, "cmd_waiter_jumps_queue" => let number = u64::MAX - 1 - number);
         let line = self.line.take().unwrap_or(WaitingLine::Alone(number));
@@ -227,6 +231,7 @@ impl<E: Env> Batch<'_, E> {
             waits: Mutex::<E, _>::new(true),
             is_outdated: AtomicBool::new(false),
         });
+
         self.databases.observe(|| Observed::Blocked {
             waiter: Arc::as_ptr(&waiter).addr(),
             args: &waiter.args,
@@ -269,6 +274,7 @@ impl<E: Env> Batch<'_, E> {
         if matches!(change.class, Class::New | Class::Missed) {
             return true;
         }
+
         let heads = self.heads(change.db, change.key);
         if heads.is_empty() {
             return true;
@@ -327,6 +333,7 @@ impl<E: Env> Batch<'_, E> {
         ctx.command = waiter.spec.name;
         ctx.is_served = true;
         let args = waiter.args_for(key);
+
         if let Err(failure) = ctx.run(waiter.run, waiter.spec, &args, &mut out) {
             self.undo();
             if matches!(failure, Failure::Empty(_)) {

@@ -313,6 +313,7 @@ impl<E: Env> LockTable<E> {
                     self.remove(&mut queue, task);
                 }
             }
+
             woken = queue.woken_task();
             if !MutexGuard::<E, _>::unlocked(&mut queue, &mut *keeps_waiting) {
                 self.remove(&mut queue, id);
@@ -403,6 +404,7 @@ impl<E: Env> LockTable<E> {
                 Waiter::Task(waker) => waker.wake_by_ref(),
             }
         }
+
         if mapped.holders > 0 {
             return;
         }
@@ -487,6 +489,7 @@ mod tests {
                 table.release(&claims);
             }
         };
+
         std::thread::scope(|scope| {
             for thread in 0..4 {
                 scope.spawn(move || count(thread));

@@ -240,12 +240,14 @@ impl<'d, E: Env> HeldKeys<'d, E> {
             if self.covers(Claim::exclusive(lock)) {
                 continue;
             }
+
             if !self.try_add(lock) {
                 // The batch could not serve the clients that are blocked on these keys.
                 added.retain(|claim: &Claim| self.reached.remove(&claim.lock()));
                 self.databases.locks.release(&added);
                 return false;
             }
+
             self.databases.watchers.put_targets(lock, hashes);
             if from < hashes.len() {
                 added.push(Claim::exclusive(lock));
@@ -429,6 +431,7 @@ impl<E: Env> Databases<E> {
         if ticket.locks.written != plan.locks.written {
             plan.locks.written.append(&mut ticket.locks.written);
         }
+
         let is_valid = Arc::ptr_eq(&ticket.table, &self.locks);
         planted!(self, "cmd_lock_jumps_queue" => let is_valid = false);
         let granted = ticket.request.take_if(|_| is_valid).and_then(|request| self.locks.pick_up(request));

@@ -92,6 +92,7 @@ impl<E: Env> Batch<'_, E> {
         if !ctx.is_in_place() {
             return;
         }
+
         records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
         let Some((prefix, _)) = databases.peek_element_prefix(&raw) else { return };
         let keys = elements.take(TOGETHER).map(|element| {

@@ -188,12 +188,14 @@ impl<E: Env> Databases<E> {
                 _ => {}
             }
         }
+
         if keys[at].watches.is_empty() && keys[at].waiters.is_empty() {
             for len in lens.iter() {
                 len.fetch_sub(1, Ordering::AcqRel);
             }
             keys.swap_remove(at);
         }
+
         if keys.is_empty() {
             by_lock.remove(&lock);
         }

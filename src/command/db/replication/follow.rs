@@ -201,6 +201,7 @@ impl<'d, E: Env> Follower<'d, E> {
         for request in &self.requests {
             self.plan.add(request.spec, &args[request.args.clone()]);
         }
+
         loop {
             let mut batch = self.databases.begin(&mut self.plan, NEVER);
             batch.follow(position);
@@ -213,6 +214,7 @@ impl<'d, E: Env> Follower<'d, E> {
                 if self.databases.term_after(*changes) != self.term {
                     return Ok(None);
                 }
+
                 let stream = self.databases.stream();
                 let databases = self.databases;
                 let mut turn = stream.turn();
@@ -229,6 +231,7 @@ impl<'d, E: Env> Follower<'d, E> {
             drop(batch);
             self.plan.widen();
         }
+
         self.requests.clear();
         self.ends.clear();
         self.bytes.clear();
@@ -259,6 +262,7 @@ fn run_all<E: Env>(
         if batch.execute(request.db, request.run, request.spec, args, replies) == Executed::Unlocked {
             return Ok(None);
         }
+
         if replies.errors() > errors {
             let error = String::from_utf8_lossy(replies.bytes()).trim_start_matches('-').trim_end().to_owned();
             if let Some(cause) = Failure::store_cause(&error) {
@@ -324,6 +328,7 @@ impl<E: Env> Databases<E> {
             None if self.stream_state()?.is_some() => self.take_over_stream(id)?,
             None => self.write_records(&self.stream().turn(), None, None)?,
         }
+
         self.replication.follows.store(follows, Ordering::Release);
         *changes += 1;
         Ok(self.term_after(*changes))
@@ -345,6 +350,7 @@ impl<E: Env> Databases<E> {
         if !is_current || obeyed >= number {
             return Ok((is_current && obeyed == number).then_some(term));
         }
+
         let before = self.stream_history()?;
         let is_other = before.as_ref().and_then(|history| history.master.as_ref()) != master;
         // The id does not count until a copy gives the data a position.

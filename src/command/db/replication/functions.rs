@@ -19,6 +19,7 @@ pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]])
         writes.delete_range(low..high);
     };
     let subcommand = args.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+
     match (subcommand.as_slice(), args.get(2..).unwrap_or_default()) {
         (b"load", [.., code]) => put(writes, code)?,
         (b"delete", [name]) => writes.delete(function_key(name)),

@@ -154,10 +154,12 @@ impl<E: Env> Loading<'_, E> {
         } else if !self.work.writes.is_empty() {
             write_in_opening(self.databases, self.opening, &mut self.work.writes)?;
         }
+
         self.due = self.due.min(collected.due);
         for delta in self.work.records.deltas.iter() {
             delta.add_to(&mut self.counts);
         }
+
         self.databases.apply_touches(&mut self.work);
         self.databases.companions.give_back(&mut self.work.companions);
         self.work.reset();
@@ -191,6 +193,7 @@ impl<E: Env> Loading<'_, E> {
             self.databases.reached("cmd.load_overtaken");
             return Ok(false);
         }
+
         batch.plan.work.refusal = Refusal::None;
         // The loaded file lacks expired keys, and the command log has to lack them too, so log their removal.
         let is_logged = self.databases.command_log().is_some();
@@ -198,6 +201,7 @@ impl<E: Env> Loading<'_, E> {
         if is_logged {
             self.databases.remove_all_due(&mut batch)?;
         }
+
         let epochs = self.state.dbs.iter().map(|db| db.epoch).collect();
         batch.exchange(epochs, std::mem::take(&mut self.counts), &self.libraries);
         let suspended = self.databases.suspend_stream();
@@ -207,6 +211,7 @@ impl<E: Env> Loading<'_, E> {
         {
             batch.plan.work.writes.put(REDIS_8_KEY, history.id.0);
         }
+
         let leads = !self.databases.follows() && (loaded.is_some() || suspended.was_on());
         let stream = if leads { Some(self.databases.next_stream(loaded, self.new_stream_id())) } else { loaded };
         let (position, history) = stream.unzip();

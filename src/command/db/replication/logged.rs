@@ -168,6 +168,7 @@ impl Ctx<'_> {
         {
             return Err(failure);
         }
+
         let start = out.len();
         let counted = self.work.output.tally.changed;
         let outer_changed = std::mem::replace(&mut self.work.changed, false);
@@ -178,6 +179,7 @@ impl Ctx<'_> {
         if changed && result.is_ok() && self.work.output.tally.changed == counted {
             self.work.output.tally.changed += changes(spec.name, args, &out.bytes()[start..]);
         }
+
         self.work.changed |= outer_changed;
         if result.is_err() {
             self.work.logged.replaced = outer_replaced;
@@ -333,6 +335,7 @@ impl<E: Env> Databases<E> {
         let position = self.stream_state()?.map(|(position, _)| position);
         let changed = self.change_log_alone(change)?;
         self.reached("cmd.log_switched");
+
         if let Some(log) = self.command_log().filter(|_| history.is_some()) {
             let annotations = [Annotation::History(history)].into_iter().chain(position.map(Annotation::Reached));
             log.defer_annotations(|out| {

@@ -28,6 +28,7 @@ impl<E: Env> Databases<E> {
         for db in 0..count {
             self.watchers.raise_all(db, &mut |_, _| true);
         }
+
         self.companions.forget();
         self.leftovers.may_have_copy_marks.store(true, Ordering::Release);
         self.due.sooner(0);

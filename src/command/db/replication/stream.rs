@@ -192,10 +192,12 @@ impl<E: Env> Databases<E> {
             self.log_batch(logged, logged.relayed)?;
             return in_place.commit(&*self.store, writes);
         }
+
         let mut turn = self.stream().turn();
         let position = turn.append(logged.stream_commands());
         self.log_batch(logged, Some(position))?;
         writes.put(POSITION_KEY, position.encode());
+
         // The turn ends once the order is fixed, so that the next writer need not wait for the memtable.
         let mut turn = Some(turn);
         let mut end_turn = || turn.take().into_iter().for_each(Turn::commit);
@@ -220,11 +222,13 @@ impl<E: Env> Databases<E> {
         if self.follows() {
             return Err(Error::read_only());
         }
+
         let logged = Logged::aside(commands);
         let position = self.stream().is_on().then(|| turn.append_bytes(logged.bytes()));
         for position in &position {
             writes.put(POSITION_KEY, position.encode());
         }
+
         self.observe_aside(commands, || self.log_batch(&logged, position).and_then(|()| self.store.write(writes)))?;
         turn.commit();
         planted!(self, "server_functions_uncounted" => return Ok(()));

@@ -24,6 +24,7 @@ impl<E: Env> Databases<E> {
         if layout.as_ref() != Some(&state.layout()) {
             wrong.push(format!("stored layout {layout:?} is not {:?}", state.layout()));
         }
+
         let mut strange = crate::command::db::strange_epochs(&*self.store, &state.layout())?;
         strange.retain(|epoch| !self.leftovers.epochs.lock().contains(&(self.openings(), *epoch)));
         // A batch may have flushed a database, and copied to its new epoch.
@@ -46,6 +47,7 @@ impl<E: Env> Databases<E> {
         let mut split = BTreeSet::new();
         let (low, high) = records::epoch_range(Zone::Record, db.epoch);
         let mut walk = self.store.walk(&low, &high, false)?;
+
         while let Some(raw) = walk.key() {
             let Some(((position, key), header)) = records::parse_record_key(raw).zip(Header::decode(walk.value()?))
             else {
@@ -53,11 +55,13 @@ impl<E: Env> Databases<E> {
                 walk.next()?;
                 continue;
             };
+
             keys += 1;
             expiring += u64::from(header.expiry.is_some());
             if position != records::position(key, records::key_hash(key)) {
                 report(format!("{key:?} lies at position {position}"));
             }
+
             for (zone, time) in [(Zone::Expiry, header.expiry), (Zone::Fields, header.fields)] {
                 times.extend(time.map(|time| (zone as u8, time, position, key.to_vec())));
             }
@@ -73,10 +77,12 @@ impl<E: Env> Databases<E> {
             }
             walk.next()?;
         }
+
         drop(walk);
         if (keys, expiring) != db.counts() {
             report(format!("{keys} keys, {expiring} expire, counted {:?}", db.counts()));
         }
+
         if self.store.persistent() {
             let stored = read_counts(&*self.store, db.epoch, &mut Vec::new())?;
             if stored != (keys, expiring) {
@@ -103,6 +109,7 @@ impl<E: Env> Databases<E> {
                 walk.next()?;
             }
         }
+
         for left in times {
             report(format!("time not listed: {left:?}"));
         }
@@ -117,6 +124,7 @@ impl<E: Env> Databases<E> {
         for id in split.iter().filter(|id| is_marked(**id)) {
             report(format!("the complete copy {id} has a mark"));
         }
+
         let mut walk = self.store.walk(&low, &high, false)?;
         while let Some(raw) = walk.key() {
             if !records::id_of(raw).is_some_and(|id| split.contains(&id) || is_marked(id)) {

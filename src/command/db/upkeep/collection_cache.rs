@@ -239,6 +239,7 @@ mod tests {
         for id in 1..=3 {
             put(id, 25);
         }
+
         let kept = |ids: [u64; 3]| ids.map(|id| cache.look(id, |companion| companion.is_some()));
         assert_eq!(kept([1, 2, 3]), [false, true, true]);
         // A companion larger than the cache evicts all others.
@@ -263,6 +264,7 @@ mod tests {
         for cache in &caches {
             cache.trim();
         }
+
         assert!((limit / 2..=limit).contains(&held_bytes()), "{} of {limit} bytes", held_bytes());
 
         for cache in &caches {

@@ -101,6 +101,7 @@ pub(in crate::command::db) fn read_counts(
         sum = (sum.0 + keys, sum.1 + expires);
         walk.next()?;
     }
+
     match (u64::try_from(sum.0), u64::try_from(sum.1)) {
         (Ok(keys), Ok(expires)) if expires <= keys => Ok((keys, expires)),
         _ => Err(damaged("key counters below zero")),

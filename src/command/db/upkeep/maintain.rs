@@ -55,6 +55,7 @@ impl<E: Env> Databases<E> {
             // The master removes expired keys, and its stream says so.
             return Ok(done);
         }
+
         let Some(from) = self.due.begin_look(context.now_ms) else { return Ok(done) };
         // The epochs are read once, because a swap may move one to a database that was searched already.
         let epochs = self.state.read().layout().epochs;
@@ -134,6 +135,7 @@ impl<E: Env> Databases<E> {
         for (_, key) in due.iter().filter_map(|raw| listed(raw)) {
             plan.add_key(&key);
         }
+
         let mut batch = self.begin(plan, context);
         if batch.ctx(look.db).epoch != look.epoch {
             // The database was flushed or swapped since the search.
@@ -141,6 +143,7 @@ impl<E: Env> Databases<E> {
             self.due.sooner(look.from);
             return Ok(0);
         }
+
         let mut fields = 0;
         for raw in due {
             let Some((time, key)) = listed(raw) else { continue };
@@ -156,6 +159,7 @@ impl<E: Env> Databases<E> {
                 fields += ctx.remove_due_fields(&key, look.limit).map_err(Failure::into_error)?;
             }
         }
+
         // A consumer blocked on the key gets an error when the key is gone.
         batch.serve(0);
         batch.commit_and_notify(notify).map_err(|failure| failure.error().clone())?;

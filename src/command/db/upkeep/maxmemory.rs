@@ -182,12 +182,14 @@ impl<E: Env> Databases<E> {
                 Some(eviction) => return Ok(eviction),
                 None => {}
             }
+
             context = context.next();
             let (settings, mut plan) = (*self.memory_limit.settings.lock(), Plan::new());
             let chosen = self.choose(&settings, context, self.group(coming))?;
             for candidate in &chosen {
                 plan.add_key(&candidate.key);
             }
+
             let batch = self.begin(&mut plan, context);
             if !self.fits_memory(coming) {
                 // The keys were used during the wait, and would be each time.
@@ -212,6 +214,7 @@ impl<E: Env> Databases<E> {
         if coming > self.memory_limit.limit.load(Ordering::Relaxed) {
             return Ok(Some(Eviction::Nothing));
         }
+
         let enough = self.counted_bytes().saturating_sub(bytes_max.saturating_add(SPARE_BYTES));
         let mut in_vain = 0;
         while !self.fits_memory(coming) {
@@ -224,10 +227,12 @@ impl<E: Env> Databases<E> {
             if self.counted_bytes() < enough || self.is_all_locked() {
                 return Ok(Some(Eviction::Some));
             }
+
             chosen.retain(|candidate| self.is_free(&candidate.key));
             for candidate in &chosen {
                 plan.add_key(&candidate.key);
             }
+
             let gone = match self.try_hold(&mut plan) {
                 Some(held) => {
                     self.evict_chosen(self.begin_with(held, &mut plan, context), settings.policy, &chosen, notify)?
@@ -287,6 +292,7 @@ impl<E: Env> Databases<E> {
         if total == 0 {
             return;
         }
+
         let mut at = scatter(context.seed) % total;
         let found = dbs.iter().position(|(_, keys)| {
             let is_here = at < *keys;
@@ -354,6 +360,7 @@ impl<E: Env> Databases<E> {
             let header = ctx.header(key).map_err(Failure::into_error)?;
             let is_by_use = matches!(policy.by, By::LastUse | By::Frequency);
             let is_unused = !is_by_use || ctx.touch(key).map_err(Failure::into_error)? == Some(*touch);
+
             if header.is_some_and(|header| header.expiry.is_some() || !policy.volatile) && is_unused {
                 ctx.remove(key).map_err(Failure::into_error)?;
                 ctx.note(key, Class::Evicted, "evicted");
@@ -363,6 +370,7 @@ impl<E: Env> Databases<E> {
                 ctx.also(&[b"DEL", key]);
             }
         }
+
         // A consumer blocked on the key gets an error when the key is gone.
         batch.serve(0);
         batch.commit_and_notify(notify).map_err(|failure| failure.error().clone())?;

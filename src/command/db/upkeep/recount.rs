@@ -35,6 +35,7 @@ pub fn recount(store: &dyn Store, has_lost: bool, id: ReplicationId) -> Result<u
     {
         writes.put(HISTORY_KEY, History { master: history.master, ..History::new(id) }.encode());
     }
+
     if !writes.is_empty() {
         store.write(&mut writes)?;
         store.sync()?;

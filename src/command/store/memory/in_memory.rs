@@ -83,6 +83,7 @@ impl<E: Env> InMemory for MemoryStore<E> {
                 sum
             })
             .collect();
+
         let mut random = random;
         let mut draw = |below: u64| {
             random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -91,6 +92,7 @@ impl<E: Env> InMemory for MemoryStore<E> {
         if sum == 0 {
             return;
         }
+
         loop {
             let drawn = draw(sum);
             let first = ends.partition_point(|&end| end <= drawn);

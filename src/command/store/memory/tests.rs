@@ -116,16 +116,19 @@ fn entries_at_random_are_of_the_range_and_each_has_its_chance() {
     store.begin_touch(7);
     let mut writes = WriteBatch::new();
     let record = |epoch: u8, slot: u8, number: u16| [&[1, 0, 0, 0, epoch, slot][..], &number.to_be_bytes()].concat();
+
     // Two shards, one with far more entries in the range, among other entries.
     for number in 0..900 {
         writes.put(record(1, 5, number), [0; 90]);
     }
+
     for number in 0..100 {
         writes.put(record(1, 60, number), [0; 90]);
     }
     for number in 0..500 {
         writes.put(record(if number % 2 == 0 { 0 } else { 2 }, 5, number), [0; 90]);
     }
+
     store.write(&mut writes).unwrap();
     let (from, to) = (record(1, 0, 0), record(2, 0, 0));
     let mut shown: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
@@ -136,6 +139,7 @@ fn entries_at_random_are_of_the_range_and_each_has_its_chance() {
         left -= 1;
         left > 0
     });
+
     assert_eq!(shown.len(), 1000);
     assert!(shown.values().all(|&times| times < 100), "{:?}", shown.values().max());
     store.pick(&record(3, 0, 0), &record(4, 0, 0), 1, &mut |key, _| panic!("{key:?} is in no such range"));
@@ -162,6 +166,7 @@ fn nobody_sees_half_a_batch() {
             }
         }
     });
+
     for round in 0..3000 {
         let found = rest_of(store.walk(b"", b"\xff", round % 2 == 0).unwrap());
         assert!(found.len() == 3 && found.iter().all(|(_, value)| *value == found[0].1), "{found:?}");
@@ -223,6 +228,7 @@ fn a_write_beside_a_snapshot_copies_no_other_record() {
     for number in 0..4 {
         writes.put(key(number), [0; 200]);
     }
+
     store.write(&mut writes).unwrap();
     let snapshot = store.freeze().unwrap();
     writes.put(key(0), [1; 200]);
@@ -248,6 +254,7 @@ fn a_batch_between_two_shards_keeps_snapshots_out_and_lets_writers_in() {
             }
             shared.write(&mut writes).unwrap();
         });
+
         while store.get(&keys[0]).unwrap().is_none() {
             std::hint::spin_loop();
         }

@@ -156,6 +156,7 @@ impl UndoLogs {
         let mut steps = log.steps.split_off(first).into_iter().peekable();
         let mut seen = BTreeSet::new();
         let mut freed = 0;
+
         while let Some(Step { key_at, before }) = steps.next() {
             let key = &keys[key_at - start..steps.peek().map_or(keys.len(), |next| next.key_at - start)];
             match before {

@@ -54,6 +54,7 @@ impl MemoryWalk {
             if cursor.key().is_some_and(|key| Partition::of(key) == partition) {
                 return Some((partition, cursor));
             }
+
             let next = partition.next()?;
             key = next.first_key();
             if !next.is_beside(partition) && *key < *self.to {
@@ -79,6 +80,7 @@ impl MemoryWalk {
                     return Some((partition, cursor));
                 }
             }
+
             key = partition.first_key();
             let prev = partition.prev()?;
             if prev.is_beside(partition) {
@@ -122,6 +124,7 @@ impl Walk for MemoryWalk {
         } else {
             cursor.next()
         }
+
         if cursor.key().is_none_or(|key| Partition::of(key) != *partition) {
             let partition = *partition;
             self.at = if self.backward {

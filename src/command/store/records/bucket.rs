@@ -361,6 +361,7 @@ impl Bucket {
             self.bytes += entry.held_bytes();
             return;
         }
+
         if (self.len + 1) * 8 > self.slots.len() * 7 {
             *self = Bucket::of(self.take_entries());
         }
@@ -376,6 +377,7 @@ impl Bucket {
         let slots = Arc::make_mut(&mut self.slots);
         self.len -= 1;
         self.bytes -= std::mem::take(&mut slots[hole]).held_bytes();
+
         // Later entries move up, unless that takes them before their home.
         let mut at = next(hole, count);
         while slots[at].tag() != FREE {
@@ -386,6 +388,7 @@ impl Bucket {
             }
             at = next(at, count);
         }
+
         if count > 3 * self.len + 2 {
             *self = Bucket::of(self.take_entries());
         }

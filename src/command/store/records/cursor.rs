@@ -119,6 +119,7 @@ impl RecordCursor {
             let below = from.clamp(Path { root, below: 0 }, Path { root, below: LAST }).below;
             nearest(node, below, BITS, backward).map(|(bucket, paths)| (bucket.clone(), root, paths))
         };
+
         let found = match (self.table.root_of(from), backward) {
             (Ok(at) | Err(at), false) => (at..roots.len()).find_map(search),
             (Ok(at), true) => (0..=at).rev().find_map(search),
@@ -130,6 +131,7 @@ impl RecordCursor {
         for (_, entry) in self.bucket.entries() {
             entry.warm();
         }
+
         self.sorted.clear();
         self.sorted.extend(self.bucket.entries().map(|(slot, entry)| (path_below(entry.name()), slot)));
         self.sorted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| order(a.1).cmp(&order(b.1))));

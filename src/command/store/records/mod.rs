@@ -97,6 +97,7 @@ impl Node {
         for entry in &entries {
             entry.warm();
         }
+
         for entry in entries {
             parts[child_of(path_below(entry.name()), bits)].push(entry);
         }
@@ -210,6 +211,7 @@ pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTa
     }));
     let mut bits = BITS;
     let mut has_moved = true;
+
     while std::mem::take(&mut has_moved) {
         for (node, below, _) in &mut searches {
             if let Node::Branch(branch) = node {
@@ -220,6 +222,7 @@ pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTa
         }
         bits = bits.saturating_sub(BRANCH_BITS);
     }
+
     let buckets = || {
         searches.iter().filter_map(|(node, _, probe)| match node {
             Node::Bucket(bucket) => Some((bucket, *probe)),
@@ -229,6 +232,7 @@ pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTa
     for (bucket, probe) in buckets() {
         bucket.warm_slots(probe);
     }
+
     for (bucket, probe) in buckets() {
         bucket.warm_entry(probe);
     }
@@ -298,6 +302,7 @@ impl RecordTable {
         if found.is_err() {
             roots.insert(at, (path.root, Node::Bucket(Bucket::default())));
         }
+
         let root = &mut roots[at].1;
         self.bytes -= root.held_bytes();
         root.change(path.below, BITS, change);
@@ -326,6 +331,7 @@ impl RecordTable {
             let Some(path) = cursor.key().filter(is_within).map(Path::of) else { return };
             before.seek_below(from);
             let is_here = |key: &[u8]| Path::of(key).root == path.root;
+
             if before.key().is_some_and(is_here) || to.is_some_and(is_here) {
                 while let Some(key) = cursor.key().filter(|key| is_within(key) && is_here(key)) {
                     self.remove(key);

@@ -48,6 +48,7 @@ fn compare(table: &RecordTable, model: &Model, sought: &[Vec<u8>]) {
             assert_eq!(table.get(key).map(|entry| (entry.value(), entry.touch())), Some((&value[..], *touch)));
             cursor.next();
         }
+
         assert_eq!(cursor.key(), None);
         cursor.seek_below(from);
         for (key, _) in model.range(..from.clone()).rev() {

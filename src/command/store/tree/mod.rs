@@ -88,6 +88,7 @@ impl Tree {
                 }
             }
         }
+
         for (leaf, key) in &searches {
             leaf.page.warm(key);
         }
@@ -149,6 +150,7 @@ impl Tree {
             let index = node.child_of(key);
             node = Arc::make_mut(&mut node.children[index].node);
         }
+
         let index = node.page.position(key).ok();
         let old = index.map(|index| node.page.kept_value(index));
 

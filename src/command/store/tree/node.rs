@@ -113,6 +113,7 @@ impl Node {
             let separator = first[..common_len(&before, &first) + 1].into();
             return Some((separator, Arc::new(Node { page, ..Node::default() })));
         }
+
         let index = node.child_of(key);
         let (separator, right) = node.change(index, |child| Node::insert(child, key, value, old))?;
         node.adopt(index, &separator, right);
@@ -142,6 +143,7 @@ impl Node {
                 return Some(if index == 0 { std::mem::replace(page, new) } else { new });
             }
         }
+
         let is_full = old.is_none() && page.len() > KEYS_MAX || page.packed_bytes() > LEAF_BYTES_MAX;
         // Uneven splits may leave a leaf overfull, so they must not follow each other without end.
         let must_halve = page.packed_bytes() > 2 * LEAF_BYTES_MAX;
@@ -172,12 +174,14 @@ impl Node {
             removed.push(Arc::new(Node { page: node.page.copy_of(range.clone()), ..Node::default() }));
             return node.page.remove(range);
         }
+
         let first = from.map_or(0, |key| node.child_of(key));
         let last = to.map_or(node.children.len() - 1, |key| node.child_of(key));
         if first == last && from.is_some() && to.is_some() {
             node.change(first, |child| Node::cut(child, from, to, removed));
             return node.mend(first);
         }
+
         // Children at the ends of the range lose a part. Those in between are removed whole.
         let between = first + usize::from(from.is_some())..last + usize::from(to.is_none());
         let behind = between.start;
@@ -232,6 +236,7 @@ impl Node {
         if len <= KEYS_MAX {
             return None;
         }
+
         // If keys arrive in order, this leaves full nodes behind.
         let at = if added == 0 || added == len - 1 { added } else { self.page.middle() }.clamp(1, len - 2);
         let page = self.page.split_off(at + 1);
@@ -241,6 +246,7 @@ impl Node {
         for child in &right.children {
             right.below.add(child.node.sum());
         }
+
         self.below.subtract(right.below);
         let separator = self.page.key(at).into();
         self.page.remove(at..at + 1);
@@ -254,11 +260,13 @@ impl Node {
             self.disown(index..index + 1);
             return;
         }
+
         let is_small =
             child.page.len() <= KEYS_MAX / 4 && (!child.is_leaf() || child.page.packed_bytes() <= LEAF_BYTES_MAX / 4);
         if self.children.len() == 1 || !is_small {
             return;
         }
+
         let left = if index + 1 < self.children.len() { index } else { index - 1 };
         if self.children[left].node.has_room_for(&self.children[left + 1].node.page) {
             let separator = self.page.key(left);
@@ -303,6 +311,7 @@ impl Node {
             assert_eq!(self.below, Sum::default());
             return 1;
         }
+
         assert_eq!(self.children.len(), keys.len() + 1, "a separator stands between two children");
         let mut below = Sum::default();
         let depths = self.children.iter().enumerate().map(|(index, Child { node: child, entries })| {

@@ -209,6 +209,7 @@ impl Page {
             Ordering::Equal => {}
             Ordering::Greater => return Err(self.len()),
         }
+
         let head = head_behind(key, front.len());
         let mut low = 0;
         let mut high = self.len();
@@ -288,12 +289,14 @@ impl Page {
         if is_outermost {
             self.share_prefix_with(key);
         }
+
         let start = self.start(index) as u16;
         reserve(&mut self.ends, 1);
         self.ends.insert(index, start);
         if !self.apart.is_empty() {
             self.apart.insert(index, None);
         }
+
         self.replace(index, key, value);
         if is_outermost {
             self.note_outer_heads();
@@ -351,10 +354,12 @@ impl Page {
             self.apart_bytes -=
                 self.apart.drain(range.clone()).flatten().map(|apart| apart.held_bytes()).sum::<usize>();
         }
+
         let removed = self.bytes.drain(self.start(range.start)..self.start(range.end)).len() as u16;
         for end in &mut self.ends[range.end..] {
             *end -= removed;
         }
+
         self.ends.drain(range.clone());
         release(&mut self.bytes);
         release(&mut self.ends);
@@ -402,6 +407,7 @@ impl Page {
         let bytes = from.start(range.end) - from.start(range.start) + inline * added.len() - inline * dropped;
         reserve(&mut self.bytes, bytes);
         reserve(&mut self.ends, range.len());
+
         for index in range {
             let entry = &from.bytes[from.start(index)..from.ends[index].into()];
             if entry[0] == APART || added.len() == dropped {

@@ -111,6 +111,7 @@ fn assert_same(tree: &Tree, model: &Model) {
         assert_eq!((cursor.key(), cursor.value()), (Some(&key[..]), &value[..]));
         cursor.next();
     }
+
     assert_eq!(cursor.key(), None);
     cursor.seek_below(&[0xff; 301]);
     for key in model.keys().rev() {
@@ -274,6 +275,7 @@ fn setting_bits_grows_a_value_and_spares_clones() {
     for number in 0..500 {
         tree.insert(&numbered(number), &vec![1; if number == 7 { 2000 } else { 100 }]);
     }
+
     let clone = tree.clone();
 
     for (number, at, len) in [(5, 99, 100), (6, 150, 151), (7, 3, 2000), (900, 2, 3)] {

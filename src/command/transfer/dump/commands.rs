@@ -38,6 +38,7 @@ pub fn save_commands<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) 
     for library in snapshot.libraries()? {
         file.command(&[b"FUNCTION", b"LOAD", b"REPLACE", &library])?;
     }
+
     for db in 0..snapshot.sizes().count() {
         let mut is_first = true;
         let visited = snapshot.visit(db, &mut |ctx, key| {

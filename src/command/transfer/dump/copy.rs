@@ -68,6 +68,7 @@ pub(crate) fn export_all(
             *sizes.entry(db).or_default() += keys;
         }
     }
+
     let mut told = 0;
     let all = sizes.values().sum();
     for (db, keys) in sizes.into_iter().filter(|(_, keys)| *keys > 0) {

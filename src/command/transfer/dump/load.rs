@@ -203,6 +203,7 @@ fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: 
         read_opened(&file, path, end, loader, progress)?;
         return Ok(());
     }
+
     let name = path.to_path_buf();
     let done = Arc::new(AtomicU64::new(0));
     let noted = done.clone();
@@ -386,6 +387,7 @@ impl<'d, E: Env> Loader<'d, E> {
             self.loaded.expired += 1;
             return Ok(());
         }
+
         let part = self.part_of(key);
         let db = number as usize;
         if db >= self.count {
@@ -398,15 +400,18 @@ impl<'d, E: Env> Loader<'d, E> {
                 "database {db} has {keys}, and a cluster has database 0 alone, unless it has --cluster-groups 1"
             )));
         }
+
         if self.parts[part].is_none() {
             self.skipped += 1;
             return Ok(());
         }
+
         let seen = self.seen.entry(number).or_insert_with(|| SeenKeys::expecting(0));
         let exists = |loading: &mut Loading<'_, E>| Ok(loading.ctx(db).header(key).map_err(refusal)?.is_some());
         if seen.add(key_hash(key)) && self.with_part(part, exists)? {
             return Err(PieceError::Wrong(format!("key {:?} is there twice", String::from_utf8_lossy(key))));
         }
+
         self.gathered += key.len() + 16;
         self.key = Some((part, db, key.to_vec(), builder));
         Ok(())
@@ -464,6 +469,7 @@ impl<E: Env> Content for Loader<'_, E> {
             }
             _ => {}
         }
+
         planted!(self, "repl_stream_db_lost" => self.position.database = 0);
         if self.origin == Origin::File && self.stream.is_some() {
             self.now_ms = 0;

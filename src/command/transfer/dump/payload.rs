@@ -116,10 +116,12 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if exists && !options.replace {
         return Err(Failure::Text("BUSYKEY Target key name already exists."));
     }
+
     let ttl = unsigned(args[2], "ERR Invalid TTL value, must be >= 0")?;
     if !rdb::is_whole(payload) {
         return Err(Failure::Text("ERR DUMP payload version or checksum are wrong"));
     }
+
     let expiry = match ttl {
         0 => None,
         ttl if options.absolute => Some(ttl),
@@ -128,6 +130,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if exists {
         ctx.remove(key)?;
     }
+
     if ctx.is_replayed() && is_left_out(ctx, payload)? {
         if exists {
             ctx.note(key, Class::Generic, "del");
@@ -136,10 +139,12 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.ok();
         return Ok(());
     }
+
     let is_gone = expiry.is_some_and(|expiry| expiry <= ctx.now_ms);
     if !take(ctx, key, payload, expiry.filter(|_| !is_gone))? {
         return Err(BAD_DATA);
     }
+
     if is_gone {
         ctx.remove(key)?;
         if exists {
@@ -176,16 +181,19 @@ fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u6
         let used = used.iter().flat_map(|(name, number)| [name.as_bytes(), number.as_bytes()]);
         ctx.instead(&words(b"RESTORE", key, [at.as_bytes(), payload, b"REPLACE", b"ABSTTL"].into_iter().chain(used)));
     };
+
     if rdb::payload_version(payload) == Some(VERSION_CHECKED) {
         log(ctx, payload);
         return Ok(());
     }
+
     if ctx.header(key)?.is_none_or(|header| header.fields.is_none()) {
         if let Some(payload) = payload_of(ctx, key)? {
             log(ctx, &payload);
         }
         return Ok(());
     }
+
     // No payload with expiring fields suits both Redis and Valkey.
     ctx.instead(&[b"DEL", key]);
     hash::log_fields(ctx, key)?;
@@ -203,6 +211,7 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> R
         let unknown = || Failure::Message(format!("ERR Bad data format: this server does not read the {id}"));
         return take_module(ctx, key, payload, ValueBuilder::of_module(id, expiry).ok_or_else(unknown)?);
     }
+
     let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
     let read = rdb::read_payload(payload, &mut |piece| {
         if builder.gather(piece) {
@@ -210,6 +219,7 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> R
         }
         Ok(())
     });
+
     match read {
         Err(error) if matches!(error.kind(), ErrorKind::Persistence { .. }) => Err(BAD_DATA),
         read => read.map_err(Failure::from),

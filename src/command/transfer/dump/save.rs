@@ -190,6 +190,7 @@ fn write_with_remote<E: Env>(
     let sum = |figure: fn(&KeySummary) -> u64| all.iter().map(figure).sum();
     put_database(&mut saver.out, 0, sum(|part| part.keys), sum(|part| part.expires));
     let mut keys = write_first_database(&mut saver, snapshots, progress)?;
+
     for part in remote {
         keys += loop {
             let count = part.read(&mut saver.out)?;
@@ -347,6 +348,7 @@ fn write_keys<E: Env>(
         if *keys == before {
             begin(saver);
         }
+
         let mut writer =
             Writer { saver, key, expiry: header.expiry, used: ctx.saved_use(key)?, body: None, has_fields: false };
         export(ctx, key, header.kind, &mut writer)?;
@@ -356,6 +358,7 @@ fn write_keys<E: Env>(
         if writer.body.is_some_and(|body| !body.end(&mut saver.out)) {
             return Err(damaged("a value has other elements than it counts").into());
         }
+
         saver.spill()?;
         *keys += 1;
         if keys.is_multiple_of(PROGRESS_KEYS) {

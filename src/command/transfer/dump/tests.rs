@@ -48,6 +48,7 @@ impl Client {
             self.ask(0, &format!("xdel stream{size} 5-1 1005-1"));
             self.ask(0, &format!("set string{size} {}", "x".repeat(size * 100)));
         }
+
         self.ask(0, "hpexpireat hash3 2000000 FIELDS 1 f1");
         self.ask(0, "hpexpireat hash300 3000000 FIELDS 2 f1 f200");
         self.ask(0, "pexpireat set300 4000000");
@@ -76,6 +77,7 @@ impl Client {
             ] {
                 all.push(self.ask(db, &ask.replace('@', &size.to_string())));
             }
+
             for ask in ["smembers set@", "hgetall hash@", "hpexpiretime hash@ FIELDS 3 f0 f1 f200"] {
                 let reply = self.ask(db, &ask.replace('@', &size.to_string()));
                 let mut lines: Vec<&str> = reply.split("\r\n").collect();
@@ -109,6 +111,7 @@ fn databases_come_back_from_a_file() {
     let expected = client.all();
     let saved = client.save(&path);
     assert_eq!(saved.keys, 13);
+
     // A load replaces the existing data in every database.
     let engine = Engine::open(dir.path().join("data"), Options::default()).unwrap();
     for other in [Client::memory(), Client::new(Arc::new(EngineStore::new(engine)))] {
@@ -176,6 +179,7 @@ fn what_is_there_twice_is_refused() {
         write_file_atomic(&StdDisk, &path, &[b"REDIS0001", sections, b"\xff"].concat()).unwrap();
         assert!(client.load(&path).unwrap_err().to_string().contains(what), "{what}");
     }
+
     // An empty list creates no key.
     write_file_atomic(&StdDisk, &path, b"REDIS0001\x01\x01k\x00\xff").unwrap();
     assert_eq!(client.load(&path).unwrap().keys, 0);

@@ -82,6 +82,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
                 router.database = position.database;
             }
         }
+
         let parser = Parser::new(Limits { bulk_bytes_max: COMMAND_BYTES_MAX as i64, ..Limits::default() });
         let commands_max = env.limit("repl_batch_commands", BATCH_COMMANDS_MAX) as usize;
         Ok(StreamApplier { parser, commands_max, router })
@@ -119,10 +120,12 @@ impl<'d, E: Env> StreamApplier<'d, E> {
             let taken = router.take(&args, other);
             taken.map_err(|why| format!("a command behind offset {offset} cannot be applied: {why}"))?;
         }
+
         let consumed = parser.consume();
         for follower in router.begun() {
             follower.relay(&buffer[..consumed]);
         }
+
         buffer.drain(..consumed);
         router.offset += consumed as u64;
         match consumed {
@@ -187,6 +190,7 @@ impl<'d, E: Env> Router<'d, E> {
             let is_taken = self.follower(0).map_or(Ok(true), |follower| follower.take(args))?;
             return if is_taken { Ok(()) } else { self.take_unknown(args, other) };
         }
+
         let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         if is("multi") || is("exec") {
             self.is_in_transaction = is("multi");

@@ -89,11 +89,13 @@ pub fn load_copy<E: Env>(
         let shared = flushed.and_then(|()| libraries.iter().try_for_each(|code| share(&[b"FUNCTION", b"LOAD", code])));
         shared.map_err(Error::invalid_argument)?;
     }
+
     for target in std::mem::take(targets) {
         if received.finish(target.group, target.term, offset, history.clone())? {
             targets.push(target);
         }
     }
+
     if all != announced {
         tracing::warn!("the snapshot of the master has {all} keys, but it has announced {announced}");
     }
@@ -113,6 +115,7 @@ fn read_snapshot(
     read_front(&mut input, content)?;
     let bytes = input.offset();
     let mut rest = [input.read_ahead(), arrived.borrow().rest()].concat();
+
     match end {
         SnapshotEnd::After(expected) if bytes != expected => {
             return Err(Error::persistence(name, bytes, format_args!("it ends here, and not after {expected} bytes")));

@@ -73,10 +73,12 @@ pub fn go_on<E: Env>(
     if id == history.id {
         return Ok(());
     }
+
     match position.offset {
         0 => history.id = id,
         offset => history.succeed(id, offset),
     }
+
     for target in std::mem::take(targets) {
         if target.databases.stream_state()?.is_some_and(|(own, _)| own == position) {
             target.databases.set_stream_history(target.term, &history)?;

@@ -40,6 +40,7 @@ fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, 
     for request in requests.split(';') {
         put_command(&mut stream, &request.split(' ').collect::<Vec<_>>());
     }
+
     let mut applier = StreamApplier::new(&StdEnv, GROUPS, targets, find_command).unwrap();
     stream.drain(..applier.offset() as usize);
     let mut others = Vec::new();

@@ -61,6 +61,7 @@ impl BitOperation {
             b"ONE" => BitOperation::One,
             _ => return Err(Failure::SYNTAX),
         };
+
         let wanted = match operation {
             BitOperation::Not if sources > 1 => "a single source key",
             BitOperation::First(_) if sources < 2 => "at least two source keys",
@@ -121,6 +122,7 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
     } else {
         ctx.delete(key)?;
     }
+
     // Redis 7.4 lacks these operations.
     match operation {
         BitOperation::First(_) | BitOperation::One if found.is_empty() => ctx.instead(&[b"DEL", key]),

@@ -183,6 +183,7 @@ fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut En
         }
         return Ok(());
     };
+
     let mut body = Body::open_or_new(ctx, key)?;
     let grows = !body.exists() || len > body.len();
     body.reach(ctx, len)?;
@@ -203,15 +204,18 @@ fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut En
                 (new, new)
             }
         };
+
         if let Some(new) = new.filter(|new| grows || *new != old) {
             changed = true;
             operation.write(ctx, &mut body, new)?;
         }
+
         match reply {
             Some(number) => out.integer(number as i64),
             None => out.null(),
         }
     }
+
     if changed || grows {
         body.save(ctx)?;
         ctx.note(key, Class::String, "setbit");

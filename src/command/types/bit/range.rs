@@ -60,6 +60,7 @@ fn visit(
         first += bytes.len() as u64 * 8;
         each(begins, bytes)
     };
+
     // The bytes at the borders are visited separately.
     let inner_start = range.start.div_ceil(8) * 8;
     let inner_end = range.end / 8 * 8;
@@ -72,6 +73,7 @@ fn visit(
     if range.start < inner_start && at(&border(inner_start - 8)?).is_break() {
         return Ok(());
     }
+
     let mut stopped = false;
     if inner_start < inner_end {
         body.visit(ctx, inner_start / 8, inner_end / 8, &mut |bytes| {
@@ -80,6 +82,7 @@ fn visit(
             flow
         })?;
     }
+
     if !stopped && inner_end < range.end && inner_end >= inner_start {
         let _ = at(&border(inner_end)?);
     }
@@ -98,6 +101,7 @@ fn count_ones(bytes: &[u8]) -> i64 {
     };
     let (blocks, rest) = bytes.as_chunks::<{ 64 * LANES }>();
     let [mut ones, mut twos, mut fours, mut eights] = [[0; LANES]; 4];
+
     for block in blocks {
         for lane in 0..LANES {
             let word = |at: usize| get_u64(block, 8 * (at * LANES + lane)).unwrap_or(0);
@@ -106,6 +110,7 @@ fn count_ones(bytes: &[u8]) -> i64 {
             eights[lane] += u64::from(add(&mut fours[lane], low, high).count_ones());
         }
     }
+
     let count = |words: [u64; LANES]| words.iter().map(|word| word.count_ones()).sum::<u32>();
     let rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
     8 * eights.iter().sum::<u64>() as i64 + i64::from(4 * count(fours) + 2 * count(twos) + count(ones) + rest)
@@ -124,6 +129,7 @@ pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
         [start, end, name] => Bounds { start: integer(start)?, end: Some(integer(end)?), unit: unit(name)? },
         _ => return Err(Failure::SYNTAX),
     };
+
     let mut count = 0;
     // If both bounds lie before the beginning, and the first is behind the last, the range is empty.
     let is_backward = bounds.start < 0 && bounds.end.is_some_and(|end| end < bounds.start);
@@ -157,6 +163,7 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         }
         _ => return Err(Failure::SYNTAX),
     };
+
     let Some(body) = Body::open(ctx, args[1])? else {
         // The string has only zeros.
         out.integer(if set { -1 } else { 0 });
@@ -167,6 +174,7 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         out.integer(-1);
         return Ok(());
     }
+
     let passed = if set { 0 } else { 0xff };
     let mut found = None;
     visit(ctx, &body, &range, passed, &mut |first, bytes| match first_other(bytes, passed) {
@@ -176,6 +184,7 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         }
         None => ControlFlow::Continue(()),
     })?;
+
     // The first zero follows the string, unless the client has given the end.
     let behind = (!set && bounds.end.is_none()).then_some(range.end);
     out.integer(found.or(behind).map_or(-1, |bit| bit as i64));

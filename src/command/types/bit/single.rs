@@ -26,6 +26,7 @@ pub(super) fn setbit(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     let mut byte = [0];
     body.read(ctx, at, &mut byte)?;
     let old = byte[0] & mask != 0;
+
     if old != on || at >= body.len() {
         byte[0] ^= if old == on { 0 } else { mask };
         body.write(ctx, at, &byte)?;

@@ -119,12 +119,14 @@ fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => return Err(Failure::SYNTAX),
         }
     }
+
     if is_fixed && expansion > Some(0) {
         return Err(Failure::Text("ERR Nonscaling filters cannot expand"));
     }
     if BloomFilter::open(ctx, args[1])?.is_some() {
         return Err(Failure::Text("ERR item exists"));
     }
+
     Parameters { error_rate: Some(error_rate), capacity: Some(capacity), expansion, is_fixed }.create(ctx, args[1])?;
     ctx.note(args[1], Class::Module, "bf.reserve");
     out.ok();
@@ -147,6 +149,7 @@ fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => return Err(Failure::SYNTAX),
         }
     }
+
     match rest.as_slice() {
         [] => Err(Failure::SYNTAX),
         items => add_items(ctx, args[1], creates.then_some(parameters), items, out),
@@ -186,12 +189,14 @@ fn add_items(
             }
             break;
         }
+
         if is_new {
             filter.add(ctx, item, items.len() == 1)?;
             added.push(*item);
         }
         out.boolean(is_new);
     }
+
     if !is_single {
         out.before(start, |out| out.array(replies));
     }
@@ -240,12 +245,14 @@ fn info(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if figures.is_empty() || args.len() > 3 {
         return Err(Failure::Text("ERR Invalid information value"));
     }
+
     let has_names = args.len() == 2 || out.protocol == Protocol::Resp3;
     if has_names {
         out.map(figures.len())
     } else {
         out.array(1)
     }
+
     for (_, name, figure) in figures {
         if has_names {
             out.simple(name);

@@ -158,6 +158,7 @@ impl BloomFilter {
                     unchanged.insert(stored.into_vec())
                 }
             };
+
             if piece.len() <= at {
                 ctx.collected().add_exactly((at + 1 - piece.len()) as u64)?;
                 piece.reserve_exact(at + 1 - piece.len());

@@ -102,6 +102,7 @@ impl Chain {
         for word in [self.layers.len() as u32, self.options, self.expansion] {
             put_u32(&mut out, word);
         }
+
         for layer in &self.layers {
             let words =
                 [layer.bits / 8, layer.bits, layer.items, layer.error_rate.to_bits(), layer.bits_per_item.to_bits()];

@@ -21,6 +21,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     let mut put = |fields: &[Field<'_>]| fields.iter().try_for_each(|field| to.field(*field));
     put(&[Field::Begin(ID)])?;
     put(&[chain.items(), chain.layers.len() as u64, chain.options.into(), chain.expansion.into()].map(Integer))?;
+
     for (start, layer) in chain.placed() {
         put(&[Integer(layer.capacity), Double(layer.error_rate), Integer(layer.probes.into())])?;
         put(&[Double(layer.bits_per_item), Integer(layer.bits), Integer(0)])?;

@@ -54,6 +54,7 @@ impl Area {
                 return None;
             }
         }
+
         let far = distance(self.middle, point);
         match self.shape {
             Shape::Circle(radius) if far > radius => None,
@@ -69,6 +70,7 @@ impl Area {
         };
         let GeoPoint { longitude, latitude } = self.middle;
         let north = (half_height / EARTH_RADIUS).to_degrees();
+
         // A degree of longitude is shortest at the edge nearer to a pole.
         let widest = if latitude < 0.0 { latitude - north } else { latitude + north };
         let east = (half_width / EARTH_RADIUS / widest.to_radians().cos()).to_degrees();
@@ -87,11 +89,13 @@ impl Area {
         if radius == 0.0 {
             return STEPS_MAX;
         }
+
         let mut steps = -1;
         while radius < MAP_EDGE {
             radius *= 2.0;
             steps += 1;
         }
+
         // The map is stretched towards the poles.
         steps -= match self.middle.latitude.abs() {
             latitude if latitude > 80.0 => 2,
@@ -115,6 +119,7 @@ impl Area {
             steps -= 1;
             middle = Cell::of(self.middle, steps);
         }
+
         let (south_west, north_east) = middle.corners();
         let reaches = |east: i32, north: i32| {
             steps < 2
@@ -123,6 +128,7 @@ impl Area {
                     || east < 0 && south_west.longitude < low.longitude
                     || east > 0 && north_east.longitude > high.longitude)
         };
+
         let mut cells = Vec::with_capacity(9);
         for (east, north) in [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
             let cell = middle.beside(east, north);

@@ -88,6 +88,7 @@ fn radius_keys(args: &[&[u8]], found: OnKey<'_>) {
     if args.len() > 1 {
         found(1, "RO access");
     }
+
     let mut at = OPTIONS_AT;
     let mut target = None;
     while at + 1 < args.len() {
@@ -97,6 +98,7 @@ fn radius_keys(args: &[&[u8]], found: OnKey<'_>) {
         }
         at += 1;
     }
+
     if let Some(target) = target {
         found(target, "OW update");
     }

@@ -18,10 +18,12 @@ pub(super) fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         }
         rest = tail;
     }
+
     let (members, odd) = rest.as_chunks::<3>();
     if members.is_empty() || !odd.is_empty() || options.only_absent && options.only_present {
         return Err(Failure::SYNTAX);
     }
+
     let members = members
         .iter()
         .map(|[longitude, latitude, name]| Ok((grid::score(parse_point(longitude, latitude)?), *name)))

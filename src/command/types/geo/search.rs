@@ -201,6 +201,7 @@ impl<'a> Query<'a> {
                 if is_enough(&found) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
         }
+
         // With a limit, the result must be sorted, to contain the nearest members.
         let descending = self.descending.or((self.count.is_some() && !self.any).then_some(false));
         match descending {
@@ -226,6 +227,7 @@ impl<'a> Query<'a> {
             if self.with_score {
                 out.integer(member.score as i64);
             }
+
             if self.with_point {
                 reply_point(member.point, out);
             }

@@ -78,6 +78,7 @@ impl<'k> Hash<'k> {
             }
             Ok(change)
         })?;
+
         if large || is_new && self.len()? > ctx.limit(Limit::HashFields) {
             self.0.set_encoding(Encoding::Raw);
         }

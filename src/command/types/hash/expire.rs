@@ -83,6 +83,7 @@ pub(super) fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut En
     let fields = fields(ctx, rest, "ERR Parameter `numFields` should be greater than 0")?;
     out.array(fields.len());
     let mut changed = Vec::new();
+
     for field in fields {
         let mut reply = NO_FIELD;
         if let Some(hash) = &mut hash {
@@ -96,6 +97,7 @@ pub(super) fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut En
                 Ok(if at <= now_ms { MemberChange::Remove } else { MemberChange::Expire(Some(at)) })
             })?;
         }
+
         if reply == DONE || reply == REMOVED {
             changed.push(*field);
         }

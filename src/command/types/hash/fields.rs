@@ -18,12 +18,14 @@ pub(super) fn set_all(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<i64, Failure>
     if !rest.is_empty() {
         return Err(Failure::arity(ctx.command));
     }
+
     let mut hash = Hash::open_or_new(ctx, args[1])?;
     hash.expect_members(pairs.len())?;
     let mut new = 0;
     for [field, value] in pairs {
         new += i64::from(hash.set(ctx, field, value)?);
     }
+
     ctx.note(args[1], Class::Hash, "hset");
     hash.save(ctx)?;
     Ok(new)
@@ -114,6 +116,7 @@ pub(super) fn reply_all(ctx: &mut Ctx<'_>, args: &[&[u8]], fields: bool, values:
     } else {
         out.array(len)
     }
+
     let Some(hash) = hash else { return Ok(()) };
     hash.walk(ctx, 0, &mut |_, field, cell| {
         if fields {

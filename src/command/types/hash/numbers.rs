@@ -24,6 +24,7 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
         sum = value.checked_add(increment).ok_or(Failure::Text("ERR increment or decrement would overflow"))?;
         Ok(MemberChange::Put(Cell { value: decimal(sum, &mut text), expiry: old.and_then(|cell| cell.expiry) }))
     })?;
+
     ctx.note(key, Class::Hash, "hincrby");
     hash.save(ctx)?;
     out.integer(sum);
@@ -36,6 +37,7 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder)
     if increment.is_infinite() {
         return Err(Failure::Text("ERR value is NaN or Infinity"));
     }
+
     let mut hash = Hash::open_or_new(ctx, key)?;
     let mut text = String::new();
     let mut expiry = None;
@@ -47,11 +49,13 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder)
         text = sum.ok_or(Failure::Text("ERR increment would produce NaN or Infinity"))?.format();
         Ok(MemberChange::Put(Cell { value: text.as_bytes(), expiry }))
     })?;
+
     ctx.note(key, Class::Hash, "hincrbyfloat");
     ctx.instead(&[b"HSET", key, args[2], text.as_bytes()]);
     if expiry.is_some() {
         log_expiry(ctx, key, expiry, &[args[2]]);
     }
+
     hash.save(ctx)?;
     out.bulk(text.as_bytes());
     Ok(())

@@ -23,6 +23,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
         out.array(0);
         return Ok(());
     };
+
     // With values, RESP3 returns pairs, and RESP2 one flat list.
     let pairs = valued && out.protocol == Protocol::Resp3;
     let answer = |field: &[u8], value: &[u8], out: &mut Encoder| {
@@ -34,6 +35,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
             out.bulk(value);
         }
     };
+
     let len = hash.len()?;
     let told = if count < 0 { count.unsigned_abs() } else { len.min(count as u64) };
     ctx.will_collect(told);
@@ -46,6 +48,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
             check_reply(out.len() - start)
         });
     }
+
     if told == len {
         return hash.walk(ctx, 0, &mut |_, field, cell| {
             answer(field, cell.value, out);

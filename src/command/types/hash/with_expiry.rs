@@ -47,6 +47,7 @@ impl<'r, 'a> Request<'r, 'a> {
             }
             _ => Ok(()),
         };
+
         let mut rest = Arguments(args);
         while let Some(name) = rest.word() {
             let is = |wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
@@ -105,6 +106,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     if !is_allowed {
         return Ok(());
     }
+
     let mut hash = hash.unwrap_or_else(|| Hash::new(key));
     let pairs = request.items.as_chunks::<2>().0;
     let mut expiring = BTreeMap::<u64, Vec<&[u8]>>::new();
@@ -122,6 +124,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
             Ok(if is_past { MemberChange::Remove } else { MemberChange::Put(Cell { value, expiry }) })
         })?;
     }
+
     ctx.note(key, Class::Hash, "hset");
     if !is_past {
         ctx.instead(&words(b"HSET", key, request.items.iter().copied()));
@@ -129,6 +132,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     if let Some(FieldExpiry::At(at)) = request.expiry {
         return save_expiry(ctx, Some(hash), key, Some(at), &expiring[&at]);
     }
+
     for (at, fields) in &expiring {
         log_expiry(ctx, key, Some(*at), fields);
     }

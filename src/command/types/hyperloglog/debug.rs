@@ -57,12 +57,14 @@ pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> O
     for (number, value) in values.iter().enumerate() {
         set_register(&mut registers, number, *value);
     }
+
     for (number, value) in values.iter().enumerate() {
         let found = register(&registers, number);
         if found != *value {
             return failed(format!("Register {number} should be {value} but is {found}"));
         }
     }
+
     let seed = ctx.random();
     let mut plain = [0; REGISTERS];
     let mut sketch = Sketch::default();
@@ -75,14 +77,17 @@ pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> O
         if number != checkpoint {
             continue;
         }
+
         checkpoint *= 10;
         if number < SPARSE_BYTES_MAX as u64 / 4 && sketch.is_dense() {
             return failed("sparse encoding not used".to_owned());
         }
+
         let count = estimate::count(&plain);
         if sketch.estimate()? != count {
             return failed("dense/sparse disagree".to_owned());
         }
+
         // Six times the standard error. Of ten elements, two may share a register.
         let allowed = (6.0 * 1.04 / (REGISTERS as f64).sqrt() * number as f64).ceil() as u64;
         if count.abs_diff(number) > allowed {

@@ -22,6 +22,7 @@ pub(in crate::command) fn murmur64(element: &[u8], seed: u64) -> u64 {
         let word = get_u64(word, 0).unwrap_or_default().wrapping_mul(FACTOR);
         hash = (hash ^ (word ^ word >> SHIFT).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
     }
+
     if !rest.is_empty() {
         let last = rest.iter().rev().fold(0, |last, byte| last << 8 | u64::from(*byte));
         hash = (hash ^ last).wrapping_mul(FACTOR);

@@ -71,6 +71,7 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let (register, run) = estimate::register_of(element);
         changed |= sketch.raise(register, run)?;
     }
+
     if changed {
         sketch.forget_count();
         write(ctx, args[1], &sketch, expiry)?;
@@ -99,6 +100,7 @@ fn pfcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.integer(estimate::count(&registers) as i64);
         return Ok(());
     }
+
     let Some((mut sketch, expiry)) = read(ctx, args[1])? else {
         out.integer(0);
         return Ok(());
@@ -127,6 +129,7 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if is_dense {
         sketch.make_dense()?;
     }
+
     for (register, run) in registers.into_iter().enumerate().filter(|(_, run)| *run > 0) {
         sketch.raise(register, run)?;
     }

@@ -101,6 +101,7 @@ impl Sketch {
             }
             return Ok(());
         }
+
         let mut end = 0;
         let mut read = HEADER_BYTES;
         for (first, range, run) in self.runs() {
@@ -141,6 +142,7 @@ impl Sketch {
             }
             self.make_dense()?;
         }
+
         let registers = &mut self.bytes[HEADER_BYTES..];
         let raised = register(registers, number) < value;
         if raised {
@@ -160,10 +162,12 @@ impl Sketch {
             }
             before = range.start;
         }
+
         let (first, range, run) = found.ok_or(CORRUPTED)?;
         if run.value >= value {
             return Ok(Some(false));
         }
+
         let mut new = Vec::with_capacity(5);
         RegisterRun::encode(&mut new, run.value, number - first);
         RegisterRun::encode(&mut new, value, 1);
@@ -171,6 +175,7 @@ impl Sketch {
         if new.len() > run.bytes && self.bytes.len() + new.len() - run.bytes > SPARSE_BYTES_MAX {
             return Ok(None);
         }
+
         self.bytes.splice(range, new);
         self.join(before);
         self.forget_count();

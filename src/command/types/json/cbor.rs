@@ -105,10 +105,12 @@ impl<'c> Converter<'c> {
             if len.is_none() && header == Header::Break {
                 break;
             }
+
             text::check_size(0, place)?;
             if place > 0 {
                 self.out.push(b',');
             }
+
             if open == b'{' {
                 if !matches!(header, Header::Text(_)) {
                     return Err(malformed("a name that is no text"));
@@ -135,6 +137,7 @@ impl<'c> Converter<'c> {
             _ if tag & 8 != 0 => (Element::Signed, 1 << (tag & 3)),
             _ => (Element::Unsigned, 1_usize << (tag & 3)),
         };
+
         let header @ Header::Bytes(_) = self.header()? else { return Err(malformed("a typed array without bytes")) };
         let mut bytes = self.string(header)?;
         if !bytes.len().is_multiple_of(size) {

@@ -83,6 +83,7 @@ impl Pass<'_> {
         if summary.closed > self.depth {
             return false;
         }
+
         if summary.closed == self.depth {
             // The floor of the text is the level of the pass.
             match self.goal {

@@ -248,6 +248,7 @@ fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         rest => rest,
     };
+
     let (path, index) = match rest {
         // Redis takes any other index for the last one.
         [path, index, ..] if ctx.is_replayed() => (Path::new(ctx, path)?, integer(index).unwrap_or(-1)),

@@ -73,6 +73,7 @@ impl Summary {
                 ..next
             };
         }
+
         if next.closed == self.opened {
             both.commas += next.commas;
             both.names += next.names;
@@ -178,6 +179,7 @@ impl Link {
             }
             at += 1;
         }
+
         summary.names = names.len();
 
         let mut filter = vec![0; names.len() * FILTER_BYTES_PER_NAME];

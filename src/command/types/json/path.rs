@@ -141,6 +141,7 @@ impl<'a> Path<'a> {
         if let Some(form) = parser.later_form {
             admit_logged_form(ctx, form, Release::V0_2_0)?;
         }
+
         match segments {
             Some(segments) if parser.rest.is_empty() => Ok(ParsedPath { segments, absolute: parser.absolute }),
             _ if parser.nesting > nesting_max => {
@@ -279,6 +280,7 @@ impl<'a> Parser<'a> {
             };
             bounds.push(bound);
         }
+
         match bounds[..] {
             [start, end] | [start, end, None] => Some(Selector::Slice { start, end, step: 1 }),
             [start, end, Some(step)] => Some(Selector::Slice { start, end, step }),
@@ -331,6 +333,7 @@ impl<'a> Parser<'a> {
                 path => Test::Exists(path),
             });
         };
+
         let right = self.operand()?;
         if operator == "=~" {
             return self.pattern_test(left, right);
@@ -350,6 +353,7 @@ impl<'a> Parser<'a> {
         if self.patterns > PATTERNS_MAX && !self.is_replayed {
             return None;
         }
+
         let pattern = match &right {
             Operand::Literal(token) if token.starts_with(b"\"") => {
                 String::from_utf8(token::unquote(token).into()).ok()?
@@ -359,6 +363,7 @@ impl<'a> Parser<'a> {
         if !self.is_replayed {
             return Some(Test::Matches(left, Pattern::new(&pattern)?));
         }
+
         // In Redis an invalid pattern matches nothing.
         Some(Pattern::replayed(&pattern).map_or(Test::Constant(false), |pattern| Test::Matches(left, pattern)))
     }
@@ -372,6 +377,7 @@ impl<'a> Parser<'a> {
             self.absolute.push(segments);
             return Some(Operand::Absolute(self.absolute.len() - 1));
         }
+
         if let Some(text) = self.string() {
             let mut token = Vec::new();
             token::put(&mut token, &text);

@@ -66,6 +66,7 @@ fn put_matches(document: &Document<'_, '_>, path: Path<'_>, only_first: bool, te
     if only_first {
         return document.copy(*matches.first().ok_or(NO_PATH)?, text);
     }
+
     text.push(b'[');
     for (place, node) in matches.into_iter().enumerate() {
         if place > 0 {
@@ -127,6 +128,7 @@ fn get(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => paths.push(Path::new(ctx, word)?),
         }
     }
+
     if paths.is_empty() {
         paths.push(Path("."));
     }
@@ -306,6 +308,7 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         return Ok(());
     };
+
     reply(&document, path, out, Misses { path: Some(NO_PATH), ..Misses::default() }, &|document, node, out| {
         out.integer(document.bytes(node)? as i64);
         Ok(())

@@ -359,6 +359,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         if end.is_none() {
             self.remove_after_leaf(from, to)?;
         }
+
         let text = self.change_leaf(from)?;
         let range = from.offset as usize..end.unwrap_or(text.len());
         text.splice(range, new.iter().copied());
@@ -397,6 +398,7 @@ impl<'r, 'c> Rope<'r, 'c> {
                 self.remove_leaves(page, first..end)?;
             }
         }
+
         if from.page < to.page {
             self.remove_empty_pages(from.page + 1..to.page);
         }
@@ -427,6 +429,7 @@ impl<'r, 'c> Rope<'r, 'c> {
             text.extend_from_slice(first);
             parts.next();
         }
+
         text.shrink_to(LEAF_BYTES_MAX);
 
         let leaves = self.change_page(at.page)?;
@@ -484,6 +487,7 @@ impl<'r, 'c> Rope<'r, 'c> {
                 pages.push(link);
                 continue;
             }
+
             let mut leaves = Vec::new();
             for mut leaf in page.change().drain(..) {
                 if let Some(link) = leaf.link {
@@ -496,6 +500,7 @@ impl<'r, 'c> Rope<'r, 'c> {
                 leaves.push(link_before.map_or_else(|| Link::to_leaf(number, &text), |link| link.resized(text.len())));
                 elements.push((number, text));
             }
+
             let number = page.number.unwrap_or_else(|| parts.new_number());
             pages.push(Link::to_page(number, &leaves));
             elements.push((number, Link::encode_all(&leaves)));

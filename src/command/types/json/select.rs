@@ -195,6 +195,7 @@ impl Search<'_, '_> {
                         known.get_or_init(|| nodes)
                     }
                 };
+
                 for node in nodes {
                     if accepts(*node)?.is_break() {
                         return Ok(true);
@@ -235,6 +236,7 @@ impl Search<'_, '_> {
             }
             _ => None,
         };
+
         Ok(match order {
             Some(Ordering::Less) => comparison.less,
             Some(Ordering::Equal) => comparison.equal,

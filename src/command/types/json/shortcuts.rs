@@ -122,6 +122,7 @@ impl Document<'_, '_> {
         if !all.contains_key(&container.at) && !collected.can_spare((all.len() + 1) * ENTRY_BYTES) {
             return Ok(());
         }
+
         let searches = all.entry(container.at).or_default();
         searches.count += 1;
         searches.steps += steps;

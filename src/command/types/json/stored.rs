@@ -192,6 +192,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
             (None, None)
         }
     };
+
     if text.len() <= RECORD_BYTES_MAX || !Feature::JSON_LEAVES.is_usable(ctx) {
         // Each value but the first takes a byte or more.
         if text.len() >= text::VALUES_MAX {
@@ -211,6 +212,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     let mut parts = Parts { numbers: 0, ..old_parts };
     let mut pages = Vec::new();
     let mut texts = cut(text).peekable();
+
     while texts.peek().is_some() {
         let mut leaves = Vec::with_capacity(PAGE_LEAVES);
         for leaf in texts.by_ref().take(PAGE_LEAVES) {
@@ -222,6 +224,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
         pages.push(Link::to_page(number, &leaves));
         parts.set(ctx, number, Some(Link::encode_all(&leaves)));
     }
+
     text::check_size(text.len(), 1 + Summary::of_all(&pages).values)?;
 
     if old_parts.numbers > parts.numbers + SINGLE_DELETES_MAX {

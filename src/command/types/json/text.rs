@@ -170,6 +170,7 @@ impl Parser<'_> {
             self.out.values += 1;
             check_size(self.out.text.len(), self.out.values)?;
         }
+
         self.close_members(first_member);
 
         if self.eat(close) { Ok(()) } else { Err(self.invalid("expected a comma or a bracket")) }
@@ -180,6 +181,7 @@ impl Parser<'_> {
         if self.peek() != Some(b'"') {
             return Err(self.invalid("key must be a string"));
         }
+
         self.string()?;
         if !self.eat(b':') {
             return Err(self.invalid("expected a colon"));
@@ -257,6 +259,7 @@ impl Parser<'_> {
         if !self.skip_any(b"0") {
             self.skip_digits()?;
         }
+
         let integer_end = self.at;
         if self.skip_any(b".") {
             self.skip_digits()?;
@@ -274,6 +277,7 @@ impl Parser<'_> {
             self.out.text.extend_from_slice(digits.as_bytes());
             return Ok(());
         }
+
         let float = digits.parse::<f64>().ok().filter(|float| float.is_finite());
         let float = float.ok_or_else(|| self.invalid("number out of range"))?;
         token::put(&mut self.out.text, &float);
@@ -311,6 +315,7 @@ impl Spacing<'_> {
             if token.ends_with(b":") {
                 out.extend_from_slice(self.space);
             }
+
             check_size(out.len(), 0)?;
             depth += usize::from(token::is_container(token[0]));
             previous = token[0];

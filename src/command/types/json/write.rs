@@ -283,6 +283,7 @@ fn remove_matches(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>) -> Result<usize
     if targets.is_empty() {
         return Ok(0);
     }
+
     for target in &targets {
         document.remove(*target, *target)?;
     }

@@ -81,6 +81,7 @@ fn transfer_or_wait(
         }
         return Ok(());
     }
+
     ctx.while_waiting(BlockOptions { fails: true, ..BlockOptions::default() });
     ctx.wait_in_line(WaitingLine::List);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: true, array: false }))

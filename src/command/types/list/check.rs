@@ -48,6 +48,7 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
         }
         return Ok(());
     }
+
     let Some(span) = Payload::decode(payload) else {
         report(format!("a split list keeps {payload:?}"));
         return Ok(());
@@ -55,6 +56,7 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
     if (span.weight == 0) != (header.encoding == Encoding::Raw) {
         report(format!("{span:?} of a list that is {:?}", header.encoding));
     }
+
     let mut locations = Vec::new();
     let mut counts = BTreeMap::new();
     let mut weight = WEIGHT_EMPTY;
@@ -66,6 +68,7 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
         (_, Some((stretch, count))) => drop(counts.insert(stretch, count)),
         _ => report(format!("an unknown element of a list: {raw:?}")),
     })?;
+
     if span.weight != 0 && span.weight != weight {
         report(format!("{span:?} of a list that weighs {weight}"));
     }
@@ -96,6 +99,7 @@ fn check_stretches(
                 report(format!("stretch {number} has no elements and no count"));
             }
         }
+
         next = number + 1;
         let low = (number * limits.stretch).max(span.first);
         let even = locations.iter().zip(low..).all(|(location, position)| *location == ElementPosition::at(position));
@@ -107,6 +111,7 @@ fn check_stretches(
             count => report(format!("stretch {number} has {} elements, counted {count:?}", locations.len())),
         }
     }
+
     if !counts.is_empty() {
         report(format!("counts outside the list: {counts:?}"));
     }

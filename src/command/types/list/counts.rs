@@ -79,6 +79,7 @@ impl Span {
             let low = self.count_key(ctx, self.first / self.limits.stretch);
             let high = self.count_key(ctx, self.last / self.limits.stretch + 1);
             let mut walk = ctx.elements(&low, &high, false)?;
+
             while passed < self.uneven
                 && let Some((raw, value)) = walk.next()?
             {
@@ -88,11 +89,13 @@ impl Span {
                 if left < even {
                     break;
                 }
+
                 left -= even;
                 if left < count {
                     let location = self.nth(ctx, start, left)?;
                     return Ok(Located { location, stored: Some(count), offset: left, passed });
                 }
+
                 left -= count;
                 passed += 1;
                 position = (stretch + 1) * self.limits.stretch;
@@ -195,6 +198,7 @@ impl Span {
             let raw = self.key(ctx, location);
             ctx.put_element(&raw, item);
         }
+
         if high == self.last {
             self.last = position;
         }
@@ -226,12 +230,14 @@ fn between(low: ElementPosition, high: ElementPosition, pivot: End, fraction_byt
     if high.position > low.position && high.fraction > 0 {
         return Some(ElementPosition::at(high.position));
     }
+
     let unused = 128 - 8 * fraction_bytes;
     let from = low.fraction >> unused;
     let to = if high.position == low.position { high.fraction } else { u128::MAX } >> unused;
     let room = to.checked_sub(from).filter(|&room| room > 1)?;
     let step = (room / 16).max(1);
     let exact = (if pivot == End::Right { from + step } else { to - step }) << unused;
+
     // Take the shortest fraction above that of the lower neighbour.
     let shortened = (0..16).map(|bytes| exact & !(u128::MAX >> 8 >> (8 * bytes)));
     let fraction = shortened.into_iter().find(|&fraction| fraction > low.fraction).unwrap_or(exact);
@@ -255,6 +261,7 @@ mod tests {
             }
             assert_eq!(count, expected);
         }
+
         let mut high = ElementPosition::at(8);
         let mut count = 0;
         while let Some(location) = between(ElementPosition::at(7), high, End::Right, 16) {

@@ -89,6 +89,7 @@ fn pop(ctx: &mut Ctx<'_>, end: End, args: &[&[u8]], out: &mut Encoder) -> Outcom
         }
         return Ok(());
     };
+
     let taken = count.unwrap_or(1).min(list.len());
     if count.is_some() {
         out.array(taken as usize);
@@ -145,6 +146,7 @@ pub(super) fn transfer(
     if let Some(target) = target {
         target.store(ctx)?;
     }
+
     ctx.note(from.0, Class::List, pop_event(from.1));
     source.store(ctx)?;
     Ok(true)

@@ -89,6 +89,7 @@ impl<'k> List<'k> {
             ctx.note(self.key, Class::Generic, "del");
             return Ok(());
         }
+
         if matches!(&self.form, Form::Split(span) if span.is_worn()) {
             self.rewrite(ctx)?;
         }
@@ -145,6 +146,7 @@ impl<'k> List<'k> {
             each(&span.get(ctx, index)?.1);
             return Ok(());
         }
+
         let mut left = count;
         if left > 0 {
             self.walk(ctx, index, from, &mut |item| {
@@ -175,6 +177,7 @@ impl<'k> List<'k> {
         };
         let mut ends = OpenEnds::take(ctx, id).unwrap_or_default();
         let (from, to) = (outside as usize, (outside + count) as usize);
+
         if ends.end(end).items().len() >= to {
             let known = ends.end(end).items();
             match end {
@@ -221,6 +224,7 @@ impl<'k> List<'k> {
             }
             self.split(ctx)?;
         }
+
         let Form::Split(span) = &mut self.form else { unreachable!("it was split above") };
         self.weight.add(items.iter().copied());
         OpenEnds::change(ctx, span.id, |ends| {
@@ -245,6 +249,7 @@ impl<'k> List<'k> {
             weight.remove(item, 1);
             each(item);
         };
+
         if let Form::Split(span) = &mut self.form
             && ctx.is_in_place()
             && count == 1
@@ -254,6 +259,7 @@ impl<'k> List<'k> {
             self.weight = weight;
             return Ok(());
         }
+
         let mut is_known = false;
         if let Form::Split(span) = &self.form {
             OpenEnds::change(ctx, span.id, |ends| {
@@ -262,6 +268,7 @@ impl<'k> List<'k> {
                 known.take(if is_known { count as usize } else { 0 }).for_each(&mut each);
             });
         }
+
         if !is_known {
             self.range(ctx, index, count, end, &mut each)?;
         }
@@ -343,6 +350,7 @@ impl<'k> List<'k> {
         if let Form::Split(span) = &self.form {
             OpenEnds::forget(ctx, span.id);
         }
+
         match &mut self.form {
             Form::Packed(len, packed) => {
                 let at = offset(packed, index)?;
@@ -375,10 +383,12 @@ impl<'k> List<'k> {
             index = if from == End::Left { index + 1 } else { index.wrapping_sub(1) };
             if found.len() as u64 == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
+
         match &self.form {
             Form::Split(span) => span.walk(ctx, start, from, each)?,
             Form::Packed(..) => self.walk(ctx, start, from, &mut |other| each(ElementPosition::at(0), other))?,
         }
+
         if from == End::Right {
             found.reverse();
         }

@@ -85,6 +85,7 @@ fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         index += 1;
         ControlFlow::Continue(())
     })?;
+
     let Some(pivot) = pivot else {
         out.integer(-1);
         return Ok(());
@@ -198,6 +199,7 @@ fn lpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         None if found.is_empty() => out.null(),
         None => {}
     }
+
     for &index in &found {
         out.integer(index as i64);
     }

@@ -92,6 +92,7 @@ impl Span {
             planted!(ctx, "cmd_stretch_miscounted" => let count = count - 1);
             self.put_count(ctx, stretch, count);
         }
+
         let raw = self.key(ctx, ElementPosition::at(position));
         ctx.set_element(&raw, Some(item));
         match end {
@@ -148,6 +149,7 @@ impl Span {
         if count == 0 {
             return Ok(());
         }
+
         match end {
             End::Left => {
                 let next = self.locate(ctx, count)?;

@@ -103,6 +103,7 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
         if model.is_empty() && !matches!(step, Step::Push(..)) {
             return Ok(());
         }
+
         act(ctx, &mut list, model, &step)?;
         list.store(ctx)?;
         let Some(list) = List::open_with(ctx, args[1], SMALL)? else {
@@ -112,6 +113,7 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
         for (at, item) in model.iter().enumerate() {
             list.range(ctx, at as u64, 1, End::Left, &mut |found| assert_eq!(found, item, "at {at}"))?;
         }
+
         // What is read here stays in memory for the next steps.
         let some = (list.len() / 3 + 1) as usize;
         for range in [0..some, model.len() - some..model.len(), some / 2..some] {
@@ -121,6 +123,7 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
             list.range_again(ctx, index, count, &mut |item| found.push(item.to_vec()))?;
             assert_eq!(found, model.range(range).cloned().collect::<Vec<_>>());
         }
+
         for (from, start) in [(End::Left, 0), (End::Right, list.len() - 1)] {
             let mut found = Vec::new();
             list.walk(ctx, start, from, &mut |item| {
@@ -211,6 +214,7 @@ fn commands_cost_what_they_return_or_change() {
     ] {
         assert_eq!(client.cost(request), expected, "{request}");
     }
+
     // A queue costs the same at both ends. With a hole in its middle, it needs two more reads of counts.
     assert_eq!(client.cost("LSET q 700 hole"), [1, 0, 0, 2]);
     assert_eq!(client.cost("LREM q 1 hole"), [2, 1, 700, 3]);

@@ -84,6 +84,7 @@ mod tests {
         {
             assert_eq!(entry_bytes(item.as_bytes()), bytes, "{item}");
         }
+
         let mut weight = Weight::EMPTY;
         let long = vec![b'x'; 4000];
         weight.add([&long[..]].into_iter());

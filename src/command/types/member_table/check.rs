@@ -18,11 +18,13 @@ pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>
         Some(items) => seen.packed(header, items, report),
         None => seen.elements(value, report)?,
     }
+
     let kept =
         sample.zip(format::decode_removed(payload)).into_iter().flat_map(|(sample, removed)| sample.members(removed));
     for member in kept.filter(|member| !seen.has(member)) {
         report(format!("{member:?} is in memory, and not in {header:?}"));
     }
+
     if seen.times.first().map(|(time, _)| *time) != header.fields {
         report(format!("next field expiry is {:?} in {header:?}", seen.times.first()));
     }
@@ -67,6 +69,7 @@ impl Seen {
             }
             len += 1;
         }
+
         if len != self.members.len() || len == 0 || !packed::may_hold(header.encoding, bytes, len) {
             report(format!("{len} packed members, {} of them different, of {header:?}", self.members.len()));
         }
@@ -99,6 +102,7 @@ impl Seen {
                 }
             }
         })?;
+
         if listed != self.times {
             report(format!("times listed: {listed:?}, times of fields: {:?}", self.times));
         }

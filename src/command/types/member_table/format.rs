@@ -96,6 +96,7 @@ pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
     if kind == Kind::Set {
         return long.to_vec();
     }
+
     let mut out = Vec::with_capacity(1 + cell.value.len() + if long.is_empty() { 0 } else { 10 + long.len() });
     out.push(if cell.expiry.is_some() { EXPIRY } else { 0 });
     if let Some(expiry) = cell.expiry {
@@ -116,6 +117,7 @@ pub fn decode_element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> O
     if kind == Kind::Set {
         return (is_long != stored.is_empty()).then_some((if is_long { stored } else { short }, Cell::default()));
     }
+
     let mut decoder = Decoder::new(stored);
     let expiry = match decoder.u8()? {
         0 => None,

@@ -389,6 +389,7 @@ impl<'k> Table<'k> {
             }
             size += 1;
         }
+
         self.packed = PackedItems::default();
         self.header.split = Some((id, size));
         self.removed = 0;
@@ -458,6 +459,7 @@ impl<'k> Table<'k> {
         if let Some(new) = new {
             ctx.put_element(&time_key(ctx, id, new, sort_key), Vec::new());
         }
+
         let next = match self.header.fields {
             Some(next) if old == Some(next) => next_time(ctx, id, next)?,
             next => next,
@@ -486,6 +488,7 @@ impl<'k> Table<'k> {
             drop(sample);
             return Ok(());
         }
+
         self.header.split = None;
         self.packed = PackedItems::new(payload, len);
         self.split_if_large(ctx)
@@ -535,6 +538,7 @@ impl<'k> Table<'k> {
         {
             due.push(raw);
         }
+
         drop(walk);
         if due.len() as u64 == size {
             // Saving the table removes the key with all its elements.
@@ -543,6 +547,7 @@ impl<'k> Table<'k> {
             self.header.fields = None;
             return Ok(due.len());
         }
+
         for raw in due.iter() {
             let mut member = ctx.element_key(id);
             member.push(format::MEMBERS);
@@ -555,6 +560,7 @@ impl<'k> Table<'k> {
             ctx.delete_element(&member);
             self.resize(-1);
         }
+
         if due.len() as u64 > ctx.internal_limit("cmd.times_deleted", SINGLE_DELETES_MAX) {
             ctx.delete_elements(&low, &[due.get(due.len() - 1), &[0]].concat());
         } else {

@@ -69,6 +69,7 @@ impl Table<'_> {
             take(entry.member, entry.cell);
             return Ok(());
         };
+
         for _ in 0..DRAWS_MAX {
             let (low, high) = window(ctx, id, len, WINDOW_MEMBERS, chances);
             let mut number = chances.below(NUMBERS);
@@ -128,6 +129,7 @@ impl Table<'_> {
             }
             return Ok(());
         }
+
         self.walk(ctx, 0, &mut |_, member, cell| {
             if wanted == 0 {
                 return ControlFlow::Break(());
@@ -162,6 +164,7 @@ impl Table<'_> {
             }
             return Ok(());
         }
+
         let mut all = Found::default();
         self.walk(ctx, 0, &mut |_, member, cell| {
             all.push(member);

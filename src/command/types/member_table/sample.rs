@@ -171,6 +171,7 @@ impl Table<'_> {
             width if width < MEMBERS_MAX && sample.bytes() * 2 <= BYTES_MAX => width * 2,
             width => width,
         };
+
         for _ in 0..DRAWS_MAX {
             let (low, high) = window(ctx, id, len, sample.width, chances);
             sample.members.clear();
@@ -184,6 +185,7 @@ impl Table<'_> {
                 return Ok(());
             }
         }
+
         // The hashes are not evenly distributed.
         sample.members.clear();
         self.take_nth(ctx, chances.below(len), &mut |member, _| sample.members.push(member))?;

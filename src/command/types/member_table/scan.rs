@@ -34,6 +34,7 @@ pub(in crate::command) fn scan<'k>(
             next = options.collect(ctx, &table, cursor, &mut found)?;
         }
     }
+
     out.array(2);
     out.bulk_integer(next);
     out.array(found.len());
@@ -87,6 +88,7 @@ impl<'a> Options<'a> {
                 next = i64::from(hash);
                 return ControlFlow::Break(());
             }
+
             examined += 1;
             last = hash;
             if table.shows(&cell) && self.pattern.is_none_or(|pattern| glob::matches(pattern, member)) {

@@ -72,6 +72,7 @@ impl Table<'_> {
             let _ = entries.into_iter().try_for_each(show);
             return Ok(());
         }
+
         for entry in self.entries() {
             if show(entry?).is_break() {
                 break;
@@ -206,6 +207,7 @@ impl<'t> Ordered<'t> {
                 }
                 continue;
             };
+
             let mut prefix = ctx.element_key(id);
             let mut high = ctx.element_key(id);
             prefix.push(format::MEMBERS);
@@ -213,6 +215,7 @@ impl<'t> Ordered<'t> {
             let walk = ctx.elements(&prefix, &high, false)?;
             walks.push(Ordered::begin(Source::Split { walk, prefix })?);
         }
+
         packed.sort_unstable();
         packed.dedup();
         if !packed.is_empty() {

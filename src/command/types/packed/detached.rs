@@ -109,6 +109,7 @@ impl Detached {
         for change in changes {
             recent.add(*change);
         }
+
         let recent = recent.encode(items);
         let after =
             DetachedPayload { members, changes: before.changes.min(CHANGES_MAX - 1) + 1, recent: &recent, ..before };

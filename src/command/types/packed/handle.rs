@@ -84,6 +84,7 @@ pub(in crate::command::types) fn open(
     if header.kind != kind {
         return Err(Failure::WRONG_TYPE);
     }
+
     let is_stored = object.is_stored();
     let payload = object.into_payload();
 

@@ -40,11 +40,13 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: OnMember
     if is_empty {
         return Ok(());
     }
+
     let tables: Vec<_> = sets.iter().flatten().map(|set| &**set).collect();
     if let Some(small) = Table::members_in_order(ctx, &tables)? {
         combine_small(how, small, visit);
         return Ok(());
     }
+
     match how {
         SetOperation::Union => union(Ordered::all(ctx, &tables)?, visit),
         SetOperation::Difference => {
@@ -175,6 +177,7 @@ pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &
     for member in found.iter() {
         set.add_unknown(ctx, member)?;
     }
+
     if found.len() > 0 {
         ctx.note(key, Class::Set, ctx.command);
         set.save(ctx)?;
@@ -196,6 +199,7 @@ pub(super) fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
         }
         limit = at_least(rest.value()?, 0, "ERR LIMIT can't be negative")? as i64;
     }
+
     let mut found = 0;
     combine(ctx, SetOperation::Intersection, keys, &mut |_| {
         found += 1;

@@ -24,6 +24,7 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         }
         return Ok(());
     };
+
     ctx.will_collect(count.unwrap_or(1));
     let mut popped = Found::default();
     let mut chances = Chances::new(ctx);
@@ -44,10 +45,12 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             out.set(popped.len());
         }
     }
+
     ctx.note(key, Class::Set, "spop");
     if ctx.is_logged() {
         ctx.instead(&words(b"SREM", key, popped.iter()));
     }
+
     set.save(ctx)?;
     popped.reply(out);
     Ok(())
@@ -67,12 +70,14 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
         }
         return Ok(());
     };
+
     let mut chances = Chances::new(ctx);
     let Some(count) = count else {
         return set.draw_again(ctx, &mut chances, &mut |member| out.bulk(member));
     };
     let told = count.unsigned_abs();
     ctx.will_collect(told);
+
     if count < 0 {
         out.array(told as usize);
         let start = out.len();
@@ -81,6 +86,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
             check_reply(out.len() - start)
         });
     }
+
     let len = set.len()?;
     out.array(told.min(len) as usize);
     if told >= len {

@@ -52,6 +52,7 @@ impl Seen {
             return decode_entry(self.names.restore(value, &mut Vec::new()).unwrap_or(value))
                 .is_some_and(|(count, fields)| fields.count() == 2 * count);
         }
+
         if let Some((_, group)) = format::Group::parse(raw, value) {
             return self.groups.insert(group.number, group).is_none();
         }
@@ -60,6 +61,7 @@ impl Seen {
         if let Some((name, consumer)) = Consumer::parse(raw, value) {
             return inside.consumers.insert(name.to_vec(), consumer).is_none();
         }
+
         match (parse_pending(raw), parse_owned(raw)) {
             (Some(location), _) => {
                 Pending::decode(value).map(|pending| inside.pending.insert(location, pending)).is_some()
@@ -87,6 +89,7 @@ impl Seen {
             };
             inside.check(group, report);
         }
+
         let empty = |group: &&Group| !self.inside.contains_key(&group.number);
         for group in self.groups.values().filter(empty).filter(|group| (group.consumers, group.pending) != (0, 0)) {
             report(format!("nothing lies in {group:?}"));
@@ -100,6 +103,7 @@ impl Inside {
         if counts != (group.consumers, group.pending) {
             report(format!("{counts:?} consumers and pending entries, recorded {group:?}"));
         }
+
         let mut owned = BTreeSet::new();
         let mut counts = BTreeMap::<u64, u64>::new();
         for (&(round, id), pending) in &self.pending {
@@ -114,6 +118,7 @@ impl Inside {
             owned.insert((round, consumer.number, id));
             *counts.entry(consumer.number).or_default() += 1;
         }
+
         if owned != self.owned {
             report(format!("consumers have {:?}, pending are {owned:?}", self.owned));
         }

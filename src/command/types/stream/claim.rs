@@ -90,6 +90,7 @@ impl Claim<'_> {
         if let Some(consumer) = group.consumer(ctx, self.consumer)? {
             consumer.active = Some(now_ms);
         }
+
         if self.just_ids {
             id.reply(out);
         } else {
@@ -111,6 +112,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut claim = Claim { consumer: args[3], min_idle, time: now_ms, count: None, force: false, just_ids: false };
     let mut last = Id::MIN;
     let mut rest = Arguments(&args[5 + ids.len()..]);
+
     // A time in the future or before 1970 becomes the current time. While a log is loaded, the clock is 0, and every logged time is in the
     // past.
     let is_past = |time: &u64| *time <= now_ms || now_ms == 0;
@@ -122,6 +124,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             let number = parse_integer(rest.word().ok_or_else(unknown)?);
             number.ok_or_else(|| Failure::Message(format!("ERR Invalid {option} option argument for XCLAIM")))
         };
+
         match name.to_ascii_lowercase().as_slice() {
             b"force" => claim.force = true,
             b"justid" => claim.just_ids = true,
@@ -132,6 +135,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => return Err(unknown()),
         }
     }
+
     group.head.last = group.head.last.max(last);
     let now_ms = claim.now_ms(ctx);
     group.see_consumer(ctx, args[1], claim.consumer, now_ms)?;
@@ -140,6 +144,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     for id in ids {
         told += usize::from(claim.claim(ctx, &stream, &mut group, id, out)? == Claimed::Yes);
     }
+
     out.before(start, |out| out.array(told));
     group.log(ctx, args[1]);
     group.store(ctx)
@@ -161,6 +166,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => return Err(Failure::SYNTAX),
         }
     }
+
     let (stream, mut group) = open(ctx, args[1], args[2], "")?;
     let claim = Claim { consumer: args[3], min_idle, time: ctx.now_ms, count: None, force: false, just_ids };
     group.see_consumer(ctx, args[1], claim.consumer, claim.time)?;
@@ -169,6 +175,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut told = 0;
     let mut deleted = Vec::new();
     let mut candidates = Candidates { next: Some(from), attempts: count.saturating_mul(ATTEMPTS), found: Vec::new() };
+
     while (told + deleted.len()) < count as usize
         && let Some(id) = candidates.take(ctx, &group, count - (told + deleted.len()) as u64)?
     {
@@ -178,6 +185,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             Claimed::No => {}
         }
     }
+
     let next = candidates.rest(ctx, &group)?;
     out.before(start, |out| {
         next.unwrap_or_default().reply(out);

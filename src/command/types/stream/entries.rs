@@ -81,6 +81,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut creates = true;
     let mut new_id = None;
     let mut is_idempotent = false;
+
     while let [word, tail @ ..] = rest {
         if word.eq_ignore_ascii_case(b"nomkstream") {
             creates = false;
@@ -96,12 +97,14 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             break;
         }
     }
+
     trim.validate(ctx, false)?;
     let new_id = new_id.filter(|_| !rest.is_empty() && rest.len().is_multiple_of(2));
     let new_id = new_id.ok_or(Failure::Text("ERR wrong number of arguments for 'xadd' command"))?;
     if matches!(new_id, NewId::Given(Id::MIN)) {
         return Err(Failure::Text("ERR The ID specified in XADD must be greater than 0-0"));
     }
+
     let mut stream = match Stream::open(ctx, key)? {
         // Redis passes a repeated request on without an id, and has added no entry for it.
         Some(stream) if !is_idempotent || matches!(new_id, NewId::Given(_)) => stream,
@@ -113,10 +116,12 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
     };
     let id = new_id.behind(stream.head.last, ctx.now_ms)?;
+
     // Each field also needs space for its length.
     if rest.iter().map(|field| field.len() + 10).sum::<usize>() + 10 > VALUE_BYTES_MAX {
         return Err(Failure::Text("ERR Elements are too large to be stored"));
     }
+
     stream.add(ctx, id, rest);
     id.reply(out);
     let logs_effect = is_idempotent || !trim.is_portable();
@@ -129,6 +134,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         logged[args.len() - rest.len() - 1] = text.as_bytes();
         ctx.instead(&logged);
     }
+
     ctx.note(key, Class::Stream, "xadd");
     if trim.run(ctx, &mut stream, Some(rest), logs_effect)? > 0 {
         ctx.note(key, Class::Stream, "xtrim");
@@ -189,6 +195,7 @@ fn xrange(ctx: &mut Ctx<'_>, args: &[&[u8]], backward: bool, out: &mut Encoder) 
         }
         count = Some(u64::try_from(integer(rest.value()?)?).unwrap_or(0));
     }
+
     let Some(stream) = Stream::open(ctx, args[1])? else {
         out.array(0);
         return Ok(());
@@ -221,6 +228,7 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     while !rest.is_empty() {
         rest = trim.option(rest)?.ok_or(Failure::SYNTAX)?;
     }
+
     trim.validate(ctx, true)?;
     if !trim.is_portable() {
         ctx.instead_nothing();
@@ -257,6 +265,7 @@ fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => return Err(Failure::SYNTAX),
         }
     }
+
     let mut stream = Stream::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
     // Redis 7.0 accepts such an id, so its replicas and its append-only files have to.
     if last < stream.head.deleted && !ctx.is_replayed() {
@@ -265,16 +274,19 @@ fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if stream.last(ctx)?.is_some_and(|top| last < top) {
         return Err(Failure::Text("ERR The ID specified in XSETID is smaller than the target stream top item"));
     }
+
     if added.is_some_and(|added| added < stream.len) {
         return Err(Failure::Text(
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
+
     stream.head.last = last;
     stream.head.added = added.unwrap_or(stream.head.added);
     if deleted != Id::MIN {
         stream.head.deleted = deleted;
     }
+
     stream.store(ctx)?;
     ctx.announce(args[1], Class::Stream, "xsetid");
     out.ok();

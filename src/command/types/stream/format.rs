@@ -144,6 +144,7 @@ impl Group {
         for number in [self.pending, self.consumers, self.next_consumer] {
             put_u64(&mut out, number);
         }
+
         for number in [self.round, self.removed] {
             put_u32(&mut out, number);
         }

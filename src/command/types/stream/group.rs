@@ -109,6 +109,7 @@ impl<'g> Group<'g> {
         for (low, high) in &self.keys.round(&self.head) {
             ctx.delete_elements(low, high);
         }
+
         self.head.round = next;
         self.head.removed = 0;
         planted!(ctx, "cmd_group_rewritten_short" => let left = left.into_iter().skip(1).collect());
@@ -181,6 +182,7 @@ impl<'g> Group<'g> {
             ctx.delete_elements(&low, &behind(self.keys.owned(&self.head, consumer.number, high)));
             self.note_removed(consumer.pending);
         }
+
         self.head.pending -= consumer.pending;
         self.head.consumers -= 1;
         self.consumers.remove(name);
@@ -227,6 +229,7 @@ impl<'g> Group<'g> {
                 Some(old) => self.disown(ctx, id, old)?,
                 None => self.head.pending += 1,
             }
+
             if let Some(owner) = new.owner() {
                 let consumer = self.consumer(ctx, owner)?.ok_or_else(ownerless)?;
                 consumer.pending += 1;
@@ -237,6 +240,7 @@ impl<'g> Group<'g> {
             }
             self.head.top = self.head.top.max(id);
         }
+
         ctx.put_element(&self.keys.pending(&self.head, id), new.encode());
         if ctx.is_logged() {
             self.done.handed(id, new);
@@ -287,6 +291,7 @@ impl<'g> Group<'g> {
         if self.head.pending == 0 || from > to {
             return Ok(());
         }
+
         let low = self.keys.pending(&self.head, from);
         let high = behind(self.keys.pending(&self.head, to));
         let mut walk = ctx.elements(&low, &high, false)?;

@@ -97,6 +97,7 @@ fn create(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if stream.is_none() && !options.makes_stream {
         return Err(NO_STREAM);
     }
+
     let last = match (args[4], &stream) {
         (b"$", stream) => stream.as_ref().map_or(Id::MIN, |stream| stream.head.last),
         (id, _) => Id::parse(id, 0)?,
@@ -111,6 +112,7 @@ fn create(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if Group::open(ctx, &stream, args[3])?.is_some() {
         return Err(Failure::Text("BUSYGROUP Consumer Group name already exists"));
     }
+
     Group::new(&mut stream, args[3], last, options.read).store(ctx)?;
     stream.store(ctx)?;
     ctx.announce(args[2], Class::Stream, "xgroup-create");

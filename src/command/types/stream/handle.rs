@@ -104,6 +104,7 @@ impl<'k> Stream<'k> {
         if self.len == 0 || from > to {
             return Ok(());
         }
+
         let mut walk = ctx.elements(&self.keys.entry(from), &behind(self.keys.entry(to)), backward)?;
         // Stop at the last entry, since a step beyond it might pass tombstones.
         let end = if backward { self.head.first } else { self.head.last };
@@ -181,6 +182,7 @@ impl<'k> Stream<'k> {
             self.head.deleted = self.head.deleted.max(id);
             first_gone |= id == self.head.first;
         }
+
         if first_gone {
             self.head.first = self.outermost(ctx, false)?.unwrap_or_default();
         }
@@ -196,6 +198,7 @@ impl<'k> Stream<'k> {
         if cut.count == 0 {
             return Ok(0);
         }
+
         match cut.singles {
             Some(ids) => {
                 for id in &ids {
@@ -210,6 +213,7 @@ impl<'k> Stream<'k> {
                 ctx.delete_elements(&self.keys.entry(self.head.first), &end);
             }
         }
+
         self.len -= cut.count;
         self.head.first = cut.first.unwrap_or_default();
         Ok(cut.count)
@@ -237,6 +241,7 @@ impl<'k> Stream<'k> {
             let first = ctx.nth_element(&low, &high, false, count).map(|raw| id_of(&raw)).transpose()?;
             return Ok(Cut { count, first, singles: (count == 1).then(|| vec![self.head.first]) });
         }
+
         let mut upward = ctx.elements(&low, &high, false)?;
         let mut downward = None;
         let mut singles = Vec::new();
@@ -253,6 +258,7 @@ impl<'k> Stream<'k> {
                 singles.push(id);
                 continue;
             }
+
             if downward.is_none() {
                 downward = Some(ctx.elements(&low, &high, true)?);
             }
@@ -302,6 +308,7 @@ impl<'k> Stream<'k> {
         if id != Id::MIN && id < head.deleted {
             return None;
         }
+
         if id >= head.last {
             return (id == head.last).then_some(head.added);
         }

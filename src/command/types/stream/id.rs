@@ -141,6 +141,7 @@ mod tests {
         for (text, expected) in [("5", "5-7"), ("5-6", "5-6"), ("18446744073709551615-0", "18446744073709551615-0")] {
             assert_eq!(read(text).as_deref(), Some(expected), "{text}");
         }
+
         for text in ["", "-", "+", "-5", "5-", "x", "5-x", "5-6-7", "5-*", "18446744073709551616", &"1".repeat(128)] {
             assert_eq!(read(text), None, "{text}");
         }

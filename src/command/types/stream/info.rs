@@ -108,6 +108,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     };
     out.map(if full.is_some() { 9 } else { 10 });
     number(out, "length", stream.len);
+
     // The values for a server that stores a tree of nodes.
     let nodes = stream.len.div_ceil(nodes::first_len(ctx, &stream, u64::MAX)?);
     number(out, "radix-tree-keys", nodes);
@@ -119,6 +120,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if let Some(count) = full {
         return export_all(ctx, &stream, Some(count).filter(|count| *count > 0), out);
     }
+
     number(out, "groups", stream.head.groups);
     for (name, backward) in [("first-entry", false), ("last-entry", true)] {
         out.bulk(name.as_bytes());
@@ -159,6 +161,7 @@ fn export_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
             told += 1;
             if count == Some(told) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
+
         out.before(start, |out| out.array(told as usize));
         out.bulk(b"consumers");
         out.array(group.head.consumers as usize);

@@ -60,6 +60,7 @@ impl Done {
             let claim = [&b"XCLAIM"[..], key, name, consumer, b"0"].into_iter().chain(ids).chain(options);
             ctx.instead(&claim.collect::<Vec<_>>());
         }
+
         if (self.before.last, self.before.read) != (after.last, after.read) {
             let read = after.read.map_or("-1".to_owned(), |read| read.to_string());
             let last = after.last.to_string();

@@ -50,6 +50,7 @@ pub(super) fn first_len(ctx: &Ctx<'_>, stream: &Stream<'_>, count_max: u64) -> R
     if bytes_max == u64::MAX {
         return Ok(count_max);
     }
+
     let mut count = 0;
     let mut bytes = NODE_BYTES;
     let mut first_names = Vec::new();
@@ -64,6 +65,7 @@ pub(super) fn first_len(ctx: &Ctx<'_>, stream: &Stream<'_>, count_max: u64) -> R
         } else if names().ne(&first_names) {
             bytes += u64::from(integer_bytes(names().count() as i64)) + packed_bytes(names());
         }
+
         let id_bytes = integer_bytes((id.ms - first.ms) as i64) + integer_bytes(id.seq.wrapping_sub(first.seq) as i64);
         bytes += ENTRY_BYTES + u64::from(id_bytes) + packed_bytes(fields.skip(1).step_by(2));
         count += 1;

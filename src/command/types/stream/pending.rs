@@ -39,6 +39,7 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             acknowledged += 1;
         }
     }
+
     if acknowledged > 0 {
         group.store(ctx)?;
     }
@@ -65,6 +66,7 @@ impl Returned {
             b"fatal" => |_| i64::MAX as u64,
             _ => return Err(Failure::Text("ERR mode must be SILENT, FAIL, or FATAL")),
         };
+
         let mut ids = None;
         let mut count = None;
         let mut force = false;
@@ -99,6 +101,7 @@ fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             returned += 1;
         }
     }
+
     if returned > 0 {
         group.store(ctx)?;
         // There is no event, but a blocked consumer may claim the entries now.
@@ -124,6 +127,7 @@ impl<'a> Asked<'a> {
             }
             rest => (0, rest),
         };
+
         let (start, end, count, consumer) = match rest {
             [start, end, count] => (start, end, count, None),
             [start, end, count, consumer, ..] => (start, end, count, Some(*consumer)),
@@ -142,6 +146,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if !(6..=9).contains(&args.len()) {
         return Err(Failure::SYNTAX);
     }
+
     let asked = Asked::parse(&args[3..])?;
     let (_, mut group) = open(ctx, args[1], args[2], "")?;
     let start = out.len();
@@ -158,6 +163,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         if told == asked.count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
+
     match asked.consumer {
         _ if asked.count == 0 => {}
         None => group.walk(ctx, asked.range, &mut |id, pending| answer(id, &pending))?,
@@ -199,6 +205,7 @@ fn summary(ctx: &Ctx<'_>, group: &Group<'_>, out: &mut Encoder) -> Outcome {
         out.null_array();
         return Ok(());
     };
+
     first.reply(out);
     last.reply(out);
     let start = out.len();

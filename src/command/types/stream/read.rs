@@ -95,12 +95,14 @@ impl<'a> Asked<'a> {
                 _ => return Err(Failure::SYNTAX),
             }
         };
+
         if streams.len() % 2 != 0 {
             let (name, id) = if of_group { ("xreadgroup", '>') } else { ("xread", '$') };
             return Err(Failure::Message(format!(
                 "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
             )));
         }
+
         if of_group && asked.group.is_none() {
             return Err(Failure::Text("ERR Missing GROUP option for XREADGROUP"));
         }
@@ -195,6 +197,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         };
         streams.extend(stream.zip(behind.next()));
     }
+
     let mut replies = Replies::new(out);
     for (stream, from) in &streams {
         replies.add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, asked.count, out)? > 0))?;
@@ -241,6 +244,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         open(ctx, key, group, WHERE)?;
         wanted.push((*key, From::parse(id)?));
     }
+
     let mut replies = Replies::new(out);
     for (key, from) in &wanted {
         // Open the stream again for each key, since a request may name a key twice.
@@ -254,6 +258,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         reader.group.log(ctx, key);
         reader.group.store(ctx)?;
     }
+
     let block_options = BlockOptions { fails: true, keeps: true, ..BlockOptions::default() };
     if replies.finish() {
         return Ok(());
@@ -262,6 +267,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let millis = until_idle(ctx, asked.keys, group, min_idle)?;
         ctx.retry_after(millis.max(RETRY_MS_MIN));
     }
+
     // A consumer that claims idle entries may find some where another one finds none.
     if asked.min_idle.is_none() {
         ctx.wait_in_line(WaitingLine::Group(hash64(group, 0)));
@@ -313,6 +319,7 @@ impl GroupReader<'_> {
                 if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
         }
+
         outcome?;
         out.before(start, |out| out.array(claimed as usize + ids.len()));
         let now_ms = ctx.now_ms;
@@ -325,6 +332,7 @@ impl GroupReader<'_> {
                 self.group.hand(ctx, id, old.as_ref(), &new)?;
             }
         }
+
         if (claimed > 0 || !ids.is_empty() && !self.asked.no_ack)
             && let Some(consumer) = self.group.consumer(ctx, self.name)?
         {
@@ -343,6 +351,7 @@ impl GroupReader<'_> {
             ControlFlow::Continue(())
         })?;
         idle.sort_unstable();
+
         for (delivered_ms, id) in idle {
             let (Some(entry), Some(old)) = (self.stream.get(ctx, id)?, self.group.pending(ctx, id)?) else { continue };
             reply_claimed(out, id, &entry, now_ms.saturating_sub(delivered_ms), old.count)?;

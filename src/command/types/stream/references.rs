@@ -152,17 +152,20 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
             return Ok(());
         }
     };
+
     let names = match references {
         References::Keep => group.map(<[u8]>::to_vec).into_iter().collect(),
         _ => Groups::names(ctx, &stream)?,
     };
     let mut groups = Groups::open(ctx, &stream, &names)?;
     let mut removed = Vec::new();
+
     for id in Id::parse_all(ids)? {
         if group.is_some() && !groups.acknowledge(ctx, group, id)? {
             out.integer(NOT_FOUND);
             continue;
         }
+
         match references {
             References::Respect if groups.have_unread(id) || groups.have_pending(ctx, id)? => {
                 out.integer(STILL_REFERRED_TO);
@@ -171,14 +174,17 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
             References::Delete => _ = groups.acknowledge(ctx, None, id)?,
             _ => {}
         }
+
         let existed = stream.delete(ctx, &[id])? > 0;
         removed.extend(existed.then_some(id));
         out.integer(if existed || group.is_some() { REMOVED } else { NOT_FOUND });
     }
+
     groups.store(ctx, key)?;
     if removed.is_empty() {
         return Ok(());
     }
+
     log_removed(ctx, key, &removed);
     ctx.note(key, Class::Stream, "xdel");
     stream.store(ctx)

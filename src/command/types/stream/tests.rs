@@ -149,6 +149,7 @@ impl Model {
         assert_eq!(client.words("XRANGE s - +").0, format!("{count}{expected}"));
         let expected: String = self.entries.iter().rev().map(entry).collect();
         assert_eq!(client.words("XREVRANGE s + -").0, format!("{count}{expected}"));
+
         for who in [None, Some(0), Some(1), Some(2), Some(3)] {
             let name = who.map_or(String::new(), |who| format!(" c{who}"));
             let told = client.words(&format!("XPENDING s g - + 100000{name}")).0;
@@ -209,6 +210,7 @@ fn commands_cost_what_they_return_or_change() {
     for number in 1..=5000 {
         client.words(&format!("XADD s {number} f v"));
     }
+
     for (request, expected) in [
         ("XADD s 5001 f v", [1, 0, 0, 2]),
         ("XADD s MAXLEN 5001 5002 f v", [1, 1, 1, 3]),
@@ -269,6 +271,7 @@ fn rounds_end_when_most_was_acknowledged() {
             dear += u64::from(client.cost(&format!("XACK s g {number}"))[3] > 4);
         }
     }
+
     assert_eq!(dear, 4, "a round for each 1,064 entries");
     assert!(client.words("XPENDING s g").0.starts_with("*4\r\n:10\r\n$3\r\n1-0\r\n$4\r\n10-0\r\n"));
     client.check();
@@ -285,6 +288,7 @@ fn pieces_that_do_not_go_together_are_refused() {
         (&[GROUP, CONSUMER, CONSUMER], "a group has a consumer twice"),
         (&[CONSUMER], "a stream has consumers without a group"),
     ];
+
     let run: CommandFn = |ctx, args, _| {
         let mut parts = Parts::default();
         for piece in CASES[args[1].len()].0.iter() {
@@ -292,6 +296,7 @@ fn pieces_that_do_not_go_together_are_refused() {
         }
         parts.put(ctx, b"k")
     };
+
     let mut client = Counted::new();
     for (number, (_, expected)) in CASES.iter().enumerate() {
         let reply = client.run_as(run, &[b"COPY", &vec![b'x'; number], b"k"]).0;

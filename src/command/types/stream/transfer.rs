@@ -45,6 +45,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
             step(to.piece(Piece::Entry(id.into(), &fields)).map_err(Failure::from))
         })
     })?;
+
     let format::Payload { last, deleted, added, .. } = stream.head;
     to.piece(Piece::Stream(StreamState { last: last.into(), max_deleted: deleted.into(), added }))?;
     walk_groups(ctx, &stream, &mut |group| export_group(ctx, group, to))
@@ -57,6 +58,7 @@ fn export_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outc
         owned += consumer.pending;
         Ok(())
     })?;
+
     if owned < group.head.pending {
         each_step(|step| {
             group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
@@ -65,6 +67,7 @@ fn export_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outc
             })
         })?;
     }
+
     group.walk_consumers(ctx, &mut |name, consumer| {
         to.piece(Piece::Consumer { name, seen_ms: consumer.seen, active_ms: consumer.active })?;
         each_step(|step| {
@@ -130,6 +133,7 @@ impl Importer for Parts {
             None => Stream::new(ctx, key)?,
         };
         let mut group = before.as_ref().map_or(Ok(None), |name| Group::open(ctx, &stream, name))?;
+
         for part in &parts {
             match part {
                 Part::Entry(id, value) => {
@@ -157,6 +161,7 @@ impl Importer for Parts {
                 part => self.put_pending(ctx, group.as_mut().ok_or(GROUPLESS)?, part)?,
             }
         }
+
         if let Some(group) = group {
             self.group = Some(group.name.to_vec());
             group.store(ctx)?;

@@ -69,15 +69,18 @@ impl Trim {
             self.limit = Some(unsigned(rest[0], "ERR The LIMIT argument must be >= 0.")?);
             return Ok(Some(&rest[1..]));
         }
+
         let by_length = name.eq_ignore_ascii_case(b"maxlen");
         if rest.is_empty() || !(by_length || name.eq_ignore_ascii_case(b"minid")) {
             return Ok(None);
         }
+
         if self.keep.is_some() {
             return Err(Failure::Text(
                 "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
             ));
         }
+
         let (approximate, rest) = match rest {
             [b"~", rest @ ..] if !rest.is_empty() => (true, rest),
             [b"=", rest @ ..] if !rest.is_empty() => (false, rest),
@@ -181,10 +184,12 @@ impl Trim {
                 stream.count_leaving(ctx, Stays { number: limit.saturating_add(1), id: Some(first) })?
             }
         };
+
         // The last node may have fewer entries. It is removed if all of its entries are.
         if leaving == len && len <= limit {
             return Ok(len);
         }
+
         let leaving = leaving.min(limit);
         if leaving == 0 || added.is_some_and(|fields| !nodes::may_fill(ctx, leaving, fields)) {
             return Ok(0);
@@ -210,6 +215,7 @@ impl Trim {
             if keep.stays(stream.len).includes(removed, id) || removed == limit || respects && groups.have_unread(id) {
                 return ControlFlow::Break(());
             }
+
             match groups.have_pending(ctx, id) {
                 Ok(true) if respects => has_skipped = true,
                 Ok(_) if has_skipped => leaving.later.push(id),

@@ -110,6 +110,7 @@ impl<'k> Body<'k> {
             pieces.write(ctx, 0, bytes)?;
             self.form = Form::Pieces(pieces);
         }
+
         if let Form::Pieces(pieces) = &mut self.form {
             pieces.reach(ctx, len)?;
         }

@@ -158,6 +158,7 @@ impl<'a> Options<'a> {
                 return Err(Failure::SYNTAX);
             }
         }
+
         if options.only_first_expiry && options.expiry.is_none() {
             return Err(Failure::Text("ERR ENX flag requires an expiration"));
         }
@@ -186,6 +187,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
     if high.is_below(low) {
         return Err(Failure::Text("ERR LBOUND can't be greater than UBOUND"));
     }
+
     let at =
         options.expiry.map(|(when, text)| expiry::parse_option(when, text, ctx.now_ms, ctx.command)).transpose()?;
     let (value, expiry) = match ctx.get(key)? {
@@ -210,6 +212,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
     for number in [sum, applied] {
         number.reply(out);
     }
+
     let new_expiry = match at {
         Some(at) if expiry.is_none() || !options.only_first_expiry => NewExpiry::At(at),
         _ if options.persists => NewExpiry::None,
@@ -229,6 +232,7 @@ fn store<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], number: N, old: Option<u64>, 
         NewExpiry::None => (None, old.map(|_| "persist")),
         NewExpiry::Keep => (old, None),
     };
+
     let text = number.text();
     ctx.put_string(key, N::ENCODING, expiry, &[text.as_bytes()])?;
     ctx.note(key, Class::String, N::EVENT);

@@ -43,6 +43,7 @@ impl Options {
                 _ => return Err(Failure::SYNTAX),
             }
         }
+
         if options.len && options.idx {
             return Err(Failure::Text("ERR If you want both the length and indexes, please just use IDX."));
         }
@@ -63,6 +64,7 @@ impl Table {
         if cells.saturating_mul(4) as u64 > STRING_BYTES_MAX {
             return Err(Failure::Text("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"));
         }
+
         let mut lengths = vec![0u32; cells];
         for i in 1..=a.len() {
             for j in 1..=b.len() {
@@ -131,11 +133,13 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.integer(len);
         return Ok(());
     }
+
     let (common, mut matches) = trace(&table, &a, &b);
     if !options.idx {
         out.bulk(&common);
         return Ok(());
     }
+
     matches.retain(|&(_, _, len)| len >= options.match_len_min);
     out.map(2);
     out.bulk(b"matches");
@@ -148,6 +152,7 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             out.integer(len as i64);
         }
     }
+
     out.bulk(b"len");
     out.integer(len);
     Ok(())

@@ -49,6 +49,7 @@ fn append(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.integer(added.len() as i64);
         return Ok(());
     };
+
     let text = Text::of(&object)?;
     let expiry = object.header().expiry;
     let len = text.len();
@@ -63,6 +64,7 @@ fn append(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             pieces.store(ctx, key, Header::string(Encoding::Raw, expiry))?;
         }
     }
+
     ctx.note(key, Class::String, "append");
     out.integer((len + added.len() as u64) as i64);
     Ok(())

@@ -164,6 +164,7 @@ impl Pieces {
             }
             ControlFlow::Continue(())
         };
+
         if first == last {
             if visit_piece(first, &ctx.element(&self.key(ctx, first))?.unwrap_or_default()).is_break() {
                 return Ok(());
@@ -214,6 +215,7 @@ impl Pieces {
                 piece[offset..end].copy_from_slice(part);
                 ctx.put_element(&raw, piece);
             }
+
             at += part.len() as u64;
             self.len = self.len.max(at);
             bytes = rest;
@@ -261,6 +263,7 @@ fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]], le
     if is_wide {
         Feature::WIDE_PIECES.mark(ctx)?;
     }
+
     let width = if is_wide { WIDE } else { 1 };
     let old = ctx.get(key)?.filter(|old| old.header().kind == header.kind && parse_width(old.payload()) == Some(width));
     let (id, old_len) = old.and_then(|old| old.header().split).map_or_else(|| ctx.new_id(key).map(|id| (id, 0)), Ok)?;

@@ -123,6 +123,7 @@ fn commands_on_long_strings_cost_what_they_tell_or_change() {
         let (_, cost) = client.words(request);
         assert!(cost.bytes <= bytes_max && cost.gets <= 4 && cost.steps <= 10, "{request}: {cost:?}");
     }
+
     assert_eq!(client.words("OBJECT ENCODING long").0, "$3\r\nraw\r\n");
     assert_eq!(client.words("GETRANGE far 499999999 -1").0, "$2\r\n\0y\r\n");
     client.check();
@@ -179,6 +180,7 @@ fn pieces_are_wide_once_all_nodes_know_that_and_until_a_part_changes() {
         assert!(reply == bulk(&value) && cost.steps == pieces, "version {version}: {cost:?}");
         client.check();
     }
+
     client.words(&format!("BITFIELD k SET u8 #50000 {}", value[50_000]));
     client.check();
     client.words("SETRANGE k 50000 a");

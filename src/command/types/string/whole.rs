@@ -220,11 +220,13 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.ok();
         return Ok(());
     }
+
     let options = Options::parse(&args[3..], true)?;
     let expiry = options.new_expiry(ctx)?;
     if options.get {
         reply_value(ctx, key, out)?;
     }
+
     if !options.allow(ctx, key)? {
         ctx.instead_nothing();
         if !options.get {
@@ -232,6 +234,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         return Ok(());
     }
+
     put(ctx, key, value, expiry)?;
     planted!(ctx, "cmd_first_expiry_logged" => let expiry = Options::parse(&args[3..args.len().min(5)], true).and_then(|first| first.new_expiry(ctx)).unwrap_or(expiry));
     log_set(ctx, key, value, expiry);
@@ -279,6 +282,7 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if !reply_value(ctx, key, out)? {
         return Ok(());
     }
+
     if let Some((when, text)) = options.expiry {
         let at = expiry::parse_option(when, text, ctx.now_ms, "getex")?;
         ctx.expire_at(key, i64::try_from(at).unwrap_or(i64::MAX))?;
@@ -315,6 +319,7 @@ fn mset(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder)
             }
         }
     }
+
     for [key, value] in args[1..].as_chunks().0 {
         put(ctx, key, value, NewExpiry::None)?;
     }
@@ -332,6 +337,7 @@ fn msetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if options.get || options.comparison.is_some() {
         return Err(Failure::SYNTAX);
     }
+
     let expiry = options.new_expiry(ctx)?;
     ctx.instead_nothing();
     for [key, _] in pairs {
@@ -340,6 +346,7 @@ fn msetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             return Ok(());
         }
     }
+
     for [key, value] in pairs {
         put(ctx, key, value, expiry)?;
         log_set(ctx, key, value, expiry);

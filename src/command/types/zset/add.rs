@@ -114,6 +114,7 @@ pub(in crate::command) fn add(
         zset.set(member, old, new)?;
         *(if old.is_some() { &mut updated } else { &mut added }) += 1;
     }
+
     if added + updated > 0 {
         zset.save(if options.increment { "zincr" } else { "zadd" })?;
     }

@@ -52,11 +52,13 @@ fn hexadecimal(text: &[u8]) -> Option<f64> {
     let mut scale = 0i32;
     let mut seen = false;
     let mut point = false;
+
     for &digit in digits {
         if digit == b'.' && !point {
             point = true;
             continue;
         }
+
         let digit = u64::from(char::from(digit).to_digit(16)?);
         seen = true;
         if value >> 60 == 0 {
@@ -67,6 +69,7 @@ fn hexadecimal(text: &[u8]) -> Option<f64> {
             scale += if point { 0 } else { 4 };
         }
     }
+
     let exponent = exponent.saturating_add(scale).clamp(-2200, 2200);
     // Scale in two steps: a subnormal number is then rounded once, and an exponent beyond the range does no harm.
     let half = exponent / 2;
@@ -152,6 +155,7 @@ impl<'a> Bounds<'a> {
             zset.walk(Span::ranks(0, 1, false), &mut |score, _| shared = score)?;
             zset.walk(Span::ranks(0, 1, true), &mut |score, _| last = score)?;
         }
+
         if shared != last {
             return rising(zset, min, max);
         }
@@ -166,6 +170,7 @@ impl<'a> Bounds<'a> {
             };
             return Ok(Part::Ranks(rank(min, false)?, rank(max, true)?));
         }
+
         let sort_key = |bound: Name<'_>, past: bool| match bound {
             Name::First => FIRST.to_vec(),
             Name::Last => LAST.to_vec(),
@@ -212,6 +217,7 @@ fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part,
     if !begins || !ends {
         return Ok(Part::Ranks(0, 0));
     }
+
     let mut first_of = |from: u64, wanted: &dyn Fn(&[u8]) -> bool| {
         let (mut low, mut high) = (from, zset.len());
         if high <= SEARCHED_MIN {
@@ -225,6 +231,7 @@ fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part,
             })?;
             return Ok(rank);
         }
+
         while low < high {
             let middle = low + (high - low) / 2;
             let mut found = false;
@@ -259,6 +266,7 @@ mod tests {
         for (text, value) in cases {
             assert_eq!(parse_score(text.as_bytes()), Some(value), "{text}");
         }
+
         for text in
             ["", " 1", "1 ", "nan", "-nan", "1e400", "1e-400", "--1", "+-1", "0x", "0xg", "e5", "1e", "one", "0x1p"]
         {

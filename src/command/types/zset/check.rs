@@ -31,12 +31,14 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
         }
         return Ok(());
     };
+
     let mut from = Vec::new();
     for (end, page) in &fences {
         let here: Vec<_> = entries.range((page.number, from.clone())..(page.number, end.clone())).collect();
         if idle.is_some_and(|idle| !agrees(idle, page.number, here.iter().map(|((_, sort_key), _)| sort_key))) {
             report(format!("{page:?} is not what is kept of it in memory"));
         }
+
         let is_worn = page.dead > LIVE_MAX + WORN;
         if here.len() != page.live as usize || page.live > LIVE_MAX || is_worn || page.number >= next_page {
             report(format!("{page:?} up to {end:?} holds {} entries", here.len()));
@@ -44,17 +46,20 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
         if page.live == 0 && end != LAST {
             report(format!("{page:?} is empty and not the last"));
         }
+
         for ((_, sort_key), name) in &here {
             if members.remove(sort_key).as_ref() != Some(name) {
                 report(format!("an entry of no member: {name:?}"));
             }
         }
+
         let sort_keys: Vec<_> = here.into_iter().map(|(at, _)| at.clone()).collect();
         for at in &sort_keys {
             entries.remove(at);
         }
         from.clone_from(end);
     }
+
     if !members.is_empty() || !entries.is_empty() || from != LAST {
         report(format!("members without entry {members:?}, entries outside pages {entries:?}, last end {from:?}"));
     }

@@ -150,6 +150,7 @@ impl<'a> Input<'a> {
                 }
             });
         };
+
         if self.kind == Some(Kind::Set) {
             if let Some(table) = Table::open(ctx, self.key, Kind::Set)? {
                 retain(&|name| table.find(ctx, name, |_| 1.0));
@@ -185,6 +186,7 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
         let text = format!("ERR at least 1 input key is needed for '{}' command", ctx.command);
         return Err(Failure::Message(text));
     }
+
     let mut rest = Arguments(&args[1..]);
     let keys = rest.take(keys as u64).ok_or(Failure::SYNTAX)?;
     let inputs = keys.iter().map(|key| Input::new(ctx, key)).collect::<Result<Vec<_>, _>>()?;
@@ -220,10 +222,12 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>) -> Re
     for input in &mut request.inputs {
         input.is_counted = aggregate == Aggregate::Count;
     }
+
     if how != SetOperation::Difference {
         // Add up the scores in the order of Redis, since sums are rounded.
         request.inputs.sort_by_key(|input| input.len);
     }
+
     let (first, others) = request.inputs.split_first().expect("a command names a key");
     let mut found = first.entries(ctx)?;
     for other in others {
@@ -237,6 +241,7 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>) -> Re
             }
         }
     }
+
     if how == SetOperation::Union {
         // The sort is stable, so the scores of a member stay in the order of their sets.
         found.sort_by(|a, b| a.1.cmp(&b.1));

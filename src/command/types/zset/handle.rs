@@ -225,6 +225,7 @@ impl<'a, 'c> Zset<'a, 'c> {
                 *size += u64::from(old.is_none());
             }
         }
+
         if old.is_none() {
             self.grow(self.len(), name.len());
         }

@@ -35,6 +35,7 @@ impl Zset<'_, '_> {
                 told += 1;
                 visit(score, name)
             })?;
+
             let Some(run) = run else { return Ok(()) };
             span.skip += told;
             span.limit -= told;

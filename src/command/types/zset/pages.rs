@@ -73,6 +73,7 @@ impl Pages {
         } else {
             entries
         };
+
         let mut pages = Pages::new(ctx, id, 0);
         let mut fences = Vec::with_capacity(entries.len() / FILLED + 1);
         let mut chunks = entries.chunks(FILLED).peekable();
@@ -83,6 +84,7 @@ impl Pages {
                 members::put(ctx, &pages.keys, score, name);
                 ctx.set_element(&pages.keys.scored_entry(page.number, score, name), Some(format::long(name)));
             }
+
             let sort_key = |&(score, name): &(f64, &[u8])| format::sort_key(score, name);
             let end = match (chunk.last(), chunks.peek()) {
                 (Some(last), Some(next)) => format::end_between(&sort_key(last), &sort_key(&next[0])),
@@ -91,6 +93,7 @@ impl Pages {
             ctx.put_element(&pages.keys.fence(&end), format::fence_value(page));
             fences.push((end, page));
         }
+
         pages.directory = Directory::new(fences).map(Box::new);
         pages.changed = true;
         pages
@@ -138,6 +141,7 @@ impl Pages {
         if sort_key >= end {
             return Ok(count + u64::from(page.live));
         }
+
         let start = directory.start(at).to_vec();
         let from = self.keys.entry(page.number, &start);
         let to = self.keys.entry(page.number, sort_key);
@@ -154,6 +158,7 @@ impl Pages {
             let edge = if span.backward { span.high } else { span.low };
             return Ok(Some((self.load(ctx)?.find(edge), 0)));
         }
+
         let edge = match (span.backward, span.low, span.high) {
             (false, FIRST, _) => 0,
             (false, low, _) => self.count_before(ctx, low)?,
@@ -164,6 +169,7 @@ impl Pages {
             let rank = edge.saturating_add(span.skip);
             return Ok((rank < directory.live()).then(|| directory.select(rank)));
         }
+
         let Some(rank) = edge.checked_sub(span.skip).and_then(|rank| rank.checked_sub(1)) else { return Ok(None) };
         let (at, before) = directory.select(rank);
         Ok(Some((at, u64::from(directory.get(at).1.live) - 1 - before)))
@@ -186,6 +192,7 @@ impl Pages {
             let from = self.keys.entry(page.number, low);
             let to = self.keys.entry(page.number, max(low, high));
             let mut walk = ctx.elements(&from, &to, span.backward)?;
+
             while left > 0
                 && let Some((key, value)) = walk.next()?
             {
@@ -199,6 +206,7 @@ impl Pages {
                 }
                 left -= 1;
             }
+
             let next = if span.backward {
                 directory.previous(at).filter(|&before| directory.get(before).0 > span.low)
             } else {
@@ -238,6 +246,7 @@ impl Pages {
                 return Ok(entries);
             }
         }
+
         let mut found = Vec::new();
         self.walk(ctx, Span::ranks(0, count, from_end), &mut |score, name| {
             found.push((score, name.to_vec()));
@@ -257,6 +266,7 @@ impl Pages {
         if directory.get(at).1.live >= live_max {
             at = self.split(ctx, at, &sort_key)?;
         }
+
         let page = self.directory().get(at).1;
         ctx.set_element(&self.keys.entry(page.number, &sort_key), Some(format::long(name)));
         self.set(ctx, at, Page { live: page.live + 1, ..page });
@@ -312,6 +322,7 @@ impl Pages {
         while let Some((key, value)) = walk.next()? {
             found.push((format::sort_key_of(key).to_vec(), value.to_vec()));
         }
+
         if found.len() != page.live as usize {
             return Err(damaged("a fence counts what its page has not").into());
         }
@@ -326,6 +337,7 @@ impl Pages {
         let last = &entries[entries.len() - 1].0;
         let number = self.new_page()?;
         let new = Page { number, live: 0, dead: 0 };
+
         if sort_key < &first[..] {
             self.insert_fence(ctx, at, first, new);
         } else if sort_key > &last[..] {
@@ -368,6 +380,7 @@ impl Pages {
             self.remove_from(ctx, at, page, here)?;
             rest = others;
         }
+
         for (_, name) in entries {
             ctx.delete_element(&self.keys.member(name));
         }
@@ -382,6 +395,7 @@ impl Pages {
             self.vacate(ctx, page.number, FIRST);
             return self.empty(ctx, at);
         }
+
         for sort_key in sort_keys {
             ctx.delete_element(&self.keys.entry(page.number, sort_key));
         }
@@ -390,6 +404,7 @@ impl Pages {
                 open.remove(sort_key);
             }
         }
+
         let page = Page { live, dead: page.dead + gone, ..page };
         if live <= SPARSE && self.join(ctx, at, page)? {
             return Ok(());
@@ -398,6 +413,7 @@ impl Pages {
             self.set(ctx, at, page);
             return Ok(());
         }
+
         let entries = self.read(ctx, at, page)?;
         self.vacate(ctx, page.number, FIRST);
         let number = self.new_page()?;
@@ -414,6 +430,7 @@ impl Pages {
         if next.live + page.live > LIVE_MAX / 2 {
             return Ok(false);
         }
+
         let end = directory.get(at).0.to_vec();
         let entries = self.read(ctx, at, page)?;
         self.vacate(ctx, page.number, FIRST);

@@ -44,6 +44,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         }
         return Ok(());
     };
+
     let len = zset.len();
     let Some(count) = count else {
         return zset.walk(Span::ranks(chances.below(len), 1, false), &mut |_, name| out.bulk(name));
@@ -59,10 +60,12 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         }
         return Ok(());
     }
+
     out.array(entries_len(told.min(len) as usize, with_scores, out.protocol));
     if told >= len {
         return zset.walk(Span::ALL, &mut |score, name| reply_entry(score, name, with_scores, out));
     }
+
     let ranks = distinct(&mut chances, told, len);
     if told > len / PICK_STEPS {
         let mut rank = 0;
@@ -74,6 +77,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
             rank += 1;
         });
     }
+
     for rank in ranks {
         zset.walk(Span::ranks(rank, 1, false), &mut |score, name| reply_entry(score, name, with_scores, out))?;
     }
@@ -101,6 +105,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut count = 0;
     let mut found = Encoder::new(Protocol::Resp2);
     let bytes_max = ctx.collected().scan_bytes_max();
+
     if let Some(zset) = Zset::open(ctx, args[1])? {
         let options = ScanOptions::parse(&args[3..], Kind::Zset)?;
         let mut last = None;
@@ -124,6 +129,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             next = i64::from(zset.scan(cursor, options.count, &mut visit)?);
         }
     }
+
     out.array(2);
     out.bulk_integer(next);
     out.array(count);

@@ -105,12 +105,14 @@ fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Q
             _ => return Err(Failure::SYNTAX),
         }
     }
+
     let by = options.by.unwrap_or(By::Rank);
     if limit.1 != -1 && by == By::Rank {
         return Err(Failure::Text(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
+
     if options.with_scores && by == By::Name {
         return Err(Failure::Text("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
     }
@@ -135,6 +137,7 @@ fn range(ctx: &mut Ctx<'_>, args: &[&[u8]], by: Option<By>, backward: Option<boo
             reply_entry(score, name, options.with_scores, &mut found);
         })?;
     }
+
     out.array(entries_len(count, options.with_scores, out.protocol));
     out.raw(found.bytes());
     Ok(())

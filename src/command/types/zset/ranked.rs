@@ -42,6 +42,7 @@ impl Ranked {
             let Some(first) = ctx.nth_element(&from, &to, span.backward, span.skip) else { return Ok(()) };
             if span.backward { to = [first, vec![0]].concat() } else { from = first }
         }
+
         let mut walk = ctx.elements(&from, &to, span.backward)?;
         for _ in 0..span.limit {
             let Some((key, value)) = walk.next()? else { break };
@@ -87,6 +88,7 @@ impl Ranked {
                 ctx.delete_element(&key_of(entry));
             }
         }
+
         for entries in entries.chunks(TOGETHER) {
             let members: Vec<_> = entries.iter().map(|(_, name)| self.keys.member(name)).collect();
             ctx.warm_elements(&members);

@@ -75,6 +75,7 @@ fn zrank(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -
         [_] => return Err(Failure::SYNTAX),
         _ => return Err(Failure::arity(ctx.command)),
     };
+
     let mut found = None;
     if let Some(mut zset) = Zset::open(ctx, args[1])?
         && let Some(score) = zset.score(args[2])?
@@ -82,6 +83,7 @@ fn zrank(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -
         let before = zset.rank(score, args[2])?;
         found = Some((if from_end { zset.len() - 1 - before } else { before }, score));
     }
+
     match (found, with_score) {
         (None, false) => out.null(),
         (None, true) => out.null_array(),

@@ -88,6 +88,7 @@ fn zpop(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) ->
         count => pop(ctx, args[1], from_end, count.unwrap_or(1))?,
     };
     let popped = popped.unwrap_or_default();
+
     match popped.first() {
         // Without a count, the reply is the member and its score in both protocols.
         Some((score, name)) if count.is_none() => {

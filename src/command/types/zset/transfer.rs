@@ -31,12 +31,14 @@ pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
         }
         return zset.put();
     }
+
     // The first part is written whole, in order. Adding 0 turns -0 into 0, so that equal numbers have equal bytes.
     let mut entries: Vec<(f64, &[u8])> = parts.scored().map(|(score, member)| (score + 0.0, member)).collect();
     entries.sort_unstable_by(|a, b| a.1.cmp(b.1));
     if entries.windows(2).any(|pair| pair[0].1 == pair[1].1) {
         return Err(TWICE);
     }
+
     entries.sort_by(|a, b| a.0.total_cmp(&b.0));
     zset.fill(&entries)?;
     zset.put()

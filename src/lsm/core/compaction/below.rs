@@ -59,6 +59,7 @@ fn base_in<E: Env>(table: &Arc<Table<E>>, key: &[u8], seq: SeqNum) -> Result<Opt
     while iter.valid() && iter.key() == key && iter.tag().kind().is_merge() {
         iter.next()?;
     }
+
     if !iter.valid() || iter.key() != key {
         return Ok(None);
     }

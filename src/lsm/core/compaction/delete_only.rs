@@ -50,6 +50,7 @@ fn is_expired<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Arc<Table<E
     let info = table.info();
     let mut below = level + 1..of.version.levels().len();
     let is_older = |other: &Arc<Table<E>>| other.info().seq_max < info.seq_max && other.info().meets(info);
+
     // Operands in other tables need the expiry time of their base, so keep the table if there are merges.
     let has_expired = of.tree.merged_by().is_none()
         && expiries.last <= oldest.time

@@ -62,6 +62,7 @@ impl<E: Env> Core<E> {
             tables: compaction.inputs().count(),
             bytes: compaction.inputs().map(|(_, table)| table.info().file_bytes).sum(),
         });
+
         let compacted = self.run_compaction(compaction, begun);
         planted!(self.env, "event_end_forgotten" => if compaction.work != Work::Rewrite {
             return compacted.map(|_| ());
@@ -121,6 +122,7 @@ impl<E: Env> Core<E> {
             }
             Ok(filtered_after)
         });
+
         let Outputs { done, numbers, is_cold, values, .. } = outputs;
         let filtered_after = match written {
             Ok(filtered_after) => filtered_after,
@@ -133,12 +135,14 @@ impl<E: Env> Core<E> {
                 return Err(error);
             }
         };
+
         let values = values.into_files();
         let bytes: u64 = done.iter().map(|table| table.info().file_bytes).sum::<u64>()
             + values.iter().map(|file| file.info().file_bytes).sum::<u64>();
         let read: u64 = compaction.inputs().map(|(_, table)| table.info().file_bytes).sum();
         let added = done.into_iter().map(|table| (compaction.output_level, table)).collect();
         let obsolete: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
+
         // If the installation fails, the MANIFEST may still name the outputs. Keep both outputs and inputs then.
         planted!(self.env, "cold_tables_removed_early" => {
             let cold = obsolete.iter().filter(|table| table.info().is_cold);
@@ -148,6 +152,7 @@ impl<E: Env> Core<E> {
         if !self.install(change, |state| state.obsolete.extend(obsolete))? {
             return Ok(Compacted::default());
         }
+
         self.counters.compactions.add(1);
         self.counters.compaction_bytes_read.add(read);
         self.counters.compaction_bytes_written.add(bytes);
@@ -286,6 +291,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         let filter = self.options.compaction_filter.clone();
         let after = core.snapshots.newest();
         let filtering = filter.map(|filter| Filtering { filter, level: compaction.output_level, after });
+
         // Without merges there is no need to keep the memtables alive.
         let current = compaction.tree.merged_by().map(|_| compaction.tree.current());
         let merger = compaction.tree.merger();
@@ -299,12 +305,14 @@ impl<'a, E: Env> Outputs<'a, E> {
         let mut seen = 0u64;
         let mut written = 0u64;
         iter.seek_to_first()?;
+
         while iter.valid() {
             seen += 1;
             if seen.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
                 core.check_running()?;
                 core.env.yield_point();
             }
+
             let key = iter.key();
             let bottom = || {
                 planted!(core.env, "compaction_drops_tombstone_early" => return true);
@@ -316,6 +324,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             })?;
             iter.next()?;
         }
+
         let has_filtered = rewrite.finish(|entry| {
             written += 1;
             self.add(entry)
@@ -324,6 +333,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         if self.builder.is_none() && !self.fragments.is_empty() {
             self.builder(&[])?;
         }
+
         self.finish_table(None)?;
         core.counters.compaction_entries_dropped.add(seen - written);
         Ok(has_filtered.then_some(after))
@@ -338,6 +348,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             self.last_key.clear();
             self.last_key.extend_from_slice(key);
         }
+
         self.builder(key)?;
         let Outputs { core, done, builder, values, pace, hidden, .. } = self;
         let builder = builder.as_mut().expect("made above");
@@ -399,6 +410,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             // Its picker has bounded the output. Parts of it might be small again, and be merged without end.
             return Ok(());
         }
+
         self.split_up_to(Some(key))?;
         let passes_end = self.passes_end(key);
         let Some(builder) = &self.builder else { return Ok(()) };
@@ -462,6 +474,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         if is_cut {
             core.env.reached("lsm.range_tombstone_cut");
         }
+
         let written = TableInfo { is_cold: self.is_cold, ..core.finish_table(builder)? };
         let table = core.open_table(&written)?;
         assert_eq!(*table.info(), written, "a table reads as it was written");

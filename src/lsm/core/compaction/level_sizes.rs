@@ -53,6 +53,7 @@ impl LevelSizes {
             base -= 1;
             size /= options.level_size_multiplier;
         }
+
         // Keep a minimal size, or each compaction of level 0 would overfill the level many times.
         let smallest = options.level_bytes_base / options.level_size_multiplier;
         let part = |above: u32| largest / options.level_size_multiplier.saturating_pow(above);

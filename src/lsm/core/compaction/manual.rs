@@ -90,6 +90,7 @@ impl<E: Env> Core<E> {
                 Some(picked.rewriting())
             })?;
         }
+
         let version = Arc::clone(&tree.current().version);
         let is_dirty = self.dirty(tree);
         let dirty = version.levels()[last].iter().filter(|table| is_dirty(table.info()));
@@ -103,6 +104,7 @@ impl<E: Env> Core<E> {
                 )
             })?;
         }
+
         // This loop ends, because each round moves values to a new file without garbage and with the current key.
         let urgency = Urgency::Asked { key_id: self.key_id() };
         let with_garbage = |version: &Arc<Version<E>>| {
@@ -136,6 +138,7 @@ impl<E: Env> Core<E> {
         if self.log.segments().iter().all(|segment| segment.key_id == self.key_id()) {
             return Ok(());
         }
+
         // The log position of the last flush may lie in such a segment, although no later record is needed. Advance it.
         self.run_as_leader(|leader| {
             self.check_running()?;
@@ -150,6 +153,7 @@ impl<E: Env> Core<E> {
             let wal_lsn = Some(needed.lsn);
             self.commit_edit(&mut manifest, &VersionEdit { last_seq, wal_lsn, ..VersionEdit::default() }, |_| {})
         })?;
+
         self.truncate_log()?;
         self.env.reached("lsm.key_rotated");
         Ok(())
@@ -188,6 +192,7 @@ impl<E: Env> Core<E> {
                 picker::build(of, level, meant, busy).into()
             })?;
         }
+
         let version = Arc::clone(&tree.current().version);
         let is_dirty = self.dirty(tree);
         let dirty = version.levels()[last].iter();
@@ -260,6 +265,7 @@ impl<E: Env> Core<E> {
             self.check_going(&state)?;
             self.progress.wait(&mut state);
         }
+
         state.manual = true;
         let claimed = loop {
             if let Err(error) = self.check_going(&state) {
@@ -272,15 +278,18 @@ impl<E: Env> Core<E> {
                 Claim::Busy => self.progress.wait(&mut state),
             }
         };
+
         state.manual = false;
         if let Ok(Some(compaction)) = &claimed {
             self.reserve_inputs(&mut state, compaction);
         }
+
         self.work.notify_all();
         self.progress.notify_all();
         drop(state);
         let Some(compaction) = claimed? else { return Ok(false) };
         self.env.reached("lsm.compaction_range");
+
         // Rewrite instead of moving, to remove hidden entries.
         let compaction = compaction.rewriting().because(CompactionReason::Asked);
         let (state, result) = self.compact_reserved(&compaction);

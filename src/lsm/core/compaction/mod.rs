@@ -81,11 +81,13 @@ impl Retention {
             self.key.clear();
             self.key.extend_from_slice(key);
         }
+
         self.stripe = Some(stripe);
         if self.covers.get_mut(stripe).is_some_and(|cover| cover.over(key) >= tag.seq()) {
             self.open = false;
             return RetainDecision::Hidden;
         }
+
         self.open = tag.kind().is_merge();
         if tag.kind() == ValueKind::Delete && stripe == 0 && bottom() {
             RetainDecision::Done

@@ -69,6 +69,7 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
         let is_garbage_low = if level == 0 { !deletes_much([table]) } else { !hides };
         is_garbage_low && info.ranges.is_none() && table.expiries().is_none()
     };
+
     options.compaction_style == CompactionStyle::Leveled
         && (0..version.levels().len() - 1).all(|level| shape.score(level) < 1.0)
         && version.tables().all(stays)
@@ -88,18 +89,22 @@ pub(in crate::lsm) fn pick<E: Env>(
     if let Some(spent) = spent.or_else(|| trees.iter().find_map(|of| delete_only::pick_mostly(of, busy, oldest))) {
         return Some(spent);
     }
+
     // This comes before the levels, which under steady writes always have work.
     if let Some(freeing) = trees.iter().find_map(|of| garbage::pick(of, busy, oldest, room)) {
         return Some(freeing);
     }
+
     let is_tiered = |of: &&PickerInput<'_, E>| of.options.compaction_style == CompactionStyle::Tiered;
     if let Some(merging) = trees.iter().filter(is_tiered).find_map(|of| tiered::pick(of, busy)) {
         return Some(merging);
     }
+
     let mut levels: Vec<(f64, usize, &PickerInput<'_, E>)> = Vec::new();
     for of in trees.iter().filter(|of| !is_tiered(of)) {
         levels.extend((0..of.version.levels().len() - 1).map(|level| (of.shape.score(level), level, of)));
     }
+
     levels.retain(|(score, ..)| *score >= 1.0);
     // The sort is stable: among equals the upper level and the older keyspace win.
     levels.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
@@ -390,11 +395,13 @@ pub(in crate::lsm) fn build<E: Env>(
     if inputs().any(|table| busy.has(table.info().file_no)) || busy.writes(of.tree.id, output_level, inputs()) {
         return None;
     }
+
     let is_top = level == 0;
     planted!(of.env, "range_splits_level_0" => let is_top = false);
     if is_top {
         check_newer_stays(version, &upper);
     }
+
     let upper = (level, upper);
     let movable = lower.is_empty() && may_move(of, std::slice::from_ref(&upper), output_level);
     let inputs = [upper, (output_level, lower)].into_iter().filter(|(_, tables)| !tables.is_empty()).collect();

@@ -143,6 +143,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             tag = Tag::new(tag.seq(), ValueKind::Delete);
             value = &[];
         }
+
         let decision = self.retention.judge(key, tag, || bottom);
         let same_key = key == self.run.key;
         let same_stripe = stripe == self.run.stripe;
@@ -152,6 +153,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             planted!(self.env, "merge_run_cut_taken_for_whole" => let same_key = same_key && !is_long);
             self.end_run(same_key, out)?;
         }
+
         match (decision, tag.kind()) {
             (RetainDecision::Hidden, _) => return Ok(()),
             (_, kind) if kind.is_merge() => {
@@ -174,6 +176,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             }
             _ => {}
         }
+
         match expired {
             Some(expired) if self.has_newer(key) => {
                 out((key, Tag::new(tag.seq(), ValueKind::Expired), &ttl::format::with_time(expired, &[])))
@@ -199,6 +202,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         if tag.kind() == ValueKind::Delete || tag.kind().is_merge() {
             return out(entry);
         }
+
         let (before, rest) = value.split_at(if expires(tag) { EXPIRY_BYTES } else { 0 });
         let loaded = if tag.kind().is_ref() { Some(self.load(key, tag, value)?) } else { None };
         let verdict = filtering.judge(key, loaded.as_deref().unwrap_or(rest), before.len());
@@ -231,6 +235,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         if run.is_empty() || !run.iter().all(|operand| operand.goes_with(expiry)) {
             return Ok(false);
         }
+
         let loaded = if tag.kind().is_ref() { Some(self.load(key, tag, stored)?) } else { None };
         let operands: Vec<&[u8]> = run.iter().rev().map(|operand| &operand.value[..]).collect();
         let merged = self.merger.try_full(key, Some(loaded.as_deref().unwrap_or(value)), &operands);
@@ -256,6 +261,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             }
             return Ok(());
         }
+
         let count = self.run.operands.len();
         // If an older version follows, it may expire at any time.
         let below = if older { Expiry::until(u64::MAX) } else { (self.below)(&self.run.key, &self.run.operands) };
@@ -266,6 +272,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         if parts.len() < count {
             self.env.reached("lsm.merge_partial");
         }
+
         parts.reverse();
         self.run.operands = parts;
         self.run.write(out)

@@ -36,6 +36,7 @@ pub(in crate::lsm) fn fit<E: Env>(
     if compaction.work != Work::Rewrite {
         return Some(compaction);
     }
+
     let needed = compaction.input_bytes();
     if compaction.reason == CompactionReason::Small && is_merge_of_pieces(&compaction, room_bytes) {
         return None;
@@ -52,6 +53,7 @@ pub(in crate::lsm) fn fit<E: Env>(
     if busy.input_bytes().is_some() {
         return None;
     }
+
     // Without a smaller step it runs as it is. Its outputs lack the garbage, so they may fit after all.
     let step = first_step(&of, &compaction, busy, room_bytes).map(|step| step.rewriting().because(compaction.reason));
     if step.is_some() {
@@ -77,6 +79,7 @@ fn first_step<E: Env>(
     if of.options.compaction_style == CompactionStyle::Tiered || *level == compaction.output_level {
         return None;
     }
+
     let overlaps_several =
         |compaction: &Compaction<E>| compaction.inputs.get(1).is_some_and(|(_, lower)| lower.len() > 1);
     if *level > 0 {
@@ -89,6 +92,7 @@ fn first_step<E: Env>(
     if smaller.input_bytes() <= room_bytes || !overlaps_several(&smaller) || smaller.output_level == 1 {
         return Some(smaller);
     }
+
     // All levels between level 0 and its output level are empty, and no other compaction runs.
     Some(Compaction { splits: true, ..of.compaction(vec![(0, oldest)], smaller.output_level - 1, Work::Rewrite) })
 }

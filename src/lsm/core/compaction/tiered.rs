@@ -54,6 +54,7 @@ fn runs<E: Env>(version: &Version<E>, busy: &RunningCompactions<E>) -> Vec<Sorte
         }
         oldest = oldest.min(table.info().seq_min);
     }
+
     let levels = version.levels().iter().enumerate().skip(1).filter(|(_, tables)| !tables.is_empty());
     runs.extend(levels.map(|(level, tables)| (level, tables.clone())));
     let run = |(level, tables): Inputs<E>| {
@@ -76,6 +77,7 @@ pub(super) fn pick<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>
     if runs.len() < alike_min {
         return None;
     }
+
     let sizes: Vec<u64> = runs.iter().map(|run| run.bytes).collect();
     let free = |picked: &Range<usize>| !runs[picked.clone()].iter().any(|run| run.is_busy);
     let mut picked = choices(&sizes, alike_min, runs_max).find(free)?;
@@ -86,11 +88,13 @@ pub(super) fn pick<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>
         if output_level > 0 && busy.writes(of.tree.id, output_level, tables) {
             return None;
         }
+
         let compaction = merging(of, &runs[picked.clone()], output_level);
         // Runs within level 0 cannot move: they already form one run with the next one, or wait for it.
         if compaction.work == Work::Rewrite || output_level > 0 {
             return Some(compaction);
         }
+
         picked.end += 1;
         if !free(&picked) {
             return None;

@@ -76,6 +76,7 @@ impl<E: Env> HeldLocks<E> {
             self.bytes += key.key.len() + LOCK_BYTES;
             self.trees.entry(tree.id).or_insert_with(|| Arc::clone(tree));
         }
+
         let read = before.and_then(|held| held.read);
         self.held.insert(Arc::clone(&key), Held { mode, read });
         self.log.push(Change { key, before });

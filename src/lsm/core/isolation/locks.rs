@@ -155,6 +155,7 @@ impl<E: Env> LockTable<E> {
             }
             enqueue(&mut stripe, key, me, mode, Arc::clone(&wake));
         }
+
         waiting.insert(me, Arc::clone(key));
         if self.closes_a_circle(&waiting, me) {
             waiting.remove(&me);
@@ -167,6 +168,7 @@ impl<E: Env> LockTable<E> {
                 "{shown} is locked by transactions that wait for this one; roll it back and run it again"
             )));
         }
+
         let mut stripe = self.stripe(key);
         drop(waiting);
         while !holds(&stripe, me, key, mode) {
@@ -239,6 +241,7 @@ impl<E: Env> LockTable<E> {
             }
             None => lock.holders.retain(|(holder, _)| *holder != me),
         }
+
         lock.give_on();
         if lock.holders.is_empty() && lock.queue.is_empty() {
             stripe.remove(key);

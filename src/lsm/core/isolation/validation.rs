@@ -104,6 +104,7 @@ impl<E: Env> Validation<E> {
         if core.visible() == self.since {
             return Ok(());
         }
+
         for (tree, ranges) in self.reads.trees.values() {
             let look = ChangeScan { core, tree, current: tree.current(), since: self.since };
             for (low, edge) in ranges.iter() {
@@ -171,6 +172,7 @@ impl<E: Env> ChangeScan<'_, E> {
             self.core.env.reached("txn.conflict_range");
             return Err(conflict(low, self.tree));
         }
+
         let mut iter = self.newer_entries(low, edge);
         iter.seek(low, Tag::seek(SeqNum::MAX))?;
         while iter.valid() && edge.holds(iter.key()) {
@@ -195,6 +197,7 @@ impl<E: Env> ChangeScan<'_, E> {
                 return Ok(newest);
             }
         }
+
         for (_, table) in self.tables().filter(|(_, table)| table.info().covers(key)) {
             let entry = table.get(key, SeqNum::MAX)?.map_or(SeqNum(0), |(tag, _)| tag.seq());
             let newest = entry.max(table.cover(key, covered_at));
@@ -216,6 +219,7 @@ impl<E: Env> ChangeScan<'_, E> {
                 _ => lower.entry(level).or_default().push(Arc::clone(table)),
             }
         }
+
         for tables in lower.into_values() {
             children.push(Box::new(LevelIterator::new(tables, true)));
         }

@@ -14,10 +14,12 @@ impl Statistics {
             let all = self.table_bytes() as f64 / MIB;
             writeln!(f, "directories: {:.2} MiB in the engine's, {cold:.2} MiB in the cold one", all - cold)?;
         }
+
         for KeyStatistics { key, tables, log_segments } in self.keys.iter().filter(|_| self.is_encrypted()) {
             let key = if *key == 0 { "not encrypted".to_owned() } else { format!("encrypted with key {key}") };
             writeln!(f, "{key}: {tables} tables, {log_segments} segments of the log")?;
         }
+
         if self.value_files > 0 {
             let live = self.value_bytes as f64 / MIB;
             let garbage = self.value_garbage_bytes as f64 / MIB;
@@ -44,6 +46,7 @@ impl Statistics {
                 level.write_amplification()
             )?;
         }
+
         self.show_files(f)?;
         let memtables = (self.memtable_bytes + self.immutable_memtable_bytes) as f64 / MIB;
         writeln!(f, "memtables: {} with {memtables:.2} MiB", 1 + self.immutable_memtables)
@@ -59,6 +62,7 @@ impl Statistics {
             self.write_groups,
             self.write_bytes as f64 / MIB
         )?;
+
         writeln!(
             f,
             "stalls: {} slowed by {:?}, {} stopped for {:?}",
@@ -89,6 +93,7 @@ impl Statistics {
             self.table_read_bytes as f64 / MIB,
             self.table_reads
         )?;
+
         writeln!(
             f,
             "filters: {} lookups saved, {} in vain ({:.2}%)",
@@ -96,6 +101,7 @@ impl Statistics {
             self.filter_misses,
             100.0 * self.filter_false_positive_rate()
         )?;
+
         writeln!(
             f,
             "memory: {:.2} MiB; cache {:.2} of {:.2}, indexes and filters {:.2}",
@@ -119,6 +125,7 @@ impl fmt::Display for Statistics {
             self.wal.bytes as f64 / MIB,
             self.wal.syncs
         )?;
+
         self.latencies.fmt(f)?;
         write!(
             f,
@@ -127,6 +134,7 @@ impl fmt::Display for Statistics {
             self.space_amplification(),
             self.read_amplification()
         )?;
+
         match &self.background_error {
             Some(error) => write!(f, "\nbackground error: {error}"),
             None => Ok(()),

@@ -129,6 +129,7 @@ impl<'a> LogRecords<'a> {
         if first == 0 || first.checked_add(u64::from(count)).is_none_or(|end| end > SeqNum::MAX.0) {
             return Err("log record with a sequence number out of range");
         }
+
         let rest = decoder.rest();
         let mut operations = Operations::new(rest);
         for _ in 0..count {
@@ -137,6 +138,7 @@ impl<'a> LogRecords<'a> {
                 return Err("operation with no time at which its value expires, or at which it was committed");
             }
         }
+
         let operations = &rest[..operations.position()];
         let end = self.at + RECORD_HEADER_BYTES + operations.len();
         Ok((self.at..end, Record { first: SeqNum(first), count, operations }))
@@ -192,6 +194,7 @@ impl<'a> Operations<'a> {
         if key.len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
             return Err("operation with a key or value over its limit");
         }
+
         if kind == ValueKind::RangeDelete && (value.len() > KEY_BYTES_MAX || !ends_behind(value, key)) {
             return Err("range delete with an end over its limit or not behind its begin");
         }

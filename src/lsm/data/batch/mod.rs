@@ -118,6 +118,7 @@ impl WriteBatch {
             self.refused.get_or_insert(error);
             return;
         }
+
         if operation.kind == ValueKind::Merge && !self.merged.contains(&operation.keyspace) {
             self.merged.push(operation.keyspace);
         }
@@ -147,6 +148,7 @@ impl WriteBatch {
                 "a range from a key of {key} bytes to one of {value} bytes (at most {KEY_BYTES_MAX} each)"
             ));
         }
+
         Error::invalid_argument(format_args!(
             "a key of {key} bytes (at most {KEY_BYTES_MAX}) with a value of {value} bytes (at most {VALUE_BYTES_MAX}) \
              in a batch of {} bytes (at most {BYTES_MAX}) and {} operations (at most {BATCH_OPERATIONS_MAX})",
@@ -240,6 +242,7 @@ impl WriteBatch {
                 _ => timed.push(operation),
             }
         }
+
         timed.accepted()?;
         *self = timed;
         Ok(())

@@ -161,6 +161,7 @@ impl MergingIterator {
         if others.is_empty() {
             return;
         }
+
         let key = children[first.child].key();
         let shared = others.iter().fold(key.len(), |len, other| common_len(&key[..len], children[other.child].key()));
         prefix.extend_from_slice(&key[..shared.saturating_sub(SLACK_BYTES)]);
@@ -207,6 +208,7 @@ impl MergingIterator {
                 self.heap.push(HeapEntry { head: 0, tag, key_len: 0, child: number });
             }
         }
+
         self.choose_prefix();
         for at in (0..self.heap.len() / 2).rev() {
             self.sift_down(at);
@@ -223,6 +225,7 @@ impl MergingIterator {
         if self.backward != backward {
             return self.turn(current, backward);
         }
+
         let child = &mut self.children[current];
         let moved = if backward { child.prev() } else { child.next() };
         if let Err(error) = moved {
@@ -230,6 +233,7 @@ impl MergingIterator {
             self.error = Some(error.clone());
             return Err(error);
         }
+
         let is_alone = self.heap.len() == 1;
         match self.children[current].peek() {
             None => {
@@ -429,6 +433,7 @@ mod tests {
             assert_eq!(merging.key(), key(number));
             merging.next().unwrap();
         }
+
         merging.seek_to_last().unwrap();
         for number in (0..3000).rev() {
             assert_eq!(merging.key(), key(number));

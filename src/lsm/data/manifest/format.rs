@@ -140,12 +140,14 @@ impl VersionEdit {
             (13, self.clock),
             (20, self.settled.map(|seq| seq.0)),
         ];
+
         for (tag, value) in scalars {
             if let Some(value) = value {
                 out.push(tag);
                 put_varint(out, value);
             }
         }
+
         for (at, tree) in self.trees.iter().enumerate() {
             tree.encode(out, at == 0);
         }
@@ -271,6 +273,7 @@ impl TreeEdit {
         if self.dropped {
             out.push(8);
         }
+
         if let Some(seq) = self.flushed {
             out.push(9);
             put_varint(out, seq.0);
@@ -279,27 +282,32 @@ impl TreeEdit {
             out.push(11);
             put_slice(out, name.as_bytes());
         }
+
         for (level, file_no) in &self.removed {
             out.push(4);
             put_varint(out, *level as u64);
             put_varint(out, *file_no);
         }
+
         for file in &self.values {
             out.push(16);
             for value in [file.file_no, file.file_bytes, file.records] {
                 put_varint(out, value);
             }
         }
+
         for (level, info) in &self.added {
             out.push(5);
             put_varint(out, *level as u64);
             for value in [info.file_no, info.file_bytes, info.entries, info.tombstones, info.raw_bytes] {
                 put_varint(out, value);
             }
+
             for (key, tag) in [&info.smallest, &info.largest] {
                 put_slice(out, key);
                 put_u64(out, tag.to_u64());
             }
+
             put_varint(out, info.seq_min.0);
             put_varint(out, info.seq_max.0);
             if let Some(ranges) = &info.ranges {
@@ -308,6 +316,7 @@ impl TreeEdit {
                 put_slice(out, &ranges.begin);
                 put_slice(out, &ranges.end);
             }
+
             if info.key_id != 0 {
                 out.push(14);
                 put_varint(out, info.key_id.into());
@@ -401,6 +410,7 @@ pub fn put_record(out: &mut Vec<u8>, file_no: u64, offset: u64, edit: &VersionEd
         let tag = key.seal(offset, &[], &mut payload);
         payload.extend_from_slice(&tag);
     }
+
     let mut header = Vec::with_capacity(RECORD_HEADER_BYTES);
     put_u32(&mut header, crc32(&[], &[&payload]));
     put_u32(&mut header, u32::try_from(payload.len()).expect("a version edit over 4 GiB"));
@@ -507,12 +517,14 @@ pub fn decode_file(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Result<
     if header.encrypted != key.is_some() {
         return Err((8, "manifest that is encrypted, read without its key, or the other way round"));
     }
+
     let mut edits = Vec::new();
     let mut at = header.end();
     while let Some((payload, next)) = record_at(bytes, file_no, at) {
         edits.push(decode_payload(payload, at as u64, header.version, key).map_err(|what| (at as u64, what))?);
         at = next;
     }
+
     if edits.is_empty() {
         return Err((at as u64, "manifest without its first record"));
     }
@@ -542,6 +554,7 @@ pub fn parts(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Vec<Part> {
     if let Err((_, what)) = key_header(bytes, file_no) {
         parts.push(part(0, bytes.len().min(begin), Err(what)));
     }
+
     let version = FileHeader::decode(bytes, file_no).map_or(VERSION, |header| header.version);
     let mut at = begin;
     let mut bad_from = begin;
@@ -559,6 +572,7 @@ pub fn parts(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Vec<Part> {
         at = next;
         bad_from = next;
     }
+
     if bad_from < bytes.len() {
         parts.push(part(bad_from, bytes.len(), Err(what)));
     }
@@ -613,6 +627,7 @@ mod tests {
             key_id: 0,
             values: Vec::new(),
         };
+
         let ranges = RangeInfo { count: 2, begin: b"0".to_vec(), end: vec![] };
         let values = vec![ValueUse { file_no: number, records: 2, bytes: 300 }];
         let with_ranges =
@@ -624,6 +639,7 @@ mod tests {
             values: vec![ValueFileInfo { file_no: number, file_bytes: 4096, records: 2 }],
             ..TreeEdit::default()
         };
+
         let merge_operator = Some("aidb.max".into());
         let created = TreeEdit { keyspace: 1, created: Some("events".into()), merge_operator, ..TreeEdit::default() };
         let dropped = TreeEdit { keyspace: 1, dropped: true, ..TreeEdit::default() };

@@ -96,6 +96,7 @@ impl<E: Env> Manifest<E> {
             let current = written.map_err(|error| Error::io("replace", &current, error))?;
             sync_dir(env, dir).map(|()| current)
         });
+
         let current = current.inspect_err(|_| {
             // If this fails, the next open removes the file.
             let _ = env.disk().remove(&path);
@@ -196,6 +197,7 @@ impl<E: Env> Manifest<E> {
             self.is_spoilt = !self.has_failed();
             return Err(error);
         }
+
         if let Err(error) = self.sync_records() {
             return Err(self.fail(Error::io("sync", &self.path, error)));
         }

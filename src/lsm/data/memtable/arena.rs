@@ -97,6 +97,7 @@ impl Arena {
             free_bytes: 0,
             next_chunk_bytes: CHUNK_BYTES_MIN,
         };
+
         Arena {
             directory: AtomicPtr::new(null_mut()),
             chunks: UnsafeCell::new(chunks),
@@ -143,6 +144,7 @@ impl Arena {
                 self.bytes.0.store(self.bytes() + bytes, Ordering::Relaxed);
                 return (number << OFFSET_BITS, start);
             }
+
             let (number, start) = self.new_chunk(chunks, chunk_bytes);
             chunks.shared = number;
             chunks.shared_start = start.as_ptr();
@@ -150,6 +152,7 @@ impl Arena {
             chunks.free_bytes = chunk_bytes;
             gap = 0;
         }
+
         self.bytes.0.store(self.bytes() + gap + bytes, Ordering::Relaxed);
         // SAFETY: `gap + bytes` is at most `free_bytes`, so both sums stay within the chunk or one past its end.
         let start = unsafe { chunks.free.add(gap) };
@@ -186,6 +189,7 @@ impl Arena {
         if number >= chunks.directory_len {
             self.grow_directory(chunks);
         }
+
         // SAFETY: the directory has room for `number`, and nobody reads that entry before this chunk is published.
         unsafe { self.directory.load(Ordering::Relaxed).add(number).write(chunk.as_ptr()) };
         (number as u32, chunk)
@@ -278,6 +282,7 @@ mod tests {
             unsafe { piece.as_ptr().write_bytes(round as u8, bytes) };
             pieces.push((address, piece, bytes, round as u8));
         }
+
         for (address, piece, bytes, fill) in pieces {
             // SAFETY: the address is this arena's.
             assert_eq!(unsafe { arena.at(address) }, piece.as_ptr());

@@ -189,11 +189,13 @@ impl SkipList {
                 // Prefetch the next node on the level below, in case the search continues there.
                 prefetch(self.following(before, level - 1));
             }
+
             // A node that was too far on the level above is too far here too.
             if after != known_after && !after.is_null() && self.compare(after, target).is_lt() {
                 before = after;
                 continue;
             }
+
             visit(level, before);
             if level == 0 {
                 return (before, after);
@@ -288,12 +290,14 @@ impl Memtable for SkipList {
             // Update the filter before the entry is linked, and so before a reader can look for it.
             filter.insert(key);
         }
+
         // SAFETY: `writing` is held.
         let node = unsafe { self.new_node(&target, value, height) };
         if height > self.height.load(Ordering::Relaxed) {
             // A reader that sees the new height before the links finds these levels empty.
             self.height.store(height, Ordering::Relaxed);
         }
+
         for level in 0..height {
             let before = self.link(writer.last[level], level);
             self.link(node, level).store(before.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -502,6 +506,7 @@ mod tests {
                             let (tag, value) = list.get(&key, SeqNum(number + 1)).expect("inserted before");
                             assert_eq!((tag.seq(), value), (SeqNum(number + 1), &value_of(&key, number + 1)[..]));
                         }
+
                         if rounds.is_multiple_of(256) {
                             let mut iter = list.iter();
                             iter.seek_to_first().unwrap();
@@ -517,6 +522,7 @@ mod tests {
                             }
                             assert!(seen >= done);
                         }
+
                         rounds += 1;
                         if done == ENTRIES {
                             return;
@@ -525,11 +531,13 @@ mod tests {
                 })
             })
             .collect();
+
         for number in 0..ENTRIES {
             let key = key_of(number);
             list.insert(&key, put(number + 1), &value_of(&key, number + 1));
             inserted.store(number as usize + 1, Ordering::Release);
         }
+
         for reader in readers {
             reader.join().unwrap();
         }

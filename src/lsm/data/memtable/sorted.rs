@@ -48,6 +48,7 @@ impl SortedBatch {
         if !batch.iter().all(|operation| fits(&operation)) {
             return Err(batch);
         }
+
         let first = batch.operation_at(0).key;
         let shared = batch.iter().fold(first.len(), |shared, operation| common_len(&first[..shared], operation.key));
         let position = |(number, (at, operation)): (usize, (usize, Operation<'_>))| OperationRef {
@@ -105,6 +106,7 @@ impl SortedBatch {
             Ordering::Greater => return high,
             Ordering::Equal => {}
         }
+
         let head = head_behind(key, self.shared);
         while low < high {
             let middle = low.midpoint(high);

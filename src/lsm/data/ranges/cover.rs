@@ -80,6 +80,7 @@ impl Cover {
             }
             all.newest = all.newest.max(span.newest);
         }
+
         self.low.clear();
         self.low.extend_from_slice(all.low);
         self.high.clear();
@@ -156,6 +157,7 @@ pub(in crate::lsm) fn uncovered(
         layers.extend(own);
         cursors.push((inner, above..layers.len(), rewritten));
     }
+
     let layers: Arc<[Layer]> = layers.into();
     let all = Arc::new(AtomicUsize::new(0));
     let wrap = |(inner, own, rewritten): (Box<dyn InternalIterator>, Range<usize>, Option<Arc<Rewritten>>)| {
@@ -238,6 +240,7 @@ impl Uncovered {
             return self.inner.prev();
         };
         let stretches = newer.under(own.newest);
+
         match index_of(stretches, key).map_err(|behind| stretches[..behind].last()) {
             Ok(_) => self.inner.prev(),
             // This tag sorts after all entries of that key.
@@ -392,6 +395,7 @@ mod tests {
             }
             if backward { cursor.prev() } else { cursor.next() }.unwrap();
         }
+
         if backward {
             found.reverse();
         }
@@ -406,12 +410,14 @@ mod tests {
             for number in 0..10_000 {
                 put(number, 1 + number);
             }
+
             delete(&memtable, 100..9_900, 10_001);
             put(20, 10_002);
             for backward in [false, true] {
                 let (found, moves) = shown(&memtable, 10_002, backward);
                 assert!(found.len() == 201 && moves < 201 + 20, "{moves} moves for {} entries", found.len());
             }
+
             for number in 5_000..5_003 {
                 put(number, number + 5_003);
             }
@@ -420,6 +426,7 @@ mod tests {
                 assert!(found.len() == 204 && moves < 204 + 40, "{moves} moves for {} entries", found.len());
                 assert_eq!(shown(&memtable, 10_000, backward).0.len(), 10_000, "an older reader sees them all");
             }
+
             put(101, 10_006);
             put(9_898, 10_007);
             for backward in [false, true] {
@@ -436,11 +443,13 @@ mod tests {
         for number in 0..10_000 {
             put(number, 1 + number);
         }
+
         delete(&memtable, 0..10_000, 10_001);
         // Write more keys than there are stretches, so that the entries between some of them are skipped one by one.
         for number in 0..100 {
             put(number * 100, 10_002 + number);
         }
+
         for part in 0..99 {
             let (low, high) = (key(part * 100), key(part * 100 + 1));
             let (mut cursor, moves) = walk(&memtable, 20_000, Limits { low: low.clone(), high: high.clone() });

@@ -64,6 +64,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Fragment>, &'static str> {
         }
         fragments.push(fragment);
     }
+
     if fragments.is_empty() || !decoder.is_empty() {
         return Err("range tombstones of another number than the block says");
     }
@@ -76,6 +77,7 @@ fn fragment(decoder: &mut Decoder<'_>) -> Result<Fragment, &'static str> {
     if !end.is_empty() && end <= begin {
         return Err("a range tombstone that ends before it begins");
     }
+
     let count = decoder.varint().ok_or("a range tombstone ends early")?;
     let mut seqs: Vec<SeqNum> = Vec::new();
     for _ in 0..count {
@@ -86,6 +88,7 @@ fn fragment(decoder: &mut Decoder<'_>) -> Result<Fragment, &'static str> {
         }
         seqs.push(seq);
     }
+
     if seqs.is_empty() {
         return Err("a range tombstone without a sequence number");
     }
@@ -134,6 +137,7 @@ mod tests {
             |fragments| fragments[0].seqs = vec![SeqNum(5), SeqNum(5)],
             |fragments| fragments[1].seqs = vec![SeqNum(0)],
         ];
+
         for (number, break_it) in breaks.iter().enumerate() {
             let mut broken = fragments();
             let mut bytes = Vec::new();

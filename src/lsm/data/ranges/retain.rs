@@ -38,6 +38,7 @@ impl Fragments {
             if seqs.is_empty() {
                 continue;
             }
+
             match kept.back_mut() {
                 Some(last) if last.end == begin && last.seqs == seqs => last.end = end.to_vec(),
                 _ => kept.push_back(Fragment { begin: begin.to_vec(), end: end.to_vec(), seqs }),

@@ -92,6 +92,7 @@ impl RangeTombstones {
         let mut nodes = vec![Vec::new(); 2 * leaves];
         let mut newest_first: Vec<&Tombstone> = all.iter().collect();
         newest_first.sort_unstable_by_key(|one| std::cmp::Reverse(one.seq));
+
         for one in newest_first {
             assert!(ends_behind(&one.end, &one.begin) && one.seq > SeqNum(0), "{one:?} covers nothing");
             let index_of = |key: &Arc<[u8]>| bounds.count_to(key) - 1;
@@ -110,6 +111,7 @@ impl RangeTombstones {
                 high /= 2;
             }
         }
+
         // From the root down.
         let mut newest: Vec<SeqNum> = nodes.iter().map(|seqs| seqs.first().copied().unwrap_or_default()).collect();
         for node in 2..newest.len() {

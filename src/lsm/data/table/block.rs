@@ -124,6 +124,7 @@ impl BlockBuilder {
             let head = head_bytes(head_of(&self.key(at)[prefix_len..], width));
             out.extend_from_slice(&head[..width]);
         }
+
         let offsets_at = out.len();
         out.resize(offsets_at + 2 * count, 0);
         let entries_at = out.len();
@@ -218,6 +219,7 @@ impl<'a> Block<'a> {
         if layout.count == 0 || layout.width > HEAD_BYTES_MAX {
             return Err("the block's header is impossible");
         }
+
         let block = Block { bytes, layout };
         // The last head is read as eight bytes. They include the bytes behind it: at least one offset and one entry.
         if bytes.len() < block.entries_at() + TAG_BYTES + 1 {
@@ -305,6 +307,7 @@ impl<'a> Block<'a> {
         if suffix_len > KEY_BYTES_MAX - self.layout.prefix_len {
             return Err("an entry's key is too long");
         }
+
         let value_at = rest_at + suffix_len.saturating_sub(self.layout.width);
         let rest = bytes.get(rest_at..value_at).ok_or("an entry's key ends outside it")?;
         Ok(BlockEntry { tag, suffix_len, rest, value: start + value_at..end })
@@ -420,6 +423,7 @@ impl<'a> Block<'a> {
             }
             before = Some((key.clone(), tag));
         }
+
         // One entry's value must not hide others. The size limit holds wherever offsets are used.
         if self.len() > 1 && self.entry_start(self.len() - 1)? >= self.bytes.len() {
             return Err(ENTRY_OUTSIDE);

@@ -193,6 +193,7 @@ impl<E: Env> TableBuilder<E> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
+
         let new_key = self.entries == 0 || self.last_key != key;
         if self.entries == 0 {
             self.smallest = Some((key.to_vec(), tag));
@@ -200,20 +201,24 @@ impl<E: Env> TableBuilder<E> {
             let order = compare((&self.last_key, self.last_tag), (key, tag));
             assert!(order.is_lt(), "table {} gets {key:?} {tag:?} after {:?}", self.file_no, self.last_tag);
         }
+
         let entry_bytes = entry_bytes_max(key, value);
         let jumbo = entry_bytes > JUMBO_BYTES_MIN;
         let bytes_max = (self.options.block_bytes / 4 * 5).min(JUMBO_BYTES_MIN);
         let is_over = |bytes: usize| bytes + entry_bytes > bytes_max;
+
         // The first check mostly decides, without comparing keys.
         let full = is_over(self.block.bytes_sharing(0)) && is_over(self.block.bytes_beside(key));
         if !self.block.is_empty() && (jumbo || full) {
             self.cut_block()?;
         }
+
         self.index_block(Some((key, tag)));
         let hash = hash64(key, 0);
         if new_key {
             self.index.add_key(hash);
         }
+
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
         self.last_tag = tag;
@@ -225,6 +230,7 @@ impl<E: Env> TableBuilder<E> {
         if tag.kind() == ValueKind::Expired {
             self.last_expired = decode(value).map_or(0, |(time, _)| time).max(self.last_expired);
         }
+
         self.raw_bytes += (key.len() + value.len()) as u64;
         self.seq_min = self.seq_min.min(tag.seq());
         self.seq_max = self.seq_max.max(tag.seq());
@@ -298,6 +304,7 @@ impl<E: Env> TableBuilder<E> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
+
         self.cut_block()?;
         self.index_block(None);
         let data_bytes = self.offset();
@@ -335,6 +342,7 @@ impl<E: Env> TableBuilder<E> {
             filter_bits_per_key: u32::from(bits_per_key),
             encrypted: self.key.is_some(),
         };
+
         let key_header = self.key.as_ref().map(FileKey::header);
         self.buffer.extend(key_header.iter().flat_map(|header| header.encode(self.file_no)));
         let key_id = key_header.map_or(0, |header| header.key_id);
@@ -344,6 +352,7 @@ impl<E: Env> TableBuilder<E> {
         if self.is_reused {
             self.file.truncate(self.offset()).map_err(|error| Error::io("cut", &self.path, error))?;
         }
+
         let info = footer.info(self.offset(), key_id, parts, RangeInfo::of(&self.ranges));
         planted!(self.env, "table_not_synced" => return Ok(info));
         self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;

@@ -69,10 +69,12 @@ pub(super) fn compress(compression: Compression, raw: &[u8], out: &mut Vec<u8>) 
             zstandard::compress(raw, &mut out[start..]).ok()
         }
     };
+
     if let Some(len) = stored_len.filter(|len| *len < stored_len_max) {
         out.truncate(start + len);
         return compression;
     }
+
     out.truncate(start);
     out.extend_from_slice(raw);
     Compression::None
@@ -88,6 +90,7 @@ pub(super) fn decompress(compression: Compression, stored: &[u8], raw_len: usize
     if stated_len != Some(raw_len) {
         return Err("the block does not decompress to its length");
     }
+
     let mut raw = vec![0; raw_len];
     let len = match compression {
         Compression::None => return Err("the block is not compressed"),

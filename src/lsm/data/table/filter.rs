@@ -104,6 +104,7 @@ impl FilterBuilder {
         out.extend_from_slice(&[probes, 0, 0, 0]);
         let start = out.len();
         out.resize(start + blocks * BLOCK_BYTES, 0);
+
         for hash in self.pieces.iter().flatten().chain(&self.hashes) {
             let at = start + block_of(*hash, blocks) * BLOCK_BYTES;
             let block = &mut out[at..at + BLOCK_BYTES];

@@ -277,6 +277,7 @@ impl Footer {
             put_u64(out, handle.offset);
             put_u64(out, handle.bytes);
         }
+
         for number in [self.entries, self.tombstones, self.raw_bytes, self.seq_min.0, self.seq_max.0, self.blocks] {
             put_u64(out, number);
         }
@@ -309,12 +310,14 @@ impl Footer {
         if bytes[FOOTER_BYTES - MAGIC.len()..] != MAGIC {
             return Err("not a table: wrong magic");
         }
+
         let version = get_u32(bytes, 136).and_then(FormatVersion::from_u32);
         let version = version.ok_or("unknown table format version, or a damaged one")?;
         let stored_no = get_u64(bytes, 0).ok_or("short footer")?;
         if get_u32(bytes, FOOTER_CRC_AT) != Some(crc32(&[stored_no, offset], &[&bytes[..FOOTER_CRC_AT]])) {
             return Err("footer checksum mismatch");
         }
+
         let footer = Footer::parse(bytes, version).ok_or("short footer")?;
         if footer.file_no != file_no {
             return Err("the table was written for another file number");
@@ -369,6 +372,7 @@ impl Footer {
             }
             end = end.checked_add(part.bytes).ok_or("the footer's parts do not follow one another")?;
         }
+
         if end.checked_add(key_bytes) != Some(footer_offset) {
             return Err("the footer's parts do not fill the file");
         }
@@ -439,6 +443,7 @@ impl Properties {
             put_varint(out, id);
             put_slice(out, &field);
         }
+
         if let Some((number, name)) = &self.keyspace {
             field.clear();
             put_varint(&mut field, (*number).into());
@@ -446,18 +451,21 @@ impl Properties {
             put_varint(out, PROPERTY_KEYSPACE);
             put_slice(out, &field);
         }
+
         if let Some(seq) = self.ingested_after {
             field.clear();
             put_varint(&mut field, seq.0);
             put_varint(out, PROPERTY_INGESTED);
             put_slice(out, &field);
         }
+
         if !self.values.is_empty() {
             field.clear();
             put_uses(&mut field, &self.values);
             put_varint(out, PROPERTY_VALUES);
             put_slice(out, &field);
         }
+
         if let Some(Expiries { count, half, last }) = self.expiries {
             field.clear();
             for number in [count, half, last] {
@@ -466,12 +474,14 @@ impl Properties {
             put_varint(out, PROPERTY_EXPIRIES);
             put_slice(out, &field);
         }
+
         if self.hidden_bytes > 0 {
             field.clear();
             put_varint(&mut field, self.hidden_bytes);
             put_varint(out, PROPERTY_HIDDEN);
             put_slice(out, &field);
         }
+
         if self.last_expired > 0 {
             field.clear();
             put_varint(&mut field, self.last_expired);
@@ -495,12 +505,14 @@ impl Properties {
         let mut expiries = None;
         let mut hidden_bytes = 0;
         let mut last_expired = 0;
+
         while !decoder.is_empty() {
             let id = decoder.varint().ok_or("a property has no id")?;
             let field = decoder.slice().ok_or("a property ends early")?;
             if id <= last_id {
                 return Err("the properties are out of order");
             }
+
             last_id = id;
             match id {
                 PROPERTY_SMALLEST => smallest = Some(internal_key(field)?),
@@ -526,6 +538,7 @@ impl Properties {
                 _ => {}
             }
         }
+
         let (smallest, largest) = smallest.zip(largest).ok_or("a property is missing")?;
         if compare((&smallest.0, smallest.1), (&largest.0, largest.1)) == Ordering::Greater {
             return Err("the largest key is before the smallest");
@@ -679,6 +692,7 @@ mod tests {
             hidden_bytes: 1 << 40,
             last_expired: 1 << 49,
         };
+
         let mut bytes = Vec::new();
         properties.encode(&mut bytes);
         put_varint(&mut bytes, 77);

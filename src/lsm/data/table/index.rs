@@ -91,6 +91,7 @@ impl IndexBuilder {
         for entry in &self.entries {
             put_u64(out, entry.2);
         }
+
         for entry in &self.entries {
             put_u64(out, entry.1.to_u64());
         }
@@ -99,6 +100,7 @@ impl IndexBuilder {
             end += key.len() - prefix_len;
             put_u32(out, u32::try_from(end).expect("an index is less than 4 GiB"));
         }
+
         for key in &keys {
             out.extend_from_slice(&key[prefix_len..]);
         }
@@ -151,6 +153,7 @@ impl Index {
                 return Err("the index's separators are out of order");
             }
         }
+
         if start != data_end {
             return Err("the index's blocks do not fill the data");
         }
@@ -166,12 +169,14 @@ impl Index {
         if count == 0 || zero != 0 || d.rest().len() / ENTRY_BYTES < count {
             return None;
         }
+
         let ends = column(count, || d.u64())?;
         let tags = column(count, || d.u64().and_then(Tag::from_u64))?;
         let suffix_ends = column(count, || d.u32())?;
         let suffixes = d.rest();
         let mut heads = Vec::with_capacity(count);
         let mut start = 0;
+
         for end in &suffix_ends {
             let suffix = suffixes.get(start..*end as usize)?;
             if prefix_len + suffix.len() > KEY_BYTES_MAX {
@@ -180,6 +185,7 @@ impl Index {
             heads.push(head_of(suffix, HEAD_BYTES));
             start = *end as usize;
         }
+
         if start != suffixes.len() {
             return None;
         }

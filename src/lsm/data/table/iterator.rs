@@ -197,6 +197,7 @@ impl<E: Env> TableIterator<E> {
         if self.fill_cache {
             self.note_move(at);
         }
+
         // If the read fails, the cursor has no block.
         self.block = Bytes::new();
         let handle = self.partition().block(at);
@@ -232,6 +233,7 @@ impl<E: Env> TableIterator<E> {
         if self.moves < AHEAD_AFTER_MOVES {
             return self.table.read_block(handle, self.fill_cache);
         }
+
         let Some(stretch) = self.stretch(at, handle) else { return self.table.read_block(handle, self.fill_cache) };
         // If the read fails, nothing counts as read ahead.
         let mut ahead = std::mem::take(&mut self.ahead);

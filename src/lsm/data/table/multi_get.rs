@@ -59,6 +59,7 @@ impl<E: Env> Table<E> {
             }
             Ok(())
         };
+
         let mut missing = Vec::new();
         for keys in wanted.chunk_by(|one, next| one.place.block == next.place.block) {
             match self.cached(keys[0].place.block, true) {
@@ -66,6 +67,7 @@ impl<E: Env> Table<E> {
                 None => missing.push(keys),
             }
         }
+
         let mut rest = &missing[..];
         while !rest.is_empty() {
             let (together, later) = rest.split_at(self.count_joined(rest));

@@ -125,6 +125,7 @@ impl TopIndex {
         if (0..top.len()).any(is_empty) {
             return Err("the top index's partitions overlap");
         }
+
         let last = top.len() - 1;
         if top.data(last).end != footer.data_bytes || top.blocks(last).end as u64 != footer.blocks {
             return Err("the top index contradicts the footer");
@@ -208,6 +209,7 @@ pub(super) fn put_top_index(out: &mut Vec<u8>, partitions: &[FinishedPartition],
         let (key, tag) = &partition.separator;
         index.add(key, *tag, *end);
     }
+
     let start = out.len();
     index.finish(out);
     let index_bytes = out.len() - start;
@@ -310,6 +312,7 @@ impl IndexWriter {
         if self.bits_per_key > 0 {
             self.filter.finish(self.bits_per_key, &mut payload);
         }
+
         put_index_end(&mut payload, index_bytes);
 
         let block_end = self.blocks();

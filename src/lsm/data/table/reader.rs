@@ -238,6 +238,7 @@ impl<E: Env> Table<E> {
         if header.as_ref() != self.key.as_ref().map(FileKey::header) {
             return Err(Error::corruption(path, footer_offset, "the table has another key than when it was opened"));
         }
+
         let mut parts = read_parts(file, path, (&footer, version), footer_offset, self.seal())?;
         let mut seen = Seen { info: None, last: None, values: Uses::default(), expiring: Sample::default() };
         let unsealed = |handle: BlockHandle| {
@@ -254,6 +255,7 @@ impl<E: Env> Table<E> {
             }
             Ok::<(), Error>(())
         };
+
         match &parts.resident {
             Resident::Whole(whole) => check_blocks(whole)?,
             Resident::Top(top) => {
@@ -271,6 +273,7 @@ impl<E: Env> Table<E> {
             info.seq_max = seqs().fold(info.seq_max, SeqNum::max);
             info.ranges = Some(ranges.info());
         }
+
         if let Some(info) = &mut seen.info {
             info.values = seen.values.to_vec();
         }
@@ -279,6 +282,7 @@ impl<E: Env> Table<E> {
         if let Some(given) = self.given {
             parts.info.give(given);
         }
+
         parts.info.is_cold = self.parts.info.is_cold;
         if !as_stored || parts.info != self.parts.info {
             let damage = "the footer's counts or keys are not those of the data";
@@ -411,6 +415,7 @@ fn read_into(file: &impl DiskFile, path: &Path, stretch: BlockHandle, bytes: &mu
     if bytes.capacity() < len {
         *bytes = vec![0; len];
     }
+
     bytes.resize(len, 0);
     match file.read_exact_at(bytes, stretch.offset) {
         Ok(()) => Ok(()),
@@ -496,6 +501,7 @@ fn read_parts(
             set_of(&fragments).map(Arc::new)
         }
     };
+
     let file_bytes = footer_offset + FOOTER_BYTES as u64;
     let key_id = seal.key.map_or(0, |key| key.header().key_id);
     let expiries = properties.expiries;
@@ -536,6 +542,7 @@ impl Seen {
             if self.last.as_ref().is_some_and(|(last, last_tag)| compare((last, *last_tag), (&key, tag)).is_ge()) {
                 return Err("the block's entries are not after those of the block before");
             }
+
             let covers = |(index, at): (&Index, usize)| index.covers(at, &key, tag);
             if !covers(own) || !covers(above) || before.is_some_and(covers) {
                 return Err("the index leads elsewhere for an entry of this block");
@@ -543,6 +550,7 @@ impl Seen {
             if !partition.may_contain(hash64(&key, 0)) {
                 return Err("the filter denies a key of this block");
             }
+
             self.values.count(tag, &bytes[value.clone()])?;
             if matches!(tag.kind(), ValueKind::PutTtl | ValueKind::PutTtlRef) {
                 self.expiring.note(&bytes[value.clone()]);

@@ -181,6 +181,7 @@ impl<E: Env> Salvage<E> {
         if self.footer.as_ref().is_some_and(|footer| !footer.encrypted) {
             return Ok(());
         }
+
         let handle = BlockHandle { offset, bytes };
         let stored = self.read(handle);
         let decoded = stored.clone().and_then(|stored| Ok(KeyHeader::decode(&stored, self.file_no)?));
@@ -219,16 +220,19 @@ impl<E: Env> Salvage<E> {
             Ok(properties) => self.properties = Some(properties),
             Err(what) => self.problem(footer.properties, format!("properties: {what}")),
         }
+
         match ranges {
             Ok(ranges) => self.ranges = ranges,
             Err(what) => {
                 self.problem(footer.range_tombstones, format!("range tombstones, so that keys may be back: {what}"))
             }
         }
+
         match index {
             Ok(index) => self.index = Some(index),
             Err(what) => self.problem(footer.index, format!("index: {what}")),
         }
+
         if let Err(what) = filter {
             self.problem(footer.filter, format!("filter: {what}"));
         }
@@ -280,6 +284,7 @@ impl<E: Env> Salvage<E> {
                 return Ok(());
             }
         };
+
         let known_end = self.footer.as_ref().map(|footer| footer.data_bytes);
         let mut at = 0;
         let mut in_data = true;
@@ -304,6 +309,7 @@ impl<E: Env> Salvage<E> {
             }
             at += len;
         }
+
         // Without a footer, the data has ended only if another part follows.
         let end = known_end.unwrap_or(self.file_bytes);
         if in_data && (known_end.is_none() || (at as u64) < end) {
@@ -337,12 +343,14 @@ impl Walk {
                 return Ok(());
             }
         };
+
         let mut first = Vec::new();
         if let (Some(open), Ok(_)) = (self.open.take(), block.read(0, &mut first)) {
             for problem in &mut problems[open..] {
                 problem.before = Some(first.clone());
             }
         }
+
         let mut last = Vec::new();
         if let Ok((tag, _)) = block.read(block.len() - 1, &mut last) {
             self.last = Some((last, tag));

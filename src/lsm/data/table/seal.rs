@@ -144,6 +144,7 @@ impl<'a> Seal<'a> {
             }
             _ => false,
         };
+
         let end = |len: usize| len + self.bytes();
         let is_good = |len: &usize| match self.key {
             None => get_u32(bytes, len + 5) == Some(crc32(&[self.file_no, offset], &[&bytes[..len + 5]])),
@@ -214,6 +215,7 @@ mod tests {
                 stored[at] ^= 1;
             }
         }
+
         let mut stored = Vec::new();
         seal(&mut stored, 3, 4096, Compression::None, b"block");
         assert!(unseal(&stored, 4, 4096).is_err(), "of another table");

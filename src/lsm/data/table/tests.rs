@@ -138,6 +138,7 @@ fn scans_read_ahead_and_see_everything_both_ways() {
             assert_eq!((iter.key(), iter.tag(), iter.value()), (&key[..], *tag, &value[..]));
             iter.next().unwrap();
         }
+
         assert!(!iter.valid());
         iter.seek_to_last().unwrap();
         for (key, tag, value) in entries.iter().rev() {
@@ -204,6 +205,7 @@ fn jumbo_entries_have_a_block_each_and_are_not_copied() {
         (vec![b'd'; KEY_BYTES_MAX], put(3), Vec::new()),
         (b"e".to_vec(), put(4), noise(2000)),
     ];
+
     for compression in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd] {
         let dir = TempDir::new().unwrap();
         write(&path(&dir), TableOptions { compression, ..TableOptions::default() }, &entries);
@@ -217,6 +219,7 @@ fn jumbo_entries_have_a_block_each_and_are_not_copied() {
             assert!(iter.key() == key && iter.value() == value);
             iter.next().unwrap();
         }
+
         let first = table.get(b"b", SeqNum(9)).unwrap().unwrap().1;
         let second = table.get(b"b", SeqNum(9)).unwrap().unwrap().1;
         assert_eq!(first.as_ptr(), second.as_ptr(), "both are slices of the cached block");
@@ -233,6 +236,7 @@ fn every_flipped_byte_is_found_and_never_returned() {
         let path = path(&dir);
         write(&path, TableOptions { block_bytes: 256, compression, encryption, ..TableOptions::default() }, &entries);
         let intact = std::fs::read(&path).unwrap();
+
         // Change the file in place. Some file systems flush a file that was rewritten whole when it is closed.
         let file = StdEnv.disk().open(&path, OpenMode::ReadWrite).unwrap();
         for at in crate::base::test_scale::sampled(0..intact.len() as u64, 120) {
@@ -256,6 +260,7 @@ fn check_damaged(path: &Path, at: u64, entries: &Entries) {
         }
         kind => panic!("byte {at}: {kind:?}"),
     };
+
     let table = match open(path, 0) {
         Ok(table) => table,
         Err(error) => {
@@ -267,6 +272,7 @@ fn check_damaged(path: &Path, at: u64, entries: &Entries) {
     let block = blocks(&table).into_iter().find(|block| block.offset == offset);
     assert!(block.is_some_and(|block| at < block.offset + block.bytes), "byte {at} blamed on the block at {offset}");
     let mut failed = 0;
+
     for (key, tag, value) in entries {
         match table.get(key, tag.seq()) {
             Ok(found) => assert_eq!(found, Some((*tag, Value::from(&value[..])))),
@@ -276,6 +282,7 @@ fn check_damaged(path: &Path, at: u64, entries: &Entries) {
             }
         }
     }
+
     assert!(failed > 0, "byte {at}: no lookup met the damage");
     let mut iter = table.iter(true);
     let mut moved = iter.seek_to_first();
@@ -302,11 +309,13 @@ fn a_file_cut_or_grown_or_renamed_is_refused() {
         file.truncate(len as u64).unwrap();
         assert!(open(&path, 0).unwrap_err().is_corruption(), "cut to {len}");
     }
+
     for more in [1, 8, 4096] {
         let grown = [&intact[..], &vec![0; more]].concat();
         std::fs::write(&path, grown).unwrap();
         assert!(open(&path, 0).unwrap_err().is_corruption(), "grown by {more}");
     }
+
     std::fs::write(&path, &intact).unwrap();
     let other = Table::open(&StdEnv, &path, 8, None, BlockCache::new(0)).unwrap_err();
     assert!(other.to_string().contains("another file number"), "{other}");
@@ -400,6 +409,7 @@ fn compaction_reads_do_not_fill_the_cache() {
     while iter.valid() {
         iter.next().unwrap();
     }
+
     assert_eq!((cache.bytes(), cache.hits(), cache.misses()), (0, 0, 0));
     table.get(b"table:0000:00001", SeqNum::MAX).unwrap();
     table.get(b"table:0000:00001", SeqNum::MAX).unwrap();
@@ -466,6 +476,7 @@ fn partitions_answer_as_a_whole_index_does() {
                     seen.push((iter.key().to_vec(), iter.tag()));
                     iter.next().unwrap();
                 }
+
                 iter.seek_to_last().unwrap();
                 while iter.valid() {
                     seen.push((iter.key().to_vec(), iter.tag()));
@@ -524,6 +535,7 @@ fn a_damaged_partition_fails_its_keys_and_loses_none_in_a_salvage() {
             }
         }
     }
+
     assert!((1..100).contains(&failed) && table.mark.get().is_some(), "{failed} lookups have failed");
 
     let mut salvage = Salvage::open(&StdEnv, &path, 7, None).unwrap();

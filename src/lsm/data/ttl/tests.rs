@@ -52,6 +52,7 @@ fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
             Step::Expire(_, ttl) => (ValueKind::PutTtl, format::with_time(now + ttl, letter.as_bytes())),
             Step::Merge(_) => (ValueKind::TimedMerge, format::with_time(now, letter.as_bytes())),
         };
+
         held = match step {
             Step::Put(_) => Some((letter, u64::MAX)),
             Step::Delete(_) => None,
@@ -61,6 +62,7 @@ fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
                 Some((before + &letter, expiry))
             }
         };
+
         entries.insert(0, (b"key".to_vec(), Tag::new(SeqNum(seq.into()), kind), value));
         times.push(now);
         after.push(held.clone());
@@ -177,6 +179,7 @@ fn an_operand_without_a_time_outlives_the_value() {
         entry(2, ValueKind::TimedMerge, &timed(20, "b")),
         entry(1, ValueKind::PutTtl, &timed(50, "a")),
     ];
+
     for (time, wanted) in [(49, "abcd"), (50, "cd")] {
         let at = ReadPoint { seq: SeqNum(4), time };
         let wanted = [Some(wanted.to_owned()), Some(wanted.to_owned())];

@@ -171,6 +171,7 @@ impl<E: Env> ValueFile<E> {
                 payload
             }
         };
+
         let damaged = |damage: Damage| self.mark.note(Error::corruption(&self.path, offset, damage));
         let (stored_key, value) = decode_payload(&payload).map_err(damaged)?;
         planted!(self.env, "value_of_another_key" => let stored_key = key);
@@ -232,6 +233,7 @@ impl<E: Env> ValueFile<E> {
             seen += 1;
             at += bytes as u64;
         }
+
         match seen == footer.records {
             true => Ok(()),
             false => Err(Error::corruption(&self.path, footer.end, "the footer counts other records than there are")),

@@ -184,6 +184,7 @@ impl Footer {
         if bytes[FOOTER_BYTES - MAGIC.len()..] != MAGIC || get_u32(bytes, 20) != crc {
             return Err("footer of a file of values: checksum");
         }
+
         let footer = get_u64(bytes, 0).zip(get_u64(bytes, 8)).map(|(records, end)| Footer { records, end });
         let record_bytes_min = (LENGTH_BYTES + SEAL_BYTES + 1) as u64;
         let is_sound = |footer: &Footer| {
@@ -237,6 +238,7 @@ mod tests {
             assert!(Footer::decode(&bytes, 7, 432).is_err(), "bit {bit}");
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
+
         for bit in 0..header.len() * 8 {
             header[bit / 8] ^= 1 << (bit % 8);
             assert!(decode_header(&header, 7).is_err(), "bit {bit}");

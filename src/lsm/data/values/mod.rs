@@ -148,11 +148,13 @@ impl<E: Env> ValueFiles<E> {
             let file_no = file.info().file_no;
             files.insert(file_no, Live { file: Arc::clone(file), used: ValueUse { file_no, ..ValueUse::default() } });
         }
+
         for used in added.flat_map(|table| &table.values) {
             let of = files.get_mut(&used.file_no).ok_or((used.file_no, "a table refers to it, and it is not there"))?;
             of.used.records = of.used.records.saturating_add(used.records);
             of.used.bytes = of.used.bytes.saturating_add(used.bytes);
         }
+
         for used in removed.flat_map(|table| &table.values) {
             // A planted bug may have removed the file.
             let Some(of) = files.get_mut(&used.file_no) else { continue };
@@ -161,6 +163,7 @@ impl<E: Env> ValueFiles<E> {
             of.used.records = of.used.records.saturating_sub(used.records);
             of.used.bytes = of.used.bytes.saturating_sub(used.bytes);
         }
+
         files.retain(|_, of| of.used.records > 0);
         let too_much = files.values().find(|of| {
             let info = of.file.info();
@@ -250,6 +253,7 @@ impl<E: Env> ValueFiles<E> {
         let mut count = 0;
         let mut iter = table.iter(false);
         iter.seek_to_first()?;
+
         while iter.valid() {
             if iter.tag().kind().is_ref() {
                 let (_, reference) = self.split(iter.tag(), iter.value())?;

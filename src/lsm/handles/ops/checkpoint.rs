@@ -106,6 +106,7 @@ impl<E: Env> Core<E> {
         let mut report = self.link_tables(&live, fresh)?;
         let has_records = live.has_records();
         planted!(self.env, "checkpoint_without_log" => let has_records = false);
+
         if has_records {
             fresh.write_log(self.options.wal_segment_bytes, |take| {
                 live.records(&mut |frame| {
@@ -115,6 +116,7 @@ impl<E: Env> Core<E> {
                 })
             })?;
         }
+
         fresh.finish(live.next_file, &live.as_edit())?;
         self.env.reached("lsm.checkpoint");
         Ok(report)
@@ -134,6 +136,7 @@ impl<E: Env> Core<E> {
         for info in live.tables().map(|table| (table.path(), table.info())) {
             share(info.0, table_path(fresh.dir(), info.1.file_no), info.1.file_bytes)?;
         }
+
         for file in live.values() {
             share(file.path(), value_path(fresh.dir(), file.info().file_no), file.info().file_bytes)?;
         }

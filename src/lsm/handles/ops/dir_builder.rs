@@ -71,6 +71,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
             fresh.discard();
             entries = list()?;
         }
+
         let is_empty_log = |entry: &DirEntry| {
             entry.name == WAL_DIR && disk.list(&dir.join(WAL_DIR)).is_ok_and(|listed| listed.is_empty())
         };
@@ -145,15 +146,18 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         if !gone {
             return;
         }
+
         let wal_dir = self.dir.join(WAL_DIR);
         for entry in disk.list(&wal_dir).unwrap_or_default() {
             let _ = disk.remove(&wal_dir.join(&entry.name));
         }
+
         let entries = disk.list(self.dir).unwrap_or_default();
         let ours = |entry: &&DirEntry| !matches!(FileType::parse(&entry.name), FileType::Other | FileType::Incomplete);
         for entry in entries.iter().filter(ours) {
             let _ = disk.remove(&self.dir.join(&entry.name));
         }
+
         if disk.sync_dir(self.dir).is_ok() {
             for name in [INCOMPLETE_TEMPORARY, INCOMPLETE] {
                 let _ = disk.remove(&self.dir.join(name));

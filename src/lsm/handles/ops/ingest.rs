@@ -103,6 +103,7 @@ impl<E: Env> Core<E> {
         let mut staged = Staged { core: self, tree, builder: None, last_key: None, values, tables, numbers };
         let written = staged.write(entries).and_then(|()| staged.values.finish()).and_then(|()| self.sync_dir(false));
         let Staged { builder, tables, mut numbers, values, .. } = staged;
+
         // Dropping the builder removes an unfinished file along with its number.
         drop(builder);
         numbers.extend(values.numbers());
@@ -113,12 +114,14 @@ impl<E: Env> Core<E> {
                 Vec::new()
             }
         };
+
         let (Some(first), Some(last)) = (tables.first(), tables.last()) else {
             self.remove_unused_files(&numbers);
             return written.map(|()| CommitInfo { seq: self.visible(), lsn: self.log.end() });
         };
         let bounds = Bounds::from_range(&(&first.info().smallest.0[..]..=&last.info().largest.0[..]));
         let mut step = written.map(|()| Step::Again(tables));
+
         loop {
             step = match step {
                 Ok(Step::Again(tables)) => self.try_install(tree, &bounds, (tables, &values)),
@@ -214,6 +217,7 @@ impl<E: Env> Core<E> {
         let in_memory = current.has_memtables() && (in_top || current.memtables_meet(bounds)?);
         planted!(self.env, "ingest_checked_early" => let in_memory = false);
         planted!(self.env, "ingest_over_memtable" => let in_memory = false);
+
         if in_memory {
             if !self.has_room(&self.state.lock(), tree.id) {
                 return Ok(Step::NoRoom(tables));
@@ -225,21 +229,25 @@ impl<E: Env> Core<E> {
             self.wait_for_flushes(Some(tree.id))?;
             current = tree.current();
         }
+
         if self.state.lock().compacting > 0 {
             // A stalled writer needed a compaction. Its outputs may go where these tables would, so retry.
             return Ok(Step::Again(tables));
         }
+
         let before = leader.last_seq;
         let count = tables.len() as u64;
         if before.0 + count >= SeqNum::MAX.0 {
             return Err(Error::invalid_argument("sequence numbers are used up"));
         }
+
         self.resolve_last_ingest(leader)?;
         let end = self.append_nothing(SeqNum(before.0 + 1), count)?;
         let seq = SeqNum(before.0 + count);
         let show = || self.show_ingested(tree, seq);
         leader.is_settled = false;
         self.use_numbers(leader, seq);
+
         // Use the version from the time of the memtable check. Tables flushed since then are older than these and share no key.
         let place = |(number, table): (u64, Table<E>)| {
             let level = lowest_level(&current.version, table.info(), &self.options);
@@ -255,6 +263,7 @@ impl<E: Env> Core<E> {
             filtered_after: None,
             ingested: Some(seq),
         };
+
         tree.dead.announce(seq);
         tree.dead.forget();
         planted!(self.env, "ingest_seen_early" => show());
@@ -305,6 +314,7 @@ impl<E: Env> Core<E> {
             // Without a log no replay could assign these numbers again.
             return Ok(self.log.end());
         }
+
         let count = u32::try_from(count).map_err(|_| Error::invalid_argument("an ingest of 4 billion tables"))?;
         let mut operations = Vec::new();
         for _ in 0..count {
@@ -313,10 +323,12 @@ impl<E: Env> Core<E> {
                 Operation { keyspace: NOWHERE, kind: ValueKind::Delete, key: &[], value: &[] },
             );
         }
+
         let header = record_header(first, count);
         let parts: &[&[u8]] = &[&header, &operations];
         let count = u16::try_from(count).unwrap_or(u16::MAX);
         let append = Append { kind: FrameKind::Data, count, first_id: Some(first.0), tag: 0, parts };
+
         // Append it alone: a refused record that stayed in the log would share the sequence numbers of the next commit.
         Ok(self.check_log_result(self.log.append_alone(&append))?.end)
     }
@@ -370,12 +382,14 @@ impl<E: Env> Staged<'_, E> {
                 self.core.check_running()?;
                 self.core.env.yield_point();
             }
+
             let is_large = |builder: &TableBuilder<E>| {
                 builder.estimated_bytes() >= options.table_bytes || builder.memory_bytes() >= builder_bytes_max
             };
             if self.builder.as_ref().is_some_and(is_large) {
                 self.finish_table()?;
             }
+
             self.builder()?;
             let (key, tag, value) = self.values.place((key, Tag::new(SeqNum(0), ValueKind::Put), value))?;
             self.builder.as_mut().expect("made above").add(key, tag, value)?;
@@ -394,6 +408,7 @@ impl<E: Env> Staged<'_, E> {
                 "a key of {key} bytes (at most {KEY_BYTES_MAX}) with a value of {value} bytes (at most {VALUE_BYTES_MAX})"
             )));
         }
+
         match &self.last_key {
             Some(last) if last.as_slice() >= key => Err(Error::invalid_argument(format_args!(
                 "ingested keys must ascend: {:?} follows {:?}",

@@ -113,6 +113,7 @@ impl<E: Env> LiveFiles<E> {
         for (_, info) in tables {
             info.is_cold = false;
         }
+
         VersionEdit {
             next_file: Some(self.next_file + 1),
             last_seq: Some(self.position.seq),

@@ -425,6 +425,7 @@ impl<E: Env> ScanContext<'_, E> {
         if !is_unchanged(self.env, self.dir, manifest) {
             return None;
         }
+
         let beside_entries = |replayed: &Replayed| (replayed.ingested, replayed.switches, replayed.clock);
         let before = beside_entries(&replayed);
         let end = chain.replay_after(end, &mut |frame| replayed.apply(self.env, frame, self.options, &wal_dir)).ok()?;
@@ -448,6 +449,7 @@ impl<E: Env> ScanContext<'_, E> {
             if let Ok((seen, false)) = looked {
                 return Ok(seen);
             }
+
             let after = self.in_force();
             let is_same = before.as_ref() == Some(&after);
             planted!(self.env, "read_only_looks_once" => let is_same = true);
@@ -463,11 +465,13 @@ impl<E: Env> ScanContext<'_, E> {
                 }
                 Err(error) => error,
             };
+
             self.env.reached("lsm.read_only_retry");
             last = Some(error);
             self.env.sleep(pause);
             pause = (2 * pause).min(PAUSE_MAX);
         }
+
         if let Some(error) = last.take_if(|error| !has_changed && lacks_file(error)) {
             return Err(error);
         }
@@ -492,6 +496,7 @@ impl<E: Env> ScanContext<'_, E> {
         if let Some(cold) = cold::find(self.env, self.dir, self.options.cold.as_ref(), durable.cold_tables())? {
             found.list_cold(self.env, cold)?;
         }
+
         let (tables, files) = self.known.map(|known| (known.tables(), known.values())).unwrap_or_default();
         let table = |number| tables.get(&number).cloned();
         let values = |number| files.get(&number).cloned();
@@ -501,6 +506,7 @@ impl<E: Env> ScanContext<'_, E> {
             let version = found.open_tree(self.env, self.options, self.cache, tree, &known)?;
             versions.insert(*keyspace, version);
         }
+
         planted!(self.env, "read_only_removes_orphans" => {
             let live = durable.trees.values().flat_map(ReplayedTree::files).collect();
             found.remove_orphans(self.env, &live, read_current(self.env, self.dir)?);
@@ -511,6 +517,7 @@ impl<E: Env> ScanContext<'_, E> {
         let trees: BTreeMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
         let named = trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
         let names = Arc::new(named.map(|tree| (tree.name.clone(), tree.id)).collect());
+
         // Time never goes backward between two scans.
         let before = self.known.map(|known| &known.clock).filter(|clock| clock.is_used());
         let clock = before.map_or_else(|| Arc::new(Clock::new(self.env, replayed.clock)), Arc::clone);
@@ -538,6 +545,7 @@ pub(super) fn replay<E: Env>(
     if durable.position.lsn == Lsn(0) && listed.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         return Ok(None);
     }
+
     let chain = ReadOnlyChain::open(env.clone(), &wal_dir, options.encryption.clone())?;
     let end = chain.replay(durable.position.lsn, &mut |frame| replayed.apply(env, frame, options, &wal_dir))?;
     if end < durable.position.lsn {

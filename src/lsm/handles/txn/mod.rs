@@ -491,6 +491,7 @@ impl<E: Env> Transaction<E> {
                 *dead = Arc::new(SkipRanges::new());
             }
         }
+
         if let Some(holdings) = &mut self.holdings {
             holdings.truncate(savepoint.locks);
         }
@@ -535,6 +536,7 @@ impl<E: Env> Transaction<E> {
             core.env.reached("txn.read_only");
             return Ok(CommitInfo { seq: snapshot.seq(), lsn: core.log.end() });
         }
+
         let checking = Checking::begin(&core.checking);
         // Iterators that are still alive may continue, but their further reads do not count.
         let reads = std::mem::replace(&mut *reads.lock(), ReadSet::new(usize::MAX));
@@ -547,6 +549,7 @@ impl<E: Env> Transaction<E> {
             let seq = check.map_or(snapshot.seq(), |check| check.since());
             return Ok(CommitInfo { seq, lsn: core.log.end() });
         }
+
         let batch = writes.into_batch(&core.identity)?;
         planted!(core.env, "txn_lock_released_early" => {
             drop(holdings);
@@ -554,6 +557,7 @@ impl<E: Env> Transaction<E> {
             drop((checking, snapshot));
             return core.make_durable(info, durability).map(|()| info);
         });
+
         let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
         drop((checking, holdings, snapshot));
         core.make_durable(info, durability)?;
@@ -676,6 +680,7 @@ impl<E: Env> Transaction<E> {
         for key in &plain {
             reads.cover(tree, key, Edge::Through(key))?;
         }
+
         drop(reads);
         let mut committed = committed.into_iter();
         let value = |key: &K| match is_plain(&key.as_ref()) {
@@ -692,6 +697,7 @@ impl<E: Env> Transaction<E> {
         }
         self.lock(tree, key, mode)?;
         let core = self.engine.own();
+
         // Load this before reading the value, so that the check detects every later write.
         let seq = core.visible();
         let mut has_read = false;
@@ -741,6 +747,7 @@ impl<E: Env> Transaction<E> {
                 OwnHints { writes, has_ranges: self.writes.has_ranges(tree.id), shared, own, changes: self.changes };
             notes = Some(SkipRangeReader { stretches: Arc::new(hints), sees: at.seq });
         }
+
         let view = ReadView { own: writes.is_some(), recorder: Some(recorder), notes, ..ReadView::at(at, merger) };
         let tombstones = self.writes.tombstones(tree.id, &bounds).map(Arc::new);
         let source =

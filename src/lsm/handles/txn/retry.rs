@@ -65,6 +65,7 @@ impl<E: Env> Engine<E> {
                     (ErrorKind::Deadlock, Err(error))
                 }
             };
+
             match done {
                 Err(error) if *error.kind() == conflict && attempt < ATTEMPTS_MAX => pause(self.env(), attempt),
                 done => return done,
@@ -153,6 +154,7 @@ impl<E: Env> Engine<E> {
                 (None, None) => transaction.delete(key)?,
                 (None, Some(keyspace)) => transaction.delete_in(keyspace, key)?,
             }
+
             match transaction.commit() {
                 Err(error) if *error.kind() == ErrorKind::Conflict => pause(self.env(), attempt),
                 committed => return committed.map(|_| (before, true)),

@@ -82,6 +82,7 @@ impl WriteSet {
                 None => keys.insert(operation.key.to_vec(), at),
             })
         };
+
         match (self.views.entry(operation.keyspace).or_default().get_mut(), &replaced) {
             (Some(view), Replaced::Key(_)) => view.insert(operation),
             (Some(view), Replaced::Range(covered, _)) => {
@@ -91,6 +92,7 @@ impl WriteSet {
             }
             (None, _) => {}
         }
+
         self.untidy |= !matches!(&replaced, Replaced::Key(None))
             && !matches!(&replaced, Replaced::Range(none, _) if none.is_empty());
         self.bytes += WriteSet::cost(&operation);
@@ -173,6 +175,7 @@ impl WriteSet {
                 }
                 (None, _) => {}
             }
+
             match replaced {
                 Replaced::Key(Some(before)) => {
                     *keys.get_mut(operation.key).expect("the operation was indexed") = before;
@@ -259,6 +262,7 @@ mod tests {
             |at| (0, at + 1),
             |at| if at < COUNT / 2 { (2 * at, 2 * at + 1) } else { (2 * at - COUNT + 1, 2 * at - COUNT + 2) },
         ];
+
         for shape in shapes {
             let mut writes = WriteSet::default();
             let engine = Arc::default();
@@ -270,6 +274,7 @@ mod tests {
                 let value = end.as_bytes();
                 writes.push(&engine, Operation { keyspace: 0, kind: ValueKind::RangeDelete, key, value }).unwrap();
             }
+
             // A rollback restores the merged ranges one by one, so count them as its steps.
             let steps = writes.history.iter().map(|step| match &step.replaced {
                 Replaced::Range(covered, joined) => 1 + covered.len() + joined.len(),

@@ -208,6 +208,7 @@ impl<E: Env> Pair<E> {
                 "Options::cold.dir is the engine's own directory, must be another one",
             ));
         }
+
         if named == 0 {
             let made = env.disk().create_dir_all(&cold.dir);
             made.map_err(|error| Error::io("create the cold directory", &cold.dir, error))?;
@@ -215,6 +216,7 @@ impl<E: Env> Pair<E> {
             // The disk may not be mounted. Creating the directory would hide that.
             return Err(missing(env, dir, Some(&cold.dir), named));
         }
+
         let lock = env.disk().lock_dir(&cold.dir).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Error::locked_by(&cold.dir, &error),
             _ => Error::io("lock", &cold.dir, error),
@@ -292,6 +294,7 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
         (_, Said::Mark(theirs)) => return Err(foreign(cold, theirs)),
         _ => named > 0,
     };
+
     if let Said::Mark(theirs) = theirs
         && theirs.other != dir
         && has_original(env, theirs)
@@ -304,6 +307,7 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
              {original} if it is not needed any more"
         )));
     }
+
     if is_known {
         return Ok(());
     }
@@ -313,6 +317,7 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
     });
     let entries = env.disk().list(cold).map_err(|error| Error::io("list", cold, error))?;
     let is_engines = |kind: FileType| !matches!(kind, FileType::Other | FileType::ColdTemporary | FileType::Cold);
+
     match entries.iter().find(|entry| is_engines(FileType::parse(&entry.name))) {
         None => Ok(()),
         Some(_) if damage.is_some() => damage.map_or(Ok(()), Err),

@@ -347,6 +347,7 @@ impl Cursor {
             self.is_ref = false;
             self.loaded = OnceCell::new();
         }
+
         let moved = movement(self);
         if let Err(error) = &moved {
             self.valid = false;
@@ -397,6 +398,7 @@ impl Cursor {
         self.iter.take_passed_covered();
         let Some(span) = self.stretch_around(self.passing.first()) else { return Ok(false) };
         self.passing.leapt(&span, true);
+
         if span.1.is_empty() {
             // The sources cannot be moved behind their ends: outside the bounds they omit entries in one direction only.
             self.valid = false;
@@ -521,6 +523,7 @@ impl Cursor {
             }
             self.iter.next()?;
         }
+
         self.operands.reverse();
         match expiry {
             Some(expired) if base.is_none() => {
@@ -532,6 +535,7 @@ impl Cursor {
             }
             _ => self.merged_expiry = expiry.filter(|at| self.operands.iter().all(|operand| operand.goes_with(*at))),
         }
+
         self.direction = Direction::Merged;
         self.merge(base)?;
         Ok(true)
@@ -599,6 +603,7 @@ impl Cursor {
         if !self.view.shows(self.iter.tag()) {
             self.iter.seek(&self.key, Tag::seek(self.view.seq))?;
         }
+
         assert!(self.iter.key() == self.key.as_slice(), "visible versions of the key were passed a moment ago");
         let kind = self.iter.tag().kind();
         let has_value = if kind.is_merge() {
@@ -636,6 +641,7 @@ impl Cursor {
         let mut below = Below::default();
         let mut versions = 0;
         let mut newer = Newer::default();
+
         while self.iter.valid() {
             if found.is_some() && self.iter.key() != self.key.as_slice() {
                 if found != Some(ValueKind::Delete) {
@@ -649,11 +655,13 @@ impl Cursor {
                     continue;
                 }
             }
+
             let key = self.iter.key();
             let tag = self.iter.tag();
             if key < self.bounds.low.as_slice() {
                 break;
             }
+
             if self.view.shows(tag) {
                 if found.is_none() {
                     self.key.clear();
@@ -679,6 +687,7 @@ impl Cursor {
             }
             self.iter.prev()?;
         }
+
         if found == Some(ValueKind::Merge) {
             return self.merge_backward(below.is_value);
         }
@@ -702,6 +711,7 @@ impl Cursor {
             self.operands.push(operand);
             return ValueKind::Merge;
         }
+
         let value = self.stored();
         let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
         self.is_ref = value.is_some() && tag.kind().is_ref();

@@ -178,6 +178,7 @@ impl Cluster {
                 let count = self.leaderless().len();
                 return Err(failure!("{count} of {} groups of slots have no leader", groups.len()));
             }
+
             let id = draw();
             let ask_others = self.connect_for(id).await;
             let began = HostEnv.now();
@@ -191,6 +192,7 @@ impl Cluster {
                 tracing::info!("all groups of slots have a consistent cut: replies were held for {held:.1} ms");
                 view = Some(self.view(id, markers, options).await);
             }
+
             ask_others(FORGET);
             self.node.forget_cut(id);
             match view {
@@ -221,6 +223,7 @@ impl Cluster {
                 });
             }
         }
+
         move |step| {
             for queue in queues.iter() {
                 queue.send(step);
@@ -262,6 +265,7 @@ impl Cluster {
             }
             sleep(CHECK_INTERVAL).await;
         }
+
         let now_ms = self.now_ms();
         let snapshots = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms));
         let snapshots = snapshots.collect::<Result<_, _>>()?;

@@ -76,6 +76,7 @@ impl Cluster {
         let cluster = self.clone();
         let view =
             self.block_on(async move { cluster.cut(SaveOptions::default()).await }).ok_or_else(Error::closed)??;
+
         // Other nodes send only database 0.
         if self.has_one_group() && !view.remote.is_empty() {
             return Err("this node has no current copy of the data: ask the leader".into());

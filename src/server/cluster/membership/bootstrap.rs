@@ -109,6 +109,7 @@ impl BootstrapListener {
                     })
                 }
             };
+
             match next {
                 Next::Stay => {}
                 Next::Join(seed) => joining = Some((seed.clone(), Box::pin(applicant.join_at(seed)))),

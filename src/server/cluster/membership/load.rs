@@ -85,6 +85,7 @@ impl Cluster {
         if dir.has_cluster() || dir.has(NodeFile::Replaced) {
             return Ok(());
         }
+
         data_dir_check::check(config)?;
         // A server that is not on the list joins.
         let Ok(Some(members)) = config.find_own() else { return Ok(()) };
@@ -126,6 +127,7 @@ fn restore(
     let ask = |node| run_blocking(|| Host::current().block_on(applicant.has_data_at(members.node(node))));
     let repository = Repository::connect(HostEnv, &target, keys(&HostEnv, &config.key_file)?, || false)?;
     let mut has_warned = false;
+
     loop {
         let answers: Vec<_> = members.others().map(|node| (node, ask(node))).collect();
         if answers.iter().any(|(_, has_data)| *has_data == Some(true)) {
@@ -144,6 +146,7 @@ fn restore(
         }
         run_blocking(|| HostEnv.sleep(PAUSE));
     }
+
     let advice = format!("Start this node with --cluster-load {target} --cluster-load-backup N");
     let Some(number) = repository.choose_unattended()?.number(&advice)? else {
         tracing::warn!("{target} has no backup to restore");
@@ -197,6 +200,7 @@ fn fill(
     for (setting, limit) in setting::LIMITS {
         limits.set(*limit, config.value(*setting));
     }
+
     setting::adopt_for_modules(config, databases[0].module_settings());
     let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
     let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, progress);
@@ -211,6 +215,7 @@ fn fill(
             backup.load(&databases, context, &config.data_dir.join(NEW_DIR).join(SCRATCH_DIR), progress)?
         }
     };
+
     if groups > 1 {
         move_libraries(&*founding.store(0), &*founding.store(groups))?;
     }
@@ -243,6 +248,7 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
         tracing::info!("cluster-load: reading {}", backup.manifest);
         return Ok(Found::Backup(Box::new(backup), origin));
     }
+
     if number.is_some() {
         return Err(failure!("{name} has no backups: leave out cluster-load-backup"));
     }
@@ -255,11 +261,13 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
     if exists(&path.join("CURRENT")) {
         return open_engine(config, path);
     }
+
     if NodeDir::within(path).has(NodeFile::Engine) {
         return Err(failure!(
             "{name} has the data of a node of a cluster: `aidb export dump.rdb --data-dir {name}` copies it to a file, which can be loaded"
         ));
     }
+
     let is_log = |dir: &Path| HostEnv.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
     let log = path.join(config.value(setting::APPENDDIRNAME));
     let dump = path.join(&config.dbfilename);
@@ -292,6 +300,7 @@ fn open_engine(config: &Config, dir: &Path) -> Result<Found, ServerError> {
         // A backup may be on a disk that is read-only.
         Err(_) => None,
     };
+
     let opened = Engine::open_read_only_in(HostEnv, dir, engine_options(&HostEnv, config)?);
     let snapshot =
         opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), HostEnv.wall().millis()));

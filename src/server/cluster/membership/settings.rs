@@ -210,6 +210,7 @@ impl NodeSettings for Config {
             let is = if *host == own.host { "can be reached from other machines" } else { "is another machine" };
             return Err(failure!("cluster-nodes: {host} {is}: nodes need --cluster-secret-file to know each other"));
         }
+
         if own.is_loopback() {
             return Ok(());
         }
@@ -218,6 +219,7 @@ impl NodeSettings for Config {
             let bind = self.bind.join(" ");
             return Err(failure!("clients are sent to {own}, and this server listens on {bind} alone: add --bind"));
         }
+
         // Users may have passwords too.
         let has_users = !self.sources.users.is_empty() || !self.value(setting::ACLFILE).is_empty();
         if self.protected_mode && self.requirepass.is_empty() && !has_users {
@@ -244,6 +246,7 @@ impl NodeSettings for Config {
         if !place.was_here {
             return Ok(None);
         }
+
         let is_kept = |ip: &IpAddr| ip.is_loopback() || has_host(own, self);
         let moved = self.own_address(own.ip().filter(is_kept).unwrap_or(Ipv4Addr::UNSPECIFIED.into()))?;
         Ok(Some(if moved.port == own.port { ListedNode { host: moved.host, ..own.clone() } } else { moved }))
@@ -264,6 +267,7 @@ impl Cluster {
         let Ok(applicant) = applicant(commands, config, &guard) else { return };
         let began = Instant::now();
         let mut has_told = false;
+
         while let Err(why) = applicant.find_own().await {
             let is_outsider =
                 !dir.has_cluster() && applicant.is_outsider(&names, began.elapsed() > OUTSIDER_TIME).await;
@@ -329,6 +333,7 @@ mod tests {
         assert_eq!(members.node(NodeId(3)).link_port, 17003);
         assert_eq!(members.name(NodeId(1)).len(), 40);
         assert_ne!(members.name(NodeId(1)), members.name(NodeId(2)));
+
         for (list, port, why) in [
             ("127.0.0.1:7001,127.0.0.1:7002", "7001", "1, or 3 to 7"),
             ("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7002", "7001", "twice"),
@@ -360,6 +365,7 @@ mod tests {
             assert_eq!(members.own, NodeId(expected));
             assert_eq!((&*members.node(NodeId(2)).host, members.node(NodeId(3)).link_port), ("db2", 7000));
         }
+
         let alike = ("cluster-nodes", "127.0.0.1:7001,127.0.0.2:7001,127.0.0.3:7001");
         let members = read("10.0.0.1", &config(&[alike, ("port", "7001"), ("bind", "127.0.0.2")])).unwrap();
         assert_eq!(members.own, NodeId(2));

@@ -103,6 +103,7 @@ impl Cluster {
             if !std::mem::replace(&mut had_majority, self.has_majority()) && had_majority {
                 *self.lease.missed_at.lock() = None;
             }
+
             // The patience of clients begins with the end of the lease, not with the first of them.
             self.lease_state();
             let began = HostEnv.now();
@@ -111,6 +112,7 @@ impl Cluster {
             for number in &[self.number.0, self.known_revision()] {
                 put_u64(&mut request, *number);
             }
+
             let asked = async { self.ask_once(way?, RequestKind::Lease, &request, &mut connection, &mut false).await };
             let outcome = tokio::select! {
                 biased;
@@ -120,6 +122,7 @@ impl Cluster {
             let revision = if let Some(Outcome::Done(reply)) = outcome { get_u64(&reply, 0) } else { None };
             let has_latest =
                 async |revision| timeout(LEASE_TIME, self.adoptions.until(|| self.known_revision() >= revision)).await;
+
             match revision {
                 Some(revision) if has_latest(revision).await.is_ok() => {
                     self.lease.until.store(began.after(LEASE_TIME).0, Ordering::Release);
@@ -164,6 +167,7 @@ impl Cluster {
                 let granted_at = asked_at.max(since).min(committed_at);
                 revision.max(reported) < metadata.revision && HostEnv.now().since(granted_at) < GRANT_TIME
             };
+
             // A node that is gone may not know it yet.
             let was_here = |node: &&NodeId| {
                 metadata.has(**node) || requests.contains_key(node) || self.has_just_gone(metadata, **node)

@@ -83,6 +83,7 @@ impl Cluster {
             if request.len() >= REQUEST_BYTES_MAX - 1 {
                 return Err(refusal(&format!("a cluster takes changes of {} MiB at most", REQUEST_BYTES_MAX >> 20)));
             }
+
             match self.ask_meta_leader(kind, &request, is_open) {
                 Err(why) if why == refusal(CONFLICT) => Ok(false),
                 done => done.map(|()| true),
@@ -90,6 +91,7 @@ impl Cluster {
         };
         let decided = (0..ATTEMPTS).map(|_| attempt(&mut is_open)).find(|done| *done != Ok(false));
         let decided = decided.unwrap_or_else(|| Err(refusal("other nodes make such changes all the time: try again")));
+
         // The conflict may have been with an earlier attempt of this very change.
         decided.map(drop).map_err(|why| if is_open { ReplyError::UnknownOutcome } else { why })
     }
@@ -210,6 +212,7 @@ fn store(metadata: &mut ClusterMetadata, batch: &mut WriteBatch, request: &[u8])
     if base != metadata.libraries {
         return Err(Unchanged::Refused(CONFLICT.to_owned()));
     }
+
     let (low, high) = function_keys();
     let is_library = |key: &[u8]| (&low[..]..&high[..]).contains(&key);
     for write in writes(from.rest()) {

@@ -49,6 +49,7 @@ impl Cluster {
             );
             return Ok(None);
         }
+
         let path = self.dir.path(NodeFile::Users);
         let refusal = |why: ServerError| {
             failure!("cannot read {}: {why}; remove it, and this node gets the users from the others", path.display())
@@ -71,11 +72,13 @@ impl Cluster {
             self.users_revision.store(1, Ordering::Relaxed);
             return parse(b"user default off").map(Some);
         };
+
         self.users_lines.lock().clone_from(&kept.lines);
         if self.keys.is_some() {
             // The file may be in the clear, or under a key that is about to be retired.
             self.write_users(&kept);
         }
+
         tracing::info!("the users of the cluster count, not requirepass or the users of this node's settings");
         let mut overridden = UserSet::clone(&self.parts.users.all());
         overridden.retain(|_, own| lacks_password_of(&users, own));
@@ -95,6 +98,7 @@ impl Cluster {
         if let Some(restored) = users.get_mut(DEFAULT).filter(|restored| restored.is_open()) {
             Arc::make_mut(restored).log_in_as(&own);
         }
+
         let config = self.parts.settings.get();
         if config.is_external(setting::REQUIREPASS.parameter) {
             PasswordHistory::new(PasswordHistory::UNKNOWN, config.requirepass.reveal()).apply(&mut users);
@@ -170,6 +174,7 @@ impl Cluster {
         {
             return;
         }
+
         let users = match parse_shared(self.parts.users.commands, &shared.lines) {
             Ok(users) => users,
             Err(why) => return tracing::error!("this node keeps its users: {why}; start a newer aikv"),
@@ -180,6 +185,7 @@ impl Cluster {
             // The node has let clients in by users that were out of date.
             _ => self.parts.users.replace_and_log_out(users),
         }
+
         self.users_lines.lock().clone_from(&shared.lines);
         self.users_revision.store(shared.revision, Ordering::Relaxed);
         self.parts.clients.recheck_rights();

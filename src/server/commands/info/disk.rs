@@ -49,6 +49,7 @@ pub(super) fn section(server: &Server, list: &mut FigureList) {
     if let Ok(bytes) = server.env.disk().free_space(&server.config().data_dir) {
         list.gauge("aidb_disk_free_bytes", bytes, "Free bytes on the disk of the data.");
     }
+
     let (syncs, time) = syncs(server);
     list.counter("aidb_disk_syncs", syncs, "Syncs of the log of the server or node.");
     list.counter("aidb_disk_sync_seconds", Decimal(time.as_secs_f64(), 6), "Seconds spent on syncs of the log.");
@@ -100,6 +101,7 @@ pub(super) fn backup_section(server: &Server, list: &mut FigureList) {
     if let Some(error) = status.error {
         list.field("aidb_backup_last_error", one_field(&error.to_string()));
     }
+
     list.gauge("aidb_backup_last_duration_seconds", Decimal(status.took.as_secs_f64(), 3),
         "Seconds that the last attempt at a backup took.");
     let Some(newest) = status.newest else { return };

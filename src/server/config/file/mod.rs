@@ -146,6 +146,7 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
             "{name} cannot hold {found} in this place: take it out of the settings and users"
         )));
     }
+
     let again = origin.format.settings(env, commands, &new, &name).map_err(failed)?;
     if let Some(lost) = PARAMETERS.iter().find(|parameter| again.get(parameter) != config.get(parameter)) {
         return Err(failed(failure!("{name} has no place for {}: write it there by hand", lost.name)));
@@ -156,6 +157,7 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     if *new != *old_text {
         replace_file(env, path, &[mark, &new].concat()).map_err(|error| failed(failure!("{name}: {error}")))?;
     }
+
     if unwritten.is_empty() {
         return Ok(());
     }
@@ -177,10 +179,12 @@ fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
     let changed = changed.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     let mut users = config.own_users();
     users.retain(|name, _| !file.sources.included_users.contains_key(name));
+
     // A line with the hash of an external password would outlive that password.
     if users == usual || config.is_external(setting::REQUIREPASS.parameter) {
         remove_plain_default(&mut users, config.requirepass.reveal());
     }
+
     let mut own = config.clone();
     own.sources.users = users;
     (own, changed)

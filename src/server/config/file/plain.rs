@@ -95,11 +95,13 @@ fn odd_end(line: &[u8]) -> Option<&'static str> {
     if line.contains(&0) {
         return Some("a NUL byte");
     }
+
     // The line of a user has no comment. In TOML, `user` is a key like any other.
     let is_user = line.strip_prefix(b"user ").is_some_and(|rest| !rest.trim_ascii_start().starts_with(b"="));
     let mut quote = None;
     let mut is_escaped = false;
     let mut is_comment = false;
+
     // An odd end within a value, until the next visible character.
     let mut recent = None;
     let line = String::from_utf8_lossy(line.trim_ascii_end());
@@ -111,6 +113,7 @@ fn odd_end(line: &[u8]) -> Option<&'static str> {
             }
             recent = Some(*name);
         }
+
         match (quote, character) {
             (_, '#') if recent.is_some() => return recent,
             (None, '#') => is_comment = true,

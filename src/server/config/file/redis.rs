@@ -143,6 +143,7 @@ impl<E: Env> Reader<'_, E> {
             }
             _ => {}
         }
+
         let parameter = Parameter::find(name).ok_or_else(|| unknown(name))?;
         let mut value = match values {
             [] => return Err(failure!("{name}: a value is missing; nothing is written \"\"")),
@@ -166,11 +167,13 @@ impl<E: Env> Reader<'_, E> {
         if depth == DEPTH_MAX {
             return Err(failure!("include {pattern}: the files include each other in a circle"));
         }
+
         let path = Path::new(pattern);
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if !name.contains(['*', '?', '[']) {
             return Ok(vec![path.to_path_buf()]);
         }
+
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let entries = self.env.disk().list(dir).map_err(|error| failure!("include {pattern}: {error}"))?;
         let fits = entries.iter().filter(|entry| {
@@ -217,6 +220,7 @@ pub(super) fn rewritten<E: Env>(
             }
             continue;
         }
+
         match words
             .first()
             .and_then(|name| Parameter::find(name))
@@ -230,6 +234,7 @@ pub(super) fn rewritten<E: Env>(
             Some(_) => {}
         }
     }
+
     let after = settings(env, commands, &new, name)?;
     let mut missing = PARAMETERS.iter().filter(|parameter| config.differs(&after, parameter)).peekable();
     let lacks_users = has_other_users && !written.contains("user");
@@ -241,6 +246,7 @@ pub(super) fn rewritten<E: Env>(
             new.extend_from_slice(ADDED);
         }
     }
+
     for parameter in missing {
         let value = config.get(parameter);
         if parameter.name == "save" && has_includes && !value.is_empty() {
@@ -249,6 +255,7 @@ pub(super) fn rewritten<E: Env>(
         }
         put(&mut new, parameter, &value);
     }
+
     if lacks_users {
         put_users(&mut new, config);
     }
@@ -275,6 +282,7 @@ fn put(file: &mut Vec<u8>, parameter: &Parameter, value: &str) {
         name if OF_MANY_WORDS.contains(&name) => vec![words],
         _ => vec![vec![value]],
     };
+
     for words in lines {
         let mut line = parameter.name.to_owned();
         for word in words {

@@ -186,6 +186,7 @@ fn a_password_counts_however_its_file_was_saved() {
             assert_eq!((again.requirepass.reveal(), again.timeout_seconds), ("x y", 5), "{saved:?}");
         }
     }
+
     for text in ["port\u{a0}1", "[server]\nport =\u{a0}1"] {
         assert!(refusal(text).contains("a no-break space (U+00A0)"), "{}", refusal(text));
     }
@@ -213,6 +214,7 @@ fn what_is_wrong_is_named_with_its_line_and_the_way_out() {
     ] {
         assert!(refusal(text).contains(expected), "{text}: {}", refusal(text));
     }
+
     let file = File::new("");
     fs::write(file.path(), format!("include {}", file.path().display())).unwrap();
     assert!(file.read().unwrap_err().to_string().contains("in a circle"));

@@ -48,6 +48,7 @@ impl Config {
                     "{origin}: unknown section [{section}]; there are [server], [storage], [cluster], [compat] and [users]"
                 ));
             }
+
             for (key, value) in table {
                 let parameter = parameter_of(section, key).ok_or_else(|| {
                     let hint =
@@ -131,6 +132,7 @@ pub(super) fn rewritten(
     let mut edits: Vec<(Range<usize>, String)> = Vec::new();
     let mut ends: Vec<(&str, usize)> = Vec::new();
     let mut written = Vec::new();
+
     for (section, value) in document.get_ref() {
         let DeValue::Table(table) = value.get_ref() else { continue };
         if section.get_ref() == USERS && before.sources.users != config.sources.users {
@@ -139,6 +141,7 @@ pub(super) fn rewritten(
                 edits.extend(edit_user(old, config, name.get_ref(), name.span(), rules.span()));
             }
         }
+
         for (key, value) in table {
             let Some(parameter) = parameter_of(section.get_ref(), key.get_ref()) else { continue };
             written.push(parameter.name);
@@ -148,6 +151,7 @@ pub(super) fn rewritten(
             }
         }
     }
+
     let differs = |parameter: &&Parameter| config.differs(&before, parameter);
     let missing = PARAMETERS.iter().filter(|parameter| !written.contains(&parameter.name)).filter(differs);
     let mut new_sections = String::new();
@@ -162,6 +166,7 @@ pub(super) fn rewritten(
             _ => of_section.map(line).collect(),
         };
         let last = ends.iter().filter(|(name, _)| *name == section).map(|(_, end)| *end).max();
+
         match last.or_else(|| header_end(old, section)) {
             _ if lines.is_empty() => {}
             Some(end) => {
@@ -172,12 +177,14 @@ pub(super) fn rewritten(
             None => new_sections += &format!("\n[{section}]\n{lines}"),
         }
     }
+
     // Apply edits from the end, so that earlier offsets stay valid.
     edits.sort_by_key(|(span, _)| span.start);
     let mut new = old.to_owned();
     for (span, text) in edits.iter().rev() {
         new.replace_range(span.clone(), text);
     }
+
     if !new_sections.is_empty() && !new.is_empty() && !new.ends_with('\n') {
         new.push('\n');
     }

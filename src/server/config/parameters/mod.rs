@@ -95,6 +95,7 @@ impl Parameter {
             let why = compat::refusal(self.name);
             return Err(failure!("not supported: {why}; only \"{}\" is accepted", self.default));
         }
+
         match self.kind {
             SettingKind::Text => Ok(0),
             SettingKind::Flag if ["yes", "no"].iter().any(|word| value.eq_ignore_ascii_case(word)) => Ok(0),

@@ -90,6 +90,7 @@ async fn serve_at_leader<IO>(
         () = client.calls(call::KILL | call::DRAIN) => return,
         found = timeout_at(until, find_leader(&cluster, &passed)) => found,
     };
+
     match found {
         Ok(Leader::Here(lead)) => {
             serve_under(server, cluster, lead, registration, Replayed::new(first, io), None).await
@@ -147,6 +148,7 @@ async fn find_leader(cluster: &Cluster, client: &PassedClient) -> Leader {
         {
             return Leader::There(node, wire);
         }
+
         if Instant::now() >= next_detour || cluster.is_led(0) && cluster.reached_leader(0).is_none() {
             next_detour = Instant::now() + DETOUR_PAUSE;
             let client = PassedClient { may_detour: true, ..client.clone() };
@@ -184,6 +186,7 @@ async fn serve_under<IO>(
         () = lead_ends => {}
         () = cluster.is_cut_off(from) => {}
     }
+
     // A node that was removed has lost its link, and still passes the last replies on.
     client.drain();
     let is_gone = async {
@@ -208,6 +211,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
     if lead.is_none() && leader.is_none() {
         return None;
     }
+
     let server = server.clone();
     Some(Box::new(move |mut wire| {
         let PassedClient { has_tls, peer, local, .. } = client.clone();
@@ -222,6 +226,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
         if let Some(user) = user {
             registration.client.set_certified_user(user.to_owned());
         }
+
         registration.client.set_route(Route { has_tls, is_passed_on: true, is_at_node: false });
         match (lead, leader) {
             (Some(lead), _) => {
@@ -281,11 +286,13 @@ where
                 pass(&mut buffer, &mut to_leader).await?;
             }
         };
+
         // Ignore the results: the leader may still send replies, also if it reads no more.
         let _ = sent.await;
         let _ = to_leader.shutdown().await;
         std::future::pending().await
     };
+
     let is_silent = || async {
         cluster.is_cut_off(Some(node)).await;
         sleep(LAST_REPLIES_TIME).await;
@@ -293,6 +300,7 @@ where
             sleep(DEPARTURE_TIME).await;
         }
     };
+
     let down = async {
         let mut buffer = Vec::with_capacity(COPY_BYTES);
         loop {
@@ -307,6 +315,7 @@ where
             }
         }
     };
+
     tokio::select! {
         biased;
         () = down => {}

@@ -184,6 +184,7 @@ impl Replicas {
             is_current: OnceLock::new(),
             client,
         });
+
         let mut all = self.all.lock();
         all.insert(link.client.id, link.clone());
         drop(all);
@@ -336,6 +337,7 @@ impl Replication {
                 DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone())
             });
         }
+
         databases.stream().on_append(move || {
             if let Some(replication) = replication.upgrade() {
                 replication.replicas.news.notify_waiters();
@@ -371,6 +373,7 @@ impl Replication {
         if !databases.stream().is_on() || databases.follows() {
             return;
         }
+
         let ttl = config.value(setting::REPL_BACKLOG_TTL);
         let done = match self.replicas.idle_since(self.env.now()) {
             Some(since) if ttl > 0 && self.env.now().since(since).as_secs() >= ttl => databases.end_stream(),
@@ -396,6 +399,7 @@ let config = self.config();
             let good = self.replicas.count_good(now, config.value(setting::MIN_REPLICAS_MAX_LAG));
             list.field("min_slaves_good_slaves", good);
         }
+
         for (number, link) in replicas.iter().enumerate() {
             let state = match link.phase() {
                 SyncPhase::Waits => "wait_bgsave",
@@ -409,6 +413,7 @@ let acked = link.acked.load(Ordering::Relaxed);
             let parts = [("ip", address.into()), ("port", port.into()), ("state", state.into()), ("offset", acked.into()), ("lag", lag.into())];
             list.field(format!("slave{number}"), Parts(parts.into()));
         }
+
         list.field("master_failover_state", self.failover.word());
         let databases = self.backend.databases();
         let report = databases.stream().is_on().then(|| databases.stream().report());

@@ -116,11 +116,13 @@ async fn receive<IO: AsyncRead>(
                 acknowledge(replication, link, options);
             }
         }
+
         let consumed = parser.consume();
         input.drain(..consumed);
         if let Err((_, error)) = parsed {
             return error.to_string();
         }
+
         input.reserve(READ_BYTES);
         match reader.read_buf(&mut input).await {
             Ok(read) if read > 0 => link.heard.store(replication.env.now().0, Ordering::Relaxed),
@@ -165,6 +167,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             let snapshot = on_thread(move || databases.freeze(0)).await?;
             return self.send_snapshot(request, snapshot, id, StreamPosition::default(), None).await;
         }
+
         let leading = databases.clone();
         on_thread(move || leading.lead(id)).await?;
         let resumed = request.known.and_then(|(id, offset)| databases.stream().resume(id, offset));
@@ -242,6 +245,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         if !request.is_sync {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
         }
+
         let snapshot = Arc::new(snapshot);
         let parts = self.options.parts;
         let created = replication.env.wall().millis() / 1000;
@@ -250,6 +254,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             dump::save_for_replica_as::<HostEnv>(&snapshot, parts, is_valkey, (id, position), created, sink)
         };
         let mark = replication.new_stream_id().to_string();
+
         if self.options.takes_eof {
             self.send(format!("$EOF:{mark}\r\n").as_bytes()).await?;
         } else {
@@ -258,6 +263,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             let length = self.await_alive(length).await?;
             self.send(format!("${length}\r\n").as_bytes()).await?;
         }
+
         self.link.set_phase(SyncPhase::Copies);
         let (pieces, mut received) = mpsc::channel::<Vec<u8>>(PIECES_MAX);
         let runtime = Host::current();
@@ -273,10 +279,12 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             }
             self.send(&piece).await?;
         }
+
         let bytes = written.await??;
         if self.options.takes_eof {
             self.send(mark.as_bytes()).await?;
         }
+
         let seconds = replication.env.now().since(began).as_secs_f64();
         tracing::info!(
             "replica {} has a copy: {bytes} bytes in {seconds:.1} s, at offset {}",
@@ -319,6 +327,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 replication.stats.output_bytes.add(bytes.len() as u64);
                 continue;
             }
+
             tokio::select! {
                 biased;
                 () = news => {}

@@ -46,6 +46,7 @@ impl Replication {
         if seconds == 0 || !self.has_lagging_replicas() {
             return Ok(());
         }
+
         let until = self.env.now().after(Duration::from_secs(seconds));
         self.pause.begin(PauseCause::Shutdown, Whom::Writers, until);
         pending.store(WAITS, Ordering::Release);
@@ -60,17 +61,20 @@ impl Replication {
                 }
                 break;
             }
+
             if self.env.now() >= until {
                 tracing::warn!("{lagging} replicas lack the last writes after {seconds} s; see shutdown-timeout");
                 break;
             }
             self.env.sleep(PAUSE);
         }
+
         if pending.swap(NONE, Ordering::AcqRel) == ABORTED {
             self.pause.end(PauseCause::Shutdown);
             tracing::info!("the shutdown is aborted");
             return Err("ERR Errors trying to SHUTDOWN. Check logs.".into());
         }
+
         // Writes that wait now are refused, since replicas would not get them.
         databases.refuse_writes(true);
         Ok(())

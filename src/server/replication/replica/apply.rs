@@ -85,20 +85,24 @@ impl Applier {
         if targets.is_empty() {
             return Ok(());
         }
+
         replication.note_master(master);
         self.check_libraries()?;
         if replication.cluster.is_none() {
             replication.backend.databases().relay()?;
         }
+
         let applier =
             StreamApplier::new(&replication.env, replication.backend.groups().len(), &targets, replication.find_data);
         let applier = applier?;
         self.confirm(&targets);
         self.note_applied(applier.offset());
+
         // A stream that has stopped at a command goes on with that command, so the link is up only once it was applied.
         if !status.has_stopped.swap(false, Ordering::Relaxed) || rest.is_some() {
             status.set_state(LinkState::Up);
         }
+
         replication.replica.is_emptied.store(false, Ordering::Relaxed);
         status.acknowledge.notify_one();
         let applied = self.apply(&targets, applier, rest.unwrap_or_default());
@@ -113,6 +117,7 @@ impl Applier {
         if *error.kind() != ErrorKind::NoSpace {
             return error.to_string();
         }
+
         self.status.lacks_space.store(true, Ordering::Relaxed);
         self.replication.note_lack_of_space();
         match self.replication.cluster.is_some() || self.replication.flushes_before_copy() {
@@ -153,6 +158,7 @@ impl Applier {
                 self.flush(target, &copy)?;
             }
         }
+
         let damaged = replication.damaged_tables();
         let all = self.status.targets(replication);
         let mut parts = 0_u64;
@@ -162,6 +168,7 @@ impl Applier {
                 self.confirm(&all);
             }
         };
+
         let groups = replication.backend.groups().len();
         let paused = replication.clone();
         let more = move |to: &mut Vec<u8>| {
@@ -241,6 +248,7 @@ impl Applier {
             }
             format!("cannot store its data: {error}")
         })?;
+
         if applier.is_over() {
             return Ok(());
         }
@@ -282,6 +290,7 @@ impl Applier {
             }
             _ => args,
         };
+
         match self.runtime.enter(|| execute(&self.replication, repeatable)) {
             Err(text) if text != "ERR Library not found" => Err(format!("'function' has failed: {text}")),
             _ => Ok(()),
@@ -322,6 +331,7 @@ impl Applier {
         if !failed.is_of_data() {
             return failure!("'{command}' before offset {offset} cannot be applied: {error}");
         }
+
         replication.unexpected.fetch_add(1, Ordering::Relaxed);
         let what =
             format!("the data differs from the master's: '{command}' before offset {offset} has failed: {error}");

@@ -76,6 +76,7 @@ pub(super) async fn run(replication: Arc<Replication>, cluster: Arc<Cluster>) {
             let Ok(looked) = unblock("follow", reconcile).await else { return };
             links = looked;
         }
+
         tokio::select! {
             biased;
             () = replication.stopping.wait() => return,
@@ -99,6 +100,7 @@ impl GroupLinks {
             members.retain(|member| !over.contains(&member));
             !members.is_empty()
         });
+
         let is_close = |link: &RunningLink| {
             let [received, applied] =
                 [&link.status.received, &link.status.applied].map(|at| at.load(Ordering::Relaxed));
@@ -108,6 +110,7 @@ impl GroupLinks {
         if merges {
             self.links.clear();
         }
+
         let is_filled = |member: &LinkMember| self.links.iter().any(|link| link.status.members.lock().contains(member));
         let waiting: Vec<LinkMember> = obeying.into_iter().filter(|member| !is_filled(member)).collect();
         if waiting != self.waiting.0 {
@@ -117,6 +120,7 @@ impl GroupLinks {
             let members = std::mem::take(&mut self.waiting.0);
             self.links.push(open(replication, members, master));
         }
+
         let are_all = are_all && self.waiting.0.is_empty() && cluster.leaderless().is_empty();
         let links = self.links.iter().map(|link| link.status.clone()).collect::<Vec<_>>();
         replication.replica.set_links(number, links, are_all && !self.links.is_empty(), now);
@@ -174,6 +178,7 @@ impl Replication {
             // The term belongs to the leadership only if that has lasted.
             let obeyed =
                 if cluster.lead(group) == Some(lead) { databases.obey(term, number, master) } else { Ok(None) };
+
             match obeyed {
                 Ok(Some(term)) => obeying.push(LinkMember { group, term }),
                 Err(error) if *error.kind() != ErrorKind::Closed => {
@@ -184,6 +189,7 @@ impl Replication {
             }
             begins |= !followed && databases.follows();
         }
+
         if begins {
             self.unblock_writers();
         }

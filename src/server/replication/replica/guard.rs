@@ -62,6 +62,7 @@ impl Replication {
             }
             read => read.map_err(|error| failure!("cannot read {}: {error}", path.display()))?,
         };
+
         // A damaged file still stands for a restore.
         let text = String::from_utf8_lossy(&bytes);
         let followed = text.trim().strip_suffix(FOLLOWED);

@@ -77,6 +77,7 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
     };
     let _ = unblock("link", await_batches).await;
     let mut pause = PAUSE_MIN;
+
     loop {
         let Err(why) = Link { replication, status, master }.run().await.map_err(String::from);
         let state = status.state();
@@ -92,6 +93,7 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
             LinkState::Copying => pause = PAUSE_AFTER_COPY,
             _ => {}
         }
+
         if why != before {
             tracing::warn!("no link to the master {}:{}: {why}; it is tried again in {pause:?}", master.0, master.1);
         }
@@ -165,6 +167,7 @@ impl Link<'_> {
         if targets.is_empty() {
             return Err(NO_SLOTS.into());
         }
+
         let repairs = self.replication.repair.wants_copy.load(Ordering::Relaxed);
         let known = if repairs { None } else { replica::common_state(&mut targets)? };
         self.status.keep(&targets);
@@ -172,6 +175,7 @@ impl Link<'_> {
         for (position, _) in &known {
             self.status.set_offsets(position.offset, position.offset);
         }
+
         let (host, port) = self.master;
         let connected = timeout(
             self.silence_max(),
@@ -242,6 +246,7 @@ impl Link<'_> {
             phase,
             silence_max: self.silence_max(),
         };
+
         tokio::select! {
             biased;
             ended = &mut end => {
@@ -287,12 +292,14 @@ impl Link<'_> {
                 false => replica::wanted(known),
             }),
         });
+
         loop {
             send(stream, &handshake.take_output()).await?;
             let read = timeout(self.silence_max(), stream.read_buf(input)).await;
             if read.map_err(|_| "it does not answer")?? == 0 {
                 return Err("it closed the connection".into());
             }
+
             self.status.heard.store(self.replication.env.now().0, Ordering::Relaxed);
             let (consumed, outcome) = handshake.receive(input)?;
             input.drain(..consumed);
@@ -330,6 +337,7 @@ impl Transfer<'_> {
         self.take(&input, &mut tail);
         let syncing = keep_synced(replication, status);
         tokio::pin!(syncing);
+
         loop {
             input.clear();
             let has_space = spool.has_space();
@@ -356,6 +364,7 @@ impl Transfer<'_> {
                     self.take(&input, &mut tail)
                 }
             };
+
             if acknowledges {
                 let sent = timeout(self.silence_max, send(&mut writer, &self.acknowledgement())).await;
                 sent.map_err(|_| "it reads nothing")??;
@@ -372,6 +381,7 @@ impl Transfer<'_> {
         status.heard.store(self.replication.env.now().0, Ordering::Relaxed);
         self.spool.push(bytes);
         let count = bytes.len() as u64;
+
         match &mut self.phase {
             Phase::Stream => {
                 status.received.fetch_add(count, Ordering::Relaxed);

@@ -136,6 +136,7 @@ impl Replication {
         if now < *due || link == Some(LinkState::Copying) {
             return false;
         }
+
         *due = now.after(RETRY_PAUSE * (1 << (*count).min(6)));
         *count += 1;
         true

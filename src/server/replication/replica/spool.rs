@@ -159,6 +159,7 @@ impl Spool {
                 }
             }
         }
+
         drop(state);
         self.taken.notify_one();
         Ok(())

@@ -201,6 +201,7 @@ let config = replication.config();
         list.gauge("master_sync_in_progress", is_copying, "1 during a full copy from the master.").labelled(&master);
         list.field("slave_read_repl_offset", read(&link.received));
         list.gauge("slave_repl_offset", read(&link.applied), "Offset up to which the stream of the master is applied.").labelled(&master);
+
         if is_copying {
             let all = phase.copy_bytes.unwrap_or(0);
 let copied = read(&link.copied_bytes);
@@ -211,6 +212,7 @@ let copied = read(&link.copied_bytes);
             list.field("master_sync_perc", format!("{part:.2}"));
             list.field("master_sync_last_io_seconds_ago", heard);
         }
+
         if !is_up {
             let seconds = if following.was_linked() { now.since(phase.down_since).as_secs() as i64 } else { -1 };
             list.field("master_link_down_since_seconds", seconds);
@@ -218,6 +220,7 @@ let copied = read(&link.copied_bytes);
         if !is_up && !phase.error.is_empty() {
             list.field("master_link_error", phase.error.replace(char::is_control, " "));
         }
+
         list.gauge("slave_priority", config.value(setting::REPLICA_PRIORITY), "Rank of this replica when Sentinel chooses a master.");
         list.gauge("slave_read_only", 1, "1 at a replica; the labels name its master.")
             .named(&["slave_info"]).labelled(&master).labelled(&[("read_only", "1".to_owned())]);
@@ -301,6 +304,7 @@ impl Replication {
         }
         let databases = self.backend.databases();
         let id = ReplicationId::random(|| self.env.rand_u64());
+
         // A master needs a log that takes writes. A copy may still arrive until the term ends.
         let await_log = || master.is_none().then(|| self.backend.appending().await_copy());
         await_log();
@@ -329,6 +333,7 @@ impl Replication {
         let is_known = history.is_some();
         let known = history.and_then(|history| history.master);
         let master = config.value(setting::REPLICAOF).or(known.filter(|_| config.sources.origin.is_none()));
+
         if master.is_some() || is_known {
             let id = ReplicationId::random(|| self.env.rand_u64());
             let term = self.backend.databases().follow(master.clone(), id)?;

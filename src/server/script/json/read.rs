@@ -60,6 +60,7 @@ pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
     let stack = &mut call.stack;
     let open = &mut call.json.open;
     let mut token = reader.next();
+
     loop {
         match token {
             Token::ObjectBegin | Token::ArrayBegin => {
@@ -80,6 +81,7 @@ pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
             Token::Null => stack.push_null(),
             other => return Err(reader.expected("value", other)),
         }
+
         if reader.add_value(stack, open)? {
             return Ok(());
         }
@@ -113,6 +115,7 @@ impl Reader<'_> {
                 Some(Open::Object) => stack.set(),
                 None => {}
             }
+
             match (open.last(), self.next()) {
                 (Some(Open::Array { .. }), Token::ArrayEnd) | (Some(Open::Object), Token::ObjectEnd) => open.pop(),
                 (Some(Open::Array { .. }), Token::Comma) => return Ok(false),
@@ -173,6 +176,7 @@ impl Reader<'_> {
                 return token;
             }
         }
+
         let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
         let len = rest.iter().position(|byte| !is_part(byte)).unwrap_or(rest.len());
         match number(&rest[..len]) {

@@ -15,6 +15,7 @@ pub(super) fn encode(call: &mut Call<'_>) -> Outcome {
     let out = &mut *call.buffer;
     stack.push_copy(1);
     write_value(settings, stack, open, out)?;
+
     while let Some(last) = open.last_mut() {
         let has_next = match last {
             Open::Array { done, len } => done < len,
@@ -25,10 +26,12 @@ pub(super) fn encode(call: &mut Call<'_>) -> Outcome {
             stack.pop();
             continue;
         }
+
         // No value ends with an opening bracket.
         if !matches!(out.last(), Some(b'[' | b'{')) {
             out.push(b',');
         }
+
         if let Open::Array { done, .. } = last {
             *done += 1;
             stack.element(TOP, *done);
@@ -84,6 +87,7 @@ fn array_len(settings: &Settings, stack: &mut Stack) -> Outcome<Option<c_int>> {
         max = key.max(max);
         items += 1;
     }
+
     let ratio = settings.sparse_ratio;
     if ratio > 0 && max > settings.sparse_safe && max > items * ratio {
         if settings.sparse_converts {
@@ -121,6 +125,7 @@ fn write_number(settings: &Settings, number: f64, out: &mut Vec<u8>) -> Outcome 
         }
         return Ok(());
     }
+
     // The shortest text of a number is also the rounded one, unless it has more digits or C would use an exponent.
     let start = out.len();
     let digits = settings.digits.min(f64::DIGITS as usize);

@@ -66,6 +66,7 @@ mod tests {
                 changed.wait_for(&mut lock.lock(), LONG);
             }
         });
+
         beside_another(|seen| {
             let store = MemoryStore::<StdEnv>::new();
             let mut writes = WriteBatch::new();

@@ -68,6 +68,7 @@ impl Prefetcher {
             }
             missing.extend(keys.iter().filter(|key| !prefetch(key)));
         }
+
         self.note(missing.len() as u32, keys.len() as u32);
         for _ in 0..TURNS_MAX {
             if missing.is_empty() {

@@ -145,6 +145,7 @@ fn change() -> impl Strategy<Value = Vec<String>> {
         "DEL",
         "CLEAR",
     ];
+
     let target = prop::collection::vec(plain_segment(), 1..3).prop_map(|segments| format!("${}", segments.concat()));
     (select(requests), target, value()).prop_map(|(request, path, value)| {
         let mut words: Vec<String> =
@@ -443,6 +444,7 @@ fn cbor_becomes_the_text_that_redis_replies() {
     ] {
         assert_eq!(String::from_utf8(cbor::to_json(&unhex(cbor)).unwrap()).unwrap(), expected);
     }
+
     let deep = "81".repeat(129) + "00";
     for wrong in [
         "",
@@ -489,6 +491,7 @@ fn payloads_of_each_version_are_restored() {
         Integer(0x20),
         Integer(0),
     ];
+
     let names = [
         Integer(0x20),
         Integer(3),

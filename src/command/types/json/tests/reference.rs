@@ -81,6 +81,7 @@ impl<'a> Translator<'a> {
                     None => self.index_or_slice()?,
                 });
             }
+
             if has_bracket && !self.eat("]") {
                 return None;
             }
@@ -100,12 +101,14 @@ impl<'a> Translator<'a> {
             let digits = self.word(|letter| letter.is_ascii_digit() || letter == '-');
             bounds.push(if digits.is_empty() { None } else { Some(digits.parse::<i64>().ok()?) });
         }
+
         match bounds[..] {
             [None] => return None,
             // Within a filter, the crate finds nothing at a negative index.
             [Some(index @ ..0)] => bounds.push((index < -1).then_some(index + 1)),
             _ => {}
         }
+
         let texts: Vec<String> =
             bounds.iter().map(|bound| bound.map(|bound| bound.to_string()).unwrap_or_default()).collect();
         Some(texts.join(":"))
@@ -124,6 +127,7 @@ impl<'a> Translator<'a> {
         while self.eat("!") {
             is_negated ^= true;
         }
+
         let text = if self.eat("(") {
             let inner = self.condition()?;
             self.eat(")").then(|| format!("({inner})"))?

@@ -91,6 +91,7 @@ impl WideIterator {
         if here.position + 1 < here.order.len() {
             return Some(Found { position: here.position + 1, ..here });
         }
+
         let leaf = self.table.store.leaf(here.leaf).next()?;
         let order = self.table.store.leaf(leaf).keys.order();
         let found = Found { leaf, order, position: 0 };

@@ -138,6 +138,7 @@ impl WideTable {
             search.1 = key;
             len += 1;
         }
+
         for _ in 0..height {
             for (address, key) in &mut searches[..len] {
                 let inner = self.store.inner(writer::inner_at(*address));

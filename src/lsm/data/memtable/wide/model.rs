@@ -37,6 +37,7 @@ fn explore(planted: Planted, before: &'static [&str], during: &'static [&str], r
         for (seq, key) in before.iter().enumerate() {
             insert(&table, key, seq);
         }
+
         let returned = Arc::new(Counter::new(0));
         let writer = loom::thread::spawn({
             let table = table.clone();
@@ -48,6 +49,7 @@ fn explore(planted: Planted, before: &'static [&str], during: &'static [&str], r
                 }
             }
         });
+
         let certain = returned.load(Ordering::Acquire);
         let known: Vec<&str> = before.iter().chain(&during[..certain]).copied().collect();
         read(&table, &known);
@@ -77,6 +79,7 @@ fn walk(table: &Arc<WideTable>, known: &[&str], backwards: bool) {
         seen.push(String::from_utf8(iter.key().to_vec()).unwrap());
         if backwards { iter.prev() } else { iter.next() }.unwrap();
     }
+
     if backwards {
         seen.reverse();
     }
@@ -174,6 +177,7 @@ fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2
         for (seq, key) in before.iter().enumerate() {
             insert(&table, key, seq);
         }
+
         let add = move |table: &Arc<WideTable>, key: &str| {
             let entry = (key.as_bytes(), Tag::new(SeqNum(99), ValueKind::Put), key.as_bytes());
             table.insert_shared(&[entry], &loom::thread::yield_now);

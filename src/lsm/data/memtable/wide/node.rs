@@ -234,6 +234,7 @@ impl Keys {
             from += usize::from(other < head);
             to += usize::from(other <= head);
         }
+
         // The heads in this range are equal, so compare the entries, each at the cost of a cache miss. Begin with the first: they are often
         // versions of one key, and most searches are for the newest.
         let mut middle = from;

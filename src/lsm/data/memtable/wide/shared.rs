@@ -24,12 +24,14 @@ impl WideTable {
         let places: [_; EXPECTED_TOGETHER_MAX] =
             std::array::from_fn(|at| entries.get(at).map(|(key, _, value)| writer.allocate(key, value)));
         drop(writer);
+
         // By itself the model checker never lets two writers allocate before one of them splits.
         #[cfg(all(loom, test))]
         relax();
         if entries.len() > 1 {
             self.expect_all(entries.iter().map(|(key, ..)| *key));
         }
+
         for (&(key, tag, value), place) in entries.iter().zip(places.into_iter().flatten()) {
             let target = Target { key, tag };
             for filter in &self.filter {

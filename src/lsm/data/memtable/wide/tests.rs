@@ -103,6 +103,7 @@ impl Pair {
             }
             assert_eq!(seen, self.keys.len());
         }
+
         assert_eq!(self.wide.len(), self.list.len());
         for (at, key) in self.keys.iter().enumerate() {
             for seq in [at as u64, at as u64 + 1, SeqNum::MAX.0] {
@@ -137,6 +138,7 @@ fn agrees_with_the_skip_list_at_every_step() {
                 step(wide);
                 step(list);
             };
+
             match draw.below(24) {
                 0 => both(&|iter| iter.seek(&key, Tag::seek(seq)).unwrap()),
                 1 => both(&|iter| iter.seek_for_prev(&key, put(seq.0)).unwrap()),
@@ -259,6 +261,7 @@ fn readers_miss_nothing_while_one_writes() {
                     assert!(compare((iter.key(), iter.tag()), (&key, tag)).is_le());
                 }
             }
+
             if round % 256 == 0 {
                 assert!(walk_whole(&table, round % 512 == 0) >= done);
             }
@@ -267,6 +270,7 @@ fn readers_miss_nothing_while_one_writes() {
             }
         }
     };
+
     let readers: Vec<_> = (0..2)
         .map(|reader| {
             let table = table.clone();
@@ -274,11 +278,13 @@ fn readers_miss_nothing_while_one_writes() {
             std::thread::spawn(move || read(table, inserted, reader))
         })
         .collect();
+
     for number in 0..ENTRIES {
         let key = key_of(number);
         table.insert(&key, put(number + 1), &value_of(&key, number + 1));
         inserted.store(number as usize + 1, Plain::Release);
     }
+
     for reader in readers {
         reader.join().unwrap();
     }
@@ -299,6 +305,7 @@ fn several_writers_lose_no_entry() {
                 assert!(lot.iter().all(|(key, tag, value)| table.get(key, tag.seq()) == Some((*tag, *value))));
             }
         };
+
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(write);

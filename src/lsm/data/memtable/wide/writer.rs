@@ -153,6 +153,7 @@ impl<'t> Writer<'t> {
         if order.len() == WIDTH || order.len() == 0 {
             return false;
         }
+
         let last = order.len() - 1;
         let head = head(target.key, 0);
         assert!(leaf.skip == 0, "the last leaf has a range without an end");
@@ -259,11 +260,13 @@ impl<'t> Writer<'t> {
         if is_last {
             self.table.writing.tail.store(right.address(), Plain::Relaxed);
         }
+
         if cut == WIDTH && left_skip == leaf.skip {
             leaf.set_next(right);
             self.hand_up(path, Split { left: None, separator, right: right.address() });
             return;
         }
+
         let before = self.leaf_before(path);
         let (left, _held) = self.new_leaf(Leaf::new(left_skip, left_items, Some(right)));
         self.hand_up(path, Split { left: Some(left.address()), separator, right: right.address() });
@@ -306,6 +309,7 @@ impl<'t> Writer<'t> {
                 split = self.split_inner(path, step, item, &split);
                 continue;
             }
+
             // SAFETY: this is the only writer, and nothing was stored since `order` was loaded.
             unsafe { inner.insert(order, at, item, split.right) };
             if let Some(left) = split.left {
@@ -314,10 +318,12 @@ impl<'t> Writer<'t> {
             }
             return;
         }
+
         let (root, height) = unpack(self.table.root.load(Ordering::Relaxed));
         assert!((height as usize) < HEIGHT_MAX, "a tree higher than its memory");
         let separator = (head(self.entry(split.separator).key(), 0), split.separator);
         let children = [split.left.unwrap_or(root), split.right];
+
         // SAFETY: this is the only writer.
         let root = unsafe { self.store.new_node(Inner::new(0, &[separator], &children)) };
         self.table.root.store(pack(root.address(), height + 1), Ordering::Release);
@@ -344,6 +350,7 @@ impl<'t> Writer<'t> {
         let right_items = &mut right_items[1..];
         self.rebase(left_items, inner.skip, left_skip);
         self.rebase(right_items, inner.skip, right_skip);
+
         // SAFETY: this is the only writer.
         let right = unsafe { self.store.new_node(Inner::new(right_skip, right_items, &children[cut + 1..])) };
         let stays = cut == WIDTH && child.left.is_none() && left_skip == inner.skip;

@@ -106,6 +106,7 @@ impl<E: Env> Core<E> {
             let made = self.env.disk().create_dir_all(dir);
             made.map_err(|error| Error::io("create directory", dir, error))?;
         }
+
         let _lock = store.lock()?;
         store.remove_temporary()?;
         let number = store.numbers()?.last().map_or(Some(1), |last| last.checked_add(1));
@@ -128,6 +129,7 @@ impl<E: Env> Core<E> {
             report.bytes += log.bytes;
             report.bytes_new += log.bytes;
         }
+
         self.sync_tables(store)?;
         store.sync_dir(&store.logs_dir())?;
         self.write_manifest(store, number, &live, log, tables, values)?;
@@ -220,6 +222,7 @@ impl<E: Env> Core<E> {
             source.records(&mut |_, _, _| Ok(()))?;
             return Err(error);
         }
+
         if checksum(&self.env, &temporary, file.bytes)? != file.crc {
             store.remove(&temporary)?;
             return Err(Error::corruption(&temporary, 0, "the copy of a file of values is not that file"));
@@ -254,6 +257,7 @@ impl<E: Env> Core<E> {
                     self.copy_table(store, table)?
                 }
             };
+
             report.tables += 1;
             report.bytes += bytes;
             tables.push(file);
@@ -271,6 +275,7 @@ impl<E: Env> Core<E> {
         let keys = self.options.encryption.as_ref();
         let copied = Table::open_named(&self.env, &temporary, table.info(), keys, BlockCache::new(0));
         let copied = copied.and_then(|copy| copy.verify());
+
         // The engine's own table has the same damage, unless the disk changed the copy.
         if !copied.as_ref().is_ok_and(|info| info == table.info()) {
             store.remove(&temporary)?;
@@ -278,6 +283,7 @@ impl<E: Env> Core<E> {
             copied?;
             return Err(Error::corruption(&temporary, 0, "the copy of a table is not that table"));
         }
+
         let file = TableFile { file_no, bytes, crc: crc.value() };
         let path = store.table_path(&file);
         self.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))?;

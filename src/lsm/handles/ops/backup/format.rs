@@ -144,6 +144,7 @@ impl Manifest {
             put_u64(&mut payload, log.crc);
             put_varint(&mut payload, log.records);
         }
+
         for (field, files) in [(4, &self.tables), (6, &self.values)] {
             for file in files {
                 payload.push(field);
@@ -152,6 +153,7 @@ impl Manifest {
                 put_u64(&mut payload, file.crc);
             }
         }
+
         payload.push(5);
         put_varint(&mut payload, self.manifest_no);
         put_slice(&mut payload, &manifest::encode_file(self.manifest_no, &self.state, key));
@@ -183,6 +185,7 @@ impl Outline {
         if get_u64(header, 16) != Some(number) {
             return Err((16, "backup manifest of another number"));
         }
+
         let payload = &bytes[HEADER_BYTES..];
         if get_u32(header, 12).map(u64::from) != Some(payload.len() as u64) {
             return Err((12, "backup manifest of another length than its header says"));
@@ -217,6 +220,7 @@ impl Outline {
         if end != bytes.len() as u64 {
             return Err(malformed);
         }
+
         check_state(manifest_no, &state)?;
         let named = state.trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| (info.file_no, info.file_bytes));
         let of_values = state.trees.iter().flat_map(|tree| &tree.values).map(|info| (info.file_no, info.file_bytes));
@@ -267,6 +271,7 @@ fn decode_payload(payload: &[u8]) -> Result<Outline, &'static str> {
         };
         known.ok_or("backup manifest with a malformed field")?;
     }
+
     let missing = "backup manifest without time, sequence number or state";
     let (manifest_no, state) = fields.state.ok_or(missing)?;
     Ok(Outline {
@@ -429,6 +434,7 @@ mod tests {
             key_id: 0,
             values: Vec::new(),
         };
+
         let trees = vec![
             TreeEdit { added: vec![(0, info(7)), (1, info(3))], ..TreeEdit::default() },
             TreeEdit { keyspace: 2, created: Some("k".into()), added: vec![(0, info(5))], ..TreeEdit::default() },

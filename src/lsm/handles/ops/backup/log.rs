@@ -97,6 +97,7 @@ pub(super) fn read_log<E: Env>(
     if bytes != log.bytes {
         return Err(damaged((bytes.min(log.bytes), "the log has another length than its backup says")));
     }
+
     let mut crc = Crc64::new();
     let mut records = 0;
     let header: [u8; LOG_HEADER_BYTES] = read(&file, path, 0)?;
@@ -111,6 +112,7 @@ pub(super) fn read_log<E: Env>(
         crc.update(&stored);
         offset += KEY_HEADER_BYTES as u64;
     }
+
     let mut payload = Vec::new();
     while offset < bytes {
         let header: [u8; LOG_RECORD_BYTES] = read(&file, path, offset)?;
@@ -119,6 +121,7 @@ pub(super) fn read_log<E: Env>(
         if len > (BATCH_BYTES_MAX + TAG_BYTES) as u64 || begin + len > bytes {
             return Err(damaged((offset, "backup log record length")));
         }
+
         payload.resize(len as usize, 0);
         file.read_exact_at(&mut payload, begin).map_err(|error| Error::io("read", path, error))?;
         check_log_record(header, number, offset, &payload).map_err(damaged)?;
@@ -127,10 +130,12 @@ pub(super) fn read_log<E: Env>(
         if let Some(key) = &key {
             unseal_log_record(&mut payload, offset, key).map_err(damaged)?;
         }
+
         take(offset, &payload)?;
         records += 1;
         offset = begin + len;
     }
+
     if records == log.records && crc.value() == log.crc {
         return Ok(());
     }

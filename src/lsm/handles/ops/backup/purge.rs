@@ -54,11 +54,13 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
         return Err(Error::invalid_argument("keep is 0, must be at least 1; to keep nothing remove the directory"));
     }
     let store = Store::new(env, dir);
+
     // Return early for a directory without backups. Taking the lock would create a file in a directory that belongs to something else.
     let numbers = store.numbers()?;
     if numbers.is_empty() {
         return Ok(PurgeReport::default());
     }
+
     let _lock = store.lock()?;
     let numbers = store.numbers()?;
     let (old, kept) = numbers.split_at(numbers.len().saturating_sub(keep));
@@ -71,10 +73,12 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
         values.extend(manifest.values.iter().map(|file| (file.file_no, file.crc)));
         logs.extend(manifest.log.map(|_| *number));
     }
+
     let mut report = PurgeReport::default();
     for number in old {
         report.backups += u64::from(store.remove(&store.manifest_path(*number))?);
     }
+
     store.sync_dir(store.dir())?;
     remove_unnamed(&store, &tables, &values, &logs, &mut report)?;
     store.remove_temporary()?;

@@ -102,14 +102,17 @@ fn restore_dir<E: Env>(
             report.tables += 1;
             report.bytes += table.bytes;
         }
+
         for file in &manifest.values {
             restore_values(&store, file, fresh, keys)?;
             report.bytes += file.bytes;
         }
+
         if let Some(log) = &manifest.log {
             restore_log(&store, number, &manifest, fresh, keys)?;
             report.records = log.records;
         }
+
         fresh.finish(manifest.manifest_no, &manifest.state)?;
         env.reached("lsm.restore");
         Ok(report)

@@ -88,6 +88,7 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Ver
     let mut logs = BTreeSet::new();
     let mut named_values = BTreeSet::new();
     let mut values = BTreeSet::new();
+
     for number in store.numbers()? {
         let Some(outline) = report.note(store.read(number)) else { continue };
         named.extend(outline.tables);
@@ -101,18 +102,21 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Ver
             report.records += log.records;
             report.bytes += log.bytes;
         }
+
         for table in &manifest.tables {
             if tables.insert(*table) && report.note(verify_table(&store, table, Some(&manifest), keys)).is_some() {
                 report.tables += 1;
                 report.bytes += table.bytes;
             }
         }
+
         for file in &manifest.values {
             if values.insert(*file) && report.note(verify_values(&store, file, keys)).is_some() {
                 report.bytes += file.bytes;
             }
         }
     }
+
     report.unused = store.tables()?.iter().filter(|table| !named.contains(table)).count() as u64
         + store.values()?.iter().filter(|file| !named_values.contains(file)).count() as u64
         + store.logs()?.iter().filter(|log| !logs.contains(log)).count() as u64;
@@ -136,6 +140,7 @@ pub(super) fn verify_table<E: Env>(
         let what = format_args!("the table has {bytes} bytes, its backup says {}", table.bytes);
         return Err(Error::corruption(&path, bytes.min(table.bytes), what));
     }
+
     drop(file);
     let mut named = manifest.iter().flat_map(|manifest| &manifest.state.trees).flat_map(|tree| &tree.added);
     let named = named.find(|(_, named)| named.file_no == table.file_no).map(|(_, named)| named);
@@ -144,6 +149,7 @@ pub(super) fn verify_table<E: Env>(
     if named.is_some_and(|named| *named != info) {
         return Err(Error::corruption(&path, 0, "the table's properties are not those that its backup says"));
     }
+
     match checksum(store.env, &path, table.bytes)? == table.crc {
         true => Ok(()),
         false => Err(Error::corruption(&path, 0, "the table is whole, and not the one that its backup names")),
@@ -174,6 +180,7 @@ fn verify_log<E: Env>(store: &Store<'_, E>, number: u64, manifest: &Manifest, ke
         last.0 += u64::from(record.count);
         Ok(())
     })?;
+
     if last == manifest.seq {
         return Ok(());
     }

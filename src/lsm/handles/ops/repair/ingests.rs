@@ -71,6 +71,7 @@ impl Told {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Told { whole_from: None, last }),
             listed => listed.map_err(|error| Error::io("list", wal_dir, error))?,
         };
+
         let gaps = salvage(env, wal_dir, keys, &mut |frame| {
             for record in records_of(frame) {
                 let Ok((_, record)) = record else {

@@ -86,12 +86,14 @@ impl fmt::Display for RepairReport {
             true => f.write_str(", and entries are lost")?,
             false => f.write_str(", and no entry is lost, as far as known")?,
         }
+
         self.lost.iter().try_for_each(|lost| write!(f, "\n  {lost}"))?;
         for gap in &self.log_gaps {
             let file = gap.file.display();
             let offset = gap.offset;
             write!(f, "\n  {file}: offset {offset}: {}; log positions {} to {}", gap.what, gap.from, gap.to)?;
         }
+
         for (first, last) in &self.lost_seqs {
             write!(f, "\n  operations of sequence numbers {first} to {last} are in no readable part of the log")?;
         }
@@ -99,6 +101,7 @@ impl fmt::Display for RepairReport {
         if self.dry_run {
             return Ok(());
         }
+
         write!(
             f,
             "\n{} tables kept, {} written with {} entries",

@@ -112,6 +112,7 @@ impl DamageScan {
                  repair, do that again"
             )));
         }
+
         if !has_log && kinds.iter().all(|kind| matches!(kind, FileType::Other | FileType::Cold)) {
             return Err(Error::invalid_argument(format_args!("{} holds nothing of an engine", dir.display())));
         }
@@ -126,6 +127,7 @@ impl DamageScan {
             state.exact = false;
             planted!(env, "repair_trusts_damaged_manifest" => state.exact = true);
         }
+
         let set_aside: Vec<_> =
             dirs.all().flat_map(|dir| env.disk().list(&dir.join(LOST_DIR)).unwrap_or_default()).collect();
         let numbered = entries.iter().chain(&set_aside).filter_map(|entry| {
@@ -141,6 +143,7 @@ impl DamageScan {
             // This program would take the files of a later release for damaged ones.
             mark.need(dirs.main)?;
         }
+
         let mut look = DamageScan {
             mark,
             trees: BTreeMap::from([(DEFAULT_KEYSPACE, SavedTree::default())]),
@@ -156,12 +159,14 @@ impl DamageScan {
             exact: state.exact,
             unfinished: kinds.contains(&FileType::Repairing),
         };
+
         let values = SavedValues::open(env, dir, options.encryption.as_ref())?;
         values.describe(report);
         match (&state.durable, state.exact) {
             (Some(durable), true) => look.take_named(env, dirs, options, durable, &values, report)?,
             _ => look.take_all(env, dirs, options, (&state, &tables), &values, report)?,
         }
+
         if let (Some(durable), true) = (state.durable, state.exact) {
             look.log_is_good = look.check_log(env, dir, options, &durable)?;
         }
@@ -205,6 +210,7 @@ impl DamageScan {
                 });
                 levels[*level].extend(good);
             }
+
             if let Some((level, a, b)) = Version::sorted(env, levels).overlap(env) {
                 report.notes.push(format!(
                     "tables {a:06} and {b:06} overlap in level {level}: the keyspace's tables are merged"
@@ -259,6 +265,7 @@ impl DamageScan {
             if salvage.properties().is_none() {
                 salvage.blocks(&mut |_, _| Ok(()))?;
             }
+
             self.last_seq = self.last_seq.max(salvage.footer().map_or(SeqNum(0), |footer| footer.seq_max));
             let said = salvage.properties().and_then(|properties| properties.keyspace.clone());
             let keyspace = of.or(said.as_ref().map(|(number, _)| *number)).unwrap_or(DEFAULT_KEYSPACE);
@@ -268,6 +275,7 @@ impl DamageScan {
                     .push(format!("{number:06}.sst is of keyspace {keyspace}, which was dropped: it is set aside"));
                 continue;
             }
+
             match salvage.properties() {
                 None => report
                     .notes
@@ -275,6 +283,7 @@ impl DamageScan {
                 Some(_) if of.is_none() && said.is_none() => nameless.push(format!("{number:06}.sst")),
                 Some(_) => {}
             }
+
             let named = named_seq(state, *number);
             let ingested = salvage.properties().and_then(|properties| properties.ingested_after);
             if let Some(after) = ingested.filter(|_| named.is_none())
@@ -282,6 +291,7 @@ impl DamageScan {
             {
                 continue;
             }
+
             let seq = named.unwrap_or_else(|| ingested.map_or(SeqNum(0), |after| SeqNum(after.0 + 1)));
             self.last_seq = self.last_seq.max(seq);
             let info = salvage.info();
@@ -289,12 +299,14 @@ impl DamageScan {
             let tree = self.tree(keyspace, said.map(|(_, name)| name));
             tree.tables.push(Saved { number: *number, level: 0, info, seq, is_good: good.is_some() });
         }
+
         if !nameless.is_empty() && (self.trees.len() > 1 || self.known_below > DEFAULT_KEYSPACE + 1) {
             let nameless = nameless.join(", ");
             report.notes.push(format!(
                 "{nameless}: no keyspace is named, so the default one has their entries. Early versions named none in tables of any keyspace"
             ));
         }
+
         for tree in self.trees.values_mut() {
             tree.merge = true;
         }
@@ -341,6 +353,7 @@ impl DamageScan {
             report.lost.push(Lost { file: wal_dir, what, loses_entries: true, ..Lost::default() });
             return Ok(());
         }
+
         let flushed = self.flushed();
         let mut last = flushed;
         let mut lost = Vec::new();
@@ -367,10 +380,12 @@ impl DamageScan {
             }
             Ok(())
         })?;
+
         // The end of the log is lost if tables hold later commits.
         if let Some(last) = last.filter(|last| self.exact && *last < self.last_seq) {
             seqs.push((SeqNum(last.0 + 1), self.last_seq));
         }
+
         report.lost.extend(lost);
         report.lost_seqs.extend(seqs);
         report.log_gaps.extend(gaps);
@@ -390,6 +405,7 @@ fn told_at_first(state: &State, options: &Options) -> Vec<String> {
                     number. What had been deleted and compacted since may be back, and keyspaces dropped since";
         return vec![what.into()];
     }
+
     let what = "no MANIFEST is readable: all tables are merged by sequence number. What had been deleted and compacted, while the \
                 old tables were still there, may be back, and so may keyspaces that had been dropped";
     let operators = match &options.merge_operator {
@@ -417,6 +433,7 @@ fn lacks_its_end<E: Env>(env: &E, dir: &Path, options: &Options, state: &State, 
     if !tables.iter().any(came_after) {
         return false;
     }
+
     let open = || ReadOnlyChain::open(env.clone(), &dir.join(WAL_DIR), options.encryption.clone());
     let first = insist(|| open().and_then(|log| log.first()));
     let lacks_ingest = || {
@@ -466,6 +483,7 @@ fn check_table<E: Env>(
         // The state of the file is unknown here: too many open files, for example, is no damage.
         Err(error) => return Err(Error::io("open", path, error)),
     }
+
     let keys = options.encryption.as_ref();
     let check = || {
         let table = match info {
@@ -474,6 +492,7 @@ fn check_table<E: Env>(
         }?;
         table.verify().map(|_| table)
     };
+
     let error = match insist(check) {
         Ok(table) if info.is_none_or(|info| table.info() == info) => return Ok(Some(Arc::new(table))),
         Ok(_) => Error::corruption(path, 0, "the table's properties are not those in its manifest"),
@@ -489,6 +508,7 @@ fn check_table<E: Env>(
         loses_entries: problem.loses_entries,
         keys: (problem.after.clone(), problem.before.clone()),
     });
+
     let before = report.lost.len();
     report.lost.extend(problems);
     if report.lost.len() == before {

@@ -52,11 +52,13 @@ impl State {
                 None
             }
         };
+
         if let Some(number) = named
             && state.take_whole(env, dir, number, keys)?
         {
             return Ok(state);
         }
+
         let mut order: Vec<u64> = manifests.to_vec();
         order.sort_unstable_by_key(|number| (Some(*number) != named, std::cmp::Reverse(*number)));
         // A MANIFEST that is skipped may have been in force, so the next one may not be the newest.
@@ -65,6 +67,7 @@ impl State {
             let what = "the manifest that CURRENT names is missing".to_owned();
             report.lost.push(Lost { file: dir.join(manifest_name(missing)), what, ..Lost::default() });
         }
+
         for number in order {
             if is_newest && state.take_whole(env, dir, number, keys)? {
                 return Ok(state);
@@ -74,6 +77,7 @@ impl State {
             }
             is_newest = false;
         }
+
         state.current_is_bad = true;
         state.exact = false;
         planted!(env, "repair_trusts_damaged_manifest" => state.exact = state.durable.is_some());
@@ -124,6 +128,7 @@ impl State {
                 report.lost.push(Lost { file: path.clone(), offset: *offset, bytes: *bytes, what, ..Lost::default() });
             }
         }
+
         let mut edits: Vec<VersionEdit> =
             parts.into_iter().filter(|part| part.offset > 0).map_while(|part| part.content.ok()).collect();
         while !edits.is_empty() {
@@ -149,11 +154,13 @@ fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> BTreeSet<u64> {
             there.remove(number);
             removed.insert(*number);
         }
+
         for (_, info) in &tree.added {
             there.insert(info.file_no);
             planted!(env, "salvage_forgets_moved_tables" => continue);
             removed.remove(&info.file_no);
         }
+
         if tree.dropped {
             removed.append(there);
         }

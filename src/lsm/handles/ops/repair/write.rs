@@ -64,6 +64,7 @@ pub(super) fn write<E: Env>(
     let mut operations = if look.log_is_good { Operations::new() } else { work.read_log(&mut look)? };
     let last_seq = look.last_seq;
     let log_is_good = look.log_is_good;
+
     // If the MANIFEST is lost, assume that merges were written for the given operator, and that values may expire.
     let given = options.merge_operator.as_ref().filter(|_| !look.exact).map(|operator| operator.name().to_owned());
     let clock = look.clock.or((!look.exact || !log_is_good).then_some(Reading::begin(0)));
@@ -82,6 +83,7 @@ pub(super) fn write<E: Env>(
             ..TreeEdit::default()
         });
     }
+
     let tables = trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| info.file_no);
     let live = tables.chain(trees.iter().flat_map(|tree| &tree.values).map(|info| info.file_no)).collect();
     let manifest_no = work.allocate();
@@ -96,6 +98,7 @@ pub(super) fn write<E: Env>(
         trees,
         mark: look.mark.clone(),
     };
+
     for dir in work.dirs.all() {
         work.sync_dir(dir)?;
     }
@@ -140,6 +143,7 @@ impl<E: Env> Work<'_, E> {
         if self.env.disk().list(&wal_dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(operations);
         }
+
         let kind = self.options.memtable;
         let bytes_max = self.options.memtable_bytes;
         let mut last = SeqNum(0);
@@ -149,10 +153,12 @@ impl<E: Env> Work<'_, E> {
             if is_dropped || keyspace == NOWHERE {
                 return;
             }
+
             let tree = look.tree(keyspace, None);
             if !tree.merge && seq <= tree.flushed {
                 return;
             }
+
             let memtables = operations.entry(keyspace).or_default();
             if memtables.last().is_none_or(|last: &AnyMemtable| last.bytes() >= bytes_max) {
                 memtables.push(AnyMemtable::new(self.env, kind, bytes_max));
@@ -160,6 +166,7 @@ impl<E: Env> Work<'_, E> {
             let memtable = memtables.last().expect("pushed above");
             memtable.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
         };
+
         salvage(self.env, &wal_dir, self.options.encryption.as_ref(), &mut |frame| {
             // Damaged records were reported before.
             for (_, record) in records_of(frame).map_while(std::result::Result::ok) {
@@ -193,6 +200,7 @@ impl<E: Env> Work<'_, E> {
                 added.push((table.level, info));
             }
         }
+
         for memtable in operations {
             let mut iter = memtable.iter();
             let ranges = memtable.ranges();
@@ -225,6 +233,7 @@ impl<E: Env> Work<'_, E> {
             Err(_) if self.is_missing(&path)? => return Ok(None),
             Err(error) => return Err(error),
         };
+
         let mut builder = None;
         let mut key = Vec::new();
         salvage.blocks(&mut |_, block| {
@@ -241,6 +250,7 @@ impl<E: Env> Work<'_, E> {
             }
             Ok(())
         })?;
+
         if builder.is_none() && !salvage.ranges().is_empty() {
             builder = Some(self.builder(keyspace, tree, table.level)?);
         }
@@ -272,6 +282,7 @@ impl<E: Env> Work<'_, E> {
                 number = self.salvage_table(keyspace, tree, table)?.map(|info| info.file_no);
                 self.temporary.extend(number);
             }
+
             if let Some(number) = number {
                 let path = self.dirs.table(number);
                 let keys = self.options.encryption.as_ref();
@@ -281,6 +292,7 @@ impl<E: Env> Work<'_, E> {
                 children.push(Box::new(table.iter(false)));
             }
         }
+
         let level = self.options.levels_max - 1;
         let from: Entries<'_> = (&mut MergingIterator::new(children), ranges);
         self.write_sorted(keyspace, tree, from, level, self.options.table_bytes)
@@ -309,6 +321,7 @@ impl<E: Env> Work<'_, E> {
             let (same_key, again) =
                 last.map_or((false, false), |(last, of)| (last == key, last == key && is_same(of, tag)));
             let kept = if again || is_combined { None } else { self.values.keep(key, tag, &value).ok() };
+
             if let Some((tag, value)) = kept {
                 let full = builder.take_if(|builder| !same_key && builder.estimated_bytes() >= table_bytes);
                 if let Some(mut full) = full {
@@ -322,6 +335,7 @@ impl<E: Env> Work<'_, E> {
                 into.add(key, tag, &value)?;
             }
         }
+
         if builder.is_none() && !left.is_empty() {
             builder = Some(self.builder(keyspace, tree, level)?);
         }
@@ -329,6 +343,7 @@ impl<E: Env> Work<'_, E> {
             last.add_ranges(left.take_before(None).0);
             added.push((level, self.finish(last)?));
         }
+
         for (_, info) in &added {
             self.wrote(info);
         }
@@ -376,6 +391,7 @@ impl<E: Env> Work<'_, E> {
             if old.is_empty() {
                 continue;
             }
+
             // Move each file within its directory, because a rename cannot cross disks.
             let lost = self.lost_dir(&dir)?;
             for entry in old {
@@ -396,6 +412,7 @@ impl<E: Env> Work<'_, E> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(Error::io("list", &wal_dir, error)),
         };
+
         let lost = self.lost_dir(self.dir)?.join(format!("{WAL_DIR}-{manifest_no:06}"));
         self.env.disk().create_dir_all(&lost).map_err(|error| Error::io("create directory", &lost, error))?;
         self.sync_dir(&self.dir.join(LOST_DIR))?;

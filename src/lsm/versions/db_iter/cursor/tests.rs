@@ -80,6 +80,7 @@ fn pieces_of_a_stretch_are_joined_again() {
     for job in 0..2000 {
         queue.write(2 * job, ValueKind::Delete);
     }
+
     queue.write(5000, ValueKind::Put);
     for job in 0..1000 {
         let key = job * 7919 % 2000 * 2 + 1;
@@ -99,6 +100,7 @@ fn who_takes_one_end_again_and_again_does_not_pass_what_is_gone() {
         for key in 0..COUNT {
             queue.write(key, ValueKind::Put);
         }
+
         for taken in 0..COUNT {
             let mut cursor = queue.cursor(queue.seq);
             if from_front { cursor.seek_to_first() } else { cursor.seek_to_last() }.unwrap();
@@ -108,6 +110,7 @@ fn who_takes_one_end_again_and_again_does_not_pass_what_is_gone() {
             assert!(moves < 100, "{moves} moves after {taken} were taken");
             queue.write(first, ValueKind::Delete);
         }
+
         let mut cursor = queue.cursor(queue.seq);
         cursor.seek_to_first().unwrap();
         assert!(!cursor.valid());
@@ -117,6 +120,7 @@ fn who_takes_one_end_again_and_again_does_not_pass_what_is_gone() {
             seek(&mut cursor).unwrap();
             assert_eq!(cursor.key(), (COUNT / 2).to_be_bytes());
         }
+
         let mut before = queue.cursor(u64::from(COUNT));
         before.seek_to_first().unwrap();
         assert_eq!(before.key(), 0u32.to_be_bytes(), "an older reader sees what was there");
@@ -130,6 +134,7 @@ fn who_takes_the_first_range_again_and_again_does_not_pass_what_is_gone() {
     for key in 0..4 * COUNT {
         ranges.write(key, ValueKind::Put);
     }
+
     for taken in 0..COUNT {
         let mut cursor = ranges.cursor(ranges.seq);
         cursor.seek_to_first().unwrap();
@@ -149,6 +154,7 @@ fn what_was_passed_in_one_direction_is_no_news_in_the_other() {
     for key in 0..300 {
         counted.write(key, ValueKind::Put);
     }
+
     counted.seq += 1;
     let tag = Tag::new(SeqNum(counted.seq), ValueKind::RangeDelete);
     let end = 250u32.to_be_bytes();
@@ -156,6 +162,7 @@ fn what_was_passed_in_one_direction_is_no_news_in_the_other() {
     for key in (260..300).step_by(2) {
         counted.write(key, ValueKind::Delete);
     }
+
     let left: Vec<u32> = (0..50).chain(250..260).chain((261..300).step_by(2)).collect();
     for _ in 0..3 {
         let mut cursor = counted.cursor(counted.seq);
@@ -185,6 +192,7 @@ fn backward_the_many_versions_of_a_key_are_passed_by_seeking() {
     for _ in 0..1000 {
         counted.write(2, ValueKind::Put);
     }
+
     counted.write(3, ValueKind::Put);
     let mut cursor = counted.cursor(1002);
     cursor.seek_to_last().unwrap();
@@ -193,6 +201,7 @@ fn backward_the_many_versions_of_a_key_are_passed_by_seeking() {
         keys.push((cursor.key()[3], cursor.value().unwrap().to_vec()));
         cursor.prev().unwrap();
     }
+
     assert_eq!(keys, [(3, b"1002".to_vec()), (2, b"1001".to_vec()), (1, b"1".to_vec())]);
     let moves = counted.moves();
     assert!(moves < 40, "{moves} moves");
@@ -221,6 +230,7 @@ fn many_versions_decide_alike_in_both_directions() {
         for _ in 0..20 {
             counted.write(2, Put);
         }
+
         for kind in last {
             counted.write(2, *kind);
         }

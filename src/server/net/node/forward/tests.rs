@@ -123,6 +123,7 @@ fn a_session_that_was_passed_on_ends_with_its_leadership() {
             cluster(leader).node.leave();
             nodes.other_than(leader).find(|server| cluster(server).lead(0).is_some())
         });
+
         // The next leader publishes to its own sessions, so one that went on here would miss messages.
         if bug.is_empty() {
             until(|| leader.clients.is_empty().then_some(()));
