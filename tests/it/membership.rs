@@ -152,7 +152,7 @@ fn nodes_return_under_other_addresses() {
     until_whole(&cluster);
 
     // When all have moved, they need a hint.
-    let moved = free_addresses();
+    for (at, address) in moved.iter().enumerate() {
     for at in 0..3 {
         stop(&mut cluster, at);
     }
