@@ -395,8 +395,8 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
     let at = nodes.to_vec();
     let writes = move || {
         plant(bug);
-        for group in 0..2 {
-            put(&at[group], group, &key);
+        for (group, at) in at.iter().enumerate() {
+            put(at, group, &key);
         }
     };
     let client = StdEnv.spawn("client", writes).unwrap();

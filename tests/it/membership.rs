@@ -152,13 +152,13 @@ fn nodes_return_under_other_addresses() {
     until_whole(&cluster);
 
     // When all have moved, they need a hint.
-    for (at, address) in moved.iter().enumerate() {
+    let moved = free_addresses();
     for at in 0..3 {
         stop(&mut cluster, at);
     }
 
-    for at in 0..3 {
-        start(&mut cluster, at, moved[at]);
+    for (at, address) in moved.iter().enumerate() {
+        start(&mut cluster, at, *address);
     }
     for other in &moved[1..] {
         cluster.node(0).connect().ask(&format!("CLUSTER MEET 127.0.0.1 {}", other.port()), "+OK\r\n");
