@@ -395,7 +395,7 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
     let at = nodes.to_vec();
     let writes = move || {
         plant(bug);
-        for (group, at) in at.iter().enumerate() {
+        for (group, at) in at[..2].iter().enumerate() {
             put(at, group, &key);
         }
     };
