@@ -2,7 +2,7 @@
 
 use super::batch::changes::Changes;
 use super::{
-    Batch, Change, Commit, CommitFailure, Context, Ctx, Databases, Eviction, KeyLocks, Maintained, Message, Plan,
+    Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Eviction, KeyLocks, Maintained, Message, Plan,
 };
 use crate::base::Result;
 use crate::command::Failure;
@@ -127,6 +127,18 @@ impl Plan {
 impl Ctx<'_> {
     pub fn only_looks(&mut self) {
         self.no_touch();
+    }
+
+    pub fn note(&mut self, key: &[u8], class: Class, event: &'static str) {
+        self.notify(key, class, event);
+    }
+
+    pub fn instead(&mut self, args: &[&[u8]]) {
+        self.propagate_as(args);
+    }
+
+    pub fn instead_nothing(&mut self) {
+        self.propagate_nothing();
     }
 
     pub fn has_time(&self) -> bool {

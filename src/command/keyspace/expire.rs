@@ -39,7 +39,7 @@ fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> O
     let at = when.resolve(integer(args[2])?, ctx.now_ms).ok_or_else(|| invalid(ctx.command))?;
     let header = ctx.header(args[1])?;
     let applies = header.is_some_and(|header| conditions.allow(header.expiry, at));
-    ctx.instead_nothing();
+    ctx.propagate_nothing();
     if applies {
         ctx.expire_at(args[1], at)?;
     }
@@ -67,7 +67,7 @@ fn persist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let expires = ctx.header(args[1])?.is_some_and(|header| header.expiry.is_some());
     if expires {
         ctx.set_expiry(args[1], None)?;
-        ctx.note(args[1], Class::Generic, "persist");
+        ctx.notify(args[1], Class::Generic, "persist");
     }
     out.integer(i64::from(expires));
     Ok(())

@@ -118,8 +118,8 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
 
     if !same {
         ctx.rename(from, to, ctx.db())?;
-        ctx.note(from, Class::Generic, "rename_from");
-        ctx.note(to, Class::Generic, "rename_to");
+        ctx.notify(from, Class::Generic, "rename_from");
+        ctx.notify(to, Class::Generic, "rename_to");
     }
 
     if only_absent {
@@ -133,7 +133,7 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
 /// Deletes a key that a master or a log has replaced by a value of a type that is left out.
 fn replace_by_left_out(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     if ctx.delete(key)? {
-        ctx.instead(&[b"DEL", key]);
+        ctx.propagate_as(&[b"DEL", key]);
     }
     Ok(())
 }
@@ -168,7 +168,7 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let copies = exists && (replace || in_db(ctx, to_db, |ctx| ctx.header(to))?.is_none());
     if copies {
         ctx.copy(from, to, to_db)?;
-        in_db(ctx, to_db, |ctx| ctx.note(to, Class::Generic, "copy_to"));
+        in_db(ctx, to_db, |ctx| ctx.notify(to, Class::Generic, "copy_to"));
     } else if replace && ctx.may_lack_keys() {
         in_db(ctx, to_db, |ctx| replace_by_left_out(ctx, to))?;
     }
@@ -196,8 +196,8 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let moves = ctx.header(key)?.is_some() && in_db(ctx, to_db, |ctx| ctx.header(key))?.is_none();
     if moves {
         ctx.rename(key, key, to_db)?;
-        ctx.note(key, Class::Generic, "move_from");
-        in_db(ctx, to_db, |ctx| ctx.note(key, Class::Generic, "move_to"));
+        ctx.notify(key, Class::Generic, "move_from");
+        in_db(ctx, to_db, |ctx| ctx.notify(key, Class::Generic, "move_to"));
     }
     out.integer(i64::from(moves));
     Ok(())

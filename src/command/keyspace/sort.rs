@@ -306,7 +306,7 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], found: &[Option<Vec<u8>>], out: &mut Enc
         let mut list = List::new(key);
         list.push(ctx, End::Right, &items)?;
         list.store(ctx)?;
-        ctx.note(key, Class::List, "sortstore");
+        ctx.notify(key, Class::List, "sortstore");
     } else {
         ctx.delete(key)?;
     }

@@ -295,7 +295,7 @@ impl<'c> Ctx<'c> {
     }
 
     /// Records that the command has changed `key`, for notifications.
-    pub fn note(&mut self, key: &[u8], class: Class, event: &'static str) {
+    pub fn notify(&mut self, key: &[u8], class: Class, event: &'static str) {
         self.work.output.changes.note(self.db, key, class, event, true);
     }
 
@@ -504,15 +504,15 @@ impl<'c> Ctx<'c> {
         match u64::try_from(at) {
             Ok(at) if at > self.now_ms => {
                 self.set_expiry(key, Some(at))?;
-                self.note(key, Class::Generic, "expire");
+                self.notify(key, Class::Generic, "expire");
                 if self.is_logged() {
-                    self.instead(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
+                    self.propagate_as(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
                 }
             }
             _ => {
                 self.remove(key)?;
-                self.note(key, Class::Generic, "del");
-                self.instead(&[b"DEL", key]);
+                self.notify(key, Class::Generic, "del");
+                self.propagate_as(&[b"DEL", key]);
             }
         }
         Ok(())
@@ -538,7 +538,7 @@ impl<'c> Ctx<'c> {
     pub(in crate::command) fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
         let existed = self.remove(key)?;
         if existed {
-            self.note(key, Class::Generic, "del");
+            self.notify(key, Class::Generic, "del");
         }
         Ok(existed)
     }
@@ -864,11 +864,11 @@ impl<'c> Ctx<'c> {
         if let Some(Header { kind, split: Some((id, size)), .. }) = header {
             (self.shared.upkeep(kind).delete_expired)(self, id, size);
         }
-        self.note(key, Class::Expired, "expired");
+        self.notify(key, Class::Expired, "expired");
         self.work.records.expired.push(at);
         self.work.set(at, KeyState::Absent);
         planted!(self, "cmd_expiry_unlogged" => return);
-        self.also(&[b"DEL", key]);
+        self.also_propagate(&[b"DEL", key]);
     }
 
     /// Reads a record from the store.

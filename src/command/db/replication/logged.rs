@@ -1,7 +1,7 @@
 //! [`Logged`]: the entries of a batch for the command log, and for the stream to replicas.
 //!
 //! A command that has changed data is logged as it arrived. If its effect depends on random numbers, the clock or a wait, it calls
-//! [`Ctx::instead`]. So do commands and options that Redis 7.4 lacks, so that every replica can follow; `XNACK` alone has no older form. An
+//! [`Ctx::propagate_as`]. So do commands and options that Redis 7.4 lacks, so that every replica can follow; `XNACK` alone has no older form. An
 //! expired key is logged as removed before the command that found it.
 //!
 //! **Invariant: the log has what was done.** An entry is the client's request, or is built from parsed values; no request is edited. An
@@ -118,7 +118,7 @@ impl Logged {
 }
 
 impl Ctx<'_> {
-    /// Returns whether commands are logged. If not, [`instead`](Self::instead) does nothing.
+    /// Returns whether commands are logged. If not, [`propagate_as`](Self::propagate_as) does nothing.
     #[inline]
     pub fn is_logged(&self) -> bool {
         self.work.logged.on
@@ -132,18 +132,18 @@ impl Ctx<'_> {
 
     /// Sets the command that is logged for the running one. It must have the same effect on the same data at any time. Several calls log
     /// several commands, in order. Call it after the key was read or written: that may log its expiry, which has to come first.
-    pub fn instead(&mut self, args: &[&[u8]]) {
-        self.also(args);
+    pub fn propagate_as(&mut self, args: &[&[u8]]) {
+        self.also_propagate(args);
         self.work.logged.replaced = true;
     }
 
-    /// Logs nothing for the running command, except the commands passed to [`instead`](Self::instead).
-    pub fn instead_nothing(&mut self) {
+    /// Logs nothing for the running command, except the commands passed to [`propagate_as`](Self::propagate_as).
+    pub fn propagate_nothing(&mut self) {
         self.work.logged.replaced = true;
     }
 
     /// Logs another command before the running one, which is logged too.
-    pub(in crate::command) fn also(&mut self, args: &[&[u8]]) {
+    pub(in crate::command) fn also_propagate(&mut self, args: &[&[u8]]) {
         if self.is_logged() {
             self.work.logged.push(self.db, args);
         }

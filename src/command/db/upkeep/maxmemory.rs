@@ -363,11 +363,11 @@ impl<E: Env> Databases<E> {
 
             if header.is_some_and(|header| header.expiry.is_some() || !policy.volatile) && is_unused {
                 ctx.remove(key).map_err(Failure::into_error)?;
-                ctx.note(key, Class::Evicted, "evicted");
+                ctx.notify(key, Class::Evicted, "evicted");
                 gone += 1;
                 self.reached("cmd.evicted");
                 planted!(self, "cmd_eviction_unlogged" => continue);
-                ctx.also(&[b"DEL", key]);
+                ctx.also_propagate(&[b"DEL", key]);
             }
         }
 

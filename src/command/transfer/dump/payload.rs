@@ -133,9 +133,9 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     if ctx.is_replayed() && is_left_out(ctx, payload)? {
         if exists {
-            ctx.note(key, Class::Generic, "del");
+            ctx.notify(key, Class::Generic, "del");
         }
-        ctx.instead(&[b"DEL", key]);
+        ctx.propagate_as(&[b"DEL", key]);
         out.ok();
         return Ok(());
     }
@@ -148,15 +148,15 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if is_gone {
         ctx.remove(key)?;
         if exists {
-            ctx.note(key, Class::Generic, "del");
+            ctx.notify(key, Class::Generic, "del");
         }
-        ctx.instead(&[b"DEL", key]);
+        ctx.propagate_as(&[b"DEL", key]);
     } else {
         if ctx.is_logged() {
             log_restored(ctx, key, payload, expiry, &options)?;
         }
         ctx.set_use(key, options.idle_seconds, options.frequency)?;
-        ctx.note(key, Class::Generic, "restore");
+        ctx.notify(key, Class::Generic, "restore");
     }
     out.ok();
     Ok(())
@@ -179,7 +179,11 @@ fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u6
         let idle = options.idle_seconds.map(|seconds| ("IDLETIME", seconds.to_string()));
         let used = idle.or(options.frequency.map(|count| ("FREQ", count.to_string())));
         let used = used.iter().flat_map(|(name, number)| [name.as_bytes(), number.as_bytes()]);
-        ctx.instead(&words(b"RESTORE", key, [at.as_bytes(), payload, b"REPLACE", b"ABSTTL"].into_iter().chain(used)));
+        ctx.propagate_as(&words(
+            b"RESTORE",
+            key,
+            [at.as_bytes(), payload, b"REPLACE", b"ABSTTL"].into_iter().chain(used),
+        ));
     };
 
     if rdb::payload_version(payload) == Some(VERSION_CHECKED) {
@@ -195,10 +199,10 @@ fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u6
     }
 
     // No payload with expiring fields suits both Redis and Valkey.
-    ctx.instead(&[b"DEL", key]);
+    ctx.propagate_as(&[b"DEL", key]);
     hash::log_fields(ctx, key)?;
     if expiry.is_some() {
-        ctx.instead(&[b"PEXPIREAT", key, at.as_bytes()]);
+        ctx.propagate_as(&[b"PEXPIREAT", key, at.as_bytes()]);
     }
     Ok(())
 }

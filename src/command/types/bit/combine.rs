@@ -118,15 +118,15 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
     if !found.is_empty() {
         operation.run(ctx, &mut found, &sources[0], &sources[1..])?;
         ctx.put_string(key, Encoding::Raw, None, &[&found])?;
-        ctx.note(key, Class::String, "set");
+        ctx.notify(key, Class::String, "set");
     } else {
         ctx.delete(key)?;
     }
 
     // Redis 7.4 lacks these operations.
     match operation {
-        BitOperation::First(_) | BitOperation::One if found.is_empty() => ctx.instead(&[b"DEL", key]),
-        BitOperation::First(_) | BitOperation::One => ctx.instead(&[b"SET", key, &found]),
+        BitOperation::First(_) | BitOperation::One if found.is_empty() => ctx.propagate_as(&[b"DEL", key]),
+        BitOperation::First(_) | BitOperation::One => ctx.propagate_as(&[b"SET", key, &found]),
         BitOperation::All(_) | BitOperation::Not => {}
     }
     out.integer(found.len() as i64);

@@ -218,7 +218,7 @@ fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut En
 
     if changed || grows {
         body.save(ctx)?;
-        ctx.note(key, Class::String, "setbit");
+        ctx.notify(key, Class::String, "setbit");
     } else {
         body.save_encoding(ctx)?;
     }

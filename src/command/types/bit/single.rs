@@ -31,7 +31,7 @@ pub(super) fn setbit(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         byte[0] ^= if old == on { 0 } else { mask };
         body.write(ctx, at, &byte)?;
         body.save(ctx)?;
-        ctx.note(key, Class::String, "setbit");
+        ctx.notify(key, Class::String, "setbit");
     } else {
         body.save_encoding(ctx)?;
     }

@@ -94,7 +94,7 @@ impl Parameters {
         }
         let growth = if is_fixed { "NONSCALING".to_owned() } else { format!("EXPANSION {expansion}") };
         let parameters = format!("{error_rate:?} {capacity} {growth}");
-        ctx.instead(&words(b"BF.RESERVE", key, parameters.split(' ').map(str::as_bytes)));
+        ctx.propagate_as(&words(b"BF.RESERVE", key, parameters.split(' ').map(str::as_bytes)));
         Ok(filter)
     }
 
@@ -128,7 +128,7 @@ fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
 
     Parameters { error_rate: Some(error_rate), capacity: Some(capacity), expansion, is_fixed }.create(ctx, args[1])?;
-    ctx.note(args[1], Class::Module, "bf.reserve");
+    ctx.notify(args[1], Class::Module, "bf.reserve");
     out.ok();
     Ok(())
 }
@@ -202,9 +202,9 @@ fn add_items(
     }
     if !added.is_empty() {
         filter.store(ctx, key)?;
-        ctx.note(key, Class::Module, "bf.add");
+        ctx.notify(key, Class::Module, "bf.add");
         if ctx.is_logged() {
-            ctx.instead(&words(b"BF.MADD", key, added));
+            ctx.propagate_as(&words(b"BF.MADD", key, added));
         }
     }
     Ok(())
@@ -308,7 +308,7 @@ fn loadchunk(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
     };
     filter.store(ctx, key)?;
-    ctx.note(key, Class::Module, "bf.loadchunk");
+    ctx.notify(key, Class::Module, "bf.loadchunk");
     out.ok();
     Ok(())
 }

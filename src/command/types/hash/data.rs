@@ -141,7 +141,7 @@ fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8], may_hide: bool) -> Result<Op
 fn remove_due(ctx: &mut Ctx<'_>, key: &[u8], mut table: Table<'_>, limit: usize) -> Result<usize, Failure> {
     let removed = table.remove_due(ctx, limit)?;
     ctx.count_expired_fields(removed);
-    ctx.note(key, Class::Hash, "hexpired");
+    ctx.notify(key, Class::Hash, "hexpired");
     table.save(ctx)?;
     Ok(removed)
 }

@@ -70,7 +70,7 @@ pub(super) fn log_expiry(ctx: &mut Ctx<'_>, key: &[u8], at: Option<u64>, fields:
     let count = fields.len().to_string();
     let name: &[u8] = if at.is_some() { b"HPEXPIREAT" } else { b"HPERSIST" };
     let front = at.iter().map(String::as_bytes).chain([b"FIELDS", count.as_bytes()]);
-    ctx.instead(&words(name, key, front.chain(fields.iter().copied())));
+    ctx.propagate_as(&words(name, key, front.chain(fields.iter().copied())));
 }
 
 /// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT` and `HPEXPIREAT`. A time in the past removes the field.
@@ -114,13 +114,13 @@ pub(super) fn save_expiry(
     at: Option<u64>,
     changed: &[&[u8]],
 ) -> Outcome {
-    ctx.instead_nothing();
+    ctx.propagate_nothing();
     let Some(hash) = hash.filter(|_| !changed.is_empty()) else { return Ok(()) };
     if at.is_some_and(|at| at <= ctx.now_ms) {
-        ctx.note(key, Class::Hash, "hdel");
-        ctx.instead(&words(b"HDEL", key, changed.iter().copied()));
+        ctx.notify(key, Class::Hash, "hdel");
+        ctx.propagate_as(&words(b"HDEL", key, changed.iter().copied()));
     } else {
-        ctx.note(key, Class::Hash, if at.is_some() { "hexpire" } else { "hpersist" });
+        ctx.notify(key, Class::Hash, if at.is_some() { "hexpire" } else { "hpersist" });
         log_expiry(ctx, key, at, changed);
     }
     hash.save(ctx)

@@ -26,7 +26,7 @@ pub(super) fn set_all(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<i64, Failure>
         new += i64::from(hash.set(ctx, field, value)?);
     }
 
-    ctx.note(args[1], Class::Hash, "hset");
+    ctx.notify(args[1], Class::Hash, "hset");
     hash.save(ctx)?;
     Ok(new)
 }
@@ -39,7 +39,7 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         Ok(if new { MemberChange::Put(Cell { value: args[3], expiry: None }) } else { MemberChange::Keep })
     })?;
     if new {
-        ctx.note(args[1], Class::Hash, "hset");
+        ctx.notify(args[1], Class::Hash, "hset");
         hash.save(ctx)?;
     }
     out.integer(i64::from(new));
@@ -53,7 +53,7 @@ pub(super) fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             removed += i64::from(hash.remove_member(ctx, field)?);
         }
         if removed > 0 {
-            ctx.note(args[1], Class::Hash, "hdel");
+            ctx.notify(args[1], Class::Hash, "hdel");
             hash.save(ctx)?;
         }
     }

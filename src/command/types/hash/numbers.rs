@@ -25,7 +25,7 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
         Ok(MemberChange::Put(Cell { value: decimal(sum, &mut text), expiry: old.and_then(|cell| cell.expiry) }))
     })?;
 
-    ctx.note(key, Class::Hash, "hincrby");
+    ctx.notify(key, Class::Hash, "hincrby");
     hash.save(ctx)?;
     out.integer(sum);
     Ok(())
@@ -50,8 +50,8 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder)
         Ok(MemberChange::Put(Cell { value: text.as_bytes(), expiry }))
     })?;
 
-    ctx.note(key, Class::Hash, "hincrbyfloat");
-    ctx.instead(&[b"HSET", key, args[2], text.as_bytes()]);
+    ctx.notify(key, Class::Hash, "hincrbyfloat");
+    ctx.propagate_as(&[b"HSET", key, args[2], text.as_bytes()]);
     if expiry.is_some() {
         log_expiry(ctx, key, expiry, &[args[2]]);
     }

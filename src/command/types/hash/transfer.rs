@@ -30,7 +30,7 @@ pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         ControlFlow::Continue(())
     })?;
     for (name, value, expiry) in &fields {
-        ctx.instead(&[b"HSET", key, name, value]);
+        ctx.propagate_as(&[b"HSET", key, name, value]);
         if expiry.is_some() {
             log_expiry(ctx, key, *expiry, &[name]);
         }

@@ -102,7 +102,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     let hash = Hash::open(ctx, key)?;
     let is_allowed = request.allows(ctx, hash.as_ref())?;
     out.integer(i64::from(is_allowed));
-    ctx.instead_nothing();
+    ctx.propagate_nothing();
     if !is_allowed {
         return Ok(());
     }
@@ -125,9 +125,9 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         })?;
     }
 
-    ctx.note(key, Class::Hash, "hset");
+    ctx.notify(key, Class::Hash, "hset");
     if !is_past {
-        ctx.instead(&words(b"HSET", key, request.items.iter().copied()));
+        ctx.propagate_as(&words(b"HSET", key, request.items.iter().copied()));
     }
     if let Some(FieldExpiry::At(at)) = request.expiry {
         return save_expiry(ctx, Some(hash), key, Some(at), &expiring[&at]);

@@ -75,7 +75,7 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if changed {
         sketch.forget_count();
         write(ctx, args[1], &sketch, expiry)?;
-        ctx.note(args[1], Class::String, "pfadd");
+        ctx.notify(args[1], Class::String, "pfadd");
     }
     out.integer(i64::from(changed));
     Ok(())
@@ -135,7 +135,7 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
     sketch.forget_count();
     write(ctx, args[1], &sketch, expiry)?;
-    ctx.note(args[1], Class::String, "pfadd");
+    ctx.notify(args[1], Class::String, "pfadd");
     out.ok();
     Ok(())
 }

@@ -94,7 +94,7 @@ fn edit(
 
     if results.iter().any(|result| !matches!(result, Edited::OtherType | Edited::Unchanged)) {
         document.finish()?.put(ctx, key)?;
-        ctx.note(key, Class::Module, ctx.command);
+        ctx.notify(key, Class::Module, ctx.command);
     }
     Ok(results)
 }

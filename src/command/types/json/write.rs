@@ -63,7 +63,7 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], json: &[u8], mode: Mode) -> R
         _ => put_within(ctx, key, path, &value, mode)?,
     };
     if is_set {
-        ctx.note(key, Class::Module, ctx.command);
+        ctx.notify(key, Class::Module, ctx.command);
     }
     Ok(is_set)
 }
@@ -263,7 +263,7 @@ fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         0
     };
     if removed > 0 {
-        ctx.note(key, Class::Module, "json.del");
+        ctx.notify(key, Class::Module, "json.del");
     }
     out.integer(removed as i64);
     Ok(())
@@ -272,7 +272,7 @@ fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn remove_key(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     ctx.remove(key)?;
     // Each replica deletes the key then, whatever it does with an emptied document.
-    ctx.instead(&[b"JSON.DEL", key]);
+    ctx.propagate_as(&[b"JSON.DEL", key]);
     Ok(())
 }
 
@@ -317,7 +317,7 @@ fn clear(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     if cleared > 0 {
         document.finish()?.put(ctx, key)?;
-        ctx.note(key, Class::Module, ctx.command);
+        ctx.notify(key, Class::Module, ctx.command);
     }
     out.integer(cleared);
     Ok(())

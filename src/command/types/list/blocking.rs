@@ -76,8 +76,8 @@ fn transfer_or_wait(
     if is_awaited && transfer(ctx, from, to, out)? {
         let name = |end: End| -> &[u8] { if end == End::Left { b"LEFT" } else { b"RIGHT" } };
         match ctx.command {
-            "brpoplpush" => ctx.instead(&[b"RPOPLPUSH", from.0, to.0]),
-            _ => ctx.instead(&[b"LMOVE", from.0, to.0, name(from.1), name(to.1)]),
+            "brpoplpush" => ctx.propagate_as(&[b"RPOPLPUSH", from.0, to.0]),
+            _ => ctx.propagate_as(&[b"LMOVE", from.0, to.0, name(from.1), name(to.1)]),
         }
         return Ok(());
     }

@@ -71,7 +71,7 @@ fn push(ctx: &mut Ctx<'_>, end: End, only_present: bool, args: &[&[u8]], out: &m
     };
     list.push(ctx, end, &args[2..])?;
     out.integer(list.len() as i64);
-    ctx.note(key, Class::List, push_event(end));
+    ctx.notify(key, Class::List, push_event(end));
     list.store(ctx)
 }
 
@@ -108,7 +108,7 @@ pub(super) fn take(
 ) -> Outcome {
     ctx.will_collect(count);
     list.pop(ctx, end, count, &mut |item| out.bulk(item))?;
-    ctx.note(key, Class::List, pop_event(end));
+    ctx.notify(key, Class::List, pop_event(end));
     list.store(ctx)
 }
 
@@ -142,12 +142,12 @@ pub(super) fn transfer(
     source.pop(ctx, from.1, 1, &mut |item| moved.extend_from_slice(item))?;
     target.as_mut().unwrap_or(&mut source).push(ctx, to.1, &[&moved])?;
     out.bulk(&moved);
-    ctx.note(to.0, Class::List, push_event(to.1));
+    ctx.notify(to.0, Class::List, push_event(to.1));
     if let Some(target) = target {
         target.store(ctx)?;
     }
 
-    ctx.note(from.0, Class::List, pop_event(from.1));
+    ctx.notify(from.0, Class::List, pop_event(from.1));
     source.store(ctx)?;
     Ok(true)
 }
@@ -181,6 +181,6 @@ pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from: End, count: u64) {
         let name: &[u8] = if from == End::Left { b"LPOP" } else { b"RPOP" };
         let count = count.to_string();
         let words = [name, key, count.as_bytes()];
-        ctx.instead(if count == "1" { &words[..2] } else { &words });
+        ctx.propagate_as(if count == "1" { &words[..2] } else { &words });
     }
 }

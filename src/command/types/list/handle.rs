@@ -86,7 +86,7 @@ impl<'k> List<'k> {
                 Form::Packed(_, packed) if packed.is_detached() => _ = ctx.remove(self.key)?,
                 _ => ctx.remove_record(self.key)?,
             }
-            ctx.note(self.key, Class::Generic, "del");
+            ctx.notify(self.key, Class::Generic, "del");
             return Ok(());
         }
 

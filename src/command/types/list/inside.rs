@@ -61,7 +61,7 @@ fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let index = from_start(integer(args[2])?, list.len()).filter(|&index| index < list.len());
     list.set(ctx, index.ok_or(Failure::Text("ERR index out of range"))?, args[3])?;
     out.ok();
-    ctx.note(args[1], Class::List, "lset");
+    ctx.notify(args[1], Class::List, "lset");
     list.store(ctx)
 }
 
@@ -92,7 +92,7 @@ fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     };
     list.insert(ctx, pivot, side, args[4])?;
     out.integer(list.len() as i64);
-    ctx.note(args[1], Class::List, "linsert");
+    ctx.notify(args[1], Class::List, "linsert");
     list.store(ctx)
 }
 
@@ -109,7 +109,7 @@ fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if removed == 0 {
         return Ok(());
     }
-    ctx.note(args[1], Class::List, "lrem");
+    ctx.notify(args[1], Class::List, "lrem");
     list.store(ctx)
 }
 
@@ -119,7 +119,7 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     out.ok();
     let Some(mut list) = List::open(ctx, args[1])? else { return Ok(()) };
     let (from, to) = within(start, stop, list.len()).unwrap_or((0, 0));
-    ctx.note(args[1], Class::List, "ltrim");
+    ctx.notify(args[1], Class::List, "ltrim");
     if (from, to) == (0, list.len()) {
         return Ok(());
     }

@@ -361,7 +361,7 @@ impl<'k> Table<'k> {
         let mut due = self.entries().collect::<Result<Vec<_>, _>>()?;
         due.retain(|entry| entry.cell.expiry.is_some_and(|expiry| expiry <= ctx.now_ms));
         if ctx.is_logged() {
-            ctx.also(&words(b"HDEL", self.key, due.iter().map(|entry| entry.member)));
+            ctx.also_propagate(&words(b"HDEL", self.key, due.iter().map(|entry| entry.member)));
         }
 
         // The last field goes first, so that the other ranges stay valid.
@@ -542,7 +542,7 @@ impl<'k> Table<'k> {
         drop(walk);
         if due.len() as u64 == size {
             // Saving the table removes the key with all its elements.
-            ctx.also(&[b"DEL", self.key]);
+            ctx.also_propagate(&[b"DEL", self.key]);
             self.header.split = Some((id, 0));
             self.header.fields = None;
             return Ok(due.len());
@@ -555,7 +555,7 @@ impl<'k> Table<'k> {
             if ctx.is_logged()
                 && let Some(stored) = ctx.element(&member)?
             {
-                ctx.also(&[b"HDEL", self.key, element(self.header.kind, &member[SORT_KEY_AT..], &stored)?.0]);
+                ctx.also_propagate(&[b"HDEL", self.key, element(self.header.kind, &member[SORT_KEY_AT..], &stored)?.0]);
             }
             ctx.delete_element(&member);
             self.resize(-1);

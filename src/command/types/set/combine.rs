@@ -179,7 +179,7 @@ pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &
     }
 
     if found.len() > 0 {
-        ctx.note(key, Class::Set, ctx.command);
+        ctx.notify(key, Class::Set, ctx.command);
         set.save(ctx)?;
     } else {
         ctx.delete(key)?;

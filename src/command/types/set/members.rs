@@ -18,7 +18,7 @@ pub(super) fn sadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         added += i64::from(set.add(ctx, member)?);
     }
     if added > 0 {
-        ctx.note(args[1], Class::Set, "sadd");
+        ctx.notify(args[1], Class::Set, "sadd");
         set.save(ctx)?;
     }
     out.integer(added);
@@ -32,7 +32,7 @@ pub(super) fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             removed += i64::from(set.remove_member(ctx, member)?);
         }
         if removed > 0 {
-            ctx.note(args[1], Class::Set, "srem");
+            ctx.notify(args[1], Class::Set, "srem");
             set.save(ctx)?;
         }
     }
@@ -49,10 +49,10 @@ pub(super) fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
         let mut target = Set::open(ctx, to)?.unwrap_or_else(|| Set::new(to));
         moved = if from == to { source.contains(ctx, member)? } else { source.remove_member(ctx, member)? };
         if moved && from != to {
-            ctx.note(from, Class::Set, "srem");
+            ctx.notify(from, Class::Set, "srem");
             source.save(ctx)?;
             if target.add(ctx, member)? {
-                ctx.note(to, Class::Set, "sadd");
+                ctx.notify(to, Class::Set, "sadd");
                 target.save(ctx)?;
             }
         }

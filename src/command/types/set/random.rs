@@ -36,8 +36,8 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         }
         Some(count) if count >= set.len()? => {
             smembers(ctx, args, out)?;
-            ctx.note(key, Class::Set, "spop");
-            ctx.instead(&[b"DEL", key]);
+            ctx.notify(key, Class::Set, "spop");
+            ctx.propagate_as(&[b"DEL", key]);
             return ctx.delete(key).map(drop);
         }
         Some(count) => {
@@ -46,9 +46,9 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         }
     }
 
-    ctx.note(key, Class::Set, "spop");
+    ctx.notify(key, Class::Set, "spop");
     if ctx.is_logged() {
-        ctx.instead(&words(b"SREM", key, popped.iter()));
+        ctx.propagate_as(&words(b"SREM", key, popped.iter()));
     }
 
     set.save(ctx)?;

@@ -110,7 +110,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         Some(stream) if !is_idempotent || matches!(new_id, NewId::Given(_)) => stream,
         None if creates => Stream::new(ctx, key)?,
         _ => {
-            ctx.instead_nothing();
+            ctx.propagate_nothing();
             out.null();
             return Ok(());
         }
@@ -127,17 +127,17 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let logs_effect = is_idempotent || !trim.is_portable();
     if ctx.is_logged() && logs_effect {
         let text = id.to_string();
-        ctx.instead(&words(b"XADD", key, std::iter::once(text.as_bytes()).chain(rest.iter().copied())));
+        ctx.propagate_as(&words(b"XADD", key, std::iter::once(text.as_bytes()).chain(rest.iter().copied())));
     } else if ctx.is_logged() && !matches!(new_id, NewId::Given(_)) {
         let text = id.to_string();
         let mut logged = args.to_vec();
         logged[args.len() - rest.len() - 1] = text.as_bytes();
-        ctx.instead(&logged);
+        ctx.propagate_as(&logged);
     }
 
-    ctx.note(key, Class::Stream, "xadd");
+    ctx.notify(key, Class::Stream, "xadd");
     if trim.run(ctx, &mut stream, Some(rest), logs_effect)? > 0 {
-        ctx.note(key, Class::Stream, "xtrim");
+        ctx.notify(key, Class::Stream, "xtrim");
     }
     stream.store(ctx)
 }
@@ -215,7 +215,7 @@ fn xdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let ids = Id::parse_all(&args[2..])?;
     let deleted = stream.delete(ctx, &ids)?;
     if deleted > 0 {
-        ctx.note(args[1], Class::Stream, "xdel");
+        ctx.notify(args[1], Class::Stream, "xdel");
         stream.store(ctx)?;
     }
     out.integer(deleted as i64);
@@ -231,7 +231,7 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     trim.validate(ctx, true)?;
     if !trim.is_portable() {
-        ctx.instead_nothing();
+        ctx.propagate_nothing();
     }
     let Some(mut stream) = Stream::open(ctx, args[1])? else {
         out.integer(0);
@@ -239,7 +239,7 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     };
     let removed = trim.run(ctx, &mut stream, None, !trim.is_portable())?;
     if removed > 0 {
-        ctx.note(args[1], Class::Stream, "xtrim");
+        ctx.notify(args[1], Class::Stream, "xtrim");
         stream.store(ctx)?;
     }
     out.integer(removed as i64);

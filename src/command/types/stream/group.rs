@@ -66,7 +66,7 @@ impl<'g> Group<'g> {
 
     /// Logs the changes of the group since it was opened, instead of the command.
     pub(super) fn log(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) {
-        ctx.instead_nothing();
+        ctx.propagate_nothing();
         if ctx.is_logged() {
             self.done.log(ctx, key, self.name, &self.head, &self.consumers);
         }

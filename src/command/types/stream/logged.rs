@@ -44,28 +44,28 @@ impl Done {
         consumers: &BTreeMap<Vec<u8>, Consumer>,
     ) {
         for (consumer, _) in consumers.iter().filter(|(_, consumer)| consumer.number >= self.before.next_consumer) {
-            ctx.instead(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
+            ctx.propagate_as(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
         }
         let entries = std::mem::take(&mut self.entries);
         for alike in entries.chunk_by(|a, b| a.1 == b.1) {
             let ids: Vec<String> = alike.iter().map(|(id, _)| id.to_string()).collect();
             let ids = ids.iter().map(|id| id.as_bytes());
             let Some(Pending { time, count, consumer }) = &alike[0].1 else {
-                ctx.instead(&[&b"XACK"[..], key, name].into_iter().chain(ids).collect::<Vec<_>>());
+                ctx.propagate_as(&[&b"XACK"[..], key, name].into_iter().chain(ids).collect::<Vec<_>>());
                 continue;
             };
             let time = time.to_string();
             let count = count.to_string();
             let options = [&b"TIME"[..], time.as_bytes(), b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"];
             let claim = [&b"XCLAIM"[..], key, name, consumer, b"0"].into_iter().chain(ids).chain(options);
-            ctx.instead(&claim.collect::<Vec<_>>());
+            ctx.propagate_as(&claim.collect::<Vec<_>>());
         }
 
         if (self.before.last, self.before.read) != (after.last, after.read) {
             let read = after.read.map_or("-1".to_owned(), |read| read.to_string());
             let last = after.last.to_string();
             let options = [last.as_bytes(), b"ENTRIESREAD", read.as_bytes()];
-            ctx.instead(&[&[&b"XGROUP"[..], b"SETID", key, name], &options[..]].concat());
+            ctx.propagate_as(&[&[&b"XGROUP"[..], b"SETID", key, name], &options[..]].concat());
         }
     }
 }

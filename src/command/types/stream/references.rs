@@ -116,7 +116,7 @@ impl<'n> Groups<'n> {
 pub(super) fn log_removed(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) {
     if ctx.is_logged() && !ids.is_empty() {
         let ids: Vec<String> = ids.iter().map(Id::to_string).collect();
-        ctx.instead(&words(b"XDEL", key, ids.iter().map(String::as_bytes)));
+        ctx.propagate_as(&words(b"XDEL", key, ids.iter().map(String::as_bytes)));
     }
 }
 
@@ -140,7 +140,7 @@ fn parse<'r, 'a>(mut rest: Arguments<'r, 'a>) -> Result<(References, &'r [&'a [u
 fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]], out: &mut Encoder) -> Outcome {
     let stream = Stream::open(ctx, key)?;
     let (references, ids) = parse(Arguments(options))?;
-    ctx.instead_nothing();
+    ctx.propagate_nothing();
     out.array(ids.len());
     let mut stream = match (stream, group) {
         (Some(stream), None) => stream,
@@ -186,6 +186,6 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
     }
 
     log_removed(ctx, key, &removed);
-    ctx.note(key, Class::Stream, "xdel");
+    ctx.notify(key, Class::Stream, "xdel");
     stream.store(ctx)
 }

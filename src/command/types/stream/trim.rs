@@ -151,7 +151,7 @@ impl Trim {
             stream.trim(ctx, keep.stays(len))?
         };
         if front > 0 && logs_effect {
-            ctx.instead(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
+            ctx.propagate_as(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
         }
         log_removed(ctx, stream.key, &later);
         Ok(front + stream.delete(ctx, &later)?)

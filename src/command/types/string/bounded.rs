@@ -198,7 +198,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
     let sum = match value.checked_add(increment) {
         Some(sum) if !sum.is_below(low) && !high.is_below(sum) => sum,
         _ if !options.saturates => {
-            ctx.instead_nothing();
+            ctx.propagate_nothing();
             for number in [value, zero] {
                 number.reply(out);
             }
@@ -225,7 +225,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
 fn store<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], number: N, old: Option<u64>, new: NewExpiry) -> Outcome {
     let (expiry, event) = match new {
         NewExpiry::At(at) if at <= ctx.now_ms => {
-            ctx.instead_nothing();
+            ctx.propagate_nothing();
             return if ctx.header(key)?.is_some() { ctx.expire_at(key, 0) } else { Ok(()) };
         }
         NewExpiry::At(at) => (Some(at), Some("expire")),
@@ -235,9 +235,9 @@ fn store<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], number: N, old: Option<u64>, 
 
     let text = number.text();
     ctx.put_string(key, N::ENCODING, expiry, &[text.as_bytes()])?;
-    ctx.note(key, Class::String, N::EVENT);
+    ctx.notify(key, Class::String, N::EVENT);
     if let Some(event) = event {
-        ctx.note(key, Class::Generic, event);
+        ctx.notify(key, Class::Generic, event);
     }
     log_set(ctx, key, text.as_bytes(), new);
     Ok(())

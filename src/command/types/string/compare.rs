@@ -114,10 +114,10 @@ fn delex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn remove_if(ctx: &mut Ctx<'_>, key: &[u8], comparison: Option<Comparison<'_>>, out: &mut Encoder) -> Outcome {
     let is_removed = comparison.map_or(Ok(true), |comparison| comparison.holds(ctx, key))? && ctx.remove(key)?;
-    ctx.instead_nothing();
+    ctx.propagate_nothing();
     if is_removed {
-        ctx.note(key, Class::Generic, "del");
-        ctx.instead(&[b"DEL", key]);
+        ctx.notify(key, Class::Generic, "del");
+        ctx.propagate_as(&[b"DEL", key]);
     }
     out.integer(i64::from(is_removed));
     Ok(())

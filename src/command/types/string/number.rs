@@ -33,7 +33,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64, out: &mut Encoder) -> Outc
     };
     let sum = value.checked_add(increment).ok_or(Failure::Text("ERR increment or decrement would overflow"))?;
     ctx.put_string(key, Encoding::ByValue, expiry, &[decimal(sum, &mut [0; 20])])?;
-    ctx.note(key, Class::String, "incrby");
+    ctx.notify(key, Class::String, "incrby");
     out.integer(sum);
     Ok(())
 }
@@ -55,8 +55,8 @@ fn incrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         .ok_or(Failure::Text("ERR increment would produce NaN or Infinity"))?
         .format();
     ctx.put_string(args[1], Encoding::Text, expiry, &[sum.as_bytes()])?;
-    ctx.note(args[1], Class::String, "incrbyfloat");
-    ctx.instead(&[b"SET", args[1], sum.as_bytes(), b"KEEPTTL"]);
+    ctx.notify(args[1], Class::String, "incrbyfloat");
+    ctx.propagate_as(&[b"SET", args[1], sum.as_bytes(), b"KEEPTTL"]);
     out.bulk(sum.as_bytes());
     Ok(())
 }

@@ -45,7 +45,7 @@ fn append(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let added = args[2];
     let Some(object) = ctx.get(key)? else {
         ctx.put_string(key, Encoding::ByValue, None, &[added])?;
-        ctx.note(key, Class::String, "append");
+        ctx.notify(key, Class::String, "append");
         out.integer(added.len() as i64);
         return Ok(());
     };
@@ -65,7 +65,7 @@ fn append(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
     }
 
-    ctx.note(key, Class::String, "append");
+    ctx.notify(key, Class::String, "append");
     out.integer((len + added.len() as u64) as i64);
     Ok(())
 }
@@ -79,7 +79,7 @@ fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         check_length(start, part.len())?;
         body.write(ctx, start, part)?;
         body.save(ctx)?;
-        ctx.note(key, Class::String, "setrange");
+        ctx.notify(key, Class::String, "setrange");
     }
     out.integer(body.len() as i64);
     Ok(())

@@ -172,9 +172,9 @@ impl<'a> Options<'a> {
 pub(super) fn log_set(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) {
     match expiry {
         _ if !ctx.is_logged() => {}
-        NewExpiry::None => ctx.instead(&[b"SET", key, value]),
-        NewExpiry::Keep => ctx.instead(&[b"SET", key, value, b"KEEPTTL"]),
-        NewExpiry::At(at) => ctx.instead(&[b"SET", key, value, b"PXAT", at.to_string().as_bytes()]),
+        NewExpiry::None => ctx.propagate_as(&[b"SET", key, value]),
+        NewExpiry::Keep => ctx.propagate_as(&[b"SET", key, value, b"KEEPTTL"]),
+        NewExpiry::At(at) => ctx.propagate_as(&[b"SET", key, value, b"PXAT", at.to_string().as_bytes()]),
     }
 }
 
@@ -188,9 +188,9 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) -> Outcom
         NewExpiry::Keep => ctx.header(key)?.and_then(|header| header.expiry),
     };
     ctx.put_string(key, Encoding::ByValue, expiry, &[value])?;
-    ctx.note(key, Class::String, "set");
+    ctx.notify(key, Class::String, "set");
     if is_given {
-        ctx.note(key, Class::Generic, "expire");
+        ctx.notify(key, Class::Generic, "expire");
     }
     Ok(())
 }
@@ -228,7 +228,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
 
     if !options.allow(ctx, key)? {
-        ctx.instead_nothing();
+        ctx.propagate_nothing();
         if !options.get {
             out.null();
         }
@@ -270,7 +270,7 @@ fn getset(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn getdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if reply_value(ctx, args[1], out)? {
         ctx.remove(args[1])?;
-        ctx.note(args[1], Class::Generic, "del");
+        ctx.notify(args[1], Class::Generic, "del");
     }
     Ok(())
 }
@@ -278,7 +278,7 @@ fn getdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let options = Options::parse(&args[2..], false)?;
     let key = args[1];
-    ctx.instead_nothing();
+    ctx.propagate_nothing();
     if !reply_value(ctx, key, out)? {
         return Ok(());
     }
@@ -286,11 +286,11 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if let Some((when, text)) = options.expiry {
         let at = expiry::parse_option(when, text, ctx.now_ms, "getex")?;
         ctx.expire_at(key, i64::try_from(at).unwrap_or(i64::MAX))?;
-        planted!(ctx, "cmd_getex_relative" => ctx.instead(args));
+        planted!(ctx, "cmd_getex_relative" => ctx.propagate_as(args));
     } else if options.persist && ctx.header(key)?.is_some_and(|header| header.expiry.is_some()) {
         ctx.set_expiry(key, None)?;
-        ctx.note(key, Class::Generic, "persist");
-        ctx.instead(&[b"PERSIST", key]);
+        ctx.notify(key, Class::Generic, "persist");
+        ctx.propagate_as(&[b"PERSIST", key]);
     }
     Ok(())
 }
@@ -339,7 +339,7 @@ fn msetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
 
     let expiry = options.new_expiry(ctx)?;
-    ctx.instead_nothing();
+    ctx.propagate_nothing();
     for [key, _] in pairs {
         if !options.allow(ctx, key)? {
             out.integer(0);

@@ -292,11 +292,11 @@ fn is_count(option: &[u8], value: &[u8]) -> bool {
 /// Logs the commands that replace `key` by these entries, instead of the running command.
 fn log_result(ctx: &mut Ctx<'_>, key: &[u8], entries: &[ScoredMember]) {
     const ENTRIES_MAX: usize = 1024;
-    ctx.instead(&[b"DEL", key]);
+    ctx.propagate_as(&[b"DEL", key]);
     for entries in entries.chunks(ENTRIES_MAX) {
         let scores: Vec<String> = entries.iter().map(|(score, _)| spell(*score)).collect();
         let pairs = scores.iter().zip(entries).flat_map(|(score, (_, name))| [score.as_bytes(), name]);
-        ctx.instead(&words(b"ZADD", key, pairs));
+        ctx.propagate_as(&words(b"ZADD", key, pairs));
     }
 }
 

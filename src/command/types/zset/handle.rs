@@ -324,9 +324,9 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Writes the record if it has changed, or removes the key if the set is empty, and records the event.
     pub(super) fn save(self, event: &'static str) -> Outcome {
-        self.ctx.note(self.key, Class::Zset, event);
+        self.ctx.notify(self.key, Class::Zset, event);
         if self.len() == 0 {
-            self.ctx.note(self.key, Class::Generic, "del");
+            self.ctx.notify(self.key, Class::Generic, "del");
             let (Body::Pages(Pages { id, .. }, _) | Body::Ranked(Ranked { id, .. }, _)) = self.body else {
                 return self.ctx.remove(self.key).map(drop);
             };

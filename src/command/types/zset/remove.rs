@@ -118,7 +118,7 @@ pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from_end: bool, count: u64)
     if ctx.is_logged() {
         let name: &[u8] = if from_end { b"ZPOPMAX" } else { b"ZPOPMIN" };
         let count = count.to_string();
-        ctx.instead(&[name, key, count.as_bytes()]);
+        ctx.propagate_as(&[name, key, count.as_bytes()]);
     }
 }
 
