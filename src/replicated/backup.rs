@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::data::{check_size, checked};
 use super::expiry::{deadline_of, put_deadline, stored_number};
-use super::format::{RECORDING, SILENCE_KEYS, TIME, user_key};
+use super::format::{NO_LEASE, RECORDING, SILENCE_KEYS, TIME, user_key};
 use super::lease_store::attached_lease;
 use super::node::{GROUP, node_dir, node_options};
 use super::supervisor::Shared;
@@ -26,6 +26,8 @@ use crate::runtime::Platform;
 
 /// The bytes of one write while data is copied.
 const BATCH_BYTES: usize = 1 << 20;
+/// A node has the group of the map and the meta group.
+const GROUPS: usize = 2;
 
 /// Passes `entries` to `write` in batches, to which `add` adds each.
 fn copy(
@@ -52,18 +54,25 @@ fn partial_of<P: Platform>(dir: &Path) -> NodeDir<P> {
 
 /// Returns whether `dir` has a file at any depth. An attempt that has failed leaves only directories and its lock.
 fn has_files(disk: &impl Disk, dir: &Path) -> bool {
+    let Ok(entries) = disk.list(dir) else { return false };
     let is_or_has_file =
         |entry: &DirEntry| if entry.is_dir { has_files(disk, &dir.join(&entry.name)) } else { entry.name != "LOCK" };
-    disk.list(dir).is_ok_and(|entries| entries.iter().any(is_or_has_file))
+    entries.iter().any(is_or_has_file)
 }
 
 /// Lets `fill` write a directory beside `dir`, which must have no files, and renames that. After an error it removes the files.
 fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let env = P::current();
     let partial = partial_of::<P>(dir);
-    fill(&partial.0).inspect_err(|_| drop(partial.clear(&[])))?;
-    let renamed = env.disk().rename(&partial.0, dir).and_then(|()| env.disk().sync_dir(dir.parent().unwrap_or(dir)));
-    renamed.map_err(|error| Error::io("create", dir, error))
+    if let Err(error) = fill(&partial.0) {
+        // Ignore the result: the first error names the cause.
+        let _ = partial.clear(&[]);
+        return Err(error);
+    }
+
+    let failed = |error| Error::io("create", dir, error);
+    env.disk().rename(&partial.0, dir).map_err(failed)?;
+    env.disk().sync_dir(dir.parent().unwrap_or(dir)).map_err(failed)
 }
 
 /// Turns the deadlines of a view into times to live, which the engine of a backup counts by this machine's clock.
@@ -100,15 +109,17 @@ impl<P: Platform> RemainingTimes<P> {
         let key = user_key(key);
         if let Some(deadline_ms) = deadline_of(&*self.store, &key)? {
             let remaining = Duration::from_millis(deadline_ms.saturating_sub(self.begun_ms));
-            return Ok(Some(remaining.saturating_sub(self.env.now().since(self.begun)).saturating_add(self.lag)));
+            let elapsed = self.env.now().since(self.begun);
+            return Ok(Some(remaining.saturating_sub(elapsed).saturating_add(self.lag)));
         }
 
         // Nobody renews a lease in a backup.
-        let lease = if self.has_leases { attached_lease(&*self.store, &key)? } else { 0 };
-        if lease == 0 {
+        let lease = if self.has_leases { attached_lease(&*self.store, &key)? } else { NO_LEASE };
+        if lease == NO_LEASE {
             return Ok(None);
         }
-        Ok(Some(Duration::from_millis(lease_ttl_ms(&*self.store, lease)?.unwrap_or(0)) + self.lag))
+        let ttl_ms = lease_ttl_ms(&*self.store, lease)?.unwrap_or(0);
+        Ok(Some(Duration::from_millis(ttl_ms) + self.lag))
     }
 }
 
@@ -173,7 +184,7 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
     let dir = node_dir::<P>(&shared.dir).0;
     partial_of::<P>(&dir).clear(&[])?;
     create::<P>(&dir, |partial| {
-        let bootstrap = Bootstrap::begin(P::current(), partial, shared.options.clone(), 2)?;
+        let bootstrap = Bootstrap::begin(P::current(), partial, shared.options.clone(), GROUPS)?;
         let store = bootstrap.store(GROUP);
         copy(source.iter(), add, |mut batch| store.write(&mut batch).map(drop))?;
         let log_bytes = shared.cluster.log_bytes;
@@ -200,15 +211,23 @@ fn read_stopped<P: Platform, T>(
     read: impl FnOnce(View) -> Result<T>,
 ) -> Result<T> {
     let options = node_options(options)?;
-    let open = |(env, dir): (P, PathBuf)| match has_node(&env, &dir) {
-        true => Stopped::open(&env, &node_dir::<P>(&dir).0, options.clone()),
-        false => Err(Error::not_found(format_args!("{} is not the directory of a node", dir.display()))),
+    let mut stopped = Vec::new();
+    for (env, dir) in nodes {
+        if !has_node(&env, &dir) {
+            return Err(Error::not_found(format_args!("{} is not the directory of a node", dir.display())));
+        }
+        stopped.push(Stopped::open(&env, &node_dir::<P>(&dir).0, options.clone())?);
+    }
+
+    let Some((store, index)) = Stopped::latest_store(&stopped, GROUP)? else {
+        return Err(Error::not_found("none of these nodes had got the data of its cluster: name another one"));
     };
-    let nodes: Vec<_> = nodes.map(open).collect::<Result<_>>()?;
-    let lacks_data = || Error::not_found("none of these nodes had got the data of its cluster: name another one");
-    let (store, index) = Stopped::latest_store(&nodes, GROUP)?.ok_or_else(lacks_data)?;
-    let read = read(View { store: Ok(store), revision: Revision::after(0, index) })?;
-    nodes.into_iter().try_for_each(Stopped::close).map(|()| read)
+    let outcome = read(View { store: Ok(store), revision: Revision::after(0, index) })?;
+
+    for node in stopped {
+        node.close()?;
+    }
+    Ok(outcome)
 }
 
 fn has_node<P: Platform>(env: &P, dir: &Path) -> bool {
@@ -223,11 +242,14 @@ pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -
         let store = store?;
         let memory = MemoryStore::<P>::new();
         let mut batch = WriteBatch::new();
+
+        // These are the first and the last prefix of the map's keys.
         let mut walk = store.walk(TIME, SILENCE_KEYS.1, false)?;
         while let Some(key) = walk.key() {
             batch.put(key, walk.value()?);
             walk.next()?;
         }
+
         memory.write(&mut batch)?;
         Ok(View { store: Ok(Arc::new(memory)), revision })
     })

@@ -70,10 +70,16 @@ impl Cached {
         match (change.kind, change.value) {
             (ChangeKind::DeleteRange { end }, _) => {
                 let range = (Bound::Included(change.key), end.map_or(Bound::Unbounded, Bound::Excluded));
-                entries.extract_if(range, |_, _| true).count();
+                for deleted in entries.extract_if(range, |_, _| true) {
+                    drop(deleted);
+                }
             }
-            (_, Some(value)) => _ = entries.insert(change.key, value),
-            (_, None) => _ = entries.remove(&change.key),
+            (_, Some(value)) => {
+                entries.insert(change.key, value);
+            }
+            (_, None) => {
+                entries.remove(&change.key);
+            }
         }
         self.revision = change.revision;
     }
@@ -178,22 +184,27 @@ struct CacheFollower<P: Platform>(Arc<SharedCache<P>>);
 impl<P: Platform> CacheFollower<P> {
     /// Keeps the cache up to date until the node ends.
     async fn run(&self) {
-        let SharedCache { calls, prefix, .. } = &*self.0;
         loop {
             self.follow().await;
             planted!(P::current(), "replicated_cache_never_reloads" => return);
 
-            loop {
-                if calls.shared.failure().is_some() {
-                    return;
-                }
-                let view = calls.snapshot().await;
-                match view.and_then(|view| run_blocking::<P, _>(|| Cached::load(&view, prefix))) {
-                    Ok(loaded) => break self.change(|cached| *cached = loaded),
-                    Err(_) => sleep::<P>(RELOAD_PAUSE).await,
-                }
-            }
+            let Some(loaded) = self.reload().await else { return };
+            self.change(|cached| *cached = loaded);
         }
+    }
+
+    /// Loads the keys from a current view, and repeats that after an error. Returns `None` once the node has ended.
+    async fn reload(&self) -> Option<Cached> {
+        let SharedCache { calls, prefix, .. } = &*self.0;
+        while calls.shared.failure().is_none() {
+            let view = calls.snapshot().await;
+            let loaded = view.and_then(|view| run_blocking::<P, _>(|| Cached::load(&view, prefix)));
+            if let Ok(loaded) = loaded {
+                return Some(loaded);
+            }
+            sleep::<P>(RELOAD_PAUSE).await;
+        }
+        None
     }
 
     /// Applies changes until the watch ends.

@@ -28,6 +28,9 @@ const CALL_BYTES: u64 = 400;
 /// The time of a call that waits through outages. Once its queue is closed, it has the patience of any other.
 pub(super) const THROUGH_OUTAGES: Duration = Duration::from_secs(366 * 24 * 3600);
 
+/// The alarm of a queue in which no call can time out.
+const NO_ALARM: Mono = Mono(u64::MAX);
+
 /// Gets the outcome of a call.
 pub(super) type Finish = Box<dyn FnOnce(Reply) + Send>;
 
@@ -40,7 +43,10 @@ pub(super) struct Backlog {
 }
 
 /// The share of one call in a [`Backlog`], until it is dropped.
-pub(super) struct Charge(Arc<Backlog>, u64);
+pub(super) struct Charge {
+    backlog: Arc<Backlog>,
+    bytes: u64,
+}
 
 impl Backlog {
     /// Counts a call, unless others wait, all together exceed `bytes_max`, and `is_stalled` says that they make no progress.
@@ -50,11 +56,13 @@ impl Backlog {
         bytes_max: u64,
         is_stalled: impl FnOnce() -> bool,
     ) -> Result<Charge> {
-        let charge = Charge(self.clone(), request_bytes as u64 + CALL_BYTES);
+        // A refused call is counted too, until its charge is dropped.
+        let charge = Charge { backlog: self.clone(), bytes: request_bytes as u64 + CALL_BYTES };
         let calls = self.calls.fetch_add(1, Ordering::Relaxed);
-        let bytes = self.bytes.fetch_add(charge.1, Ordering::Relaxed);
+        let bytes = self.bytes.fetch_add(charge.bytes, Ordering::Relaxed);
 
-        if bytes > 0 && bytes + charge.1 > bytes_max && is_stalled() {
+        let is_over_limit = bytes > 0 && bytes + charge.bytes > bytes_max;
+        if is_over_limit && is_stalled() {
             let what = format!(
                 "{calls} calls with {bytes} bytes wait already, and the leader makes no progress: await some, or raise Cluster::waiting_bytes_max"
             );
@@ -71,9 +79,10 @@ impl Backlog {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.0.bytes.fetch_sub(self.1, Ordering::Relaxed);
-        if self.0.calls.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.0.emptied.notify();
+        self.backlog.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        let was_last = self.backlog.calls.fetch_sub(1, Ordering::SeqCst) == 1;
+        if was_last {
+            self.backlog.emptied.notify();
         }
     }
 }
@@ -110,11 +119,15 @@ struct Calls {
 impl Calls {
     /// Returns the next moment at which a call times out, and its ticket.
     fn next_due(&self, patience: Duration) -> Option<(Mono, u64)> {
-        let patient =
-            self.patient.first().map(|first| (self.waiting[first].since.max(self.progress_at).after(patience), *first));
-        patient.into_iter().chain(self.deadlines.first().copied()).min()
+        let patient = self.patient.first().map(|ticket| {
+            let waits_since = self.waiting[ticket].since.max(self.progress_at);
+            (waits_since.after(patience), *ticket)
+        });
+        let with_deadline = self.deadlines.first().copied();
+        [patient, with_deadline].into_iter().flatten().min()
     }
 
+    /// Stops the timeout of a call, and takes the receiver of its outcome. The call keeps its place.
     fn take_finish(&mut self, ticket: u64) -> Option<Finish> {
         let call = self.waiting.get_mut(&ticket)?;
         match call.time {
@@ -160,12 +173,18 @@ impl<P: Platform> CallQueue<P> {
         let since = P::current().now();
         let due = since.after(time.unwrap_or(self.patience));
         calls.waiting.insert(ticket, Waiting { request, since, time, finish: Some(finish) });
-        _ = if time.is_some() { calls.deadlines.insert((due, ticket)) } else { calls.patient.insert(ticket) };
-        if calls.alarm.take_if(|alarm| due < *alarm).is_some() {
-            self.rearmed.notify();
+        if time.is_some() {
+            calls.deadlines.insert((due, ticket));
+        } else {
+            calls.patient.insert(ticket);
         }
 
+        if calls.alarm.is_some_and(|alarm| due < alarm) {
+            calls.alarm = None;
+            self.rearmed.notify();
+        }
         drop(calls);
+
         self.filled.notify();
         Some(ticket)
     }
@@ -174,7 +193,8 @@ impl<P: Platform> CallQueue<P> {
     pub(super) fn stalled_for(&self) -> Duration {
         let calls = self.calls.lock();
         let Some((_, first)) = calls.waiting.first_key_value() else { return Duration::ZERO };
-        P::current().now().since(first.since.max(calls.progress_at))
+        let waits_since = first.since.max(calls.progress_at);
+        P::current().now().since(waits_since)
     }
 
     /// Refuses further calls. The earlier ones go on.
@@ -183,16 +203,16 @@ impl<P: Platform> CallQueue<P> {
         let calls = &mut *guard;
         calls.closed.get_or_insert(error);
 
+        // A closing node waits for its calls, so none may wait through an outage any more.
         for (ticket, call) in &mut calls.waiting {
-            if call.time == Some(THROUGH_OUTAGES)
-                && calls.deadlines.remove(&(call.since.after(THROUGH_OUTAGES), *ticket))
-            {
-                call.time = None;
+            let lacks_outcome = call.finish.is_some();
+            if lacks_outcome && call.time == Some(THROUGH_OUTAGES) {
+                calls.deadlines.remove(&(call.since.after(THROUGH_OUTAGES), *ticket));
                 calls.patient.insert(*ticket);
+                call.time = None;
                 calls.alarm = None;
             }
         }
-
         drop(guard);
 
         self.rearmed.notify();
@@ -200,19 +220,27 @@ impl<P: Platform> CallQueue<P> {
         self.thinned.notify();
     }
 
-    /// Ends a call with an error that promises no effect. If that is not sure, the call goes on, or with `insists` its outcome is unknown.
+    /// Ends a call with an error that promises no effect. If that is not sure, the call goes on, or with `force` its outcome is unknown.
     /// Returns whether this has ended the call.
-    pub(super) fn withdraw(&self, ticket: u64, error: Error, insists: bool) -> bool {
+    pub(super) fn withdraw(&self, ticket: u64, error: Error, force: bool) -> bool {
         let mut calls = self.calls.lock();
-        let is_known = ticket <= calls.sent_to.max(calls.open_to);
-        let is_open = is_known && self.writes;
-        planted!(P::current(), "replicated_open_call_refused" => let is_open = false);
-        let Some(finish) = (insists || !is_open).then(|| calls.take_finish(ticket)).flatten() else { return false };
-        if !is_known {
+        let leader_may_know = ticket <= calls.sent_to.max(calls.open_to);
+        let may_have_run = leader_may_know && self.writes;
+        planted!(P::current(), "replicated_open_call_refused" => let may_have_run = false);
+        if may_have_run && !force {
+            // An error would promise that the write had no effect.
+            return false;
+        }
+
+        let Some(finish) = calls.take_finish(ticket) else { return false };
+        // A call that the leader may know keeps its place, which gives the later calls their numbers.
+        if !leader_may_know {
             calls.waiting.remove(&ticket);
         }
         drop(calls);
-        finish(Err(if is_open { Error::unknown(error) } else { error }));
+
+        let error = if may_have_run { Error::unknown(error) } else { error };
+        finish(Err(error));
         self.thinned.notify();
         true
     }
@@ -221,20 +249,35 @@ impl<P: Platform> CallQueue<P> {
     pub(super) async fn keep_time(&self, timed_out: impl Fn(Duration) -> Error) {
         loop {
             let now = P::current().now();
-            let (alarm, over) = {
-                let mut calls = self.calls.lock();
-                let next = calls.next_due(self.patience);
-                let over = next.filter(|(due, _)| *due <= now).map(|(_, ticket)| (ticket, calls.waiting[&ticket].time));
-                (*calls.alarm.insert(next.map_or(Mono(u64::MAX), |(due, _)| due)), over)
-            };
+            let (due, next) = self.set_alarm();
+            if due <= now
+                && let Some((ticket, time)) = next
+            {
+                self.withdraw(ticket, timed_out(time), true);
+                continue;
+            }
 
             let rearmed = self.rearmed.until(|| self.calls.lock().alarm.is_none());
-            match over {
-                Some((ticket, time)) => _ = self.withdraw(ticket, timed_out(time.unwrap_or(self.patience)), true),
-                None if alarm == Mono(u64::MAX) => rearmed.await,
-                None => _ = timeout::<P, _>(alarm.since(now), rearmed).await,
+            if due == NO_ALARM {
+                rearmed.await;
+            } else {
+                // Ignore the result: the next call is looked up after both events.
+                let _ = timeout::<P, _>(due.since(now), rearmed).await;
             }
         }
+    }
+
+    /// Sets the alarm for the call that times out next. Returns that moment, with the ticket and the whole time of the call.
+    fn set_alarm(&self) -> (Mono, Option<(u64, Duration)>) {
+        let mut calls = self.calls.lock();
+        let Some((due, ticket)) = calls.next_due(self.patience) else {
+            calls.alarm = Some(NO_ALARM);
+            return (NO_ALARM, None);
+        };
+
+        calls.alarm = Some(due);
+        let time = calls.waiting[&ticket].time.unwrap_or(self.patience);
+        (due, Some((ticket, time)))
     }
 
     /// Waits for a call. Returns the ticket of the first one; none if the queue is closed and empty.
@@ -258,8 +301,16 @@ impl<P: Platform> CallQueue<P> {
     /// Begins an attempt with the first calls, as long as `take` accepts their requests.
     pub(super) fn begin_attempt(&self, mut take: impl FnMut(u64, &[u8]) -> bool) {
         let mut calls = self.calls.lock();
-        let taken = calls.waiting.iter().take_while(|(ticket, call)| take(**ticket, &call.request));
-        calls.sent_to = taken.last().map_or(0, |(ticket, _)| *ticket);
+        debug_assert_eq!(calls.sent_to, 0, "a queue has one attempt under way");
+
+        let mut sent_to = 0;
+        for (ticket, call) in &calls.waiting {
+            if !take(*ticket, &call.request) {
+                break;
+            }
+            sent_to = *ticket;
+        }
+        calls.sent_to = sent_to;
     }
 
     /// Records that the attempt under way may execute its calls without an answer.
@@ -275,7 +326,11 @@ impl<P: Platform> CallQueue<P> {
         let mut calls = self.calls.lock();
         let sent_to = std::mem::take(&mut calls.sent_to);
         let open_to = calls.open_to;
-        calls.waiting.extract_if(..=sent_to, |ticket, call| *ticket > open_to && call.finish.is_none()).for_each(drop);
+
+        let is_obsolete = |ticket: &u64, call: &mut Waiting| *ticket > open_to && call.finish.is_none();
+        for obsolete in calls.waiting.extract_if(..=sent_to, is_obsolete) {
+            drop(obsolete);
+        }
     }
 
     /// Lists the tickets of the open calls.
@@ -286,22 +341,26 @@ impl<P: Platform> CallQueue<P> {
 
     /// Removes the first call if its caller has an outcome. Returns whether it has.
     pub(super) fn pop_ended(&self) -> bool {
-        self.calls
-            .lock()
-            .waiting
-            .first_entry()
-            .filter(|first| first.get().finish.is_none())
-            .map(|first| first.remove())
-            .is_some()
+        let mut calls = self.calls.lock();
+        debug_assert_eq!(calls.sent_to, 0, "the calls of an attempt keep their places until it ends");
+
+        let Some(first) = calls.waiting.first_entry() else { return false };
+        if first.get().finish.is_some() {
+            return false;
+        }
+        first.remove();
+        true
     }
 
     /// Ends the first call, which is in the attempt under way, with the leader's reply.
     pub(super) fn reply(&self, ticket: u64, reply: Reply) {
         let mut calls = self.calls.lock();
         let finish = calls.take_finish(ticket);
-        assert_eq!(calls.waiting.pop_first().map(|(first, _)| first), Some(ticket), "calls end in their order");
+        let first = calls.waiting.pop_first().map(|(first, _)| first);
+        assert_eq!(first, Some(ticket), "calls end in their order");
         calls.progress_at = P::current().now();
         drop(calls);
+
         if let Some(finish) = finish {
             finish(reply);
         }
@@ -313,10 +372,14 @@ impl<P: Platform> CallQueue<P> {
         if awaited.as_ref().is_none_or(|(attempt, _)| *attempt != answer.attempt) {
             return Some(answer);
         }
+
+        // The real answer follows, so the attempt stays awaited.
         if answer.verdict == Verdict::Queued {
             self.calls.lock().progress_at = P::current().now();
             return None;
         }
-        awaited.take()?.1.send(answer).err()
+
+        let (_, sender) = awaited.take()?;
+        sender.send(answer).err()
     }
 }

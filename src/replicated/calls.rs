@@ -35,6 +35,8 @@ use crate::runtime::tasks::{sleep, timeout};
 
 /// The pause between two checks whether this node has its copy of the map.
 const COPY_PAUSE: Duration = Duration::from_millis(10);
+/// The keyspace of a batch that names none.
+const DEFAULT_KEYSPACE: u32 = 0;
 /// The memory of the task that waits for a view.
 const TASK_BYTES: usize = 8 << 10;
 
@@ -66,7 +68,8 @@ pub struct AsyncReplicated<P: Platform = StdEnv> {
 fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
     let has_ttls = batch.iter().any(|write| write.kind == ValueKind::PutTtl);
     let entry = entry_of(batch, has_ttls)?;
-    Ok(if has_ttls { Request::Expiring(&entry) } else { Request::Write(&entry) }.encode())
+    let request = if has_ttls { Request::Expiring(&entry) } else { Request::Write(&entry) };
+    Ok(request.encode())
 }
 
 /// Returns the writes of a batch as an entry has them. With `has_ttls`, each value has its time to live in front.
@@ -78,16 +81,19 @@ pub(super) fn entry_of(batch: &WriteBatch, has_ttls: bool) -> Result<Vec<u8>> {
     for write in batch.iter() {
         let key = user_key(checked(write.key)?);
         match (write.keyspace, write.kind) {
-            (0, ValueKind::PutTtl) => {
+            (DEFAULT_KEYSPACE, ValueKind::PutTtl) => {
+                // Counted from time 0, the expiry is the time to live.
                 let mut value = write.value.to_vec();
                 ttl::format::set_expiry(&mut value, 0);
                 let (ttl_us, value) = ttl::format::decode(&value).expect("the batch has encoded it");
                 put_write(&mut entry, Write::Put(&key, &numbered(ttl_us.div_ceil(1000), value)));
             }
-            (0, ValueKind::Put) if has_ttls => put_write(&mut entry, Write::Put(&key, &numbered(NEVER, write.value))),
-            (0, ValueKind::Put) => put_write(&mut entry, Write::Put(&key, write.value)),
-            (0, ValueKind::Delete) => put_write(&mut entry, Write::Delete(&key)),
-            (0, ValueKind::RangeDelete) => {
+            (DEFAULT_KEYSPACE, ValueKind::Put) if has_ttls => {
+                put_write(&mut entry, Write::Put(&key, &numbered(NEVER, write.value)))
+            }
+            (DEFAULT_KEYSPACE, ValueKind::Put) => put_write(&mut entry, Write::Put(&key, write.value)),
+            (DEFAULT_KEYSPACE, ValueKind::Delete) => put_write(&mut entry, Write::Delete(&key)),
+            (DEFAULT_KEYSPACE, ValueKind::RangeDelete) => {
                 let end = if write.value.is_empty() { USER_KEYS.1.to_vec() } else { user_key(checked(write.value)?) };
                 put_write(&mut entry, Write::DeleteRange(&key, Some(&end)));
             }
@@ -140,11 +146,14 @@ impl<P: Platform> AsyncReplicated<P> {
         finish: impl FnOnce(Reply, Charge, Promise<T, P>) + Send + 'static,
     ) -> Call<T, P> {
         let is_stalled = || self.shared.is_leaderless() || queue.stalled_for() >= self.shared.cluster.stall_time();
-        let charge = check_size(request.len())
-            .and_then(|()| queue.backlog.charge(request.capacity() + more_bytes, self.waiting_bytes_max, is_stalled));
+        let bytes = request.capacity() + more_bytes;
+        let charge =
+            check_size(request.len()).and_then(|()| queue.backlog.charge(bytes, self.waiting_bytes_max, is_stalled));
 
+        // A read has no effect, so its outcome is never unknown.
         let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
         let (promise, mut call) = if queue.writes { Call::new() } else { Call::or_else(stopped) };
+
         match charge {
             Ok(charge) => {
                 let ticket = queue.push(request, self.time, Box::new(move |reply| finish(reply, charge, promise)));
@@ -155,10 +164,19 @@ impl<P: Platform> AsyncReplicated<P> {
         call
     }
 
-    /// Begins a call with the bytes of its request. `convert` turns its reply into its outcome.
-    pub(super) fn begin<T: Send + 'static>(
+    /// Begins a write with the bytes of its request. `convert` turns its reply into its outcome.
+    pub(super) fn begin_write<T: Send + 'static>(
         &self,
-        writes: bool,
+        request: Result<Vec<u8>>,
+        convert: impl FnOnce(Option<Vec<u8>>) -> Result<T> + Send + 'static,
+    ) -> Call<T, P> {
+        self.begin(&self.shared.writes, request, convert)
+    }
+
+    /// As [`begin_write`](Self::begin_write), in any queue.
+    fn begin<T: Send + 'static>(
+        &self,
+        queue: &Arc<CallQueue<P>>,
         request: Result<Vec<u8>>,
         convert: impl FnOnce(Option<Vec<u8>>) -> Result<T> + Send + 'static,
     ) -> Call<T, P> {
@@ -166,20 +184,22 @@ impl<P: Platform> AsyncReplicated<P> {
             drop(charge);
             promise.keep(reply.and_then(convert));
         };
-        let queue = if writes { &self.shared.writes } else { &self.shared.reads };
-        request.map_or_else(Call::failed, |request| self.enqueue(queue, request, 0, finish))
+        match request {
+            Ok(request) => self.enqueue(queue, request, 0, finish),
+            Err(error) => Call::failed(error),
+        }
     }
 
     /// Begins a [`get`](Replicated::get).
     pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Option<Value>, P> {
         let request = checked(key.as_ref()).map(|key| Request::Get(&user_key(key)).encode());
-        self.begin(false, request, |value| Ok(value.map(Value::from)))
+        self.begin(&self.shared.reads, request, |value| Ok(value.map(Value::from)))
     }
 
     /// Begins a [`get_versioned`](Replicated::get_versioned).
     pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Call<Option<Versioned>, P> {
         let request = checked(key.as_ref()).map(|key| Lookup::Versioned(user_key(key)).request());
-        self.begin(false, request, |reply| {
+        self.begin(&self.shared.reads, request, |reply| {
             let Some(reply) = reply else { return Ok(None) };
             let (version, value) = KeyVersion::split(&reply).ok_or_else(|| malformed("the version of a key"))?;
             Ok(Some(Versioned::new(version, value.into())))
@@ -209,7 +229,7 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Begins a [`write`](Replicated::write).
     pub fn write(&self, batch: WriteBatch) -> Call<(), P> {
-        self.begin(true, request_of(&batch), |_| Ok(()))
+        self.begin_write(request_of(&batch), |_| Ok(()))
     }
 
     /// Begins a [`put_versioned`](Replicated::put_versioned).
@@ -223,12 +243,12 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     fn write_for_revision(&self, txn: Txn) -> Call<Revision, P> {
-        self.begin(true, txn.into_request(), |reply| Ok(TxnOutcome::of_reply(reply)?.revision))
+        self.begin_write(txn.into_request(), |reply| Ok(TxnOutcome::of_reply(reply)?.revision))
     }
 
     /// Begins a [`transact`](Replicated::transact).
     pub fn transact(&self, txn: Txn) -> Call<TxnOutcome, P> {
-        self.begin(true, txn.into_request(), TxnOutcome::of_reply)
+        self.begin_write(txn.into_request(), TxnOutcome::of_reply)
     }
 
     /// Begins a [`grant`](Replicated::grant).
@@ -266,19 +286,21 @@ impl<P: Platform> AsyncReplicated<P> {
     /// Begins a [`compare_and_set`](Replicated::compare_and_set).
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Call<bool, P> {
         let request = checked(key.as_ref()).map(|key| Request::Swap { key: &user_key(key), old, new }.encode());
-        self.begin(true, request, |differs| Ok(differs.is_none()))
+        // The reply is empty if the key had the old value.
+        self.begin_write(request, |reply| Ok(reply.is_none()))
     }
 
     /// Begins a [`call`](Replicated::call).
     pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
         let request = Request::Command { name: name.as_bytes(), once: None, argument: argument.as_ref() };
-        self.begin(true, Ok(request.encode()), |reply| Ok(reply.unwrap_or_default()))
+        self.begin_write(Ok(request.encode()), |reply| Ok(reply.unwrap_or_default()))
     }
 
     /// Begins a [`call_once`](Replicated::call_once).
     pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
         let command = |once| Request::Command { name: name.as_bytes(), once: Some(once), argument: argument.as_ref() };
-        self.begin(true, checked(key.as_ref()).map(|key| command(key).encode()), |reply| Ok(reply.unwrap_or_default()))
+        let request = checked(key.as_ref()).map(|key| command(key).encode());
+        self.begin_write(request, |reply| Ok(reply.unwrap_or_default()))
     }
 
     /// Begins a [`snapshot`](Replicated::snapshot).
@@ -293,6 +315,7 @@ impl<P: Platform> AsyncReplicated<P> {
                 "this node has no query {name:?}: add it by Cluster::query"
             )));
         };
+
         let shared = self.shared.clone();
         let name = name.to_owned();
         let argument = argument.as_ref().to_vec();
@@ -320,6 +343,8 @@ impl<P: Platform> AsyncReplicated<P> {
                 Ok(found) => found,
                 Err(error) => return promise.keep(Err(error)),
             };
+
+            // No node reaches the index that stands for a malformed reply, so that call times out.
             let (index, rest) = reply.as_deref().and_then(split_number).unwrap_or((u64::MAX, &[]));
             let hidden_ms = split_number(rest).map(|(time_ms, _)| time_ms);
 
@@ -327,9 +352,11 @@ impl<P: Platform> AsyncReplicated<P> {
                 let left = time.map(|time| time.saturating_sub(P::current().now().since(since)));
                 let work = async {
                     let View { store, revision } = node.view_at(index, left.unwrap_or(node.cluster.timeout)).await?;
-                    read(View { store: store.map(|store| Unexpired::over(store, hidden_ms)), revision }).await
+                    let store = store.map(|store| Unexpired::over(store, hidden_ms));
+                    read(View { store, revision }).await
                 };
                 let outcome = within::<P, _>(left, work).await;
+
                 drop(charge);
                 promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read has passed its deadline"))));
             });
@@ -358,14 +385,15 @@ impl<P: Platform> AsyncReplicated<P> {
         let time = self.time;
         self.at_node("forget", |node| async move {
             let name = node.name_of(&address)?;
-            let changed =
-                within::<P, _>(time, node.membership.request_change(RequestKind::Forget, name.as_bytes(), &mut false))
-                    .await;
-            changed.unwrap_or(Err(Unanswered::Unknown)).map_err(|why| match why {
-                Unanswered::Refused(why) => Error::invalid_argument(why),
-                Unanswered::Unknown => Error::unknown(node.obstacle()),
-                Unanswered::NoLeader => Error::timed_out(node.obstacle()),
-            })
+            let mut is_open = false;
+            let changing = node.membership.request_change(RequestKind::Forget, name.as_bytes(), &mut is_open);
+
+            match within::<P, _>(time, changing).await {
+                Some(Ok(())) => Ok(()),
+                Some(Err(Unanswered::Refused(why))) => Err(Error::invalid_argument(why)),
+                Some(Err(Unanswered::NoLeader)) => Err(Error::timed_out(node.obstacle())),
+                Some(Err(Unanswered::Unknown)) | None => Err(Error::unknown(node.obstacle())),
+            }
         })
     }
 
@@ -375,12 +403,15 @@ impl<P: Platform> AsyncReplicated<P> {
         name: &'static str,
         task: impl FnOnce(Arc<MapNode<P>>) -> F,
     ) -> Call<(), P> {
-        self.shared.node().map_or_else(Call::failed, |node| {
-            let (promise, call) = Call::new();
-            let task = task(node.clone());
-            node.spawn(name, async move { promise.keep(task.await) });
-            call
-        })
+        let node = match self.shared.node() {
+            Ok(node) => node,
+            Err(error) => return Call::failed(error),
+        };
+
+        let (promise, call) = Call::new();
+        let task = task(node.clone());
+        node.spawn(name, async move { promise.keep(task.await) });
+        call
     }
 }
 
@@ -405,6 +436,7 @@ impl<P: Platform> MapNode<P> {
                 }
             }
         };
+
         let late = |_| Error::timed_out(format_args!("this node has not caught up with the leader in {time:?}"));
         timeout::<P, _>(time, wait).await.map_err(late)?
     }
@@ -413,11 +445,12 @@ impl<P: Platform> MapNode<P> {
     fn name_of(&self, node: &str) -> Result<String> {
         let wanted = address(node).map_err(Error::invalid_argument)?;
         let members = self.membership.links.members();
-        let found = members.all().find(|node| *members.node(*node) == wanted);
-        found.map(|node| members.name(node)).ok_or_else(|| {
-            let known: Vec<String> = members.all().map(|node| members.node(node).to_string()).collect();
-            Error::not_found(format_args!("{wanted} is no node of this cluster, which has {}", known.join(", ")))
-        })
+        if let Some(node) = members.all().find(|node| *members.node(*node) == wanted) {
+            return Ok(members.name(node));
+        }
+
+        let known: Vec<String> = members.all().map(|node| members.node(node).to_string()).collect();
+        Err(Error::not_found(format_args!("{wanted} is no node of this cluster, which has {}", known.join(", "))))
     }
 }
 

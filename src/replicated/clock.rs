@@ -36,7 +36,8 @@ pub(super) struct ClockReading {
 #[derive(Default)]
 pub(super) struct LeaderTime {
     /// The last time that came from the store or from the nodes' clocks, and its moment.
-    base: (u64, Mono),
+    base_ms: u64,
+    base_at: Mono,
     /// The time of the last call or expiry, and the time in the store.
     now_ms: u64,
     stored_ms: u64,
@@ -55,7 +56,8 @@ impl LeaderTime {
     /// Begins a leadership with the time of the last write.
     pub(super) fn after(stored_ms: u64, has_provisional: bool, now: Mono) -> LeaderTime {
         LeaderTime {
-            base: (stored_ms, now),
+            base_ms: stored_ms,
+            base_at: now,
             now_ms: stored_ms,
             stored_ms,
             expired_ms: stored_ms,
@@ -70,6 +72,7 @@ impl LeaderTime {
         self.grace_until = clocks.at.after((idle / GRACE_PART).min(GRACE_MAX));
     }
 
+    /// Returns the median of the clocks. In a dispute it returns the later clock, if the earlier one is far behind the last write.
     fn best_of(&self, clocks: ClockReading) -> u64 {
         match clocks.dispute_ms {
             Some(lead_ms) if clocks.median_ms + BEHIND_MS_MAX < self.stored_ms => clocks.median_ms + lead_ms,
@@ -77,6 +80,7 @@ impl LeaderTime {
         }
     }
 
+    /// Moves the time to a reading of the clocks.
     pub(super) fn advance(&mut self, clocks: ClockReading) {
         self.is_in_grace = clocks.at < self.grace_until;
         self.is_disputed = clocks.dispute_ms.is_some();
@@ -84,16 +88,19 @@ impl LeaderTime {
             self.expired_ms = self.stored_ms;
         }
 
-        let passed = clocks.at.since(self.base.1);
-        let slewed_ms = self.base.0.saturating_add((passed - passed / SLEW).as_millis() as u64);
+        let passed = clocks.at.since(self.base_at);
+        let slewed = passed - passed / SLEW;
+        let slewed_ms = self.base_ms.saturating_add(slewed.as_millis() as u64);
         let best_ms = self.best_of(clocks);
         self.now_ms = slewed_ms;
         self.held_jump_ms = None;
 
         if self.has_provisional && !self.is_disputed {
+            // The provisional deadlines move first, or the jump would end them early.
             self.held_jump_ms = Some(best_ms.saturating_sub(slewed_ms));
         } else if best_ms > slewed_ms {
-            self.base = (best_ms, clocks.at);
+            self.base_ms = best_ms;
+            self.base_at = clocks.at;
             self.now_ms = best_ms;
         }
     }

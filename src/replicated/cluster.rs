@@ -20,6 +20,15 @@ use crate::membership::{Failure, NodeSettings, Program};
 pub(super) type Command = dyn Fn(&mut Data<'_>, &[u8]) -> Result<Vec<u8>> + Send + Sync;
 type Query = dyn Fn(&View, &[u8]) -> Result<Vec<u8>> + Send + Sync;
 
+/// The defaults of the settings with these names.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const WAITING_BYTES_MAX: u64 = 256 << 20;
+const LOG_BYTES: u64 = 1 << 30;
+const HISTORY_BYTES: u64 = 16 << 20;
+/// The least value of [`Cluster::log_bytes`].
+const LOG_BYTES_MIN: u64 = 1 << 20;
+/// The default of [`Cluster::remember`].
+const MEMORY_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The default of [`Cluster::command_timeout`].
 const COMMAND_TIME: Duration = Duration::from_secs(20);
 /// A limit that the program has set for waiting calls counts after so long without progress.
@@ -90,13 +99,13 @@ impl Cluster {
             recovery: None,
             commands: BTreeMap::new(),
             queries: BTreeMap::new(),
-            timeout: Duration::from_secs(10),
+            timeout: TIMEOUT,
             command_timeout: None,
-            waiting_bytes_max: 256 << 20,
+            waiting_bytes_max: WAITING_BYTES_MAX,
             has_waiting_limit: false,
-            memory: Duration::from_secs(24 * 3600),
-            log_bytes: 1 << 30,
-            history_bytes: 16 << 20,
+            memory: MEMORY_TIME,
+            log_bytes: LOG_BYTES,
+            history_bytes: HISTORY_BYTES,
             compatible_with: None,
         }
     }
@@ -219,7 +228,7 @@ impl Cluster {
     /// Sets the bytes of log that are kept for nodes that are away. A node that misses more copies all data. The default is 1 GiB, and
     /// the least is 1 MiB.
     pub fn log_bytes(self, bytes: u64) -> Cluster {
-        Cluster { log_bytes: bytes.max(1 << 20), ..self }
+        Cluster { log_bytes: bytes.max(LOG_BYTES_MIN), ..self }
     }
 
     /// Sets the bytes of log that this node keeps at least for [watches](super::Replicated::watch) that are behind. The default is 16 MiB,
@@ -242,9 +251,14 @@ impl Cluster {
 
     /// Returns the address of this node.
     pub(super) fn own(&self) -> Result<ListedNode, Failure> {
-        Some(address(&self.own)?).filter(|own| own.ip().is_none_or(|ip| !ip.is_unspecified())).ok_or_else(|| {
-            failure!("no node can connect to {}: name the address at which the others reach this one", self.own)
-        })
+        let own = address(&self.own)?;
+        if own.ip().is_some_and(|ip| ip.is_unspecified()) {
+            return Err(failure!(
+                "no node can connect to {}: name the address at which the others reach this one",
+                self.own
+            ));
+        }
+        Ok(own)
     }
 }
 
@@ -277,10 +291,12 @@ impl NodeSettings for Cluster {
         if self.seed.is_some() {
             return Ok(None);
         }
+
         let own = self.own()?;
         let nodes = self.first_nodes()?;
-        let at = nodes.iter().position(|node| *node == own);
-        let at = at.ok_or_else(|| failure!("{own} is not on the list of nodes, and no cluster runs there"))?;
+        let Some(at) = nodes.iter().position(|node| *node == own) else {
+            return Err(failure!("{own} is not on the list of nodes, and no cluster runs there"));
+        };
         Ok(Some(NodeList::founding(Program::Library, nodes, NodeId(at as u64 + 1))))
     }
 
@@ -293,10 +309,12 @@ impl NodeSettings for Cluster {
     }
 
     fn check_reach(&self, nodes: &NodeList) -> Result<(), Failure> {
-        match nodes.open_address().filter(|_| self.secret_file.is_none()) {
-            Some(open) => Err(failure!("{open} is no loopback address: give all nodes the same Cluster::secret_file")),
-            None => Ok(()),
+        if let Some(open) = nodes.open_address()
+            && self.secret_file.is_none()
+        {
+            return Err(failure!("{open} is no loopback address: give all nodes the same Cluster::secret_file"));
         }
+        Ok(())
     }
 
     fn is_here(&self, address: &ListedNode) -> bool {

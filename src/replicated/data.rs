@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use super::LeaseId;
 use super::expiry::{deadline_of, millis, system_time};
-use super::format::{NEVER, numbered, successor, user_key};
+use super::format::{NEVER, NO_LEASE, numbered, successor, user_key};
 use super::scan::{Scan, SharedHidden, span, split_put};
 use super::staging::Staging;
 use super::versions::lease_lasts;
@@ -75,7 +75,8 @@ impl CommandWrites {
         cursor.seek(&[]);
         while let Some(key) = cursor.key() {
             let (deadline_ms, value) = split_put(cursor.value());
-            staging.put(key, value, deadline_ms, self.leases.get(key).copied().unwrap_or(0))?;
+            let lease = self.leases.get(key).copied().unwrap_or(NO_LEASE);
+            staging.put(key, value, deadline_ms, lease)?;
             cursor.next();
         }
         Ok(())
@@ -141,9 +142,11 @@ impl<'a> Data<'a> {
     /// As [`put`](Self::put).
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         let key = self.count_write(key.as_ref(), value.as_ref().len())?;
+        let deadline_ms = self.now_ms.saturating_add(millis(ttl));
+
         self.writes.deletes.remove(&key);
         self.writes.leases.remove(&key);
-        self.writes.puts.insert(&key, &numbered(self.now_ms.saturating_add(millis(ttl)), value.as_ref()));
+        self.writes.puts.insert(&key, &numbered(deadline_ms, value.as_ref()));
         Ok(())
     }
 
@@ -197,14 +200,20 @@ impl<'a> Data<'a> {
     fn count_write(&mut self, key: &[u8], value_bytes: usize) -> Result<Vec<u8>> {
         let key = user_key(checked(key)?);
         let size = |value_bytes| WRITE_BYTES + key.len() + value_bytes;
-        let put = self.writes.puts.get(&key).map(|put| split_put(&put).1.len());
-        let before = put.or(self.writes.deletes.contains(&key).then_some(0));
-        self.set_bytes(self.bytes + size(value_bytes) - before.map_or(0, size))?;
+        let replaced_bytes = match self.writes.puts.get(&key) {
+            Some(put) => size(split_put(&put).1.len()),
+            None if self.writes.deletes.contains(&key) => size(0),
+            None => 0,
+        };
+
+        self.set_bytes(self.bytes + size(value_bytes) - replaced_bytes)?;
         Ok(key)
     }
 
     fn set_bytes(&mut self, bytes: usize) -> Result<()> {
-        check_size(bytes).map(|()| self.bytes = bytes)
+        check_size(bytes)?;
+        self.bytes = bytes;
+        Ok(())
     }
 
     /// Scans the keys in a range, as they are now. The command may write meanwhile.
@@ -271,18 +280,29 @@ mod tests {
         ) {
             let store = store_of(model.keys());
             let mut data = Data::new(&store, 0);
-            let (mut scan, mut wanted) = (data.prefix(""), model.clone());
+            let mut scan = data.prefix("");
+            let mut wanted = model.clone();
             for (step, key, other) in steps {
                 match step {
-                    0 | 1 => drop((data.put(&key, &other), model.insert(key, other.clone()))),
-                    2..=4 => drop((data.delete(&key), model.remove(&key))),
+                    0 | 1 => {
+                        data.put(&key, &other).unwrap();
+                        model.insert(key, other.clone());
+                    }
+                    2..=4 => {
+                        data.delete(&key).unwrap();
+                        model.remove(&key);
+                    }
                     5 => {
                         data.delete_range(key.clone()..other.clone()).unwrap();
                         model.retain(|of, _| !(&key..&other).contains(&of));
                     }
-                    6 => (scan, wanted) = (data.range(key.clone()..), model.clone().split_off(&key)),
+                    6 => {
+                        scan = data.range(key.clone()..);
+                        wanted = model.clone().split_off(&key);
+                    }
                     7 => {
-                        (scan, wanted) = (data.prefix(&key), model.clone());
+                        scan = data.prefix(&key);
+                        wanted = model.clone();
                         wanted.retain(|of, _| of.starts_with(&key));
                     }
                     8 | 9 => prop_assert_eq!(scan.next().map(pair), wanted.pop_first()),

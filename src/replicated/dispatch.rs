@@ -43,7 +43,8 @@ pub(super) fn logged_writes(entry: &Entry) -> impl Iterator<Item = Result<Logged
             write => write,
         };
         let deleted = if let Write::Delete(key) = write { key } else { &[] };
-        let is_expiry = announces_expiry(std::mem::replace(&mut deleted_before, deleted), deleted);
+        let is_expiry = announces_expiry(deleted_before, deleted);
+        deleted_before = deleted;
 
         let revision = Revision { cluster: 0, index: entry.mark.index, writes: count };
         Ok(LoggedWrite { write, is_expiry, revision, value: None })
@@ -68,7 +69,8 @@ pub(super) struct WatchedKeys {
 impl WatchedKeys {
     /// Returns a write as a change, if it is watched.
     pub(super) fn change_of(&self, logged: &mut LoggedWrite<'_>) -> Option<Change> {
-        let (low, high) = (&self.low[..], &self.high[..]);
+        let low = &self.low[..];
+        let high = &self.high[..];
         let (key, kind) = match logged.write {
             Write::Put(key, _) | Write::Delete(key) if !(low..high).contains(&key) => return None,
             Write::Put(key, value) => {
@@ -78,13 +80,15 @@ impl WatchedKeys {
             Write::Delete(key) if logged.is_expiry => (key, ChangeKind::Expire),
             Write::Delete(key) => (key, ChangeKind::Delete),
             Write::DeleteRange(from, to) => {
-                let (from, to) = (from.max(low), to.unwrap_or(high).min(high));
+                let from = from.max(low);
+                let to = to.unwrap_or(high).min(high);
                 if from >= to {
                     return None;
                 }
                 (from, ChangeKind::DeleteRange { end: to.strip_prefix(USER_KEYS.0).map(<[u8]>::to_vec) })
             }
         };
+
         let key = without_prefix(key).to_vec();
         Some(Change { key, value: logged.value.clone(), kind, revision: logged.revision, ends_batch: false })
     }
@@ -103,15 +107,22 @@ struct Subscription {
 impl Subscription {
     /// Adds a change, or cuts the subscription before the entry of that.
     fn push(&mut self, change: Change, bytes_max: usize) {
-        self.bytes += size_of::<Change>() + change.key.len() + change.value.as_ref().map_or(0, |value| value.len());
+        debug_assert!(self.cut_index.is_none(), "a subscription has no change after its cut");
+        let value_bytes = change.value.as_ref().map_or(0, |value| value.len());
+        self.bytes += size_of::<Change>() + change.key.len() + value_bytes;
+
         if self.bytes <= bytes_max || self.changes.is_empty() {
-            return self.changes.push_back(change);
+            self.changes.push_back(change);
+        } else {
+            self.cut(change.revision.index);
         }
-        self.cut(change.revision.index);
     }
 
+    /// Ends the buffer before the entry at `index`. The watch reads that whole entry from the log.
     fn cut(&mut self, index: u64) {
-        while self.changes.pop_back_if(|change| change.revision.index == index).is_some() {}
+        while self.changes.back().is_some_and(|change| change.revision.index == index) {
+            self.changes.pop_back();
+        }
         self.cut_index.get_or_insert(index);
     }
 }
@@ -149,7 +160,6 @@ impl Dispatch {
         if numbers.is_empty() {
             *self.lengths.entry(keys.low.len()).or_default() += 1;
         }
-
         numbers.insert(self.last_number);
 
         let subscription = Subscription {
@@ -170,6 +180,7 @@ impl Dispatch {
         let prefix = &subscription.keys.low;
         let numbers = self.by_prefix.get_mut(prefix)?;
         numbers.remove(&number);
+
         if numbers.is_empty() {
             self.by_prefix.remove(prefix);
             let count = self.lengths.get_mut(&prefix.len())?;
@@ -209,8 +220,10 @@ impl Dispatch {
         if index < subscription.first_index {
             return index;
         }
+
         let first_change = subscription.changes.front().map(|change| change.revision.index);
-        first_change.or(subscription.cut_index).unwrap_or(self.next_index).max(index)
+        let end_index = subscription.cut_index.unwrap_or(self.next_index);
+        first_change.unwrap_or(end_index).max(index)
     }
 
     /// Takes the wakers of all watches.
@@ -226,13 +239,18 @@ impl Dispatch {
                 continue;
             }
             self.skip_to(entry.mark.index, &mut wakers);
-            if self.subscriptions.is_empty() || self.dispatch(env, entry, &mut wakers).is_ok() {
+            debug_assert_eq!(entry.mark.index, self.next_index, "a gap before an entry cuts all subscriptions");
+
+            let dispatched =
+                if self.subscriptions.is_empty() { Ok(()) } else { self.dispatch(env, entry, &mut wakers) };
+            if dispatched.is_ok() {
                 self.next_index += 1;
             } else {
                 // Each watch reads the entry itself, and ends with its error.
                 self.skip_to(entry.mark.index + 1, &mut wakers);
             }
         }
+
         self.skip_to(applied + 1, &mut wakers);
         wakers
     }
@@ -281,8 +299,10 @@ impl Dispatch {
     /// Adds the subscriptions that a write may concern to `numbers`.
     fn find_watchers(&self, env: &impl Env, write: Write<'_>, numbers: &mut Vec<u64>) {
         let (Write::Put(key, _) | Write::Delete(key) | Write::DeleteRange(key, _)) = write;
-        for length in self.lengths.range(..=key.len()).map(|(length, _)| *length) {
-            numbers.extend(self.by_prefix.get(&key[..length]).into_iter().flatten());
+        for (length, _) in self.lengths.range(..=key.len()) {
+            if let Some(watchers) = self.by_prefix.get(&key[..*length]) {
+                numbers.extend(watchers);
+            }
         }
 
         // A range also has the prefixes that begin within it.

@@ -14,9 +14,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::call_queue::CallQueue;
-use super::format::{Answer, Attempt, CALLS_MAX, Reply, Request, Verdict, decode_reply, split_number};
+use super::format::{Answer, Attempt, CALLS_MAX, NO_SESSION, Reply, Request, Verdict, decode_reply, split_number};
 use super::node::MapNode;
 use super::supervisor::Shared;
+use crate::base::release::Need;
 use crate::base::{Error, Result};
 use crate::env::NodeId;
 use crate::planted;
@@ -36,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Driver<'s, P: Platform> {
     shared: &'s Shared<P>,
     queue: &'s CallQueue<P>,
-    /// The session of the writes, 0 for none.
+    /// The session of the writes, or [`NO_SESSION`].
     session: u64,
     /// The number of the queue's first call in the session.
     first_call: u64,
@@ -49,8 +50,9 @@ pub(super) struct Driver<'s, P: Platform> {
 impl<'s, P: Platform> Driver<'s, P> {
     /// Runs until the queue is closed, and all its calls have an outcome.
     pub(super) async fn run(shared: &'s Shared<P>, queue: &'s CallQueue<P>) {
-        let driver =
-            Driver { shared, queue, session: 0, first_call: 1, window: CALLS_MAX, attempt: P::current().rand_u64() };
+        let attempt = P::current().rand_u64();
+        let driver = Driver { shared, queue, session: NO_SESSION, first_call: 1, window: CALLS_MAX, attempt };
+
         tokio::select! {
             biased;
             () = queue.keep_time(|time| shared.timed_out(time)) => {}
@@ -62,16 +64,22 @@ impl<'s, P: Platform> Driver<'s, P> {
     async fn drive(mut self) {
         let shared = self.shared;
         while let Some(first) = self.queue.first().await {
-            match (shared.failure(), shared.leader()) {
-                _ if self.queue.pop_ended() => self.first_call += 1,
-                (Some(failure), _) => _ = self.queue.withdraw(first, failure, true),
-                (None, Some((node, leader))) => {
-                    if !self.attempt(&node, leader, first).await {
-                        // A leader that is stepping down gives up each attempt at once.
-                        sleep::<P>(PAUSE).await;
-                    }
+            let failure = shared.failure();
+            let route = shared.leader();
+
+            if self.queue.pop_ended() {
+                // The leader may know the call, so its number is used up.
+                self.first_call += 1;
+            } else if let Some(failure) = failure {
+                self.queue.withdraw(first, failure, true);
+            } else if let Some((node, leader)) = route {
+                let goes_on = self.attempt(&node, leader, first).await;
+                if !goes_on {
+                    // A leader that is stepping down gives up each attempt at once.
+                    sleep::<P>(PAUSE).await;
                 }
-                (None, None) => shared.changes.until(|| shared.leader().is_some() || shared.failure().is_some()).await,
+            } else {
+                shared.changes.until(|| shared.leader().is_some() || shared.failure().is_some()).await;
             }
         }
     }
@@ -83,25 +91,10 @@ impl<'s, P: Platform> Driver<'s, P> {
         let mut body = Attempt::head(self.attempt, self.session, self.first_call);
         let mut tickets = Vec::new();
 
-        if self.queue.writes && self.session == 0 {
+        if self.queue.writes && self.session == NO_SESSION {
             body.extend(Request::Begin.encode());
         } else {
-            let protocol = node.protocol_with(leader);
-            let mut unmet = None;
-            self.queue.begin_attempt(|ticket, request| {
-                let is_full = tickets.len() >= self.window || body.len() + request.len() > ATTEMPT_BYTES;
-                if is_full && !tickets.is_empty() {
-                    return false;
-                }
-                if let Some(need) = Request::need(request).filter(|need| need.release.protocol() > protocol) {
-                    unmet = Some((ticket, need));
-                    return false;
-                }
-                body.extend_from_slice(request);
-                tickets.push(ticket);
-                true
-            });
-
+            let unmet = self.take_calls(node.protocol_with(leader), &mut body, &mut tickets);
             if tickets.is_empty() {
                 if let Some((ticket, need)) = unmet {
                     self.queue.withdraw(ticket, node.lacks(leader, need), true);
@@ -111,13 +104,40 @@ impl<'s, P: Platform> Driver<'s, P> {
         }
 
         let answer = self.exchange(node, leader, body).await;
-        if answer.as_ref().is_none_or(|answer| answer.verdict == Verdict::Lost) {
+        let is_in_doubt = answer.as_ref().is_none_or(|answer| answer.verdict == Verdict::Lost);
+        if is_in_doubt {
             self.queue.leave_open();
         }
 
-        let goes_on = answer.is_none_or(|answer| self.conclude(answer, first, &tickets));
+        let goes_on = match answer {
+            Some(answer) => self.conclude(answer, first, &tickets),
+            None => true,
+        };
         self.queue.end_attempt();
         goes_on
+    }
+
+    /// Adds the first calls of the queue to `body`, and their tickets to `tickets`. If it stops at a call that a leader of `protocol` cannot
+    /// execute, it returns the ticket and the need of that call.
+    fn take_calls(&self, protocol: u32, body: &mut Vec<u8>, tickets: &mut Vec<u64>) -> Option<(u64, Need<'static>)> {
+        let mut unmet = None;
+        self.queue.begin_attempt(|ticket, request| {
+            let is_full = tickets.len() >= self.window || body.len() + request.len() > ATTEMPT_BYTES;
+            if is_full && !tickets.is_empty() {
+                return false;
+            }
+            if let Some(need) = Request::need(request)
+                && need.release.protocol() > protocol
+            {
+                unmet = Some((ticket, need));
+                return false;
+            }
+
+            body.extend_from_slice(request);
+            tickets.push(ticket);
+            true
+        });
+        unmet
     }
 
     /// Sends an attempt, and repeats it while its answer can still come. The answer to any of the copies counts.
@@ -146,6 +166,8 @@ impl<'s, P: Platform> Driver<'s, P> {
                 },
                 () = shared.changes.until(is_lost) => return None,
             }
+
+            // This copy may still be executed, whatever the answer to a later one says.
             self.queue.leave_open();
             factor = (factor * 2).min(PATIENCE_FACTOR_MAX);
         }
@@ -155,35 +177,45 @@ impl<'s, P: Platform> Driver<'s, P> {
     fn conclude(&mut self, Answer { verdict, replies, .. }: Answer, first: u64, tickets: &[u64]) -> bool {
         let mut replies: Vec<Reply> = replies.iter().map(|reply| understood(decode_reply(reply))).collect();
         let refusal = if verdict == Verdict::Refused { replies.pop().and_then(Result::err) } else { None };
+
         if tickets.is_empty() {
-            let number = |reply: Reply| Some(split_number(&reply.ok()??)?.0);
-            self.session = replies.pop().and_then(number).unwrap_or(0);
+            // The attempt has asked for a session.
+            self.session = replies.pop().and_then(granted_session).unwrap_or(NO_SESSION);
         } else if verdict == Verdict::Done {
-            self.window =
-                if replies.len() < tickets.len() { replies.len().max(1) } else { (self.window * 2).min(CALLS_MAX) };
+            let is_partial = replies.len() < tickets.len();
+            self.window = if is_partial { replies.len().max(1) } else { (self.window * 2).min(CALLS_MAX) };
         }
 
-        let next = tickets.get(replies.len()).copied().unwrap_or(first);
+        let first_unanswered = tickets.get(replies.len()).copied().unwrap_or(first);
         for (ticket, reply) in tickets.iter().zip(replies) {
             self.first_call += 1;
             self.queue.reply(*ticket, reply);
         }
-
+        // The leader has executed no further call of this attempt, so those can be withdrawn.
         self.queue.end_attempt();
-        match (verdict, refusal) {
-            (Verdict::Expired, _) => {
-                self.session = 0;
-                planted!(P::current(), "replicated_repeated_after_expiry" => return true);
-                let error = Error::timed_out("the cluster has forgotten this handle's earlier calls");
-                for ticket in self.queue.open() {
-                    self.queue.withdraw(ticket, error.clone(), true);
-                }
-                true
+
+        if verdict == Verdict::Expired {
+            self.session = NO_SESSION;
+            planted!(P::current(), "replicated_repeated_after_expiry" => return true);
+            // A new session would execute the open calls again.
+            let error = Error::timed_out("the cluster has forgotten this handle's earlier calls");
+            for ticket in self.queue.open() {
+                self.queue.withdraw(ticket, error.clone(), true);
             }
-            (_, Some(refusal)) => self.queue.withdraw(next, refusal, false),
-            (verdict, None) => verdict == Verdict::Done,
+            return true;
+        }
+
+        match refusal {
+            Some(refusal) => self.queue.withdraw(first_unanswered, refusal, false),
+            None => verdict == Verdict::Done,
         }
     }
+}
+
+/// Reads the reply to a request for a session.
+fn granted_session(reply: Reply) -> Option<u64> {
+    let Ok(Some(reply)) = reply else { return None };
+    split_number(&reply).map(|(session, _)| session)
 }
 
 fn understood(reply: Option<Reply>) -> Reply {

@@ -19,8 +19,10 @@ use crate::planted;
 use crate::raft::Confirmation;
 use crate::runtime::Platform;
 
-/// The longest pause between two searches for expired sessions.
-const SESSIONS_PAUSE: Duration = Duration::from_secs(60);
+/// The pause between two searches for expired sessions is this part of their lifetime, within these limits.
+const SESSIONS_PAUSE_PART: u32 = 4;
+const SESSIONS_PAUSE_MIN: Duration = Duration::from_millis(100);
+const SESSIONS_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The shortest pause between two batches of expired keys.
 const BATCH_PAUSE: Duration = Duration::from_millis(2);
 /// A node gets word of the turns once it has waited so long.
@@ -28,10 +30,17 @@ const LONG_WAIT: Duration = Duration::from_millis(20);
 /// The interval of such words during a write stall.
 const STALL_WORD: Duration = Duration::from_millis(200);
 
+struct QueuedAttempt {
+    from: NodeId,
+    body: Vec<u8>,
+    /// The moment since which its node waits.
+    since: Mono,
+}
+
 #[derive(Default)]
 struct Queue {
-    /// The last attempt of each node that has sent one, and the moment since which that node waits.
-    attempts: VecDeque<(NodeId, Vec<u8>, Mono)>,
+    /// The last attempt of each node that has sent one.
+    attempts: VecDeque<QueuedAttempt>,
     /// The leader or the clocks may have changed.
     is_woken: bool,
     is_closed: bool,
@@ -46,11 +55,11 @@ pub(super) struct Executor<P: Platform> {
 
 impl<P: Platform> Executor<P> {
     /// Adds an attempt. It takes the place of an earlier one of the same node.
-    pub(super) fn push(&self, from: NodeId, attempt: Vec<u8>) {
+    pub(super) fn push(&self, from: NodeId, body: Vec<u8>) {
         let mut queue = self.queue.lock();
-        match queue.attempts.iter_mut().find(|(node, ..)| *node == from) {
-            Some((_, earlier, _)) => *earlier = attempt,
-            None => queue.attempts.push_back((from, attempt, P::current().now())),
+        match queue.attempts.iter_mut().find(|queued| queued.from == from) {
+            Some(earlier) => earlier.body = body,
+            None => queue.attempts.push_back(QueuedAttempt { from, body, since: P::current().now() }),
         }
         drop(queue);
         self.filled.notify_one();
@@ -70,11 +79,12 @@ impl<P: Platform> Executor<P> {
     /// Executes attempts until it is closed. With `expires` they are writes, and it removes expired keys in between.
     pub(super) fn run(&self, node: &Arc<MapNode<P>>, expires: bool) {
         let env = P::current();
-        let pause = (node.cluster.memory / 4).clamp(Duration::from_millis(100), SESSIONS_PAUSE);
+        let pause = (node.cluster.memory / SESSIONS_PAUSE_PART).clamp(SESSIONS_PAUSE_MIN, SESSIONS_PAUSE_MAX);
         let mut sessions_at = env.now().after(pause);
         let mut wait = pause;
+
         while let Some(next) = self.next(wait) {
-            if let Some((from, body, _)) = next {
+            if let Some(QueuedAttempt { from, body, .. }) = next {
                 if expires {
                     self.await_disks(node, from, &body);
                 }
@@ -82,16 +92,20 @@ impl<P: Platform> Executor<P> {
                 self.reassure(node);
             }
 
-            wait = SESSIONS_PAUSE;
+            wait = SESSIONS_PAUSE_MAX;
             if expires && let Some((lead, _pin)) = node.pin_lead() {
                 let leader = Leader::under(node, lead);
                 // After an error, the next tick wakes this thread.
                 let due_in = leader.expire_keys().unwrap_or(pause);
+
                 if env.now() >= sessions_at {
-                    sessions_at =
-                        env.now().after(if leader.expire_sessions().unwrap_or(false) { BATCH_PAUSE } else { pause });
+                    let began = env.now();
+                    let has_more = leader.expire_sessions().unwrap_or(false);
+                    sessions_at = began.after(if has_more { BATCH_PAUSE } else { pause });
                 }
-                wait = due_in.min(sessions_at.since(env.now())).max(BATCH_PAUSE);
+
+                let sessions_in = sessions_at.since(env.now());
+                wait = due_in.min(sessions_in).max(BATCH_PAUSE);
             }
         }
     }
@@ -118,22 +132,32 @@ impl<P: Platform> Executor<P> {
     }
 
     /// Waits for an attempt, for `time` at most. Returns `None` once it is closed.
-    fn next(&self, time: Duration) -> Option<Option<(NodeId, Vec<u8>, Mono)>> {
+    fn next(&self, time: Duration) -> Option<Option<QueuedAttempt>> {
         let mut queue = self.queue.lock();
         if queue.attempts.is_empty() && !queue.is_closed && !queue.is_woken {
             self.filled.wait_for(&mut queue, time);
         }
         queue.is_woken = false;
-        (!queue.is_closed).then(|| queue.attempts.pop_front())
+        if queue.is_closed {
+            return None;
+        }
+        Some(queue.attempts.pop_front())
     }
 
     /// Reports the end of a turn to the nodes that have waited long.
     fn reassure(&self, node: &MapNode<P>) {
         let now = P::current().now();
         let queue = self.queue.lock();
-        let waiting = queue.attempts.iter().filter(|(.., since)| now.since(*since) >= LONG_WAIT);
-        let waiting: Vec<_> = waiting.filter_map(|(from, body, _)| Some((*from, split_number(body)?.0))).collect();
+        let mut waiting = Vec::new();
+        for queued in &queue.attempts {
+            if now.since(queued.since) >= LONG_WAIT
+                && let Some((attempt, _)) = split_number(&queued.body)
+            {
+                waiting.push((queued.from, attempt));
+            }
+        }
         drop(queue);
+
         for (to, attempt) in waiting {
             tell_queued(node, to, attempt);
         }
@@ -153,14 +177,16 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     let Some((lead, pin)) = node.pin_lead() else {
         return node.tell(from, answer);
     };
-    answer.verdict = Leader::under(node, lead).execute(from, &attempt, &mut answer.replies).unwrap_or_else(|refusal| {
-        answer.replies.push(encode_reply(Err(&refusal)));
-        if *refusal.kind() == ErrorKind::NotLeader || node.passes_on(&refusal) {
-            Verdict::Lost
-        } else {
-            Verdict::Refused
+
+    let outcome = Leader::under(node, lead).execute(from, &attempt, &mut answer.replies);
+    answer.verdict = match outcome {
+        Ok(verdict) => verdict,
+        Err(refusal) => {
+            answer.replies.push(encode_reply(Err(&refusal)));
+            let is_for_next_leader = *refusal.kind() == ErrorKind::NotLeader || node.passes_on(&refusal);
+            if is_for_next_leader { Verdict::Lost } else { Verdict::Refused }
         }
-    });
+    };
 
     if answer.verdict == Verdict::Done && answer.replies.is_empty() {
         // The turn has gone to the removal of keys.
@@ -168,7 +194,8 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     }
 
     let executed = answer.replies.len() - usize::from(answer.verdict == Verdict::Refused);
-    let indexes: Vec<bool> = attempt.requests.iter().take(executed).map(|request| *request == Request::Index).collect();
+    let wants_index: Vec<bool> =
+        attempt.requests.iter().take(executed).map(|request| *request == Request::Index).collect();
     planted!(P::current(), "replicated_reply_unconfirmed" => if matches!(attempt.requests[..], [Request::Get(_)]) {
         return node.tell(from, answer);
     });
@@ -184,8 +211,8 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
         }
 
         // All that was acknowledged before the call is applied by now.
-        for (reply, is_index) in answer.replies.iter_mut().zip(indexes) {
-            if is_index {
+        for (reply, wants_index) in answer.replies.iter_mut().zip(wants_index) {
+            if wants_index {
                 *reply = encode_reply(Ok(Some(&numbered(own.applied(), reply))));
             }
         }

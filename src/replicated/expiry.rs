@@ -46,6 +46,11 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(NEVER)
 }
 
+/// Returns the deadline that lies `time_ms` after `from_ms`. It is never [`NEVER`], so the key keeps a deadline.
+pub(super) fn deadline_after(from_ms: u64, time_ms: u64) -> u64 {
+    from_ms.saturating_add(time_ms).min(NEVER - 1)
+}
+
 pub(super) fn system_time(time_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)
 }
@@ -57,20 +62,30 @@ pub(super) fn leading_number(value: &[u8]) -> Result<u64> {
 
 /// Reads the number with which the value of a key begins.
 pub(super) fn stored_number(store: &dyn Store, key: &[u8]) -> Result<Option<u64>> {
-    store.get(key)?.map(|value| leading_number(&value)).transpose()
+    let Some(value) = store.get(key)? else { return Ok(None) };
+    leading_number(&value).map(Some)
 }
 
 /// Returns the deadline of a key's present value.
 pub(super) fn deadline_of(store: &dyn Store, key: &[u8]) -> Result<Option<u64>> {
     let Some(record) = store.get(&deadline_key(key))? else { return Ok(None) };
     let deadline_ms = leading_number(&record)?;
-    Ok(store.get(key)?.is_some_and(|value| record == deadline_record(deadline_ms, &value)).then_some(deadline_ms))
+    let Some(value) = store.get(key)? else { return Ok(None) };
+
+    let is_of_this_value = record == deadline_record(deadline_ms, &value);
+    Ok(is_of_this_value.then_some(deadline_ms))
 }
 
 /// Adds the records by which a key with `value` expires.
 pub(super) fn put_deadline(batch: &mut WriteBatch, key: &[u8], value: &[u8], deadline_ms: u64) {
     batch.put(deadline_key(key), deadline_record(deadline_ms, value));
     batch.put(schedule_key(deadline_ms, key), []);
+}
+
+/// Returns the first key from `from` to below `to`.
+fn first_key(store: &dyn Store, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>> {
+    let walk = store.walk(from, to, false)?;
+    Ok(walk.key().map(<[u8]>::to_vec))
 }
 
 /// A key that is not after the first one of the schedule; none if that is empty.
@@ -80,7 +95,7 @@ pub(super) struct ScheduleStart(Option<Vec<u8>>);
 impl ScheduleStart {
     pub(super) fn load(env: &impl Env, store: &dyn Store) -> Result<ScheduleStart> {
         planted!(env, "replicated_schedule_not_loaded" => return Ok(ScheduleStart(None)));
-        Ok(ScheduleStart(store.walk(SCHEDULE_KEYS.0, SCHEDULE_KEYS.1, false)?.key().map(<[u8]>::to_vec)))
+        Ok(ScheduleStart(first_key(store, SCHEDULE_KEYS.0, SCHEDULE_KEYS.1)?))
     }
 
     /// Returns a time before which no key expires.
@@ -108,6 +123,7 @@ impl ScheduleStart {
             if places == PORTION_PLACES || staging.batch.bytes() >= bytes_max {
                 return Ok(ScheduleStart(Some(place.to_vec())));
             }
+
             let (deadline_ms, key) = scheduled(place).ok_or_else(|| malformed("a deadline"))?;
             staging.expire(&format::user_key(key), deadline_ms)?;
             places += 1;
@@ -120,8 +136,7 @@ impl ScheduleStart {
 
         // The next deadline may lie behind any number of tombstones. Those wait until their own time.
         let horizon = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, SEARCH_TOMBSTONES)?;
-        let next =
-            store.walk(&due_end, horizon.as_deref().unwrap_or(SCHEDULE_KEYS.1), false)?.key().map(<[u8]>::to_vec);
+        let next = first_key(store, &due_end, horizon.as_deref().unwrap_or(SCHEDULE_KEYS.1))?;
         Ok(ScheduleStart(next.or(horizon)))
     }
 }
@@ -144,7 +159,7 @@ pub(super) fn settle_provisional(staging: &mut Staging<'_>, jump_ms: u64, bytes_
         let key = format::user_key(format::without_prefix(record));
         let deadline_ms = leading_number(walk.value()?)?;
         if deadline_of(store, &key)? == Some(deadline_ms) {
-            staging.postpone(&key, deadline_ms, deadline_ms.saturating_add(jump_ms).min(NEVER - 1))?;
+            staging.postpone(&key, deadline_ms, deadline_after(deadline_ms, jump_ms))?;
         }
 
         places += 1;

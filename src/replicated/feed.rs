@@ -75,7 +75,8 @@ impl<P: Platform> Feed<P> {
         let size = |entry: &Entry| size_of::<Entry>() + entry.data.len();
         let mut recent = self.recent.lock();
         let is_watched = self.watches.load(Ordering::Relaxed) > 0;
-        if !is_watched || self.applied() + entries.len() as u64 != applied {
+        let has_gap = self.applied() + entries.len() as u64 != applied;
+        if !is_watched || has_gap {
             *recent = Recent::default();
         }
 
@@ -83,7 +84,8 @@ impl<P: Platform> Feed<P> {
             recent.entries.extend(entries.iter().cloned());
             recent.bytes += entries.iter().map(size).sum::<usize>();
             while recent.bytes as u64 > P::current().limit("replicated.recent_bytes", RECENT_BYTES_MAX) {
-                recent.bytes -= recent.entries.pop_front().as_ref().map_or(0, size);
+                let Some(oldest) = recent.entries.pop_front() else { break };
+                recent.bytes -= size(&oldest);
             }
         }
         self.applied.store(applied, Ordering::Release);
@@ -136,7 +138,9 @@ impl<P: Platform> Feed<P> {
     /// Returns the entry at `index`, if it is in memory.
     pub(super) fn recent(&self, index: u64) -> Option<Entry> {
         let recent = self.recent.lock();
-        recent.entries.get(usize::try_from(index.checked_sub(recent.entries.front()?.mark.index)?).ok()?).cloned()
+        let first_index = recent.entries.front()?.mark.index;
+        let offset = usize::try_from(index.checked_sub(first_index)?).ok()?;
+        recent.entries.get(offset).cloned()
     }
 }
 
@@ -156,9 +160,9 @@ impl<P: Platform> MapNode<P> {
         self.spawn("history", async move {
             let _alone = node.feed.reading.lock().await;
             let bytes = P::current().limit("replicated.read_bytes", READ_BYTES);
-            promise.keep(run_blocking::<P, _>(|| {
-                node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes)
-            }));
+            let entries =
+                run_blocking::<P, _>(|| node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes));
+            promise.keep(entries);
         });
         call
     }
@@ -174,14 +178,16 @@ impl<P: Platform> MapNode<P> {
     pub(super) fn ask_for_promptness(&self) {
         let now = P::current().now();
         let mut promptness = self.promptness.lock();
-        if now < promptness.asks_at
-            || self.membership.reached_leader(GROUP).is_none_or(|leader| leader == self.membership.number)
-        {
+        if now < promptness.asks_at {
             return;
         }
-
+        let follows = self.membership.reached_leader(GROUP).is_some_and(|leader| leader != self.membership.number);
+        if !follows {
+            return;
+        }
         promptness.asks_at = now.after(PROMPT_PAUSE);
         drop(promptness);
+
         self.be_prompt();
         for node in self.membership.links.members().others() {
             if self.has(node, EXPIRY) {
@@ -195,7 +201,9 @@ impl<P: Platform> MapNode<P> {
         if self.feed.watches.load(Ordering::Relaxed) > 0 {
             self.ask_for_promptness();
         }
+
         let promptness = self.promptness.lock();
-        self.membership.node.raft().set_prompt(GroupId::at(GROUP), P::current().now() < promptness.until);
+        let is_prompt = P::current().now() < promptness.until;
+        self.membership.node.raft().set_prompt(GroupId::at(GROUP), is_prompt);
     }
 }

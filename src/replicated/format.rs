@@ -105,6 +105,44 @@ pub(super) const SILENCE_KEYS: (&[u8], &[u8]) = (b"z", b"{");
 /// The name of the command that carries an [`Operation`].
 const OPERATION: &[u8] = b"\xff";
 
+/// The codes of [`Request`].
+mod request_kind {
+    pub(super) const BEGIN: u8 = 1;
+    pub(super) const WRITE: u8 = 2;
+    pub(super) const SWAP: u8 = 3;
+    pub(super) const COMMAND: u8 = 4;
+    pub(super) const GET: u8 = 5;
+    pub(super) const INDEX: u8 = 6;
+    pub(super) const EXPIRING: u8 = 7;
+}
+
+/// The codes of [`Operation`].
+mod operation_kind {
+    pub(super) const TRANSACTION: u8 = 1;
+    pub(super) const GRANT: u8 = 2;
+    pub(super) const REVOKE: u8 = 3;
+}
+
+/// The codes of [`Predicate`].
+mod predicate_kind {
+    pub(super) const EXISTS: u8 = 1;
+    pub(super) const VALUE: u8 = 2;
+    pub(super) const CREATED: u8 = 3;
+    pub(super) const MODIFIED: u8 = 4;
+    pub(super) const UNCHANGED_SINCE: u8 = 5;
+    pub(super) const LEASE: u8 = 6;
+}
+
+/// The first byte of a [`Reply`] that is not empty.
+const REPLY_VALUE: u8 = 1;
+const REPLY_ERROR: u8 = 2;
+
+/// The numbers that no session and no lease has.
+pub(super) const NO_SESSION: u64 = 0;
+pub(super) const NO_LEASE: u64 = 0;
+/// The stored time to live of a lease whose keys are being removed.
+pub(super) const TTL_OF_ENDED: u64 = 0;
+
 /// The deadline, or the time to live, of a key that does not expire.
 pub const NEVER: u64 = u64::MAX;
 /// The first version of the protocol whose leaders let keys expire.
@@ -121,7 +159,10 @@ pub(super) fn malformed(what: &str) -> Error {
 
 /// Returns the key of the deadline for a [`user_key`], or the end of the deadlines for that of the user's keys.
 pub(super) fn deadline_key(key: &[u8]) -> Vec<u8> {
-    key.strip_prefix(USER_KEYS.0).map_or_else(|| DEADLINE_KEYS.1.to_vec(), |key| [DEADLINE_KEYS.0, key].concat())
+    match key.strip_prefix(USER_KEYS.0) {
+        Some(key) => [DEADLINE_KEYS.0, key].concat(),
+        None => DEADLINE_KEYS.1.to_vec(),
+    }
 }
 
 /// Returns the stored deadline of a key with `value`.
@@ -131,7 +172,7 @@ pub(super) fn deadline_record(deadline_ms: u64, value: &[u8]) -> Vec<u8> {
 
 /// Returns the key in the schedule for a [`user_key`].
 pub(super) fn schedule_key(deadline_ms: u64, key: &[u8]) -> Vec<u8> {
-    [SCHEDULE_KEYS.0, &deadline_ms.to_be_bytes(), key.get(1..).unwrap_or_default()].concat()
+    [SCHEDULE_KEYS.0, &deadline_ms.to_be_bytes(), without_prefix(key)].concat()
 }
 
 /// Reads the deadline and the key of the user from a [`schedule_key`].
@@ -152,7 +193,10 @@ pub(super) fn without_prefix(key: &[u8]) -> &[u8] {
 
 /// Returns the key of the version for a [`user_key`], or the end of the versions for that of the user's keys.
 pub(super) fn version_key(key: &[u8]) -> Vec<u8> {
-    key.strip_prefix(USER_KEYS.0).map_or_else(|| VERSION_KEYS.1.to_vec(), |key| [VERSION_KEYS.0, key].concat())
+    match key.strip_prefix(USER_KEYS.0) {
+        Some(key) => [VERSION_KEYS.0, key].concat(),
+        None => VERSION_KEYS.1.to_vec(),
+    }
 }
 
 /// Returns the key of a lease.
@@ -214,7 +258,8 @@ pub fn session_key(session: u64) -> Vec<u8> {
 
 /// Reads the number of a session from its key.
 pub fn session_of(key: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(key.strip_prefix(SESSION_KEYS.0)?.try_into().ok()?))
+    let number = key.strip_prefix(SESSION_KEYS.0)?;
+    number.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// Returns the first key of a session's replies.
@@ -224,7 +269,8 @@ pub fn replies_key(session: u64) -> Vec<u8> {
 
 /// Returns the key of the reply to a call.
 pub fn reply_key(session: u64, call: u64) -> Vec<u8> {
-    [replies_key(session), vec![(call % CALLS_MAX as u64) as u8]].concat()
+    let slot = (call % CALLS_MAX as u64) as u8;
+    [replies_key(session), vec![slot]].concat()
 }
 
 /// Returns whether a key is a [`reply_key`].
@@ -331,31 +377,30 @@ impl<'a> Request<'a> {
     pub fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Request::Begin => out.push(1),
+            Request::Begin => out.push(request_kind::BEGIN),
             Request::Write(writes) => {
-                out.push(2);
+                out.push(request_kind::WRITE);
                 put_slice(&mut out, writes);
             }
             Request::Swap { key, old, new } => {
-                out.push(3);
+                out.push(request_kind::SWAP);
                 put_slice(&mut out, key);
-                for value in [old, new] {
-                    put_maybe(&mut out, value);
-                }
+                put_maybe(&mut out, old);
+                put_maybe(&mut out, new);
             }
             Request::Command { name, once, argument } => {
-                out.push(4);
+                out.push(request_kind::COMMAND);
                 put_slice(&mut out, name);
                 put_maybe(&mut out, once);
                 put_slice(&mut out, argument);
             }
             Request::Get(key) => {
-                out.push(5);
+                out.push(request_kind::GET);
                 put_slice(&mut out, key);
             }
-            Request::Index => out.push(6),
+            Request::Index => out.push(request_kind::INDEX),
             Request::Expiring(writes) => {
-                out.push(7);
+                out.push(request_kind::EXPIRING);
                 put_slice(&mut out, writes);
             }
         }
@@ -364,13 +409,15 @@ impl<'a> Request<'a> {
 
     fn take(from: &mut Decoder<'a>) -> Option<Request<'a>> {
         Some(match from.u8()? {
-            1 => Request::Begin,
-            2 => Request::Write(from.slice()?),
-            3 => Request::Swap { key: from.slice()?, old: take_maybe(from)?, new: take_maybe(from)? },
-            4 => Request::Command { name: from.slice()?, once: take_maybe(from)?, argument: from.slice()? },
-            5 => Request::Get(from.slice()?),
-            6 => Request::Index,
-            7 => Request::Expiring(from.slice()?),
+            request_kind::BEGIN => Request::Begin,
+            request_kind::WRITE => Request::Write(from.slice()?),
+            request_kind::SWAP => Request::Swap { key: from.slice()?, old: take_maybe(from)?, new: take_maybe(from)? },
+            request_kind::COMMAND => {
+                Request::Command { name: from.slice()?, once: take_maybe(from)?, argument: from.slice()? }
+            }
+            request_kind::GET => Request::Get(from.slice()?),
+            request_kind::INDEX => Request::Index,
+            request_kind::EXPIRING => Request::Expiring(from.slice()?),
             _ => return None,
         })
     }
@@ -444,7 +491,10 @@ pub(super) fn encode_leases(leases: &[u64]) -> Vec<u8> {
 /// Reads a list of leases. Returns `None` if it is malformed.
 pub fn decode_leases(bytes: &[u8]) -> Option<Vec<u64>> {
     let (leases, rest) = bytes.as_chunks();
-    rest.is_empty().then(|| leases.iter().copied().map(u64::from_le_bytes).collect())
+    if !rest.is_empty() {
+        return None;
+    }
+    Some(leases.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 /// The meaning of the key in a [`Request::Get`].
@@ -497,7 +547,7 @@ pub struct KeyVersion {
 }
 
 impl KeyVersion {
-    /// The most bytes of the stored value.
+    /// The most bytes of the stored value: the cluster, and the varints of the lease and of two places.
     pub(super) const BYTES_MAX: usize = 8 + 10 + 2 * (10 + 5);
 
     /// Returns the stored value.
@@ -575,16 +625,16 @@ impl<B: AsRef<[u8]>> Check<B> {
         };
 
         match &self.predicate {
-            Predicate::Exists => out.push(1),
+            Predicate::Exists => out.push(predicate_kind::EXISTS),
             Predicate::Value(value) => {
-                out.push(2);
+                out.push(predicate_kind::VALUE);
                 put_slice(out, value.as_ref());
             }
-            Predicate::Created(revision) => put_revision_as(3, revision),
-            Predicate::Modified(revision) => put_revision_as(4, revision),
-            Predicate::UnchangedSince(revision) => put_revision_as(5, revision),
+            Predicate::Created(revision) => put_revision_as(predicate_kind::CREATED, revision),
+            Predicate::Modified(revision) => put_revision_as(predicate_kind::MODIFIED, revision),
+            Predicate::UnchangedSince(revision) => put_revision_as(predicate_kind::UNCHANGED_SINCE, revision),
             Predicate::Lease(lease) => {
-                out.push(6);
+                out.push(predicate_kind::LEASE);
                 put_u64(out, *lease);
             }
         }
@@ -595,12 +645,12 @@ fn take_check<'a>(from: &mut Decoder<'a>) -> Option<Check<&'a [u8]>> {
     let is_negated = take_flag(from)?;
     let key = from.slice()?;
     let predicate = match from.u8()? {
-        1 => Predicate::Exists,
-        2 => Predicate::Value(from.slice()?),
-        3 => Predicate::Created(take_revision(from)?),
-        4 => Predicate::Modified(take_revision(from)?),
-        5 => Predicate::UnchangedSince(take_revision(from)?),
-        6 => Predicate::Lease(from.u64()?),
+        predicate_kind::EXISTS => Predicate::Exists,
+        predicate_kind::VALUE => Predicate::Value(from.slice()?),
+        predicate_kind::CREATED => Predicate::Created(take_revision(from)?),
+        predicate_kind::MODIFIED => Predicate::Modified(take_revision(from)?),
+        predicate_kind::UNCHANGED_SINCE => Predicate::UnchangedSince(take_revision(from)?),
+        predicate_kind::LEASE => Predicate::Lease(from.u64()?),
         _ => return None,
     };
     Some(Check { is_negated, key, predicate })
@@ -637,7 +687,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
         let mut out = Vec::new();
         match self {
             Operation::Transaction { lease, checks, then, otherwise } => {
-                out.push(1);
+                out.push(operation_kind::TRANSACTION);
                 put_u64(&mut out, *lease);
                 put_varint(&mut out, checks.len() as u64);
                 for check in checks {
@@ -647,14 +697,14 @@ impl<B: AsRef<[u8]>> Operation<B> {
                 put_slice(&mut out, otherwise.as_ref());
             }
             Operation::Grant(order) => {
-                out.push(2);
+                out.push(operation_kind::GRANT);
                 put_u64(&mut out, order.ttl_ms);
                 put_maybe(&mut out, order.lock.as_ref().map(B::as_ref));
                 put_slice(&mut out, order.value.as_ref());
                 out.push(order.only_if_free.into());
             }
             Operation::Revoke(lease) => {
-                out.push(3);
+                out.push(operation_kind::REVOKE);
                 put_u64(&mut out, *lease);
             }
         }
@@ -666,7 +716,7 @@ impl<'a> Operation<&'a [u8]> {
     fn decode(argument: &'a [u8]) -> Option<Self> {
         let mut from = Decoder::new(argument);
         let operation = match from.u8()? {
-            1 => {
+            operation_kind::TRANSACTION => {
                 let lease = from.u64()?;
                 let mut checks = Vec::new();
                 for _ in 0..from.varint()? {
@@ -674,13 +724,13 @@ impl<'a> Operation<&'a [u8]> {
                 }
                 Operation::Transaction { lease, checks, then: from.slice()?, otherwise: from.slice()? }
             }
-            2 => Operation::Grant(LeaseOrder {
-                ttl_ms: from.u64().filter(|ttl_ms| *ttl_ms > 0)?,
+            operation_kind::GRANT => Operation::Grant(LeaseOrder {
+                ttl_ms: from.u64().filter(|ttl_ms| *ttl_ms != TTL_OF_ENDED)?,
                 lock: take_maybe(&mut from)?,
                 value: from.slice()?,
                 only_if_free: take_flag(&mut from)?,
             }),
-            3 => Operation::Revoke(from.u64()?),
+            operation_kind::REVOKE => Operation::Revoke(from.u64()?),
             _ => return None,
         };
         from.is_empty().then_some(operation)
@@ -741,14 +791,21 @@ impl Attempt<'_> {
         let number = from.u64()?;
         let session = from.u64()?;
         let first_call = from.u64()?;
+        // The numbers of its calls must not overflow.
+        first_call.checked_add(CALLS_MAX as u64)?;
+
         let mut requests = Vec::new();
         while !from.is_empty() && requests.len() < CALLS_MAX {
             requests.push(Request::take(&mut from)?);
         }
-        let fits = |request: &Request<'_>| *request != Request::Begin && request.is_read() == (session == 0);
-        let is_sound = requests == [Request::Begin] || !requests.is_empty() && requests.iter().all(fits);
-        let has_numbers = first_call.checked_add(CALLS_MAX as u64).is_some();
-        (is_sound && has_numbers && from.is_empty()).then_some(Attempt { number, session, first_call, requests })
+        if requests.is_empty() || !from.is_empty() {
+            return None;
+        }
+
+        let has_reads = session == NO_SESSION;
+        let fits = |request: &Request<'_>| *request != Request::Begin && request.is_read() == has_reads;
+        let is_of_one_kind = requests == [Request::Begin] || requests.iter().all(fits);
+        is_of_one_kind.then_some(Attempt { number, session, first_call, requests })
     }
 }
 
@@ -772,11 +829,12 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 pub fn encode_reply(reply: Result<Option<&[u8]>, &Error>) -> Vec<u8> {
     match reply {
         Ok(None) => Vec::new(),
-        Ok(Some(value)) => [&[1], value].concat(),
+        Ok(Some(value)) => [&[REPLY_VALUE], value].concat(),
         Err(error) => {
             let code = KINDS.iter().position(|kind| kind == error.kind()).unwrap_or(0);
             let text = error.to_string();
-            [&[2, code as u8], &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)]].concat()
+            let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
+            [&[REPLY_ERROR, code as u8], text.as_bytes()].concat()
         }
     }
 }
@@ -785,10 +843,11 @@ pub fn encode_reply(reply: Result<Option<&[u8]>, &Error>) -> Vec<u8> {
 pub fn decode_reply(bytes: &[u8]) -> Option<Reply> {
     match bytes {
         [] => Some(Ok(None)),
-        [1, value @ ..] => Some(Ok(Some(value.to_vec()))),
-        [2, code, text @ ..] => {
+        [REPLY_VALUE, value @ ..] => Some(Ok(Some(value.to_vec()))),
+        [REPLY_ERROR, code, text @ ..] => {
             let kind = KINDS.get(usize::from(*code)).unwrap_or(&KINDS[0]).clone();
-            Some(Err(Error::new(kind, std::str::from_utf8(text).ok()?.to_owned())))
+            let text = std::str::from_utf8(text).ok()?;
+            Some(Err(Error::new(kind, text.to_owned())))
         }
         _ => None,
     }
@@ -839,6 +898,7 @@ impl Answer {
             [Verdict::Done, Verdict::Refused, Verdict::NotLeader, Verdict::Lost, Verdict::Expired, Verdict::Queued];
         let attempt = from.u64()?;
         let verdict = *verdicts.get(usize::from(from.u8()?))?;
+
         let mut replies = Vec::new();
         while !from.is_empty() && replies.len() < CALLS_MAX {
             replies.push(from.slice()?.to_vec());

@@ -20,7 +20,44 @@ const ENTRY_BYTES: u64 = 192;
 
 /// The bytes that were spent since the disk became full.
 #[derive(Default)]
-pub(super) struct Allowance(u64);
+pub(super) struct Allowance {
+    spent_bytes: u64,
+}
+
+/// A batch whose deletes have become ranges, and the kinds of writes that it had before.
+#[derive(Default)]
+struct RangedBatch {
+    batch: WriteBatch,
+    has_range: bool,
+    has_delete: bool,
+    has_user_put: bool,
+}
+
+impl RangedBatch {
+    /// Each write keeps its position, by which its revision is counted.
+    fn of(batch: &WriteBatch) -> RangedBatch {
+        let mut ranged = RangedBatch::default();
+        for write in batch.iter() {
+            match write.kind {
+                ValueKind::RangeDelete => {
+                    ranged.has_range = true;
+                    ranged.batch.delete_range(write.key..write.value);
+                }
+                // A stored reply goes with any call.
+                ValueKind::Delete if is_reply_key(write.key) => ranged.batch.delete(write.key),
+                ValueKind::Delete => {
+                    ranged.has_delete = true;
+                    ranged.batch.delete_range(write.key..&successor(write.key)[..]);
+                }
+                kind => {
+                    ranged.has_user_put |= kind == ValueKind::Put && write.key.starts_with(USER_KEYS.0);
+                    ranged.batch.put(write.key, write.value);
+                }
+            }
+        }
+        ranged
+    }
+}
 
 impl Allowance {
     /// Returns the batch to stage for `batch`, or the error of `room`. The batch will grow by `late_bytes`. The disk `is_tight` while
@@ -34,43 +71,30 @@ impl Allowance {
         log_bytes: u64,
     ) -> Result<WriteBatch> {
         if room.is_ok() {
-            self.0 = 0;
+            self.spent_bytes = 0;
             if !is_tight {
                 return Ok(batch);
             }
         }
 
-        // Each write keeps its position, by which its revision is counted.
-        let mut admitted = WriteBatch::new();
-        let mut has_range = false;
-        let mut deletes = false;
-        let mut puts = false;
-        for write in batch.iter() {
-            match write.kind {
-                ValueKind::RangeDelete => admitted.delete_range(write.key..write.value),
-                // A stored reply goes with any call.
-                ValueKind::Delete if is_reply_key(write.key) => admitted.delete(write.key),
-                ValueKind::Delete => {
-                    deletes = true;
-                    admitted.delete_range(write.key..&successor(write.key)[..]);
-                }
-                _ => admitted.put(write.key, write.value),
-            }
-            has_range |= write.kind == ValueKind::RangeDelete;
-            puts |= write.kind == ValueKind::Put && write.key.starts_with(USER_KEYS.0);
-        }
+        let ranged = RangedBatch::of(&batch);
+        let Err(full) = room else {
+            // As ranges, many deletes might exceed the size of an entry.
+            return Ok(if ranged.batch.bytes() <= RANGES_BYTES_MAX { ranged.batch } else { batch });
+        };
 
-        // As ranges, many deletes might exceed the size of an entry.
-        let Err(full) = room else { return Ok(if admitted.bytes() <= RANGES_BYTES_MAX { admitted } else { batch }) };
-
-        let bytes = (admitted.bytes() + late_bytes) as u64 + ENTRY_BYTES;
+        let bytes = (ranged.batch.bytes() + late_bytes) as u64 + ENTRY_BYTES;
         let bytes_max = (log_bytes / LOG_PART).clamp(BYTES_MIN, BYTES_MAX);
-        if !has_range || puts || bytes > bytes_max {
-            if !(has_range || deletes) || self.0 + bytes > bytes_max {
-                return Err(full);
-            }
-            self.0 += bytes;
+        let is_short_range_delete = ranged.has_range && !ranged.has_user_put && bytes <= bytes_max;
+        if is_short_range_delete {
+            return Ok(ranged.batch);
         }
-        Ok(admitted)
+
+        let frees_space = ranged.has_range || ranged.has_delete;
+        if !frees_space || self.spent_bytes + bytes > bytes_max {
+            return Err(full);
+        }
+        self.spent_bytes += bytes;
+        Ok(ranged.batch)
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::format::{Answer, Attempt, Lookup, Verdict, decode_leases, decode_reply};
+use super::format::{Answer, Attempt, Lookup, NO_SESSION, Verdict, decode_leases, decode_reply};
 use super::node::{GROUP, MapNode};
 use super::supervisor::Shared;
 use super::wakeup::Wakeup;
@@ -113,7 +113,8 @@ impl<P: Platform> KeptLeases<P> {
 /// Returns the moment of the next renewal, for a lease that is renewed at `now`.
 fn renewal_after(now: Mono, ttl: Duration) -> Mono {
     let due = now.after(ttl / PERIOD_PART);
-    Mono(due.0 - due.0 % (ttl / GRID_PART).as_nanos() as u64)
+    let grid_nanos = (ttl / GRID_PART).as_nanos() as u64;
+    Mono(due.0 - due.0 % grid_nanos)
 }
 
 /// The way to the leader. When it changes, renewals under way may be lost.
@@ -151,6 +152,7 @@ impl<P: Platform> LeaseKeeper<P> {
 
         let env = P::current();
         let now = env.now();
+        // The lease counts from its request, so after a slow grant it is renewed at once.
         let waited = env.uptime().since(asked_at);
         let due = if waited < ttl / GRID_PART { renewal_after(now, ttl) } else { now };
 
@@ -173,8 +175,10 @@ impl<P: Platform> LeaseKeeper<P> {
 
     /// Renews a lease no more. Returns false if it had ended.
     pub(super) fn release(&self, lease: u64) -> bool {
-        let tenure = self.kept.lock().remove(lease);
-        tenure.inspect(|tenure| tenure.end()).is_some()
+        let removed = self.kept.lock().remove(lease);
+        let Some(tenure) = removed else { return false };
+        tenure.end();
+        true
     }
 
     pub(super) fn count(&self) -> usize {
@@ -198,7 +202,9 @@ impl<P: Platform> LeaseKeeper<P> {
         loop {
             self.rescheduled.until(|| self.kept.lock().next_due().is_some()).await;
 
-            let former_route = std::mem::replace(&mut route, route_of(shared));
+            // Renewals under way may be lost, and a new leader knows none of the earlier ones.
+            let former_route = route;
+            route = route_of(shared);
             if route != former_route {
                 self.make_all_due();
             }
@@ -247,16 +253,17 @@ impl<P: Platform> LeaseKeeper<P> {
         }
 
         for lease in &leases {
-            let next = renewal_after(now, kept.tenures[lease].0.ttl);
+            let (tenure, _) = &kept.tenures[lease];
+            let next = renewal_after(now, tenure.ttl);
             kept.schedule(*lease, next);
         }
 
-        let mut body = Attempt::head(attempt, 0, 0);
+        let mut body = Attempt::head(attempt, NO_SESSION, 0);
         body.extend(Lookup::Renewal(leases.clone()).request());
+
         if kept.sent.len() == MESSAGES_MAX {
             kept.sent.pop_front();
         }
-
         kept.sent.push_back(SentRenewal { attempt, sent_at, leases });
         drop(kept);
 
@@ -280,7 +287,8 @@ impl<P: Platform> LeaseKeeper<P> {
         };
 
         let ended: Vec<_> = ended.into_iter().filter_map(|lease| kept.remove(lease)).collect();
-        let renewed: Vec<_> = sent.leases.iter().filter_map(|lease| Some(kept.tenures.get(lease)?.0.clone())).collect();
+        let still_kept = sent.leases.iter().filter_map(|lease| kept.tenures.get(lease));
+        let renewed: Vec<_> = still_kept.map(|(tenure, _)| tenure.clone()).collect();
         drop(kept);
 
         for tenure in ended {
@@ -294,8 +302,10 @@ impl<P: Platform> LeaseKeeper<P> {
 
 /// Returns the leases that have ended by an answer; none if it has renewed no lease.
 fn ended_leases(answer: &Answer) -> Option<Vec<u64>> {
-    match (answer.verdict, &answer.replies[..]) {
-        (Verdict::Done, [reply]) => decode_leases(&decode_reply(reply)?.ok()??),
-        _ => None,
+    if answer.verdict != Verdict::Done {
+        return None;
     }
+    let [reply] = &answer.replies[..] else { return None };
+    let Some(Ok(Some(ended))) = decode_reply(reply) else { return None };
+    decode_leases(&ended)
 }

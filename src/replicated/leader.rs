@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Revision;
-use super::expiry::{PORTION_BYTES, Unexpired, deadline_of, millis, stored_number};
+use super::expiry::{PORTION_BYTES, Unexpired, deadline_after, deadline_of, millis, stored_number};
 use super::format::{self, Attempt, CALLS_MAX, LEASES, LeaseOrder, Lookup, NEVER, Operation, REVISION_BYTES, Request};
-use super::format::{SessionRecord, Verdict, encode_reply, malformed, numbered, split_number};
+use super::format::{NO_LEASE, NO_SESSION, SessionRecord, Verdict, encode_reply, malformed, numbered, split_number};
 use super::node::{GROUP, MapNode};
 use super::runner::Invocation;
 use super::staging::Staging;
@@ -117,13 +117,14 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Executes the first calls of an attempt, and adds their replies. An error concerns the next call, which has had no effect.
     pub(super) fn execute(&self, from: NodeId, attempt: &Attempt<'_>, replies: &mut Vec<Vec<u8>>) -> Result<Verdict> {
         let Some(mut session) = self.session(attempt.session)? else { return Ok(Verdict::Expired) };
-        let is_repeated = attempt.session != 0 && attempt.first_call <= session.last_call;
+        let is_repeated = attempt.session != NO_SESSION && attempt.first_call <= session.last_call;
         let until = P::current().now().after(TURN);
         let mut bytes = 0;
         let mut has_granted = false;
 
         for (call, request) in (attempt.first_call..).zip(attempt.requests.iter().copied()) {
             let reply = if is_repeated {
+                // New calls wait for an attempt of their own, which shows that the handle has these replies.
                 if call > session.last_call {
                     break;
                 }
@@ -176,19 +177,24 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         // Each attempt pays for one portion, however many keys are due.
         term.advance();
-        let has_expired = is_first
-            && match term.expire_portion() {
+        let mut has_expired = false;
+        if is_first {
+            match term.expire_portion() {
+                Ok(has_staged) => has_expired = has_staged,
                 // Reads go on, and so do the deletes that free the disk.
-                Err(error) if *error.kind() == ErrorKind::NoSpace => false,
-                expired => expired?,
-            };
+                Err(error) if *error.kind() == ErrorKind::NoSpace => {}
+                Err(error) => return Err(error),
+            }
+        }
 
         if self.awaits_grace(term, request, operation)? {
             return Ok(Admission::AfterPause);
         }
 
         let is_versioned_read = matches!(request, Request::Get(key) if !key.starts_with(format::USER_KEYS.0));
-        if term.state.recording.is_none() && (operation.is_some() || is_versioned_read) {
+        let needs_revisions = operation.is_some() || is_versioned_read;
+        if needs_revisions && term.state.recording.is_none() {
+            // A call that is under way stages its writes without revisions.
             if term.state.is_in_call {
                 return Ok(Admission::AfterPause);
             }
@@ -203,7 +209,8 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         // The views of an earlier release hide no keys, so they wait for the last portion.
         let has_hidden_keys = term.has_due_keys(term.state.time.expired_ms());
-        if request == Request::Index && has_hidden_keys && (has_expired || !is_first) && !self.node.has(from, LEASES) {
+        let has_used_turn = has_expired || !is_first;
+        if request == Request::Index && has_hidden_keys && has_used_turn && !self.node.has(from, LEASES) {
             return Ok(Admission::NextTurn);
         }
         Ok(Admission::Now)
@@ -265,9 +272,10 @@ impl<'n, P: Platform> Leader<'n, P> {
 
     /// Reads a session; none if it has expired.
     fn session(&self, number: u64) -> Result<Option<OpenSession>> {
-        if number == 0 {
+        if number == NO_SESSION {
             return Ok(Some(OpenSession::default()));
         }
+
         let Some(record) = self.store.get(&format::session_key(number))? else { return Ok(None) };
         let SessionRecord { last_call, used_ms } =
             SessionRecord::decode(&record).ok_or_else(|| malformed("a session"))?;
@@ -280,11 +288,14 @@ impl<'n, P: Platform> Leader<'n, P> {
         let (mut session, begun_by) = handle.as_deref().and_then(split_number).unwrap_or_default();
         let attempt = numbered(attempt, &[]);
 
+        // A repeated attempt gets the same session again.
         if begun_by != attempt {
             let mut batch = WriteBatch::new();
             // Its range delete lets the batch pass on a full disk, where the handle needs a session to free space.
             end_session(session, &mut batch);
-            session = stored_number(&self.store, format::LAST_SESSION)?.unwrap_or(0) + 1;
+
+            let last_session = stored_number(&self.store, format::LAST_SESSION)?.unwrap_or(NO_SESSION);
+            session = last_session + 1;
             let record = SessionRecord { last_call: 0, used_ms: term.state.time.now_ms() };
             batch.put(format::LAST_SESSION, numbered(session, &[]));
             batch.put(format::handle_key(node.0), numbered(session, &attempt));
@@ -297,8 +308,11 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Returns the reply to a call that was executed before.
     fn repeat(&self, session: &OpenSession, call: u64, request: Request<'_>) -> Result<Vec<u8>> {
         let slot = self.store.get(&format::reply_key(session.number, call))?;
-        let reply = slot.as_deref().and_then(split_number).filter(|(of, _)| *of == call);
-        let reply = reply.map_or(Vec::new(), |(_, reply)| reply.to_vec());
+        let reply = match slot.as_deref().and_then(split_number) {
+            Some((stored_call, reply)) if stored_call == call => reply.to_vec(),
+            // An empty reply is not stored, so the slot is free or belongs to another call.
+            _ => Vec::new(),
+        };
 
         if let Request::Expiring(entry) = request
             && reply.is_empty()
@@ -325,10 +339,12 @@ impl<'n, P: Platform> Leader<'n, P> {
             let Write::Put(key, value) = write else { continue };
             let Some((ttl_ms, value)) = split_number(value) else { continue };
             let Some(deadline_ms) = deadline_of(&self.store, key)? else { continue };
-            let is_of_this_call =
-                put_ms.saturating_add(ttl_ms).checked_sub(deadline_ms).is_some_and(|ms| ms < LATE_REPLY_MS);
+
+            // A later write may have replaced the put, so both its deadline and its value have to match.
+            let expected_ms = put_ms.saturating_add(ttl_ms);
+            let is_of_this_call = deadline_ms <= expected_ms && expected_ms - deadline_ms < LATE_REPLY_MS;
             if is_of_this_call && self.store.get(key)?.as_deref() == Some(value) {
-                staging.postpone(key, deadline_ms, now_ms.saturating_add(ttl_ms).min(NEVER - 1))?;
+                staging.postpone(key, deadline_ms, deadline_after(now_ms, ttl_ms))?;
             }
         }
 
@@ -348,6 +364,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         request: Request<'_>,
         operation: Option<Operation<&[u8]>>,
     ) -> Result<Vec<u8>> {
+        debug_assert_ne!(session.number, NO_SESSION, "an attempt with writes has a session");
+        debug_assert!(call > session.last_call, "a call takes effect once");
+
         let rules = term.rules();
         let now_ms = term.state.time.now_ms();
         let context = CallContext { now_ms, hidden_ms: term.hidden_until(now_ms), recording: rules.recording };
@@ -365,11 +384,15 @@ impl<'n, P: Platform> Leader<'n, P> {
             applied
         };
 
-        let admitted = applied.and_then(|effect| term.admit_deadline(staging.deadline_ms_min, rules).map(|()| effect));
+        let admitted = applied.and_then(|effect| {
+            term.admit_deadline(staging.deadline_ms_min, rules)?;
+            Ok(effect)
+        });
         let effect = match admitted {
             Ok(effect) => effect,
             // The next leader runs the command again.
             Err(error) if self.node.commands.is_closed() || self.node.passes_on(&error) => return Err(not_leader()),
+            // The call has no effect, and its error is recorded like any reply.
             Err(error) => {
                 staging = Staging::new(&self.store, rules);
                 CallEffect::of(encode_reply(Err(&error)))
@@ -407,6 +430,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let reply_key = format::reply_key(session.number, call);
         if !reply.is_empty() {
             session.first_stored.get_or_insert(call);
+            // A reply with a revision is stored below, once the place of the batch is known.
             if revision_after.is_none() {
                 batch.put(&reply_key, numbered(call, &reply));
             }
@@ -416,8 +440,10 @@ impl<'n, P: Platform> Leader<'n, P> {
         batch.put(format::session_key(session.number), record.encode_with(session.first_stored));
 
         if versions.is_empty() && revision_after.is_none() {
-            return term.write(batch, None).map(|()| reply);
+            term.write(batch, None)?;
+            return Ok(reply);
         }
+
         let mut add = |place: Revision, batch: &mut WriteBatch| {
             versions.add_to(batch, place);
             if let Some(writes) = revision_after {
@@ -456,24 +482,29 @@ impl<'n, P: Platform> Leader<'n, P> {
                 let recording = context.recording.expect("an operation starts the records");
                 let mut succeeded = true;
                 for check in &checks {
-                    succeeded =
-                        succeeded && self.read_visible(context.hidden_ms, |store| holds(store, check, recording))?;
+                    if !self.read_visible(context.hidden_ms, |store| holds(store, check, recording))? {
+                        succeeded = false;
+                        break;
+                    }
                 }
 
-                staging.write_all(if succeeded { then } else { otherwise }, Some(context.now_ms), lease)?;
+                let entry = if succeeded { then } else { otherwise };
+                staging.write_all(entry, Some(context.now_ms), lease)?;
                 let reply = encode_reply(Ok(Some(&[succeeded.into()])));
                 return Ok(CallEffect { reply, revision_after: Some(staging.last_write), granted: None });
             }
             // The admission of a revoke has done its work.
             (_, Some(_)) => {}
-            (Request::Write(entry), None) => staging.write_all(entry, None, 0)?,
-            (Request::Expiring(entry), None) => staging.write_all(entry, Some(context.now_ms), 0)?,
+            (Request::Write(entry), None) => staging.write_all(entry, None, NO_LEASE)?,
+            (Request::Expiring(entry), None) => staging.write_all(entry, Some(context.now_ms), NO_LEASE)?,
             (Request::Swap { key, old, new }, None) => {
-                if self.read_visible(context.hidden_ms, |store| store.get(key))?.as_deref() != old {
+                let present = self.read_visible(context.hidden_ms, |store| store.get(key))?;
+                if present.as_deref() != old {
+                    // Any reply that is not empty reports the mismatch.
                     return Ok(CallEffect::of(encode_reply(Ok(Some(&[])))));
                 }
                 match new {
-                    Some(new) => staging.put(key, new, NEVER, 0)?,
+                    Some(new) => staging.put(key, new, NEVER, NO_LEASE)?,
                     None => staging.delete(key)?,
                 }
             }
@@ -484,6 +515,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 if let Some(reply) = self.store.get(&format::once_key(key))? {
                     return Ok(CallEffect::of(reply.to_vec()));
                 }
+
                 let reply = self.run_command(name, argument, context, staging)?;
                 staging.batch.put(format::once_key(key), &reply);
                 staging.batch.put(format::expiry_key(context.now_ms, key), []);
@@ -518,7 +550,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         };
 
         let time = self.node.cluster.command_time();
-        let (reply, writes) = self.node.commands.run(invocation, time).ok_or_else(|| self.give_up(&name, time))??;
+        let Some(effect) = self.node.commands.run(invocation, time) else { return Err(self.give_up(&name, time)) };
+        let (reply, writes) = effect?;
+
         if reply.len() > REPLY_BYTES_MAX {
             let len = reply.len();
             let most = REPLY_BYTES_MAX >> 20;
@@ -528,7 +562,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
 
         writes.stage(staging)?;
-        Ok(encode_reply(Ok(Some(&reply[..]).filter(|reply| !reply.is_empty()))))
+        // An empty reply needs no record.
+        let reply = if reply.is_empty() { None } else { Some(&reply[..]) };
+        Ok(encode_reply(Ok(reply)))
     }
 
     /// Hands over, since the cause of a stuck command may lie in this process. Returns the reply to its call. That is recorded, so that the
@@ -538,12 +574,15 @@ impl<'n, P: Platform> Leader<'n, P> {
         let what = format!(
             "the command {name:?} has not returned at {leader} in {time:?}, and changes nothing; see Cluster::command_timeout"
         );
+
         if !self.node.commands.is_closed() {
             tracing::warn!("{what}");
             self.node.term_state.lock().commands_from = P::current().now().after(HAND_OVER_TIME);
             let node = self.node.clone();
-            // Ignore the result: without a successor this node goes on.
-            self.node.spawn("hand-over", async move { _ = node.hand_over(node.cluster.timeout).await });
+            self.node.spawn("hand-over", async move {
+                // Ignore the result: without a successor this node goes on.
+                let _ = node.hand_over(node.cluster.timeout).await;
+            });
         }
         Error::timed_out(what)
     }
@@ -552,7 +591,8 @@ impl<'n, P: Platform> Leader<'n, P> {
     pub(super) fn expire_keys(&self) -> Result<Duration> {
         let tended = self.term()?.tend();
         // An error may have come after a write.
-        if !matches!(tended, Ok((false, _))) {
+        let may_have_staged = !matches!(tended, Ok((false, _)));
+        if may_have_staged {
             self.propose();
         }
         tended.map(|(_, due_in)| due_in)
@@ -560,14 +600,16 @@ impl<'n, P: Platform> Leader<'n, P> {
 
     /// Removes some expired sessions and keys of `call_once`. Returns whether there are more.
     pub(super) fn expire_sessions(&self) -> Result<bool> {
-        let before_ms = self.term()?.state.time.now_ms().saturating_sub(millis(self.node.cluster.memory));
+        let now_ms = self.term()?.state.time.now_ms();
+        let before_ms = now_ms.saturating_sub(millis(self.node.cluster.memory));
         let mut batch = WriteBatch::new();
 
         let mut walk = self.store.walk(&format::expiry_key(0, &[]), &format::expiry_key(before_ms, &[]), false)?;
         while batch.bytes() < PORTION_BYTES
             && let Some(key) = walk.key()
         {
-            batch.delete(format::once_key(format::once_of(key).ok_or_else(|| malformed("a key of call_once"))?));
+            let once = format::once_of(key).ok_or_else(|| malformed("a key of call_once"))?;
+            batch.delete(format::once_key(once));
             batch.delete(key);
             walk.next()?;
         }

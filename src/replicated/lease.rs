@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::call_queue::THROUGH_OUTAGES;
 use super::data::checked;
 use super::expiry::millis;
-use super::format::{Granted, LeaseOrder, Operation, malformed};
+use super::format::{Granted, LeaseOrder, NO_LEASE, Operation, malformed};
 use super::keeper::Tenure;
 use super::{AsyncReplicated, Call, Revision, Wait};
 use crate::base::{Error, ErrorKind, Result};
@@ -25,7 +25,10 @@ pub struct LeaseId(pub u64);
 impl LeaseId {
     /// Returns the number. No lease has 0, which stands for none in a request.
     pub(super) fn checked(self) -> Result<u64> {
-        if self.0 == 0 { Err(Error::not_found("no lease has the number 0")) } else { Ok(self.0) }
+        if self.0 == NO_LEASE {
+            return Err(Error::not_found("no lease has the number 0"));
+        }
+        Ok(self.0)
     }
 }
 
@@ -108,7 +111,8 @@ impl<P: Platform> Lease<P> {
     }
 
     fn revoke(&self, calls: &AsyncReplicated<P>) -> Call<(), P> {
-        calls.begin(true, Ok(Operation::<&[u8]>::Revoke(self.tenure.lease).request()), |_| Ok(()))
+        let request = Operation::<&[u8]>::Revoke(self.tenure.lease).request();
+        calls.begin_write(Ok(request), |_| Ok(()))
     }
 
     /// Completes when the lease is valid or has ended. Returns whether it is valid.
@@ -126,6 +130,7 @@ impl<P: Platform> Lease<P> {
             is_valid = self.settled() => is_valid,
             () = shared.alarms.sleep(time) => return Err(shared.timed_out(time)),
         };
+
         if !is_valid {
             let expired = || Error::timed_out("the lease has expired before its first renewal: give it more time");
             return Err(shared.failure().unwrap_or_else(expired));
@@ -136,7 +141,8 @@ impl<P: Platform> Lease<P> {
 
 impl<P: Platform> Drop for Lease<P> {
     fn drop(&mut self) {
-        if self.calls.shared.keeper.release(self.tenure.lease) {
+        let was_kept = self.calls.shared.keeper.release(self.tenure.lease);
+        if was_kept {
             // Nobody could repeat this call, and a new leader would give the lease its full time.
             drop(self.revoke(&self.calls.with_timeout(THROUGH_OUTAGES)));
         }
@@ -168,6 +174,7 @@ fn grant_request(ttl: Duration, lock: Option<&LockOrder>) -> Result<Vec<u8>> {
     if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
         return Err(Error::invalid_argument(format_args!("a lease of {ttl:?}; it lasts from {TTL_MIN:?} to a year")));
     }
+
     let mut order = LeaseOrder { ttl_ms: millis(ttl), lock: None, value: &[][..], only_if_free: false };
     if let Some(lock) = lock {
         order.lock = Some(checked(&lock.name)?);
@@ -194,7 +201,8 @@ pub(super) fn begin_grant<P: Platform>(
     };
 
     // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock until it expires.
-    let mut call = CancelOnDrop(calls.with_timeout(THROUGH_OUTAGES).begin(true, grant_request(ttl, lock), keep));
+    let request = grant_request(ttl, lock);
+    let mut call = CancelOnDrop(calls.with_timeout(THROUGH_OUTAGES).begin_write(request, keep));
     let shared = calls.shared.clone();
     let has_deadline = calls.time.is_some();
 
@@ -206,6 +214,7 @@ pub(super) fn begin_grant<P: Platform>(
                 outcome = &mut call.0 => break outcome,
                 () = shared.alarms.sleep(patience) => {}
             }
+
             if let Some(failure) = shared.failure() {
                 return Err(failure);
             }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::expiry::{leading_number, stored_number};
 use super::format::{self, Granted, KeyVersion, LAST_LEASE, LEASE_KEYS, LeaseOrder, SILENCE_KEYS, USER_KEYS};
+use super::format::{NO_LEASE, TTL_OF_ENDED};
 use super::format::{attachment_key, lease_key, malformed, numbered, queue_key, silence_key, version_key};
 use super::lease_table::{EndedLease, LeaseTable};
 use crate::base::Result;
@@ -42,10 +43,11 @@ pub(super) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTabl
     let now = env.now();
     let mut table = LeaseTable::default();
     for (lease, ttl_ms) in ttls {
-        if ttl_ms == 0 {
+        if ttl_ms == TTL_OF_ENDED {
             table.ended.push_back(EndedLease { lease, has_expired: true, resume_at: None });
             continue;
         }
+
         let ttl = Duration::from_millis(ttl_ms);
         let silence = silences.get(&lease).copied().map(Duration::from_millis);
         planted!(env, "replicated_lease_not_restarted" => let silence = Some(2 * ttl));
@@ -73,22 +75,25 @@ impl LastHolders {
         now_ms: u64,
         batch: &mut WriteBatch,
     ) -> Result<Option<Granted>> {
-        let last = stored_number(store, LAST_LEASE)?.unwrap_or(0);
-        let lease = (last + 1).max(now_ms.saturating_mul(1000));
-        let mut granted = Granted { lease, first: lease, previous: 0 };
+        let last = stored_number(store, LAST_LEASE)?.unwrap_or(NO_LEASE);
+        let now_us = now_ms.saturating_mul(1000);
+        let lease = (last + 1).max(now_us);
+        let mut granted = Granted { lease, first: lease, previous: NO_LEASE };
 
         if let Some(name) = order.lock {
-            let known = self.0.get(name).copied().unwrap_or(0);
-            if let Some(holder) = queued(store, name, (known, lease), false)? {
+            let last_holder = self.0.get(name).copied().unwrap_or(NO_LEASE);
+            if let Some(holder) = queued(store, name, (last_holder, lease), false)? {
                 granted.first = holder;
                 granted.previous = queued(store, name, (holder, lease), true)?.unwrap_or(holder);
             }
+
             if self.0.len() >= HOLDERS_MAX {
                 self.0.clear();
             }
-
             self.0.insert(name.to_vec(), granted.first);
-            if order.only_if_free && granted.previous != 0 {
+
+            let is_free = granted.previous == NO_LEASE;
+            if order.only_if_free && !is_free {
                 return Ok(None);
             }
 
@@ -114,22 +119,28 @@ pub(super) fn remove_lease(
     let first = ended.resume_at.clone().unwrap_or_else(|| attachment_key(lease, &[]));
     let mut walk = store.walk(&first, &attachment_key(lease + 1, &[]), false)?;
 
+    // The place in a queue sorts after all keys of the user, so it is removed last.
     while let Some(attachment) = walk.key() {
         if batch.bytes() >= bytes_max {
             // No further key attaches to it, and the next leader goes on.
-            batch.put(lease_key(lease), numbered(0, &[]));
+            batch.put(lease_key(lease), numbered(TTL_OF_ENDED, &[]));
             return Ok(Some(attachment.to_vec()));
         }
 
         let key = format::attached(attachment).ok_or_else(|| malformed("an attachment"))?;
         let is_of_user = key.starts_with(USER_KEYS.0);
         if is_of_user && attached_lease(store, key)? != lease {
+            // The key has left the lease, as by a range delete.
             batch.delete(attachment);
         } else {
             // A watch knows an expiry by the order of these two deletes.
-            let order = if ended.has_expired { [attachment, key] } else { [key, attachment] };
-            batch.delete(order[0]);
-            batch.delete(order[1]);
+            if ended.has_expired {
+                batch.delete(attachment);
+                batch.delete(key);
+            } else {
+                batch.delete(key);
+                batch.delete(attachment);
+            }
             if is_of_user {
                 batch.delete(version_key(key));
             }
@@ -142,8 +153,9 @@ pub(super) fn remove_lease(
     Ok(None)
 }
 
-/// Returns the lease of a key of the user, 0 for none.
+/// Returns the lease of a key of the user, or [`NO_LEASE`].
 pub(super) fn attached_lease(store: &dyn Store, key: &[u8]) -> Result<u64> {
-    let Some(record) = store.get(&version_key(key))? else { return Ok(0) };
-    Ok(KeyVersion::decode(&record).ok_or_else(|| malformed("the version of a key"))?.lease)
+    let Some(record) = store.get(&version_key(key))? else { return Ok(NO_LEASE) };
+    let version = KeyVersion::decode(&record).ok_or_else(|| malformed("the version of a key"))?;
+    Ok(version.lease)
 }

@@ -38,12 +38,22 @@ struct Measured {
 }
 
 impl Measured {
-    fn deadline(&self) -> Mono {
-        self.since.after(self.ttl.min((2 * self.ttl).saturating_sub(self.earlier_silence)))
+    /// Returns the silence, under all leaders together, at which the lease ends.
+    fn silence_max(&self) -> Duration {
+        2 * self.ttl
     }
 
+    fn deadline(&self) -> Mono {
+        let silence_left = self.silence_max().saturating_sub(self.earlier_silence);
+        self.since.after(self.ttl.min(silence_left))
+    }
+
+    /// Returns the moment at which the lease ends, or its silence is stored.
     fn due(&self) -> Mono {
-        self.deadline().min(self.store_at.unwrap_or(Mono(u64::MAX)))
+        match self.store_at {
+            Some(store_at) => self.deadline().min(store_at),
+            None => self.deadline(),
+        }
     }
 }
 
@@ -72,7 +82,8 @@ impl LeaseTable {
             self.confirmed_at = measured.since;
         }
         self.agenda.insert((measured.due(), lease));
-        assert!(self.leases.insert(lease, measured).is_none(), "each lease has a new number");
+        let replaced = self.leases.insert(lease, measured);
+        assert!(replaced.is_none(), "each lease has a new number");
     }
 
     /// Changes a lease, and its place in the agenda. Returns false if it has ended.
@@ -134,7 +145,9 @@ impl LeaseTable {
     /// Returns the moment for the next probe; none without leases.
     pub(super) fn probe_at(&self) -> Option<Mono> {
         let (due, _) = self.agenda.first()?;
-        Some((*due).clamp(self.confirmed_at.after(PROBE_PAUSE_MIN), self.confirmed_at.after(PROBE_PAUSE_MAX)))
+        let earliest = self.confirmed_at.after(PROBE_PAUSE_MIN);
+        let latest = self.confirmed_at.after(PROBE_PAUSE_MAX);
+        Some((*due).clamp(earliest, latest))
     }
 
     /// Records that a majority has confirmed the probe of the moment `probed_at`. Ends the leases that were due by then, and returns the
@@ -147,17 +160,24 @@ impl LeaseTable {
 
         let mut silences = Vec::new();
         for _ in 0..PROBE_LEASES_MAX {
-            let Some((_, lease)) = self.agenda.first().copied().filter(|(due, _)| *due <= probed_at) else { break };
+            let Some(&(due, lease)) = self.agenda.first() else { break };
+            if due > probed_at {
+                break;
+            }
+
             if self.leases[&lease].deadline() <= probed_at {
                 self.end(lease, true);
                 continue;
             }
+
             self.change(lease, |measured| {
                 let silence = probed_at.since(measured.since);
                 silences.push((lease, measured.earlier_silence + silence));
                 measured.store_at = Some(probed_at.after(SILENCE_MIN.max(silence / 2)));
             });
         }
+
+        debug_assert_eq!(self.agenda.len(), self.leases.len(), "each lease has one place in the agenda");
         silences
     }
 
@@ -167,7 +187,7 @@ impl LeaseTable {
         for measured in self.leases.values_mut() {
             measured.earlier_silence += counted_until.since(measured.since);
             // A lease that has used up its silence keeps its past deadline, and ends with this probe.
-            if measured.earlier_silence < 2 * measured.ttl {
+            if measured.earlier_silence < measured.silence_max() {
                 measured.since = now;
             }
         }

@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::data::checked;
-use super::format::{self, queue_key, queue_prefix};
+use super::format::{self, NO_LEASE, queue_key, queue_prefix};
 use super::lease::{LockOrder, NewLease, begin_grant};
 use super::lease_store::queued;
 use super::{AsyncReplicated, Call, Condition, Lease, Revision, View, Wait, Watch};
@@ -120,7 +120,10 @@ pub(super) fn acquire<P: Platform>(
             // The place has expired, as during a partition. The waiter takes the last one again.
             waiter = match begin_grant(&patient, ttl, Some(&order)).await {
                 Ok(waiter) => waiter,
-                Err(error) => pause_after(&patient, error).await.map(|()| None)?,
+                Err(error) => {
+                    pause_after(&patient, error).await?;
+                    None
+                }
             };
         }
     })
@@ -151,14 +154,19 @@ async fn await_turn<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter
 /// Completes when no place before that of the waiter is left.
 async fn await_first_place<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<()> {
     let earlier = (waiter.granted.first, waiter.granted.lease);
-    let mut previous = Some(waiter.granted.previous).filter(|lease| *lease != 0);
+    let mut previous = waiter.granted.previous;
     let mut revision = waiter.revision;
 
-    while let Some(lease) = previous {
-        await_change(calls, queue_key(name, lease), revision).await?;
+    while previous != NO_LEASE {
+        await_change(calls, queue_key(name, previous), revision).await?;
         planted!(P::current(), "replicated_lock_jumps_queue" => break);
 
-        let look = |view: View| Ok((queued(&*view.store?, name, earlier, true)?, view.revision));
+        // The previous waiter may have given up while earlier ones still wait.
+        let look = |view: View| {
+            let last_earlier = queued(&*view.store?, name, earlier, true)?;
+            Ok((last_earlier.unwrap_or(NO_LEASE), view.revision))
+        };
+
         // Data from before the grant might lack earlier places.
         let local = calls.shared.node().and_then(|node| node.view()).and_then(look);
         let found = match local {
@@ -250,7 +258,11 @@ impl<P: Platform> Election<P> {
                 match read {
                     Ok((leader, _)) if leader.as_ref().map(|leader| leader.token) != known => return Ok(leader),
                     Ok((_, revision)) => {
-                        let watched = known.map_or_else(|| queue_prefix(&name), |token| queue_key(&name, token));
+                        // Only the end of the leader's place changes the leader. Without a leader, any new place does.
+                        let watched = match known {
+                            Some(token) => queue_key(&name, token),
+                            None => queue_prefix(&name),
+                        };
                         await_change(&calls, watched, revision).await?;
                     }
                     Err(error) => pause_after(&calls, error).await?,

@@ -192,9 +192,12 @@ impl Replicated {
         db.snapshot()?;
         // The node records its place in the step in which it begins to serve, and closing waits for that step.
         db.close()?;
-        let unwritten =
-            || Error::new(crate::ErrorKind::Io, format!("cannot write to {node}: free space, and repeat the call"));
-        node.has(NodeFile::Addresses).then_some(()).ok_or_else(unwritten)
+
+        if !node.has(NodeFile::Addresses) {
+            let what = format!("cannot write to {node}: free space, and repeat the call");
+            return Err(Error::new(crate::ErrorKind::Io, what));
+        }
+        Ok(())
     }
 }
 
@@ -209,8 +212,8 @@ impl<P: Platform> Replicated<P> {
         let (opened, opening) = Call::new();
         let (ended, ending) = Call::new();
         let own = shared.clone();
-        let no_thread = |error| Error::io("start a thread for", dir.as_ref(), error);
         let path = shared.dir.clone();
+
         let run = move || {
             // In a simulation, only this thread is sure to be on the node's disk.
             if let Err(error) = check_presence::<P>(&path, &presence) {
@@ -219,7 +222,10 @@ impl<P: Platform> Replicated<P> {
             let outcome = P::Runtime::run(1, supervise(own, opened));
             ended.keep(outcome.unwrap_or_else(|error| Err(Error::io("start the threads for", &path, error))));
         };
-        let running = Some((env.spawn("aidb-node", run).map_err(no_thread)?, ending));
+        let thread =
+            env.spawn("aidb-node", run).map_err(|error| Error::io("start a thread for", dir.as_ref(), error))?;
+
+        let running = Some((thread, ending));
         let db = Replicated { calls: AsyncReplicated { shared, time: None, waiting_bytes_max: u64::MAX }, running };
         match opening.wait() {
             Ok(()) => Ok(db),
@@ -423,11 +429,8 @@ impl<P: Platform> Replicated<P> {
     ///
     /// The reads of the view fail with [`TimedOut`](crate::ErrorKind::TimedOut) until a node with an empty directory has got the map.
     pub fn local(&self) -> View {
-        self.calls
-            .shared
-            .node()
-            .and_then(|node| node.view())
-            .unwrap_or_else(|error| View { store: Err(error), revision: Revision::default() })
+        let view = self.calls.shared.node().and_then(|node| node.view());
+        view.unwrap_or_else(|error| View { store: Err(error), revision: Revision::default() })
     }
 
     /// Returns the same calls for `async` code. They fail once this handle is closed.
@@ -480,8 +483,9 @@ impl<P: Platform> Replicated<P> {
     pub fn backup(&self, dir: impl AsRef<Path>) -> Result<()> {
         let view = self.snapshot()?;
         let node = self.calls.shared.node()?;
-        let median_ms = (!node.is_alone()).then(|| node.membership.now_ms());
+        let median_ms = if node.is_alone() { None } else { Some(node.membership.now_ms()) };
         drop(node);
+
         backup::write::<P>(&view, median_ms, dir.as_ref(), &self.calls.shared.options)
     }
 
@@ -493,7 +497,10 @@ impl<P: Platform> Replicated<P> {
     /// # Errors
     /// The node had ended by a failure, or the disk fails.
     pub fn close(mut self) -> Result<()> {
-        self.stop().map_or(Ok(()), Call::wait)
+        match self.stop() {
+            Some(ending) => ending.wait(),
+            None => Ok(()),
+        }
     }
 
     /// Ends the node, unless it has ended. Returns the outcome of its work.
@@ -507,7 +514,10 @@ impl<P: Platform> Replicated<P> {
 
 impl<P: Platform> Drop for Replicated<P> {
     fn drop(&mut self) {
-        while_dropping(|| drop(self.stop()));
+        while_dropping(|| {
+            // Only `close` reports the outcome.
+            self.stop();
+        });
     }
 }
 

@@ -100,14 +100,16 @@ impl<P: Platform> MapNode<P> {
         let dir = node_dir::<P>(&shared.dir);
         let own = cluster.check_secret().and_then(|()| cluster.own()).map_err(invalid)?;
         check_dir::<P>(&shared.dir)?;
-        let guard = cluster.secret_file.as_ref().map(|file| Guard::open(Program::Library, file));
-        let guard = guard.transpose().map_err(invalid)?.unwrap_or_default();
-        recovery::tidy_up(&dir, cluster.recovery.is_some()).map_err(refused)?;
+        let guard = match &cluster.secret_file {
+            Some(file) => Guard::open(Program::Library, file).map_err(invalid)?,
+            None => Guard::default(),
+        };
 
+        recovery::tidy_up(&dir, cluster.recovery.is_some()).map_err(refused)?;
         if let Some(others) = &cluster.recovery {
-            let members = cluster.find_own().map_err(invalid)?;
-            let members =
-                members.ok_or_else(|| Error::invalid_argument("Cluster::recover needs the list of Cluster::new"))?;
+            let Some(members) = cluster.find_own().map_err(invalid)? else {
+                return Err(Error::invalid_argument("Cluster::recover needs the list of Cluster::new"));
+            };
             let recovery = Recovery {
                 dir: &dir,
                 others: others.iter().map(|other| node_dir::<P>(other).0).collect(),
@@ -134,7 +136,7 @@ impl<P: Platform> MapNode<P> {
 
         let listener = listen(&own).map_err(refused)?;
         let is_founder = !place.has_joined && place.members.own == NodeId(1) && !dir.has(NodeFile::Engine);
-        if let Some(backup) = cluster.backup.as_ref().filter(|_| is_founder) {
+        if is_founder && let Some(backup) = &cluster.backup {
             found(shared, backup, place.members.len())?;
         }
 
@@ -145,11 +147,15 @@ impl<P: Platform> MapNode<P> {
             Err(_) if !is_new && dir.has(NodeFile::Lost) => return MapNode::open(shared, stopping),
             opened => opened?,
         };
+
         membership.node.store(GROUP).watch_features(FEATURES)?;
         membership.node.store(GROUP).allow_places();
+        let committed = membership.node.raft().serve_readers(GroupId::at(GROUP), cluster.history_bytes);
+        let (_, last_index) = membership.node.progress(GROUP);
+
         Ok(Arc::new(MapNode {
-            committed: membership.node.raft().serve_readers(GroupId::at(GROUP), cluster.history_bytes),
-            had_entries: membership.node.progress(GROUP).1 > BASE.index,
+            committed,
+            had_entries: last_index > BASE.index,
             membership,
             cluster: cluster.clone(),
             shared: Arc::downgrade(shared),
@@ -169,11 +175,8 @@ impl<P: Platform> MapNode<P> {
     pub(super) fn start(self: &Arc<Self>) -> Result<()> {
         let feed = self.feed.clone();
         feed.publish(self.applied(), &[]);
-        self.membership
-            .node
-            .store(GROUP)
-            .on_applied
-            .get_or_init(|| Box::new(move |index, entries| feed.publish(index, entries)));
+        let store = self.membership.node.store(GROUP);
+        store.on_applied.get_or_init(|| Box::new(move |index, entries| feed.publish(index, entries)));
 
         self.start_thread("aidb-writes", |node| node.writes.run(node, true))?;
         self.start_thread("aidb-reads", |node| node.reads.run(node, false))?;
@@ -204,8 +207,12 @@ impl<P: Platform> MapNode<P> {
                 since = Instant::<P>::now();
             }
         }
+
+        // The data was current at the time of its last write.
         let written_ms = self.view().and_then(|view| stored_number(&*view.store?, TIME));
-        self.current_ms.fetch_max(written_ms.ok().flatten().unwrap_or(0), Ordering::Relaxed);
+        if let Ok(Some(written_ms)) = written_ms {
+            self.current_ms.fetch_max(written_ms, Ordering::Relaxed);
+        }
     }
 
     /// Transfers the leadership of the map, if this node has it. Tries for `time`.
@@ -213,6 +220,7 @@ impl<P: Platform> MapNode<P> {
         let raft = self.membership.node.raft();
         let group = GroupId::at(GROUP);
         let since = Instant::<P>::now();
+
         while let Some(lead) = raft.lead(group) {
             if self.membership.links.members().len() == 1 {
                 return Err(Error::invalid_argument("this cluster has no other node that could lead"));
@@ -220,6 +228,7 @@ impl<P: Platform> MapNode<P> {
             if since.elapsed() >= time {
                 return Err(Error::timed_out(format_args!("no other node has taken the leadership in {time:?}")));
             }
+
             raft.hand_over(group, lead);
             sleep::<P>(HAND_OVER_PAUSE).await;
         }
@@ -229,6 +238,7 @@ impl<P: Platform> MapNode<P> {
     /// Hands the leadership over, and closes data and connections.
     pub(super) async fn stop(&self) -> Result<()> {
         self.membership.leave().await;
+
         self.writes.close();
         self.reads.close();
         self.renewals.close();
@@ -237,6 +247,7 @@ impl<P: Platform> MapNode<P> {
         for thread in threads {
             thread.join();
         }
+
         let closed = self.membership.close();
         self.membership.disconnect().await;
         closed
@@ -249,9 +260,14 @@ impl<P: Platform> MapNode<P> {
 
     /// Returns why the node cannot go on, not even by joining anew.
     pub(super) fn failure(&self) -> Option<Error> {
-        let membership = Some(&self.membership).filter(|membership| !membership.is_replaced())?;
-        let why =
-            membership.failure().map(String::from).or(membership.links.dismissal().map(|word| word.why.clone()))?;
+        let membership = &self.membership;
+        if membership.is_replaced() {
+            return None;
+        }
+
+        let failure = membership.failure().map(String::from);
+        let dismissal = membership.links.dismissal().map(|dismissal| dismissal.why.clone());
+        let why = failure.or(dismissal)?;
         let kind = membership.node.failure().map_or(ErrorKind::Closed, |error| error.kind().clone());
         Some(Error::new(kind, why))
     }
@@ -282,7 +298,9 @@ impl<P: Platform> MapNode<P> {
 
     /// Returns the leadership under which this node executes calls. It executes none before all first nodes have taken part.
     pub(super) fn pin_lead(&self) -> Option<(LeaderTerm, LeadPin)> {
-        self.membership.pin_lead(GROUP).filter(|_| self.membership.links.cluster() != 0)
+        let pinned = self.membership.pin_lead(GROUP)?;
+        let has_formed = self.membership.links.cluster() != 0;
+        has_formed.then_some(pinned)
     }
 
     /// Returns whether `error` is damage that the next leader does not have. The call is then repeated there.
@@ -292,14 +310,18 @@ impl<P: Platform> MapNode<P> {
 
     /// Returns the index of the last entry that this node has applied.
     pub(super) fn applied(&self) -> u64 {
-        self.membership.node.progress(GROUP).0
+        let (applied, _) = self.membership.node.progress(GROUP);
+        applied
     }
 
     /// Returns the data that this node has applied. Fails while the node has no copy of the map, or less than before its restart.
     pub(super) fn view(&self) -> Result<View> {
         let node = &self.membership.node;
         let is_new = node.is_recovering(GROUP) && !self.is_alone();
-        let index_min = self.applied().max(self.committed).max(BASE.index + u64::from(is_new || self.had_entries));
+        let needs_entry = is_new || self.had_entries;
+        let first_index = BASE.index + u64::from(needs_entry);
+        let index_min = self.applied().max(self.committed).max(first_index);
+
         let data = node.store(GROUP).applied_data();
         let applied = data.get(APPLIED)?.and_then(|applied| Applied::decode(&applied));
         let index = applied.map_or(BASE.index, |applied| applied.last.index);
@@ -368,14 +390,16 @@ impl<P: Platform> MapNode<P> {
 
     /// Returns a value that changes when the connection to a node does.
     pub(super) fn connection(&self, to: NodeId) -> Option<u64> {
-        self.membership.links.is_up(to).then(|| self.membership.links.since_ms(to))
+        let links = &self.membership.links;
+        if links.is_up(to) { Some(links.since_ms(to)) } else { None }
     }
 
     /// Sends an attempt to the leader. It may get lost.
     pub(super) fn send(&self, leader: NodeId, writes: bool, attempt: Vec<u8>) {
-        match leader == self.membership.number {
-            true => self.executor(writes).push(leader, attempt),
-            false => self.membership.links.ask(leader, FrameKind::Ask, attempt),
+        if leader == self.membership.number {
+            self.executor(writes).push(leader, attempt);
+        } else {
+            self.membership.links.ask(leader, FrameKind::Ask, attempt);
         }
     }
 
@@ -393,12 +417,12 @@ impl<P: Platform> MapNode<P> {
         if to != self.membership.number {
             return self.membership.links.ask(to, FrameKind::Told, answer.encode());
         }
+
+        // Each queue hands back an answer that it does not await.
         self.with_shared(|shared| {
-            if let Some(answer) = shared.writes.receive(answer)
-                && let Some(answer) = shared.reads.receive(answer)
-            {
-                shared.keeper.receive(&answer);
-            }
+            let Some(answer) = shared.writes.receive(answer) else { return };
+            let Some(answer) = shared.reads.receive(answer) else { return };
+            shared.keeper.receive(&answer);
         });
     }
 }
@@ -415,9 +439,11 @@ pub(super) fn node_options(options: Options) -> Result<Options> {
             "Options::compaction_filter would change the data of each node at another time: leave it out, and delete keys by calls",
         ));
     }
+
     let durability = Durability::Buffered;
     let options = Options { wal: false, durability, create_if_missing: true, error_if_exists: false, ..options };
-    options.validate().map(|()| options)
+    options.validate()?;
+    Ok(options)
 }
 
 /// Applies the options about an existing or missing node, before a cluster admits it.
@@ -432,13 +458,19 @@ pub(super) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Resu
 
 /// Refuses a directory with other data, beside which a node would begin empty.
 fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
+    if node_dir::<P>(dir).has_cluster() {
+        return Ok(());
+    }
+
     let has = |file: &str| P::current().disk().open(&dir.join(file), OpenMode::Read).is_ok();
-    let what = match () {
-        () if node_dir::<P>(dir).has_cluster() => return Ok(()),
-        () if has("NODES") || has("STARTS") => "the files of a node: name the directory above it",
-        () if has("CURRENT") => "a database: name an empty directory, and this one in Cluster::founded_on",
-        () if NodeDir::<P>::within(dir).has_cluster() => "a node of aikv: name another directory",
-        () => return Ok(()),
+    let what = if has("NODES") || has("STARTS") {
+        "the files of a node: name the directory above it"
+    } else if has("CURRENT") {
+        "a database: name an empty directory, and this one in Cluster::founded_on"
+    } else if NodeDir::<P>::within(dir).has_cluster() {
+        "a node of aikv: name another directory"
+    } else {
+        return Ok(());
     };
     Err(Error::invalid_argument(format_args!("{} has {what}", dir.display())))
 }
@@ -455,6 +487,7 @@ impl<P: Platform> Service<P> for MapNode<P> {
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+        // A frame without a body says that readers wait at the sender.
         if body.is_empty() {
             self.be_prompt();
             return kind == FrameKind::Ask;

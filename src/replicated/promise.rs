@@ -11,8 +11,14 @@ use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
 use crate::runtime::Platform;
 
 struct Slot<T, P: Platform> {
-    state: Mutex<P, (Option<Result<T>>, Option<Waker>)>,
+    state: Mutex<P, SlotState<T>>,
     filled: Condvar<P>,
+}
+
+struct SlotState<T> {
+    outcome: Option<Result<T>>,
+    /// The task that awaits the outcome.
+    waker: Option<Waker>,
 }
 
 /// A call that has begun. Await it on any runtime, or [`wait`](Self::wait) for it.
@@ -40,7 +46,8 @@ impl<T, P: Platform> Call<T, P> {
 
     /// Begins a call that fails with the error of `dropped` if its promise is dropped.
     pub(super) fn or_else(dropped: fn() -> Error) -> (Promise<T, P>, Call<T, P>) {
-        let slot = Arc::new(Slot { state: Mutex::<P, _>::new((None, None)), filled: Condvar::<P>::default() });
+        let state = Mutex::<P, _>::new(SlotState { outcome: None, waker: None });
+        let slot = Arc::new(Slot { state, filled: Condvar::<P>::default() });
         (Promise { slot: Some(slot.clone()), dropped }, Call { slot, place: None })
     }
 
@@ -55,7 +62,8 @@ impl<T, P: Platform> Call<T, P> {
     /// fails with [`TimedOut`](crate::ErrorKind::TimedOut). Otherwise it goes on.
     pub fn cancel(&self) -> bool {
         let Some((queue, ticket)) = &self.place else { return false };
-        queue.upgrade().is_some_and(|queue| queue.withdraw(*ticket, Error::timed_out("the call was cancelled"), false))
+        let Some(queue) = queue.upgrade() else { return false };
+        queue.withdraw(*ticket, Error::timed_out("the call was cancelled"), false)
     }
 
     /// Blocks until the call has ended.
@@ -65,7 +73,7 @@ impl<T, P: Platform> Call<T, P> {
     pub fn wait(self) -> Result<T> {
         let mut state = self.slot.state.lock();
         loop {
-            match state.0.take() {
+            match state.outcome.take() {
                 Some(outcome) => return outcome,
                 None => self.slot.filled.wait(&mut state),
             }
@@ -78,8 +86,8 @@ impl<T, P: Platform> Future for Call<T, P> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
         let mut state = self.slot.state.lock();
-        state.1 = Some(context.waker().clone());
-        state.0.take().map_or(Poll::Pending, Poll::Ready)
+        state.waker = Some(context.waker().clone());
+        state.outcome.take().map_or(Poll::Pending, Poll::Ready)
     }
 }
 
@@ -90,9 +98,15 @@ impl<T, P: Platform> Promise<T, P> {
 
     fn fill(&mut self, outcome: impl FnOnce() -> Result<T>) {
         let Some(slot) = self.slot.take() else { return };
-        let waker = std::mem::replace(&mut *slot.state.lock(), (Some(outcome()), None)).1;
+        let mut state = slot.state.lock();
+        state.outcome = Some(outcome());
+        let waker = state.waker.take();
+        drop(state);
+
         slot.filled.notify_one();
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }
 

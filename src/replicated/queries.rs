@@ -46,7 +46,8 @@ impl QueryPermits {
                 self.last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
                 return permit.ok();
             }
-            if self.last_used.load(Ordering::SeqCst) == last_used {
+            let is_stuck = self.last_used.load(Ordering::SeqCst) == last_used;
+            if is_stuck {
                 return None;
             }
         }
@@ -76,7 +77,8 @@ pub(super) async fn run_query<P: Platform>(
     });
 
     match timeout::<P, _>(time, running).await {
-        Ok(ended) => ended.unwrap_or_else(|_| Err(Error::closed())),
+        Ok(Ok(reply)) => reply,
+        Ok(Err(_)) => Err(Error::closed()),
         Err(_) => Err(Error::timed_out(format!(
             "the query {name:?} has not returned in {time:?}; see Cluster::command_timeout"
         ))),

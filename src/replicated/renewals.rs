@@ -79,14 +79,20 @@ impl<P: Platform> Renewals<P> {
     /// Waits for work, for `time` at most. Returns `None` once it is closed.
     fn next(&self, time: Option<Duration>) -> Option<RenewalInbox> {
         let mut inbox = self.inbox.lock();
-        if inbox.attempts.is_empty() && inbox.answered_probes.is_empty() && !inbox.is_woken && !inbox.is_closed {
+        let has_work = !inbox.attempts.is_empty() || !inbox.answered_probes.is_empty() || inbox.is_woken;
+        if !has_work && !inbox.is_closed {
             inbox.has_timer = time.is_some();
-            match time {
-                Some(time) => _ = self.filled.wait_for(&mut inbox, time),
-                None => self.filled.wait(&mut inbox),
+            if let Some(time) = time {
+                self.filled.wait_for(&mut inbox, time);
+            } else {
+                self.filled.wait(&mut inbox);
             }
         }
-        (!inbox.is_closed).then(|| std::mem::take(&mut *inbox))
+
+        if inbox.is_closed {
+            return None;
+        }
+        Some(std::mem::take(&mut *inbox))
     }
 
     /// Works until it is closed.
@@ -112,7 +118,10 @@ impl<P: Platform> Renewals<P> {
 
             wait = None;
             if let Some((lead, pin)) = node.pin_lead() {
-                under_way.take_if(|probe| probe.lead != lead);
+                // A probe counts only for the leadership under which it was sent.
+                if under_way.is_some_and(|probe| probe.lead != lead) {
+                    under_way = None;
+                }
                 let confirmed = answered.map(|(probe, _)| probe).filter(|probe| probe.lead == lead);
                 wait = tend(node, (lead, pin), confirmed, &mut under_way).unwrap_or(Some(ERROR_PAUSE));
             }
@@ -129,7 +138,11 @@ fn tend<P: Platform>(
 ) -> Result<Option<Duration>> {
     let leader = Leader::under(node, lead);
     let mut term = leader.term()?;
-    let staged = confirmed.map_or(Ok(false), |probe| term.confirm_probe(probe.at));
+    let has_staged = match confirmed {
+        // On a full disk the silences stay in memory.
+        Some(probe) => term.confirm_probe(probe.at).unwrap_or(false),
+        None => false,
+    };
     let has_ended_leases = !term.state.leases.ended.is_empty();
     let probe_at = term.state.leases.probe_at();
     drop(term);
@@ -137,9 +150,7 @@ fn tend<P: Platform>(
     if has_ended_leases {
         node.wake_writes();
     }
-
-    // On a full disk the silences stay in memory.
-    if staged.unwrap_or(false) {
+    if has_staged {
         leader.propose();
     }
 
@@ -152,7 +163,8 @@ fn tend<P: Platform>(
         return Ok(Some(probe_at.since(now)));
     }
 
-    let probe = *under_way.insert(Probe { lead, at: now });
+    let probe = Probe { lead, at: now };
+    *under_way = Some(probe);
     let own = node.clone();
     let answered = move |confirmation| {
         drop(pin);

@@ -45,10 +45,17 @@ pub(super) struct Invocation<P: Platform> {
     pub(super) hidden_ms: Option<u64>,
 }
 
+/// The invocation that waits for a thread, and the effect that waits for the leader.
+#[derive(Default)]
+struct Slots<P: Platform> {
+    invocation: Option<Invocation<P>>,
+    effect: Option<Effect>,
+}
+
 /// The exchange with one thread.
 #[derive(Default)]
 struct CommandThread<P: Platform> {
-    slots: Mutex<P, (Option<Invocation<P>>, Option<Effect>)>,
+    slots: Mutex<P, Slots<P>>,
     changed: Condvar<P>,
     is_retired: Arc<AtomicBool>,
 }
@@ -59,35 +66,41 @@ impl<P: Platform> CommandThread<P> {
             let store = TermStore { is_revoked: Some(self.is_retired.clone()), ..store };
             let store = Unexpired::over(Arc::new(store), hidden_ms);
             let mut data = Data::new(&*store, now_ms);
-            let effect =
-                guarded::<P, _>("command", &name, || command(&mut data, &argument)).map(|reply| (reply, data.finish()));
-            self.slots.lock().1 = Some(effect);
+            let reply = guarded::<P, _>("command", &name, || command(&mut data, &argument));
+            let effect = reply.map(|reply| (reply, data.finish()));
+
+            self.slots.lock().effect = Some(effect);
             self.changed.notify_all();
         }
     }
 
     fn next(&self) -> Option<Invocation<P>> {
         let mut slots = self.slots.lock();
-        while slots.0.is_none() && !self.is_retired.load(Ordering::SeqCst) {
+        while slots.invocation.is_none() && !self.is_retired.load(Ordering::SeqCst) {
             self.changed.wait(&mut slots);
         }
-        slots.0.take()
+        slots.invocation.take()
     }
 
     /// Waits for the effect of an invocation, at most `until`, and only until the thread is retired.
     fn call(&self, invocation: Invocation<P>, until: Mono) -> Option<Effect> {
-        self.slots.lock().0 = Some(invocation);
+        self.slots.lock().invocation = Some(invocation);
         self.changed.notify_all();
+
         let mut slots = self.slots.lock();
-        while slots.1.is_none() && !self.is_retired.load(Ordering::SeqCst) {
-            let left = Some(until.since(P::current().now())).filter(|left| !left.is_zero())?;
+        while slots.effect.is_none() && !self.is_retired.load(Ordering::SeqCst) {
+            let left = until.since(P::current().now());
+            if left.is_zero() {
+                return None;
+            }
             self.changed.wait_for(&mut slots, left);
         }
-        slots.1.take()
+        slots.effect.take()
     }
 
     fn retire(&self) {
         self.is_retired.store(true, Ordering::SeqCst);
+        // A thread that has just checked the flag holds the lock until it waits, and so gets the notification.
         drop(self.slots.lock());
         self.changed.notify_all();
     }
@@ -116,18 +129,24 @@ impl<P: Platform> CommandRunner<P> {
     /// Returns the effect of a command; none if it has exceeded `time`, or the runner is closed.
     pub(super) fn run(&self, invocation: Invocation<P>, time: Duration) -> Option<Effect> {
         let now = P::current().now();
-        let thread = match self.begin(&invocation.name, now).transpose()? {
-            Ok(thread) => thread,
+        let thread = match self.begin(&invocation.name, now) {
+            Ok(Some(thread)) => thread,
+            Ok(None) => return None,
             Err(error) => return Some(Err(error)),
         };
         let effect = thread.call(invocation, now.after(time));
+
         let mut threads = self.0.lock();
-        if let Some((name, _)) = threads.running.take().filter(|_| effect.is_none()) {
+        let running = threads.running.take();
+        if effect.is_none()
+            && let Some((name, _)) = running
+        {
             thread.retire();
             threads.current = None;
             threads.stuck.push((name, Arc::downgrade(&thread)));
         }
-        effect.filter(|_| !threads.is_closed)
+
+        if threads.is_closed { None } else { effect }
     }
 
     /// Returns the thread for a command, unless the runner is closed.
@@ -137,8 +156,12 @@ impl<P: Platform> CommandRunner<P> {
             return Ok(None);
         }
 
+        debug_assert!(threads.running.is_none(), "one command runs at a time");
+
+        // A thread drops its reference when its command returns.
         threads.stuck.retain(|(_, thread)| thread.strong_count() > 0);
-        if threads.stuck.iter().filter(|(stuck, _)| stuck == name).count() >= STUCK_MAX {
+        let stuck_calls = threads.stuck.iter().filter(|(stuck, _)| stuck == name).count();
+        if stuck_calls >= STUCK_MAX {
             return Err(Error::timed_out(format_args!(
                 "{STUCK_MAX} earlier calls of the command {name:?} are stuck at the leader: restart its process"
             )));
@@ -151,24 +174,23 @@ impl<P: Platform> CommandRunner<P> {
             let no_thread = |error| Error::new(ErrorKind::Io, format!("the leader cannot start a thread: {error}"));
             threads.current = Some((thread, started.map_err(no_thread)?));
         }
+
         threads.running = Some((name.to_owned(), now));
         Ok(threads.current.as_ref().map(|(thread, _)| thread.clone()))
     }
 
     /// Returns the command that runs, and its time so far.
     pub(super) fn running(&self) -> Option<(String, Duration)> {
-        self.0.lock().running.clone().map(|(name, since)| (name, P::current().now().since(since)))
+        let threads = self.0.lock();
+        let (name, since) = threads.running.clone()?;
+        Some((name, P::current().now().since(since)))
     }
 
     /// Lists the commands that were given up, and have not returned.
     pub(super) fn stuck(&self) -> Vec<String> {
-        self.0
-            .lock()
-            .stuck
-            .iter()
-            .filter(|(_, thread)| thread.strong_count() > 0)
-            .map(|(name, _)| name.clone())
-            .collect()
+        let threads = self.0.lock();
+        let still_stuck = threads.stuck.iter().filter(|(_, thread)| thread.strong_count() > 0);
+        still_stuck.map(|(name, _)| name.clone()).collect()
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -181,6 +203,7 @@ impl<P: Platform> CommandRunner<P> {
         threads.is_closed = true;
         if let Some((thread, join)) = threads.current.take() {
             thread.retire();
+            // A command that runs may never return.
             if threads.running.is_none() {
                 join.join();
             }

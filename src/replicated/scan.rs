@@ -24,16 +24,25 @@ impl Hidden {
     fn reaching(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let mut cursor = self.0.cursor();
         cursor.seek_below(key);
-        cursor.key().filter(|_| cursor.value() >= key).map(|low| (low.to_vec(), cursor.value().to_vec()))
+        let low = cursor.key()?;
+        let high = cursor.value();
+        if high < key {
+            return None;
+        }
+        Some((low.to_vec(), high.to_vec()))
     }
 
     /// Returns the range that has `key`.
     pub(super) fn around(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-        (self.0.len() > 0).then(|| self.reaching(&successor(key)))?
+        if self.0.len() == 0 {
+            return None;
+        }
+        self.reaching(&successor(key))
     }
 
     /// Adds the keys from `low` to below `high`.
     pub(super) fn add(&mut self, low: &[u8], high: &[u8]) {
+        // The new range absorbs those that it touches.
         let low = self.reaching(low).map_or_else(|| low.to_vec(), |(low, _)| low);
         let high = self.around(high).map_or_else(|| high.to_vec(), |(_, high)| high);
         self.0.remove_range(&low, Some(&high), &mut Default::default());
@@ -50,6 +59,22 @@ pub(super) fn split_put(put: &[u8]) -> (u64, &[u8]) {
 pub(super) fn span(Bounds { low, high }: Bounds) -> (Vec<u8>, Vec<u8>) {
     let key = |bound: Vec<u8>| user_key(&bound[..bound.len().min(super::data::KEY_BYTES_MAX + 1)]);
     (key(low), high.map_or_else(|| USER_KEYS.1.to_vec(), key))
+}
+
+/// Moves a walk that is within the range from `low` to below `high` past that range.
+fn skip_range(walk: &mut (dyn Walk + '_), low: &[u8], high: &[u8], backward: bool) -> Result<()> {
+    if !backward {
+        return walk.seek(high);
+    }
+
+    if walk.key() != Some(low) {
+        walk.seek(low)?;
+    }
+    // The range includes `low`.
+    if walk.key() == Some(low) {
+        walk.next()?;
+    }
+    Ok(())
 }
 
 /// Keys with their values, in the order of their bytes; `rev()` turns it. It ends after an error.
@@ -86,24 +111,26 @@ impl<'a> Scan<'a> {
             none => none.insert(self.store.clone()?.walk(&self.low, &self.high, backward)?),
         };
         let is_left = |key: &&[u8]| *self.low <= **key && **key < *self.high;
+
         if let Some((hidden, shared)) = &self.hidden {
             let mut passed = 0;
-            while let Some((low, high)) = walk.key().filter(is_left).and_then(|key| hidden.around(key)) {
+            while let Some(key) = walk.key().filter(is_left)
+                && let Some((low, high)) = hidden.around(key)
+            {
                 passed += 1;
-                if walk.key() != Some(&low) || !backward {
-                    walk.seek(if backward { &low } else { &high })?;
-                }
-                if backward && walk.key() == Some(&low) {
-                    walk.next()?;
-                }
+                skip_range(&mut **walk, &low, &high, backward)?;
             }
 
-            match walk.key().filter(is_left) {
-                _ if passed < 2 => {}
-                Some(key) if backward => shared.lock().add(&successor(key), &self.high),
-                key => shared.lock().add(&self.low, key.unwrap_or(&self.high)),
+            // The store has no key between the passed ranges, so they become one.
+            if passed > 1 {
+                match walk.key().filter(is_left) {
+                    Some(key) if backward => shared.lock().add(&successor(key), &self.high),
+                    Some(key) => shared.lock().add(&self.low, key),
+                    None => shared.lock().add(&self.low, &self.high),
+                }
             }
         }
+
         Ok(walk.key().filter(is_left).map(<[u8]>::to_vec))
     }
 
@@ -111,19 +138,26 @@ impl<'a> Scan<'a> {
     fn next_put(&self, backward: bool, stored: Option<&[u8]>) -> Option<(Vec<u8>, Value)> {
         let mut cursor = self.puts.as_ref()?.cursor();
         if backward {
-            cursor.seek_below(&self.high)
+            cursor.seek_below(&self.high);
         } else {
-            cursor.seek(&self.low)
+            cursor.seek(&self.low);
         }
         let key = cursor.key().filter(|key| *self.low <= **key && **key < *self.high)?;
+
+        // A put replaces a stored value of the same key.
         let comes_first = stored.is_none_or(|stored| if backward { key >= stored } else { key <= stored });
-        comes_first.then(|| (key.to_vec(), split_put(cursor.value()).1.into()))
+        if !comes_first {
+            return None;
+        }
+        let (_, value) = split_put(cursor.value());
+        Some((key.to_vec(), value.into()))
     }
 
     fn step(&mut self, backward: bool) -> Result<Option<Entry>> {
         if self.low >= self.high {
             return Ok(None);
         }
+
         let stored = self.next_stored(backward)?;
         let put = self.next_put(backward, stored.as_deref());
         let walk = self.walks[usize::from(backward)].as_mut().expect("it has begun");
@@ -136,15 +170,21 @@ impl<'a> Scan<'a> {
             walk.next()?;
         }
 
-        match backward {
-            true => self.high.clone_from(&key),
-            false => self.low = successor(&key),
+        if backward {
+            self.high.clone_from(&key);
+        } else {
+            self.low = successor(&key);
         }
         Ok(Some(Entry { key: key[USER_KEYS.0.len()..].to_vec(), value }))
     }
 
     fn advance(&mut self, backward: bool) -> Option<Result<Entry>> {
-        self.step(backward).inspect_err(|_| self.high.clear()).transpose()
+        let entry = self.step(backward);
+        if entry.is_err() {
+            // An empty range ends the scan.
+            self.high.clear();
+        }
+        entry.transpose()
     }
 }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Revision;
 use super::expiry::{deadline_of, put_deadline, stored_number};
-use super::format::{self, KeyVersion, NEVER, SCHEDULE_KEYS};
+use super::format::{self, KeyVersion, NEVER, NO_LEASE, SCHEDULE_KEYS};
 use super::format::{attachment_key, deadline_key, malformed, numbered, provisional_key, schedule_key, version_key};
 use super::scan::Hidden;
 use super::versions::{lease_lasts, stored_version};
@@ -52,7 +52,7 @@ enum Creation {
 /// The version of a key after the writes so far.
 #[derive(Default)]
 struct StagedVersion {
-    /// The lease in the store, 0 for none.
+    /// The lease in the store, or [`NO_LEASE`].
     stored_lease: u64,
     /// None if the key does not exist.
     creation: Option<Creation>,
@@ -73,7 +73,7 @@ impl StagedVersions {
     /// Returns the most bytes that [`add_to`](Self::add_to) adds.
     pub(super) fn bytes_max(&self) -> usize {
         let of_key = |(key, version): (&Vec<u8>, &StagedVersion)| {
-            let attachments = usize::from(version.stored_lease != 0) + usize::from(version.lease != 0);
+            let attachments = usize::from(version.stored_lease != NO_LEASE) + usize::from(version.lease != NO_LEASE);
             KeyVersion::BYTES_MAX + (1 + attachments) * (WRITE_BYTES + key.len() + size_of::<u64>())
         };
         self.0.iter().map(of_key).sum()
@@ -83,10 +83,10 @@ impl StagedVersions {
     pub(super) fn add_to(&self, batch: &mut WriteBatch, place: Revision) {
         for (key, version) in &self.0 {
             if version.lease != version.stored_lease {
-                if version.stored_lease != 0 {
+                if version.stored_lease != NO_LEASE {
                     batch.delete(attachment_key(version.stored_lease, key));
                 }
-                if version.lease != 0 {
+                if version.lease != NO_LEASE {
                     batch.put(attachment_key(version.lease, key), []);
                 }
             }
@@ -100,6 +100,7 @@ impl StagedVersions {
                     continue;
                 }
             };
+            debug_assert!(version.put > 0, "a staged key that exists has a put in the batch");
             let modified = place.later_by(version.put);
             batch.put(version_key(key), KeyVersion { created, modified, lease: version.lease }.encode());
         }
@@ -139,7 +140,7 @@ impl<'s> Staging<'s> {
             last_write: 0,
             cleared: Hidden::default(),
             expired: BTreeSet::new(),
-            checked_lease: 0,
+            checked_lease: NO_LEASE,
         }
     }
 
@@ -151,7 +152,8 @@ impl<'s> Staging<'s> {
     /// Stages the writes of an entry, whose puts attach to `lease`. With `now_ms`, each value has its time to live in front.
     pub(super) fn write_all(&mut self, entry: &[u8], now_ms: Option<u64>, lease: u64) -> Result<()> {
         for write in writes(entry) {
-            match (write.ok_or_else(|| malformed("a write"))?, now_ms) {
+            let write = write.ok_or_else(|| malformed("a write"))?;
+            match (write, now_ms) {
                 (Write::Put(key, value), None) => self.put(key, value, NEVER, lease)?,
                 (Write::Put(key, value), Some(now_ms)) => {
                     let (ttl_ms, value) = format::split_number(value).ok_or_else(|| malformed("a write"))?;
@@ -164,7 +166,7 @@ impl<'s> Staging<'s> {
         Ok(())
     }
 
-    /// Stages a put with a deadline or [`NEVER`], and with a lease or 0.
+    /// Stages a put with a deadline or [`NEVER`], and with a lease or [`NO_LEASE`].
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: u64, lease: u64) -> Result<()> {
         self.check_lease(lease, deadline_ms)?;
         let former_deadline = self.former_deadline(key)?;
@@ -193,6 +195,7 @@ impl<'s> Staging<'s> {
         let former_deadline = self.former_deadline(key)?;
         self.batch.delete(key);
         self.note_write();
+
         self.clear_deadline(key, former_deadline);
         self.clear_version(key)
     }
@@ -203,19 +206,25 @@ impl<'s> Staging<'s> {
         if low >= high {
             return;
         }
+
         self.batch.delete_range(low..high);
         self.note_write();
         if self.rules.has_deadlines || self.rules.recording.is_some() {
             self.cleared.add(low, high);
         }
 
+        // An earlier write of this batch may have set the first deadline.
         if self.rules.has_deadlines || self.deadline_ms_min != NEVER {
-            let end = if (low, high) == format::USER_KEYS { SCHEDULE_KEYS.1.to_vec() } else { deadline_key(high) };
+            let is_whole_map = (low, high) == format::USER_KEYS;
+            let end = if is_whole_map { SCHEDULE_KEYS.1.to_vec() } else { deadline_key(high) };
             self.batch.delete_range(deadline_key(low)..end);
         }
+
         if self.rules.recording.is_some() {
             self.batch.delete_range(version_key(low)..version_key(high));
-            self.versions.0.extract_if(low.to_vec()..high.to_vec(), |_, _| true).count();
+            for deleted in self.versions.0.extract_if(low.to_vec()..high.to_vec(), |_, _| true) {
+                drop(deleted);
+            }
         }
     }
 
@@ -226,6 +235,7 @@ impl<'s> Staging<'s> {
             return Ok(());
         }
 
+        // A deadline counts only for the value with which it was set.
         if deadline_of(self.store, key)?.is_some() {
             // A watch knows an expiry by the order of these two deletes.
             self.batch.delete(key);
@@ -261,12 +271,13 @@ impl<'s> Staging<'s> {
     }
 
     fn check_lease(&mut self, lease: u64, deadline_ms: u64) -> Result<()> {
-        if lease == 0 {
+        if lease == NO_LEASE {
             return Ok(());
         }
         if deadline_ms != NEVER {
             return Err(Error::invalid_argument("a key has a lease or a time to live, not both"));
         }
+
         if lease != self.checked_lease && !lease_lasts(self.store, lease)? {
             return Err(Error::not_found(format_args!("the lease {lease} has ended: grant a new one")));
         }
@@ -314,7 +325,7 @@ impl<'s> Staging<'s> {
     fn clear_version(&mut self, key: &[u8]) -> Result<()> {
         if let Some(version) = self.version(key, false)? {
             version.creation = None;
-            version.lease = 0;
+            version.lease = NO_LEASE;
         }
         Ok(())
     }
@@ -323,18 +334,26 @@ impl<'s> Staging<'s> {
     fn version(&mut self, key: &[u8], is_put: bool) -> Result<Option<&mut StagedVersion>> {
         let Some(recording) = self.rules.recording else { return Ok(None) };
         if !self.versions.0.contains_key(key) {
-            let mut version = StagedVersion::default();
-            if !self.is_cleared(key) {
-                if let Some(stored) = stored_version(self.store, key, recording)? {
-                    version.stored_lease = stored.lease;
-                    version.creation = Some(Creation::Stored(stored.created));
-                } else if is_put && self.store.get(key)?.is_some() {
-                    // The key is older than the records.
-                    version.creation = Some(Creation::Stored(recording));
-                }
-            }
+            let version = self.read_version(key, is_put, recording)?;
             self.versions.0.insert(key.to_vec(), version);
         }
         Ok(self.versions.0.get_mut(key))
+    }
+
+    /// Returns the version that a key has before its first write in this batch.
+    fn read_version(&self, key: &[u8], is_put: bool, recording: Revision) -> Result<StagedVersion> {
+        let mut version = StagedVersion::default();
+        if self.is_cleared(key) {
+            return Ok(version);
+        }
+
+        if let Some(stored) = stored_version(self.store, key, recording)? {
+            version.stored_lease = stored.lease;
+            version.creation = Some(Creation::Stored(stored.created));
+        } else if is_put && self.store.get(key)?.is_some() {
+            // The key is older than the records.
+            version.creation = Some(Creation::Stored(recording));
+        }
+        Ok(version)
     }
 }

@@ -42,6 +42,7 @@ impl<P: Platform> Shared<P> {
             free_bytes: P::current().disk().free_space(&self.dir).ok(),
             ..Statistics::default()
         };
+
         let Ok(node) = self.node() else { return of_handle };
         Statistics {
             running_command: node.commands.running(),

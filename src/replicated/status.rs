@@ -44,15 +44,12 @@ impl Status {
     /// Returns the status without the figures that change all the time.
     fn outline(&self) -> Status {
         let steady = |health: NodeHealth| NodeHealth { cause: String::new(), ..health };
-        let nodes = self
-            .nodes
-            .iter()
-            .map(|node| NodeStatus {
-                lag: node.lag.map(|_| 0),
-                health: node.health.clone().map(steady),
-                ..node.clone()
-            })
-            .collect();
+        let outline = |node: &NodeStatus| NodeStatus {
+            lag: node.lag.map(|_| 0),
+            health: node.health.clone().map(steady),
+            ..node.clone()
+        };
+        let nodes = self.nodes.iter().map(outline).collect();
         Status { nodes, local_age: None, ..self.clone() }
     }
 }
@@ -76,16 +73,30 @@ pub struct NodeStatus {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for NodeStatus { address, votes, is_leaving, lag, health } in &self.nodes {
-            let role = match () {
-                () if self.leader.as_ref() == Some(address) => "leads",
-                () if *is_leaving => "leaves",
-                () if *votes => "follows",
-                () => "joins",
+            let role = if self.leader.as_ref() == Some(address) {
+                "leads"
+            } else if *is_leaving {
+                "leaves"
+            } else if *votes {
+                "follows"
+            } else {
+                "joins"
             };
-            let state = lag.map_or("not connected".to_owned(), |lag| format!("{role}, {lag} entries behind"));
-            let trouble = health.as_ref().filter(|health| health.state != HealthState::Healthy);
-            let trouble = trouble.map(|health| format!("; {}: {}", health.state, health.cause)).unwrap_or_default();
-            writeln!(f, "{address}{}: {state}{trouble}", if *address == self.own { " (this node)" } else { "" })?;
+
+            write!(f, "{address}")?;
+            if *address == self.own {
+                write!(f, " (this node)")?;
+            }
+            match lag {
+                Some(lag) => write!(f, ": {role}, {lag} entries behind")?,
+                None => write!(f, ": not connected")?,
+            }
+            if let Some(health) = health
+                && health.state != HealthState::Healthy
+            {
+                write!(f, "; {}: {}", health.state, health.cause)?;
+            }
+            writeln!(f)?;
         }
         Ok(())
     }
@@ -114,14 +125,17 @@ impl<P: Platform> StatusChanges<P> {
 
     fn step(&mut self) -> Poll<Option<Status>> {
         let has_ended = self.shared.failure().is_some();
-        let without_node = || self.last.clone().map(|last| Status { leader: None, ..last });
-        let status = self.shared.node().ok().map(|node| node.status()).or_else(without_node);
+        let status = match self.shared.node() {
+            Ok(node) => Some(node.status()),
+            Err(_) => self.last.clone().map(|last| Status { leader: None, ..last }),
+        };
+
         let outline = status.as_ref().map(Status::outline);
-        match std::mem::replace(&mut self.last, outline) != self.last {
-            true => Poll::Ready(status),
-            false if has_ended => Poll::Ready(None),
-            false => Poll::Pending,
+        if outline != self.last {
+            self.last = outline;
+            return Poll::Ready(status);
         }
+        if has_ended { Poll::Ready(None) } else { Poll::Pending }
     }
 }
 
@@ -129,7 +143,8 @@ impl<P: Platform> Iterator for StatusChanges<P> {
     type Item = Status;
 
     fn next(&mut self) -> Option<Status> {
-        self.shared.clone().status_changed.wait(None, || self.step())?
+        let shared = self.shared.clone();
+        shared.status_changed.wait(None, || self.step()).flatten()
     }
 }
 
@@ -166,8 +181,12 @@ impl<P: Platform> MapNode<P> {
         if membership.reached_leader(GROUP).is_some_and(keeps_up) {
             self.current_ms.store(now_ms, Ordering::Relaxed);
         }
+
         let current_ms = self.current_ms.load(Ordering::Relaxed);
-        (current_ms != 0).then(|| Duration::from_millis(now_ms.saturating_sub(current_ms)))
+        if current_ms == 0 {
+            return None;
+        }
+        Some(Duration::from_millis(now_ms.saturating_sub(current_ms)))
     }
 
     pub(super) fn own_address(&self) -> String {
@@ -179,6 +198,7 @@ impl<P: Platform> MapNode<P> {
         let metadata = self.membership.known_metadata();
         let members = membership.links.members();
         let [voters, _] = membership.own_voters(GROUP);
+
         let applied =
             |node| if node == membership.number { Some(self.applied()) } else { membership.links.applied(node) };
         let latest = members.all().filter_map(applied).max().unwrap_or(0);
@@ -208,10 +228,12 @@ impl<P: Platform> MapNode<P> {
         let missing = members.others().filter(|node| !membership.links.is_up(*node));
         let missing = missing.map(|node| members.node(node).to_string()).collect::<Vec<_>>().join(" and ");
         let refusal = membership.links.refusal().map(|why| format!(" ({why})")).unwrap_or_default();
-        match membership.reached_leader(GROUP).and_then(|leader| members.address(leader)) {
-            _ if membership.links.cluster() == 0 && !missing.is_empty() => {
-                format!("a new cluster needs all its nodes, and this one waits for {missing}{refusal}")
-            }
+        let leader = membership.reached_leader(GROUP).and_then(|leader| members.address(leader));
+
+        if membership.links.cluster() == 0 && !missing.is_empty() {
+            return format!("a new cluster needs all its nodes, and this one waits for {missing}{refusal}");
+        }
+        match leader {
             Some(leader) => format!("{leader} leads, and is busy or lacks a majority; see Cluster::timeout"),
             None if missing.is_empty() => "the nodes choose a leader".to_owned(),
             None => {

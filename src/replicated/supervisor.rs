@@ -90,14 +90,18 @@ impl<P: Platform> Shared<P> {
     /// Returns the open node.
     pub(super) fn node(&self) -> Result<Arc<MapNode<P>>> {
         let state = self.state.lock();
-        let why = || {
-            state
-                .setback
-                .as_ref()
-                .map_or("to repair it or to join its cluster anew".to_owned(), |error| format!("after: {error}"))
+        if let Some(failure) = &state.failure {
+            return Err(failure.clone());
+        }
+        if let Some(node) = &state.node {
+            return Ok(node.clone());
+        }
+
+        let why = match &state.setback {
+            Some(error) => format!("after: {error}"),
+            None => "to repair it or to join its cluster anew".to_owned(),
         };
-        let opens = || Error::timed_out(format_args!("this node opens its directory again, {}", why()));
-        state.failure.clone().map_or_else(|| state.node.clone().ok_or_else(opens), Err)
+        Err(Error::timed_out(format_args!("this node opens its directory again, {why}")))
     }
 
     pub(super) fn failure(&self) -> Option<Error> {
@@ -120,7 +124,8 @@ impl<P: Platform> Shared<P> {
     async fn watch_leader(&self) {
         let has_leader = || self.leader().is_some();
         loop {
-            if timeout::<P, _>(LEADERLESS_TIME, self.changes.until(has_leader)).await.is_err() {
+            let found = timeout::<P, _>(LEADERLESS_TIME, self.changes.until(has_leader)).await;
+            if found.is_err() {
                 self.is_leaderless.store(true, Ordering::SeqCst);
                 self.feed.wake_all();
                 self.changes.until(has_leader).await;
@@ -132,10 +137,10 @@ impl<P: Platform> Shared<P> {
 
     /// Returns the error of a call whose time is over.
     pub(super) fn timed_out(&self, time: Duration) -> Error {
-        let of_node = |node: Arc<MapNode<P>>| {
-            Error::timed_out(format!("no leader has answered in {time:?}: {}", node.obstacle()))
-        };
-        self.node().map_or_else(|error| error, of_node)
+        match self.node() {
+            Ok(node) => Error::timed_out(format!("no leader has answered in {time:?}: {}", node.obstacle())),
+            Err(error) => error,
+        }
     }
 
     /// Refuses further calls. The node stops when the earlier ones have ended.
@@ -165,7 +170,10 @@ impl<P: Platform> Shared<P> {
     fn begin(&self) -> Option<Arc<Latch>> {
         let mut state = self.state.lock();
         state.stopping = Arc::default();
-        (!state.is_drained && state.failure.is_none()).then(|| state.stopping.clone())
+        if state.is_drained || state.failure.is_some() {
+            return None;
+        }
+        Some(state.stopping.clone())
     }
 
     /// Shows the calls an open node, or why there is none.
@@ -185,6 +193,7 @@ pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
     P::Runtime::spawn("calls", async move {
         tokio::join!(biased; Driver::run(&own, &own.writes), Driver::run(&own, &own.reads));
         own.reads.backlog.drained().await;
+
         let mut state = own.state.lock();
         state.is_drained = true;
         state.stopping.set();
@@ -205,8 +214,15 @@ pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
 
     let mut opened = Some(opened);
     let ended = serve(&shared, &mut opened).await;
-    shared.fail(ended.clone().err().unwrap_or_else(Error::closed));
+
+    let reason = match &ended {
+        Ok(()) => Error::closed(),
+        Err(error) => error.clone(),
+    };
+    shared.fail(reason);
+    // Ignore the result: the task of the calls has ended either way.
     let _ = drained.await;
+
     if let Some(opened) = opened {
         opened.keep(ended.clone());
     }
@@ -217,12 +233,17 @@ pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
 async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise<(), P>>) -> Result<()> {
     let mut ended = Ok(());
     while let Some(stopping) = shared.begin() {
-        if ended.is_err() && timeout::<P, _>(REOPEN_PAUSE, stopping.wait()).await.is_ok() {
-            break;
+        if ended.is_err() {
+            let is_stopped = timeout::<P, _>(REOPEN_PAUSE, stopping.wait()).await.is_ok();
+            if is_stopped {
+                break;
+            }
         }
+
         ended = serve_once(shared, stopping, opened).await;
+        let has_opened = opened.is_none();
         match &ended {
-            Err(error) if opened.is_none() && may_pass(error) => shared.show(None, Some(error.clone())),
+            Err(error) if has_opened && may_pass(error) => shared.show(None, Some(error.clone())),
             Err(_) => break,
             Ok(()) => {}
         }
@@ -247,8 +268,8 @@ async fn serve_once<P: Platform>(
         Err(_) if stopping.is_set() => return Ok(()),
         node => node?,
     };
-    let started = node.start();
 
+    let started = node.start();
     if started.is_ok() {
         node.replay().await;
         shared.show(Some(node.clone()), None);
@@ -259,12 +280,18 @@ async fn serve_once<P: Platform>(
     }
 
     let failure = started.err().or_else(|| node.failure());
-    for failure in failure.iter().filter(|failure| !may_pass(failure)) {
+    if let Some(failure) = &failure
+        && !may_pass(failure)
+    {
         shared.fail(failure.clone());
     }
 
     shared.show(None, failure.clone());
     let closed = node.stop().await;
-    // A node that the cluster has let go while it ran has not failed.
-    shared.failure().or(failure).filter(|_| !node.has_left()).map_or(closed, Err)
+
+    match shared.failure().or(failure) {
+        // A node that the cluster has let go while it ran has not failed.
+        Some(failure) if !node.has_left() => Err(failure),
+        _ => closed,
+    }
 }

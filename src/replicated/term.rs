@@ -92,10 +92,10 @@ impl<'a, P: Platform> Term<'a, P> {
 
     fn read_clocks(&self) -> ClockReading {
         let median_ms = self.node.membership.now_ms();
-        let dispute_ms = match self.node.membership.links.clocks.dispute_ms() {
-            Some(_) if self.node.is_alone() => None,
-            dispute_ms => dispute_ms,
-        };
+        let mut dispute_ms = self.node.membership.links.clocks.dispute_ms();
+        if dispute_ms.is_some() && self.node.is_alone() {
+            dispute_ms = None;
+        }
         ClockReading { median_ms, dispute_ms, at: P::current().now() }
     }
 
@@ -162,6 +162,7 @@ impl<'a, P: Platform> Term<'a, P> {
                 replica.write_placed(self.store.lead, &mut batch, Some(placed))?;
             }
         }
+
         self.state.time.note_stored();
         Ok(())
     }
@@ -192,7 +193,8 @@ impl<'a, P: Platform> Term<'a, P> {
             return Ok(false);
         }
         if let Some(jump_ms) = self.state.time.held_jump_ms() {
-            return self.settle_portion(jump_ms).map(|()| true);
+            self.settle_portion(jump_ms)?;
+            return Ok(true);
         }
 
         let now_ms = self.state.time.now_ms();
@@ -207,11 +209,13 @@ impl<'a, P: Platform> Term<'a, P> {
                 return Ok(false);
             }
             // The stored time shortens the grace of the next leader, so keys expire under repeated elections too.
-            return self.write(WriteBatch::new(), None).map(|()| true);
+            self.write(WriteBatch::new(), None)?;
+            return Ok(true);
         }
 
         let mut staging = Staging::new(self.store, self.rules());
         let schedule = self.state.schedule.expire(&mut staging, now_ms, portion_bytes(&P::current()))?;
+
         // Readers hide the remaining keys only by a time that is stored.
         let has_write = !staging.batch.is_empty() || schedule.due_ms() <= now_ms;
         if has_write {
@@ -225,9 +229,11 @@ impl<'a, P: Platform> Term<'a, P> {
 
     /// Moves a portion of the provisional deadlines. After the last one, the time jumps.
     fn settle_portion(&mut self, jump_ms: u64) -> Result<()> {
+        assert!(!self.state.is_in_call, "no deadline changes under a call");
         let mut staging = Staging::new(self.store, StagingRules { is_provisional: false, ..self.rules() });
         let has_more = expiry::settle_provisional(&mut staging, jump_ms, portion_bytes(&P::current()))?;
         self.write(staging.batch, None)?;
+
         self.state.time.has_provisional = has_more;
         self.advance();
         Ok(())
@@ -241,7 +247,10 @@ impl<'a, P: Platform> Term<'a, P> {
             self.remove_ended_leases()?;
         }
 
-        let has_expired = self.store.replica.undecided_bytes() < UNDECIDED_BYTES_MAX && self.expire_portion()?;
+        let mut has_expired = false;
+        if self.store.replica.undecided_bytes() < UNDECIDED_BYTES_MAX {
+            has_expired = self.expire_portion()?;
+        }
 
         let time = &self.state.time;
         let due_in = if !self.state.leases.ended.is_empty() || time.held_jump_ms().is_some() {
@@ -259,8 +268,9 @@ impl<'a, P: Platform> Term<'a, P> {
         let leases = &mut self.state.leases;
         leases.end(lease, false);
         let Some(at) = leases.ended.iter().rposition(|ended| ended.lease == lease) else { return Ok(true) };
-        leases.ended.swap(0, at);
 
+        // The portion begins at the front, and a lease with keys left goes to the back.
+        leases.ended.swap(0, at);
         self.remove_ended_leases()?;
         Ok(self.state.leases.ended.back().is_none_or(|ended| ended.lease != lease))
     }
@@ -311,8 +321,8 @@ impl<'a, P: Platform> Term<'a, P> {
         for lease in &silent {
             batch.delete(silence_key(*lease));
         }
-
         self.write(batch, None)?;
+
         for lease in silent {
             self.state.leases.note_stored_silence(lease, false);
         }
@@ -330,8 +340,8 @@ impl<'a, P: Platform> Term<'a, P> {
         for (lease, silence) in &silences {
             batch.put(silence_key(*lease), numbered(silence.as_millis() as u64, &[]));
         }
-
         self.write(batch, None)?;
+
         for (lease, _) in silences {
             self.state.leases.note_stored_silence(lease, true);
         }

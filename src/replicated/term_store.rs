@@ -24,11 +24,13 @@ pub(super) struct TermStore<E: Env> {
 }
 
 impl<E: Env> TermStore<E> {
+    /// Returns the result of a read that has ended, if the leadership has lasted until now.
     fn checked<T>(&self, read: Result<T>) -> Result<T> {
         if self.is_revoked.as_ref().is_some_and(|is_revoked| is_revoked.load(Ordering::SeqCst)) {
             return Err(Error::timed_out("the leader has given this command up"));
         }
-        self.replica.check_lead(self.lead).and(read)
+        self.replica.check_lead(self.lead)?;
+        read
     }
 }
 
@@ -46,7 +48,8 @@ impl<E: Env> Store for TermStore<E> {
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        self.replica.write_under(self.lead, writes).map(|()| Position::default())
+        self.replica.write_under(self.lead, writes)?;
+        Ok(Position::default())
     }
 
     fn sync_to(&self, position: Position) -> Result<()> {

@@ -4,7 +4,7 @@ use std::ops::Not;
 
 use super::calls::entry_of;
 use super::data::checked;
-use super::format::{self, Check, Operation, Predicate, user_key, without_prefix};
+use super::format::{self, Check, NO_LEASE, Operation, Predicate, user_key, without_prefix};
 use super::{LeaseId, Revision};
 use crate::base::{Error, Result};
 use crate::lsm::WriteBatch;
@@ -134,7 +134,11 @@ impl Txn {
         for check in &self.checks {
             checked(without_prefix(&check.key))?;
         }
-        let lease = self.lease.map(LeaseId::checked).transpose()?.unwrap_or(0);
+        let lease = match self.lease {
+            Some(lease) => lease.checked()?,
+            None => NO_LEASE,
+        };
+
         let then = entry_of(&self.then, true)?;
         let otherwise = entry_of(&self.otherwise, true)?;
         Ok(Operation::Transaction { lease, checks: self.checks, then, otherwise }.request())

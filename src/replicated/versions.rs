@@ -4,7 +4,9 @@
 //! earlier release. A key without a record was written before that call, and has its revision.
 
 use super::expiry::stored_number;
-use super::format::{self, Check, KeyVersion, Predicate, RECORDING, lease_key, malformed, version_key};
+use super::format::{
+    self, Check, KeyVersion, NO_LEASE, Predicate, RECORDING, TTL_OF_ENDED, lease_key, malformed, version_key,
+};
 use super::{LeaseId, Revision};
 use crate::base::Result;
 use crate::command::store::Store;
@@ -30,7 +32,7 @@ pub struct Versioned {
 impl Versioned {
     pub(super) fn new(version: KeyVersion, value: Value) -> Versioned {
         let KeyVersion { created, modified, lease } = version;
-        Versioned { value, created, modified, lease: (lease != 0).then_some(LeaseId(lease)) }
+        Versioned { value, created, modified, lease: (lease != NO_LEASE).then_some(LeaseId(lease)) }
     }
 }
 
@@ -62,13 +64,15 @@ pub(super) fn read_versioned(
     recording: Revision,
 ) -> Result<Option<(KeyVersion, Value)>> {
     let Some(value) = store.get(key)? else { return Ok(None) };
-    let unrecorded = KeyVersion { created: recording, modified: recording, lease: 0 };
-    Ok(Some((stored_version(store, key, recording)?.unwrap_or(unrecorded), value)))
+    let unrecorded = KeyVersion { created: recording, modified: recording, lease: NO_LEASE };
+    let version = stored_version(store, key, recording)?.unwrap_or(unrecorded);
+    Ok(Some((version, value)))
 }
 
 /// Returns the time to live of a lease; none if it has ended.
 pub(super) fn lease_ttl_ms(store: &dyn Store, lease: u64) -> Result<Option<u64>> {
-    Ok(stored_number(store, &lease_key(lease))?.filter(|ttl_ms| *ttl_ms != 0))
+    let ttl_ms = stored_number(store, &lease_key(lease))?;
+    Ok(ttl_ms.filter(|ttl_ms| *ttl_ms != TTL_OF_ENDED))
 }
 
 /// Returns whether a lease has not ended.
@@ -83,6 +87,7 @@ pub(super) fn holds(store: &dyn Store, check: &Check<&[u8]>, recording: Revision
         let found = read_versioned(store, check.key, recording)?;
         Ok(is_of_this_cluster && found.is_some_and(|(version, _)| compare(version, wanted)))
     };
+
     let is_true = match check.predicate {
         Predicate::Exists => store.get(check.key)?.is_some(),
         Predicate::Value(wanted) => store.get(check.key)?.as_deref() == Some(wanted),

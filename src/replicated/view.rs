@@ -31,7 +31,9 @@ impl View {
     /// # Errors
     /// The key is too long, the disk fails, or the node is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-        self.store.clone()?.get(&user_key(checked(key.as_ref())?))
+        let store = self.store.clone()?;
+        let key = user_key(checked(key.as_ref())?);
+        store.get(&key)
     }
 
     /// Returns the value of a key with its revisions.
@@ -45,7 +47,9 @@ impl View {
                 "this view is from before the map has recorded revisions: call Replicated::get_versioned once, and take a new one",
             ));
         };
-        let found = read_versioned(&*store, &user_key(checked(key.as_ref())?), recording)?;
+
+        let key = user_key(checked(key.as_ref())?);
+        let found = read_versioned(&*store, &key, recording)?;
         Ok(found.map(|(version, value)| Versioned::new(version, value)))
     }
 
@@ -54,7 +58,9 @@ impl View {
     /// # Errors
     /// As [`get`](Self::get).
     pub fn expires_at(&self, key: impl AsRef<[u8]>) -> Result<Option<SystemTime>> {
-        Ok(deadline_of(&*self.store.clone()?, &user_key(checked(key.as_ref())?))?.map(system_time))
+        let store = self.store.clone()?;
+        let key = user_key(checked(key.as_ref())?);
+        Ok(deadline_of(&*store, &key)?.map(system_time))
     }
 
     /// Returns its place in the history of the map. A [watch](super::Replicated::watch) from there yields exactly the later changes.

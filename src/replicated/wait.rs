@@ -87,7 +87,9 @@ pub(super) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F
             match until.map(|until| until.since(P::current().now())) {
                 None => parker.woken.wait(&mut is_woken),
                 Some(Duration::ZERO) => return None,
-                Some(left) => _ = parker.woken.wait_for(&mut is_woken, left),
+                Some(left) => {
+                    parker.woken.wait_for(&mut is_woken, left);
+                }
             }
         }
     }
@@ -123,6 +125,7 @@ struct ArmedAlarm<'a, P: Platform> {
 
 impl<P: Platform> Drop for ArmedAlarm<'_, P> {
     fn drop(&mut self) {
+        // A promise wakes its task when it is dropped, so the lock is released first.
         let promise = self.alarms.set.lock().promises.remove(&self.key);
         drop(promise);
     }
@@ -158,6 +161,7 @@ impl<P: Platform> Alarms<P> {
     /// Rings all alarms, also later ones.
     pub(super) fn close(&self) {
         let set = std::mem::replace(&mut *self.set.lock(), AlarmSet { is_closed: true, ..AlarmSet::default() });
+        // The alarms ring outside the lock.
         drop(set);
     }
 
@@ -167,6 +171,7 @@ impl<P: Platform> Alarms<P> {
             self.rearmed.until(|| self.set.lock().first().is_some()).await;
             let now = P::current().now();
             let due: Vec<_> = self.set.lock().promises.extract_if(..=(now, u64::MAX), |_, _| true).collect();
+            // The alarms ring outside the lock.
             drop(due);
 
             let Some(next) = self.set.lock().first() else { continue };

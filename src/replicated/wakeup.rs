@@ -39,10 +39,12 @@ impl<P: Platform> Wakeup<P> {
         let env = P::current();
         let until = time.map(|time| env.now().after(time));
         loop {
+            // The count is read before the step, so that a change during the step ends the wait.
             let seen = self.changes.load(Ordering::SeqCst);
             if let Poll::Ready(ready) = step() {
                 return Some(ready);
             }
+
             let left = until.map(|until| until.since(env.now()));
             if left == Some(Duration::ZERO) {
                 return None;

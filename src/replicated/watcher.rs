@@ -162,10 +162,12 @@ impl<P: Platform> Watch<P> {
     fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Change>>> {
         while !self.has_ended {
             if let Some(change) = self.changes.pop_front() {
+                debug_assert!(change.revision > self.yielded, "a watch yields changes in the order of the log");
                 self.yielded = change.revision;
                 return Poll::Ready(Some(Ok(change)));
             }
 
+            // An idle watch keeps no buffer.
             self.changes = VecDeque::new();
             self.yielded = self.read;
             if let Err(error) = ready!(self.read_on(context)) {
@@ -178,17 +180,22 @@ impl<P: Platform> Watch<P> {
 
     /// Gets further changes, or moves on by some entries.
     fn read_on(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
-        let mut advanced = self.advance(context);
-        if advanced.is_pending() {
-            // The watch is registered by now, so it misses neither event.
-            if let Some(failure) = self.shared.failure() {
-                advanced = Poll::Ready(Err(failure));
-            } else if self.requires_leader && self.shared.is_leaderless() {
-                let why = self.shared.node().map_or_else(|error| error.to_string(), |node| node.obstacle());
-                advanced = Poll::Ready(Err(Error::timed_out(format_args!("the watch has no leader: {why}"))));
-            }
+        if let Poll::Ready(advanced) = self.advance(context) {
+            return Poll::Ready(advanced);
         }
-        advanced
+
+        // The watch is registered by now, so it misses neither event.
+        if let Some(failure) = self.shared.failure() {
+            return Poll::Ready(Err(failure));
+        }
+        if self.requires_leader && self.shared.is_leaderless() {
+            let why = match self.shared.node() {
+                Ok(node) => node.obstacle(),
+                Err(error) => error.to_string(),
+            };
+            return Poll::Ready(Err(Error::timed_out(format_args!("the watch has no leader: {why}"))));
+        }
+        Poll::Pending
     }
 
     fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
@@ -196,6 +203,7 @@ impl<P: Platform> Watch<P> {
             Some(node) => node,
             None => {
                 self.shared.feed.wakeup.enter(&mut self.waker, context);
+                // The node may have opened before the watch was registered.
                 let Some(node) = self.open_node()? else { return Poll::Pending };
                 node
             }
@@ -206,6 +214,7 @@ impl<P: Platform> Watch<P> {
         {
             return self.accept(delivery);
         }
+
         self.shared.feed.wakeup.enter(&mut self.waker, context);
         self.catch_up(&node, context)
     }
@@ -213,11 +222,15 @@ impl<P: Platform> Watch<P> {
     /// Returns the node, once it is open and knows its cluster.
     fn open_node(&mut self) -> Result<Option<Arc<MapNode<P>>>> {
         let Ok(node) = self.shared.node() else { return Ok(None) };
-        match (self.read.cluster, node.membership.links.cluster()) {
-            (_, 0) => return Ok(None),
-            (0, cluster) => self.read.cluster = cluster,
-            (own, cluster) if own != cluster => return Err(self.gone("it is of another cluster")),
-            _ => {}
+        let cluster = node.membership.links.cluster();
+        if cluster == 0 {
+            return Ok(None);
+        }
+
+        if self.read.cluster == 0 {
+            self.read.cluster = cluster;
+        } else if self.read.cluster != cluster {
+            return Err(self.gone("it is of another cluster"));
         }
         Ok(Some(node))
     }
@@ -244,7 +257,7 @@ impl<P: Platform> Watch<P> {
             let read = ready!(Pin::new(reading).poll(context));
             self.reading = None;
             return Poll::Ready(match read {
-                Ok(Some(entries)) => entries.iter().try_for_each(|entry| self.add(entry)),
+                Ok(Some(entries)) => self.add_all(&entries),
                 Ok(None) => Err(self.gone("the log of this node begins later")),
                 // The node has opened its directory again.
                 Err(error) if *error.kind() == ErrorKind::Closed => Ok(()),
@@ -269,6 +282,13 @@ impl<P: Platform> Watch<P> {
             "the revision {} is gone, since {why}: read a snapshot, and watch from its revision",
             self.read
         ))
+    }
+
+    fn add_all(&mut self, entries: &[Entry]) -> Result<()> {
+        for entry in entries {
+            self.add(entry)?;
+        }
+        Ok(())
     }
 
     /// Adds the watched changes of the next entry.
