@@ -77,11 +77,14 @@ fn main() -> aidb::Result<()> {
         let sellers = ["apple", "pear", "plum"].map(|item| {
             let shop = &shop;
             let has_backup = &has_backup;
-            scope.spawn(move || {
+            scope.spawn(move || -> aidb::Result<()> {
                 while !has_backup.load(Ordering::Relaxed) {
                     shop.sell(item)?;
                 }
-                (0..10).try_for_each(|_| shop.sell(item))
+                for _ in 0..10 {
+                    shop.sell(item)?;
+                }
+                Ok(())
             })
         });
 

@@ -69,7 +69,13 @@ impl Candidates {
 
         let lines = BufReader::new(child.stdout.take().ok_or("no output")?).lines();
         let sender = self.sender.clone();
-        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send((node, line))));
+        std::thread::spawn(move || {
+            for line in lines.map_while(Result::ok) {
+                if sender.send((node, line)).is_err() {
+                    break;
+                }
+            }
+        });
         Ok(child)
     }
 

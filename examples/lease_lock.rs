@@ -38,10 +38,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     first.close()?;
     println!("the first node has stopped with the lock, whose lease runs out");
 
-    std::thread::scope(|scope| {
+    std::thread::scope(|scope| -> Result<()> {
         let writers = [(&second, "the second node writes"), (&third, "the third node writes")];
         let writers = writers.map(|(db, line)| scope.spawn(move || append(db, line)));
-        writers.into_iter().try_for_each(|writer| writer.join().expect("no writer panics"))
+        for writer in writers {
+            writer.join().expect("no writer panics")?;
+        }
+        Ok(())
     })?;
     print!("{}", String::from_utf8_lossy(&second.get("document")?.unwrap_or_default()));
 

@@ -106,10 +106,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let submit = |name| nodes[0].call_once(name, "submit", name).map(drop);
     submit("apple")?;
     println!("a worker takes {}, and never finishes it", text(&nodes[0].call("claim", "")?));
-    std::thread::scope(|scope| {
+    std::thread::scope(|scope| -> Result<()> {
         let workers = [&nodes[1], &nodes[2]].map(|db| scope.spawn(move || work(db, 3, str::to_uppercase)));
-        ["pear", "plum", "pear"].into_iter().try_for_each(submit)?;
-        workers.into_iter().try_for_each(|worker| worker.join().expect("no worker panics"))
+        for name in ["pear", "plum", "pear"] {
+            submit(name)?;
+        }
+        for worker in workers {
+            worker.join().expect("no worker panics")?;
+        }
+        Ok(())
     })?;
     print!("{}", text(&nodes[0].query("report", "")?));
     Ok(())

@@ -147,7 +147,8 @@ impl AnnotatedPosition {
 
     /// Returns the history of the loaded data, and its position if that is known.
     pub fn finish(self) -> Option<(History, Option<StreamPosition>)> {
-        Some((self.history?, self.position.filter(|_| !self.is_replaced)))
+        let position = if self.is_replaced { None } else { self.position };
+        Some((self.history?, position))
     }
 }
 

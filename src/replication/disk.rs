@@ -25,7 +25,7 @@
 use super::{History, ReplicationId};
 use crate::base::coding::{get_u64, put_u64};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{DirEntry, Disk, Env};
+use crate::env::{Disk, Env};
 use crate::log::format::FrameKind;
 use crate::log::{Append, Frame, Log, LogOptions, Lsn};
 use std::collections::VecDeque;
@@ -156,9 +156,12 @@ fn share_of_space<E: Env>(env: &E, dir: &Path, own_bytes: u64) -> u64 {
 /// Removes the files of a backlog, the newest segment first, so that the next open finds no bytes that the data may contradict.
 fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
     let disk = env.disk();
-    let remove = |entry: &DirEntry| disk.remove(&dir.join(&entry.name)).and_then(|()| disk.sync_dir(dir));
-    let removed = disk.list(dir).and_then(|entries| entries.iter().rev().try_for_each(remove));
-    removed.map_err(|error| Error::io("remove the files of", dir, error))
+    let failed = |error| Error::io("remove the files of", dir, error);
+    for entry in disk.list(dir).map_err(failed)?.iter().rev() {
+        disk.remove(&dir.join(&entry.name)).map_err(failed)?;
+        disk.sync_dir(dir).map_err(failed)?;
+    }
+    Ok(())
 }
 
 impl<E: Env> DiskBacklog<E> {
@@ -182,9 +185,12 @@ impl<E: Env> DiskBacklog<E> {
         let mut frames =
             Frames { index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES), ..Frames::default() };
         let opened = Log::open(env.clone(), dir, options, &mut |frame| frames.replay(&frame));
+        if opened.is_err() {
+            // Ignore the result: the error of the open is reported.
+            let _ = remove_files(&env, dir);
+        }
 
-        // Ignore the result: the error of the open is reported.
-        let (log, _) = opened.inspect_err(|_| drop(remove_files(&env, dir)))?;
+        let (log, _) = opened?;
         Ok(DiskBacklog { log, dir: dir.to_path_buf(), frames, bytes_max, segment_bytes, untrimmed_bytes: 0 })
     }
 

@@ -63,7 +63,10 @@ impl ReplicationId {
 
 impl fmt::Display for ReplicationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        for byte in &self.0 {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -106,7 +109,8 @@ pub fn encode_order(number: u64) -> Vec<u8> {
 pub fn decode_order(bytes: &[u8]) -> Option<u64> {
     let mut decoder = Decoder::new(bytes);
     decoder.u8().filter(|&version| version == VERSION)?;
-    decoder.u64().filter(|_| decoder.is_empty())
+    let order = decoder.u64()?;
+    decoder.is_empty().then_some(order)
 }
 
 /// An id that the stream had before.

@@ -282,7 +282,10 @@ fn parse_id(id: &[u8]) -> Option<String> {
 
 fn number(text: &[u8]) -> Option<u64> {
     let is_decimal = !text.is_empty() && text.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(text).ok().filter(|_| is_decimal)?.parse().ok()
+    if !is_decimal {
+        return None;
+    }
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 fn text(line: &[u8]) -> String {

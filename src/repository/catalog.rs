@@ -130,10 +130,12 @@ impl<E: Env> Repository<E> {
             .map(|backup| format!("\n  {backup}, {} minutes old", now_ms.saturating_sub(backup.created_ms) / 60_000))
             .collect();
 
-        // Without a candidate, the restore itself names the damage.
-        match why.filter(|_| !candidates.is_empty()) {
-            Some(why) => Choice::Unclear(format!("{}: {why}. The newest sound ones are:{candidates}", self.location)),
-            None => Choice::Backup(newest.number),
+        match why {
+            Some(why) if !candidates.is_empty() => {
+                Choice::Unclear(format!("{}: {why}. The newest sound ones are:{candidates}", self.location))
+            }
+            // Without a candidate, the restore itself names the damage.
+            _ => Choice::Backup(newest.number),
         }
     }
 }

@@ -249,8 +249,8 @@ impl<E: Env> Upload<E> {
             if manifest.slices.iter().any(|slice| slice.seq > files.seq()) {
                 return Err(Error::conflict("the tables end before the snapshot: try again"));
             }
-            planted!(self.repository.env, "repository_ignores_cut" => {
-                manifest.slices.iter_mut().for_each(|slice| slice.seq = files.seq());
+            planted!(self.repository.env, "repository_ignores_cut" => for slice in &mut manifest.slices {
+                slice.seq = files.seq();
             });
             manifest.files = self.write_files(files, &shared)?;
             Ok(CreatedBackup { manifest, damaged_pieces })
@@ -288,7 +288,10 @@ impl<E: Env> Upload<E> {
     ) -> Result<Vec<(String, Vec<StoredPiece>)>> {
         let mut written = Vec::new();
         let mut buffer = Vec::new();
-        files.for_each(|file| self.write_file(&file, shared, &mut buffer).map(|file| written.push(file)))?;
+        files.for_each(|file| {
+            written.push(self.write_file(&file, shared, &mut buffer)?);
+            Ok(())
+        })?;
         for (name, bytes) in files.manifest() {
             written.push((name, bytes.chunks(self.piece_bytes).map(|part| self.put(part)).collect::<Result<_>>()?));
         }

@@ -254,9 +254,14 @@ impl BackupManifest {
         let Some(version @ (VERSION | VERSION_WITH_SETTINGS)) = from.u32() else {
             return Err("a later version has written this backup");
         };
-        let manifest =
-            take_fields(&mut from, version).filter(|_| from.is_empty()).ok_or("malformed backup manifest")?;
-        (manifest.number == number).then_some(manifest).ok_or("backup manifest of another number")
+        let manifest = match take_fields(&mut from, version) {
+            Some(manifest) if from.is_empty() => manifest,
+            _ => return Err("malformed backup manifest"),
+        };
+        if manifest.number != number {
+            return Err("backup manifest of another number");
+        }
+        Ok(manifest)
     }
 }
 

@@ -81,7 +81,11 @@ impl<E: Env> OpenBackup<E> {
         let read = self.read(&mut count, scratch, progress);
         let damaged = std::mem::take(&mut *self.damaged.lock());
         // Ignore the results: the caller may only have the right to read.
-        let _ = damaged.into_iter().try_for_each(|id| self.repository.mark_damaged(id));
+        for id in damaged {
+            if self.repository.mark_damaged(id).is_err() {
+                break;
+            }
+        }
         if read.is_ok() && self.inventory.get().is_none() {
             let _ = self.remove_marks();
         }

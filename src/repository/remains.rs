@@ -63,15 +63,20 @@ impl<E: Env> Repository<E> {
     }
 
     /// Deletes the `unused` remains and the claims up to a complete backup. Later attempts use none of them.
-    pub(super) fn sweep(&self, number: u64, mut unused: impl Iterator<Item = PieceId>) {
-        if let Err(error) = unused.try_for_each(|id| self.storage.delete(&id.key())) {
-            tracing::warn!("the remains of an unfinished backup stay in {}: {error}", self.location);
+    pub(super) fn sweep(&self, number: u64, unused: impl Iterator<Item = PieceId>) {
+        for id in unused {
+            if let Err(error) = self.storage.delete(&id.key()) {
+                tracing::warn!("the remains of an unfinished backup stay in {}: {error}", self.location);
+                break;
+            }
         }
-        // Ignore the results: a claim takes no space.
+
+        // Ignore the errors: a claim takes no space.
         let claims = self.claims().unwrap_or_default();
-        let _ = claims
-            .iter()
-            .filter(|claim| claim.backup <= number)
-            .try_for_each(|claim| self.storage.delete(&claim.key()));
+        for claim in claims.iter().filter(|claim| claim.backup <= number) {
+            if self.storage.delete(&claim.key()).is_err() {
+                break;
+            }
+        }
     }
 }

@@ -105,8 +105,10 @@ impl<E: Env> OpenBackup<E> {
         plan.remains(disk)?;
         let _lock = lock(disk, dir)?;
         let remains = plan.remains(disk)?;
-        let mut remains = remains.iter().filter(|entry| entry.name != INCOMPLETE);
-        remains.try_for_each(|entry| remove(disk, dir, entry)).and_then(|()| disk.sync_dir(dir)).map_err(failed)?;
+        for entry in remains.iter().filter(|entry| entry.name != INCOMPLETE) {
+            remove(disk, dir, entry).map_err(failed)?;
+        }
+        disk.sync_dir(dir).map_err(failed)?;
         let names = plan.files.iter().map(|(name, _)| *name).chain(plan.dump);
         let work = dir.join(WORK_DIR);
         let mark = dir.join(INCOMPLETE);
@@ -168,10 +170,9 @@ impl<E: Env> OpenBackup<E> {
             loaded.expired
         };
 
-        plan.files
-            .iter()
-            .try_for_each(|(name, bytes)| write_file_atomic(disk, &data.join(name), bytes))
-            .map_err(failed)?;
+        for (name, bytes) in &plan.files {
+            write_file_atomic(disk, &data.join(name), bytes).map_err(failed)?;
+        }
         Ok(expired)
     }
 }
@@ -231,8 +232,13 @@ fn remove_all<D: Disk>(disk: &D, dir: &Path) -> io::Result<()> {
 fn move_all<D: Disk>(disk: &D, from: &Path, to: &Path) -> io::Result<()> {
     disk.create_dir_all(to)?;
     for entry in disk.list(from)?.iter().filter(|entry| entry.name != "LOCK") {
-        let (from, to) = (from.join(&entry.name), to.join(&entry.name));
-        if entry.is_dir { move_all(disk, &from, &to) } else { disk.rename(&from, &to) }?;
+        let from = from.join(&entry.name);
+        let to = to.join(&entry.name);
+        if entry.is_dir {
+            move_all(disk, &from, &to)?;
+        } else {
+            disk.rename(&from, &to)?;
+        }
     }
     disk.sync_dir(to)
 }

@@ -148,7 +148,10 @@ impl Backups {
 
     /// Returns the state; `None` without a target.
     pub(crate) fn status(&self) -> Option<BackupStatus> {
-        let state = (!self.target.is_empty()).then(|| self.state.lock())?;
+        if self.target.is_empty() {
+            return None;
+        }
+        let state = self.state.lock();
         Some(BackupStatus { error: state.status.error.clone().or(state.loss.clone()), ..state.status.clone() })
     }
 
@@ -256,8 +259,9 @@ impl Backups {
         }
 
         if let Ok(repository) = &repository {
+            let own_newest = if is_foreign { None } else { newest.as_deref() };
             // Ignore the result: the next backup meets the same trouble, and reports it.
-            let _ = self.watch_target(repository, newest.as_deref().filter(|_| !is_foreign));
+            let _ = self.watch_target(repository, own_newest);
         }
 
         let mut state = self.state.lock();
@@ -298,12 +302,12 @@ impl Backups {
             repository.sync_manifests()?;
             return LastBackup::write(newest, &config, cluster);
         };
-        let loss = (!last.is_in(repository)?).then(|| self.loss_of(last).about(&self.target));
+        let loss = if last.is_in(repository)? { None } else { Some(self.loss_of(last).about(&self.target)) };
         let before = std::mem::replace(&mut self.state.lock().loss, loss.clone());
-        if before.is_none() {
-            for why in &loss {
-                tracing::error!("{why}");
-            }
+        if before.is_none()
+            && let Some(why) = &loss
+        {
+            tracing::error!("{why}");
         }
         Ok(())
     }
@@ -327,7 +331,8 @@ impl Backups {
 
         let now = HostEnv.now();
         let mut state = self.state.lock();
-        state.failed = outcome.is_err().then(|| (now, state.failed.map_or(0, |(_, before)| before + 1)));
+        let earlier_failures = state.failed.map_or(0, |(_, before)| before + 1);
+        state.failed = outcome.is_err().then_some((now, earlier_failures));
         let status = &mut state.status;
         status.is_running = false;
         status.took = now.since(began);

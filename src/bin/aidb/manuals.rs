@@ -13,8 +13,10 @@ The service reads /etc/aikv/aikv.toml and /etc/default/aikv. The manual is in /u
 
 /// Fills `man` and `completions` in `dir`.
 pub(crate) fn write(tool: Command, dir: &Path) -> io::Result<()> {
-    let [man, completions] = ["man", "completions"].map(|name| dir.join(name));
-    [&man, &completions].into_iter().try_for_each(std::fs::create_dir_all)?;
+    let man = dir.join("man");
+    let completions = dir.join("completions");
+    std::fs::create_dir_all(&man)?;
+    std::fs::create_dir_all(&completions)?;
     for (name, mut command) in [("aidb", tool), ("aikv", server())] {
         clap_mangen::generate_to(command.clone(), &man)?;
         for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {

@@ -312,7 +312,9 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let saved = save(file, latest.moments)?;
     data.keys.warn_of_plain(file);
     let of = if nodes.len() == 1 { "a node".to_owned() } else { format!("{} nodes", nodes.len()) };
-    nodes.into_iter().try_for_each(cluster::Stopped::close).map_err(|error| error.to_string())?;
+    for node in nodes {
+        node.close().map_err(|error| error.to_string())?;
+    }
     let last = latest.last.iter().map(|last| last.map_or("-".to_owned(), |last| last.index.to_string()));
     let file = file.display();
     let last = last.collect::<Vec<_>>().join(" ");

@@ -65,7 +65,11 @@ impl ServerKeys {
             ctx.command = spec.name;
             run(ctx, request, &mut reply)
         });
-        read.map_err(words).map(|()| (!reply.is_empty()).then(|| leaves(reply.bytes()).join(&b'\n')))
+        read.map_err(words)?;
+        if reply.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(leaves(reply.bytes()).join(&b'\n')))
     }
 
     /// Lists the first `limit` keys that are `wanted`, in order. A server stores keys by their hashes, so all of them are read.

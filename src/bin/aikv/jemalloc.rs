@@ -23,7 +23,10 @@ pub(crate) fn register() {
     allocator::set_allocator(Allocator { name: "jemalloc", figures: || figures().ok() });
     allocator::set_thrift_switch(shorten_decay);
     if disable_transparent_huge_pages(true).is_ok() {
-        allocator::set_huge_pages_switch(|allows| _ = disable_transparent_huge_pages(!allows));
+        allocator::set_huge_pages_switch(|allows| {
+            // Ignore the result: the system has accepted this call at the start.
+            let _ = disable_transparent_huge_pages(!allows);
+        });
     }
 }
 

@@ -104,7 +104,9 @@ impl Users {
     /// A rule is refused. No rule has an effect then.
     pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), Refusal> {
         let all_channels = self.has_all_channels();
-        planted!(HostEnv, "acl_half_set" => (1..rules.len()).for_each(|count| drop(self.try_set(name, &rules[..count], all_channels))));
+        planted!(HostEnv, "acl_half_set" => for count in 1..rules.len() {
+            let _ = self.try_set(name, &rules[..count], all_channels);
+        });
         self.try_set(name, rules, all_channels)
     }
 

@@ -90,7 +90,10 @@ fn restore_if_empty(
     ];
     if config.engine == EngineKind::Memory {
         config.sources.backup_to_load = Some(backup.manifest.number);
-        return files.iter().try_for_each(|(name, bytes)| write_file(&dir.join(name), bytes));
+        for (name, bytes) in &files {
+            write_file(&dir.join(name), bytes)?;
+        }
+        return Ok(());
     }
 
     let plan = RestorePlan { dir: &dir, dump: None, files, allows_others: true };
@@ -133,7 +136,9 @@ fn restore_users(commands: &'static CommandTable, config: &mut Config, lines: &[
     if config.sources.users.is_empty() && !lines.is_empty() {
         config.sources.users = auth::file::parse(commands, lines, "the users of the backup", config)?;
         let password = config.requirepass.reveal();
-        if let Some(user) = config.sources.users.get_mut(DEFAULT).filter(|_| !password.is_empty()) {
+        if !password.is_empty()
+            && let Some(user) = config.sources.users.get_mut(DEFAULT)
+        {
             Arc::make_mut(user).set_password(password);
         }
     }

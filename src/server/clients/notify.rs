@@ -21,7 +21,9 @@ pub(crate) struct Notifier {
 impl Notifier {
     /// Announces the keys that a batch has evicted, under its locks. Only a single server evicts keys.
     pub(crate) fn evicted(&self, plan: &Plan) {
-        let mut publish = |channel: &[u8], text: &[u8]| _ = self.pubsub.publish(ChannelKind::Channel, channel, text);
+        let mut publish = |channel: &[u8], text: &[u8]| {
+            self.pubsub.publish(ChannelKind::Channel, channel, text);
+        };
         for change in plan.changes() {
             self.events_of(&change, &mut publish);
         }

@@ -128,7 +128,10 @@ impl Pause {
         let ended = self.over.notified();
         tokio::pin!(ended);
         ended.as_mut().enable();
-        let (pauses, now) = (*self.pauses.lock(), env.now());
+        let (pauses, now) = {
+            let pauses = self.pauses.lock();
+            (*pauses, env.now())
+        };
         if let Some(until) = pauses.iter().map(|(_, until)| *until).filter(|until| *until > now).min() {
             // Ignore the result: either is a reason to check.
             let _ = timeout(until.since(now), ended).await;

@@ -206,7 +206,10 @@ impl Tracking {
             let first = keys.partition_point(|key| *key < &prefix[..]);
             let fitting = keys[first..].iter().take_while(|key| key.starts_with(&prefix)).count();
             let fitting = &keys[first..first + fitting];
-            for id in ids.iter().filter(|_| !fitting.is_empty()) {
+            if fitting.is_empty() {
+                continue;
+            }
+            for id in &ids {
                 table.notify(&self.clients, *id, Some(fitting), author);
             }
         }

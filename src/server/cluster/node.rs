@@ -107,10 +107,11 @@ impl Steady {
     /// Returns the state if it is the same as at the last call, and was not returned last.
     fn changed(&mut self, now: String) -> Option<&str> {
         let is_stable = std::mem::replace(&mut self.before, now) == self.before;
-        (is_stable && self.before != self.reported).then(|| {
-            self.reported.clone_from(&self.before);
-            &*self.reported
-        })
+        if !is_stable || self.before == self.reported {
+            return None;
+        }
+        self.reported.clone_from(&self.before);
+        Some(&self.reported)
     }
 }
 
@@ -154,9 +155,9 @@ fn bind_link_port(members: &NodeList, config: &Config) -> Result<Sockets, Server
         0 => own.link_port,
         port => port,
     };
-    let bound = match own.ip().filter(|_| members.are_on_one_machine()) {
-        Some(ip) => Sockets::bind(&[ip.to_string()], port),
-        None => Sockets::bind(&config.bind, port),
+    let bound = match own.ip() {
+        Some(ip) if members.are_on_one_machine() => Sockets::bind(&[ip.to_string()], port),
+        _ => Sockets::bind(&config.bind, port),
     };
     bound.map_err(|why| failure!("{why}, where other nodes connect to this one: see --cluster-port"))
 }

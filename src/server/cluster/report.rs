@@ -16,9 +16,13 @@ use crate::server::host::{HostEnv, run_blocking};
 impl Cluster {
     /// Returns the state of the cluster.
     pub(crate) fn report(&self) -> Report {
-        let (applied, entries) = (0..self.groups())
-            .map(|group| self.node.progress(group))
-            .fold((0, 0), |sum, (applied, last)| (sum.0 + applied, sum.1 + last));
+        let mut applied = 0;
+        let mut entries = 0;
+        for group in 0..self.groups() {
+            let (applied_index, last_index) = self.node.progress(group);
+            applied += applied_index;
+            entries += last_index;
+        }
         let members = self.links.members();
         let leader = |group| self.leader(group).and_then(|leader| members.index(leader));
         Report {
@@ -185,8 +189,8 @@ impl Cluster {
             let metadata = metadata.as_ref()?;
             let has_target = metadata.staying().filter(|node| self.answers(*node)).count() >= metadata.copies();
             let has_copies = metadata.groups[..self.groups()].iter().any(|placement| placement.is_on(node));
-            let left = self.time_until_replaced(metadata, node).filter(|_| has_target && has_copies)?;
-            Some(left.as_secs().div_ceil(60))
+            let left = self.time_until_replaced(metadata, node)?;
+            (has_target && has_copies).then_some(left.as_secs().div_ceil(60))
         };
 
         let words = |node| match minutes(node) {

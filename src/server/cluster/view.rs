@@ -99,7 +99,8 @@ impl Report {
     fn ranges_with(&self, stand_in: Option<usize>) -> Vec<(RangeInclusive<u16>, usize)> {
         let mut ranges: Vec<(RangeInclusive<u16>, usize)> = Vec::new();
         for (group, leader) in self.leaders.iter().enumerate() {
-            let (slots, Some(leader)) = (slots_of(group, self.leaders.len()), leader.or(stand_in)) else { continue };
+            let Some(leader) = leader.or(stand_in) else { continue };
+            let slots = slots_of(group, self.leaders.len());
             let last = slots.end - 1;
             match ranges.last_mut() {
                 Some((range, node)) if *node == leader && *range.end() + 1 == slots.start => {

@@ -115,11 +115,17 @@ fn dry_run(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let Some(user) = server.users.get(name) else {
         return state.refuse([b"ERR User '", name, b"' not found"].concat());
     };
-    let command = match ALL.get(request[0]).map(|command| command.called(request)) {
-        Some(Ok(command)) => command,
-        Some(Err(text)) if text.starts_with(b"ERR wrong number") => return state.refuse(text),
-        _ => return state.refuse([b"ERR Command '", request[0], b"' not found"].concat()),
+    let command = match (ALL.get(request[0]), request.get(1)) {
+        (Some(command), Some(name)) if !command.subcommands.is_empty() => command.subcommand(name),
+        (command, _) => command,
     };
+    let Some(command) = command else {
+        return state.refuse([b"ERR Command '", request[0], b"' not found"].concat());
+    };
+    if !command.accepts(request.len()) {
+        return state.refuse(command.arity_error());
+    }
+
     match user.check(command, request) {
         Ok(()) => return state.ok(),
         Err(denial) => state.out.bulk(&denial.explain(&user, command, request)),

@@ -136,8 +136,11 @@ fn meet(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     change(server, state, || {
         let host = String::from_utf8_lossy(args[2]);
         let port = |at: usize| u64::try_from(integer(args.get(at)?)?).ok();
-        let ports = port(3).filter(|_| args.len() == 4 || args.len() == 5 && port(4).is_some());
-        let address = ports.and_then(|first| ListedNode::at(&host, first, port(4)).ok());
+        let address = match (args.len(), port(3), port(4)) {
+            (4, Some(port), None) => ListedNode::at(&host, port, None).ok(),
+            (5, Some(port), Some(link_port)) => ListedNode::at(&host, port, Some(link_port)).ok(),
+            _ => None,
+        };
         let invalid = || format!("ERR Invalid node address specified: {host}:{}", String::from_utf8_lossy(args[3]));
         let address = address.ok_or_else(invalid)?;
         match (cluster_of(server), server.idle.get()) {

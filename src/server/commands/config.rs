@@ -144,8 +144,12 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
 /// whether the password was among them.
 fn share(server: &Server, common: &[(&str, String)], password: Option<&str>) -> Result<bool, ReplyError> {
     let Some(cluster) = &server.cluster else { return Ok(false) };
-    let Some(password) = password.filter(|_| cluster.has_shared_users()) else {
-        return cluster.share_settings(common).map(|()| false);
+    let password = match password {
+        Some(password) if cluster.has_shared_users() => password,
+        _ => {
+            cluster.share_settings(common)?;
+            return Ok(false);
+        }
     };
     let set_password = |users: &Users| {
         users.set_default_password(password);

@@ -93,8 +93,7 @@ fn select(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return state.refuse("ERR value is not an integer or out of range");
     };
     if i32::try_from(index).is_err() {
-        let (min, max) = (i32::MIN, i32::MAX);
-        return state.refuse(format!("ERR value is out of range, value must between {min} and {max}"));
+        return state.refuse(format!("ERR value is out of range, value must between {} and {}", i32::MIN, i32::MAX));
     }
 
     match usize::try_from(index).ok().filter(|&index| index < server.config().databases) {

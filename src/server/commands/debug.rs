@@ -278,7 +278,8 @@ fn object(server: &Server, state: &mut SessionState, key: &[u8]) -> Flow {
 
 fn populate(server: &Server, state: &mut SessionState, count: &[u8], options: &[&[u8]]) -> Flow {
     let number = |text: &[u8]| integer(text).and_then(|number| usize::try_from(number).ok());
-    let (Some(count), Some(size)) = (number(count), options.get(1).map_or(Some(0), |size| number(size))) else {
+    let size = options.get(1).map_or(Some(0), |size| number(size));
+    let (Some(count), Some(size)) = (number(count), size) else {
         return state.refuse("ERR value is out of range, must be positive");
     };
     let prefix = options.first().copied().unwrap_or(b"key");

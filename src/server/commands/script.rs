@@ -132,7 +132,9 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
 
 /// Changes the libraries and replies.
 fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Result<(), Flow> {
-    if let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_divided()) {
+    if let Some(cluster) = &server.cluster
+        && server.is_divided()
+    {
         return cluster
             .share_libraries(&|| Ok(server.scripts.shared_change(change)?))
             .map_err(|error| state.fail(&error));
@@ -215,12 +217,13 @@ fn restore(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         if flush {
             libraries.by_name.clear();
         }
-        added.iter().try_for_each(|library| {
+        for library in &added {
             if !replace && libraries.has_namesake(library) {
                 return Err([b"ERR Library ", &library.name[..], b" already exists"].concat());
             }
-            libraries.add(library, replace)
-        })
+            libraries.add(library, replace)?;
+        }
+        Ok(())
     });
     restored.map_or_else(|flow| flow, |()| state.ok())
 }

@@ -45,10 +45,12 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// Returns the state of the cluster, and the leader if there is one. Other ports than that of a node know no such command.
 fn of(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Option<(Option<Peer>, Report)> {
-    let cluster = server.cluster.as_ref().filter(|_| state.client.is_at_node());
-    let Some(cluster) = cluster else {
-        state.out.error(SessionState::unknown_command(args));
-        return None;
+    let cluster = match &server.cluster {
+        Some(cluster) if state.client.is_at_node() => cluster,
+        _ => {
+            state.out.error(SessionState::unknown_command(args));
+            return None;
+        }
     };
     let (leader, report) = cluster.master();
     Some((leader.map(|leader| report.nodes[leader].clone()), report))

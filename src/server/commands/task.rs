@@ -109,7 +109,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
 fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
     server.pause.begin(PauseCause::Shutdown, Whom::Writers, server.env.now().after(WRITERS_WAIT_MAX));
     let saved = server.saves.save_last();
-    if let (Err(why), false) = (&saved, force) {
+    if !force && let Err(why) = &saved {
         server.pause.end(PauseCause::Shutdown);
         let why = why.reason();
         tracing::error!("the server goes on, as its data was to be saved: {why}");

@@ -228,7 +228,10 @@ pub(super) fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Fl
             Choice::OptIn => (Some("optin"), Some("caching-yes")),
             Choice::OptOut => (Some("optout"), Some("caching-no")),
         };
-        flags.extend(chosen.into_iter().chain(exception.filter(|_| tracks.is_exception)));
+        flags.extend(chosen);
+        if tracks.is_exception {
+            flags.extend(exception);
+        }
         flags.extend(targets.no_loop.then_some("noloop"));
         flags.extend(server.tracking.is_broken(client.id).then_some("broken_redirect"));
     }

@@ -81,8 +81,10 @@ impl Copies {
             }
         };
         match self.until {
-            // On timeout the reply still has the number of copies.
-            Some(until) => _ = timeout_at(until, copied).await,
+            Some(until) => {
+                // Ignore the result: on timeout the reply still has the number of copies.
+                let _ = timeout_at(until, copied).await;
+            }
             None => copied.await,
         }
     }

@@ -299,11 +299,10 @@ impl Config {
             _ if parameter.name == setting::CLUSTER_ENABLED.name() => self.is_in_cluster().show(),
             (_, Some(text)) => text.clone(),
             _ if parameter.name == setting::APPENDONLY.name() => self.logs_writes().show(),
-            _ => parameter
-                .check(parameter.default)
-                .ok()
-                .filter(|_| matches!(parameter.kind, SettingKind::Bytes { .. }))
-                .map_or_else(|| parameter.default.to_owned(), |bytes| bytes.to_string()),
+            _ => match parameter.check(parameter.default) {
+                Ok(bytes) if matches!(parameter.kind, SettingKind::Bytes { .. }) => bytes.to_string(),
+                _ => parameter.default.to_owned(),
+            },
         }
     }
 
@@ -410,8 +409,11 @@ impl Config {
     /// Returns the most memory for the elements of one command: `maxmemory`, or half of what the process is `allowed`. Data in memory has
     /// no such limit, since no value is larger than the memory.
     pub(super) fn collected_bytes_max(&self, allowed: Option<u64>) -> u64 {
+        if self.engine != EngineKind::Aidb {
+            return 0;
+        }
         let bounds = [Some(self.max_memory().bytes).filter(|bytes| *bytes > 0), allowed.map(|allowed| allowed / 2)];
-        let bound = bounds.into_iter().flatten().min().filter(|_| self.engine == EngineKind::Aidb);
+        let bound = bounds.into_iter().flatten().min();
         bound.map_or(0, |bytes| bytes.max(COLLECTED_BYTES_MIN))
     }
 

@@ -61,7 +61,9 @@ impl Config {
                 .filter_map(|(name, value)| Some((Parameter::find(name)?, value)))
         };
         let mut restored = Config { data_dir: self.data_dir.clone(), ..Config::default() };
-        lines().try_for_each(|(parameter, value)| restored.set(parameter.name, value)).map_err(|why| failed(&why))?;
+        for (parameter, value) in lines() {
+            restored.set(parameter.name, value).map_err(|why| failed(&why))?;
+        }
         let takes_all = restored.has_data() && self.needs_settings_of(&restored)?;
 
         for (parameter, value) in

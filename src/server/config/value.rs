@@ -170,8 +170,10 @@ value!(Vec<SavePoint>, |text| SavePoint::parse_all(text).ok_or("Invalid save par
 
 impl SettingValue for Option<IpAddr> {
     fn parse(text: &str) -> Result<Option<IpAddr>, ServerError> {
-        let address = (!text.is_empty()).then(|| text.parse()).transpose();
-        address.map_err(|_| "argument must be an IP address of this machine".into())
+        if text.is_empty() {
+            return Ok(None);
+        }
+        text.parse().map(Some).map_err(|_| "argument must be an IP address of this machine".into())
     }
 
     fn show(&self) -> String {
@@ -181,8 +183,10 @@ impl SettingValue for Option<IpAddr> {
 
 impl SettingValue for Option<Release> {
     fn parse(text: &str) -> Result<Option<Release>, ServerError> {
-        let release = (!text.is_empty()).then(|| text.parse()).transpose();
-        release.map_err(|_| "argument must be 0.1.0, 0.1.1 or 0.2.0".into())
+        if text.is_empty() {
+            return Ok(None);
+        }
+        text.parse().map(Some).map_err(|_| "argument must be 0.1.0, 0.1.1 or 0.2.0".into())
     }
 
     fn show(&self) -> String {

@@ -69,7 +69,9 @@ struct OpenConnections(VecDeque<Task>);
 
 impl Drop for OpenConnections {
     fn drop(&mut self) {
-        self.0.iter().for_each(Task::abort);
+        for task in &self.0 {
+            task.abort();
+        }
     }
 }
 
@@ -85,8 +87,10 @@ pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
     };
     let welcome = |(stream, peer)| {
         open.retain(|task| !task.is_finished());
-        if open.len() == CONNECTIONS_MAX {
-            open.pop_front().iter().for_each(Task::abort);
+        if open.len() == CONNECTIONS_MAX
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
         }
         if !listener.is_one_too_many(&stream) {
             open.push_back(Task::spawn("http", timeout(CONNECTION_TIME, serve(stream, peer))));

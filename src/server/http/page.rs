@@ -198,7 +198,7 @@ fn cards(server: &Server, fields: &FigureList) -> String {
         ("pending compaction", bytes("aidb_disk_pending_compaction_bytes")),
         ("write stalls", plain("aidb_disk_write_stalls")),
         ("mean sync", syncs.map(|(syncs, seconds)| latency(seconds * 1e6 / syncs))),
-        ("scrub", (fields.text("aidb_scrub_in_progress") == "1").then(|| "running".to_owned()).or(scrubbed)),
+        ("scrub", if fields.text("aidb_scrub_in_progress") == "1" { Some("running".to_owned()) } else { scrubbed }),
         ("repairs", plain("aidb_disk_repairs")),
     ];
 

@@ -99,7 +99,8 @@ impl Event {
     /// Draws the samples as columns, the latest on the right, with the age of each below it.
     pub(crate) fn graph(&self, name: &str, now: u64) -> String {
         let millis = || self.samples.iter().map(|sample| sample.millis);
-        let (low, high) = (millis().min().unwrap_or(0), millis().max().unwrap_or(0));
+        let low = millis().min().unwrap_or(0);
+        let high = millis().max().unwrap_or(0);
         let mut text = format!("{name} - high {high} ms, low {low} ms (all time high {} ms)\n", self.millis_max);
         text += &"-".repeat(80);
         text.push('\n');

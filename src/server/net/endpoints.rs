@@ -63,7 +63,8 @@ pub(crate) struct Bound {
 impl Bound {
     /// Returns its address, if it is for clients of Redis.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        Listener::local_addr(&self.listener).ok().filter(|_| self.endpoint.kind != PortKind::Http)
+        let address = Listener::local_addr(&self.listener).ok()?;
+        (self.endpoint.kind != PortKind::Http).then_some(address)
     }
 }
 
@@ -87,7 +88,10 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
     let http_bind = Some(config.value(setting::HTTP_BIND)).filter(|names| !names.is_empty());
     let mut all = Vec::new();
     for kind in [PortKind::Plain, PortKind::Tls, PortKind::Http] {
-        let names = http_bind.as_ref().filter(|_| kind == PortKind::Http).unwrap_or(&config.bind);
+        let names = match &http_bind {
+            Some(names) if kind == PortKind::Http => names,
+            _ => &config.bind,
+        };
         let claims_v4 = names.iter().any(|name| ["*", "0.0.0.0"].contains(&name.trim_start_matches('-')));
         for name in names {
             let address = SocketAddr::new(bind_ip(name)?, config.value(kind.setting()));

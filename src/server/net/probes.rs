@@ -32,7 +32,9 @@ impl Probes {
 
     /// Frees the ports.
     pub(crate) async fn close(self) {
-        self.0.iter().for_each(Task::abort);
+        for task in &self.0 {
+            task.abort();
+        }
         while !self.0.iter().all(Task::is_finished) {
             sleep(Duration::from_millis(1)).await;
         }

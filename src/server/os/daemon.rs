@@ -98,7 +98,10 @@ fn begin(level: &str, writer: BoxMakeWriter, colours: bool, syslog: Option<Syslo
         copies.without_time().with_level(false)
     });
     if tracing_subscriber::registry().with(filter).with(lines).with(copies).try_init().is_ok() {
-        let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(level))));
+        let set_level = move |level: LevelFilter| {
+            let _ = handle.reload(level);
+        };
+        let _ = SET_LEVEL.set(Box::new(set_level));
     }
 }
 
@@ -145,7 +148,7 @@ pub fn starts_in_background(config: &Config) -> bool {
 /// Returns the socket of the supervisor, if there is one and the settings ask to notify it.
 fn supervisor(config: &Config) -> Option<OsString> {
     let is_supervised = matches!(config.value(setting::SUPERVISED), Supervisor::Systemd | Supervisor::Auto);
-    std::env::var_os(SUPERVISOR).filter(|_| is_supervised)
+    if is_supervised { std::env::var_os(SUPERVISOR) } else { None }
 }
 
 fn is_in_background() -> bool {

@@ -80,7 +80,9 @@ impl Publisher {
 
     /// Passes a message to replicas and other nodes.
     fn pass_on(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
-        if let Some(cluster) = self.cluster.as_ref().filter(|_| kind == ChannelKind::Channel) {
+        if kind == ChannelKind::Channel
+            && let Some(cluster) = &self.cluster
+        {
             cluster.spread(channel, text);
         }
         let command: &[u8] = if kind == ChannelKind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
@@ -138,7 +140,9 @@ impl Publisher {
         for Post { is_event, message: Message { kind, channel, text } } in posts {
             if !is_event {
                 self.pass_on(*kind, channel, text);
-            } else if let Some(cluster) = self.cluster.as_ref().filter(|_| self.notifier.settings.spreads_events()) {
+            } else if let Some(cluster) = &self.cluster
+                && self.notifier.settings.spreads_events()
+            {
                 cluster.spread(channel, text);
             }
         }

@@ -139,10 +139,13 @@ impl Replication {
                 let mut replicas = self.replicas.positions().into_iter();
                 let is_wanted = |host: &str, port| plan.target.as_ref().is_none_or(|(h, p)| h == host && *p == port);
                 let ready = replicas.find(|(host, port, acked)| *acked >= written && is_wanted(host, *port));
-                let target = ready.filter(|_| is_drained).map(|(host, port, _)| (host, port));
-                let forced = || plan.target.clone().filter(|_| plan.forces && is_late(&plan));
+                let target = match ready {
+                    Some((host, port, _)) if is_drained => Some((host, port)),
+                    _ if plan.target.is_some() && plan.forces && is_late(&plan) => plan.target.clone(),
+                    _ => None,
+                };
 
-                if let Some(target) = target.or_else(forced) {
+                if let Some(target) = target {
                     self.env.reached("server.failed_over");
                     tracing::info!("failover: {}:{} becomes the master", target.0, target.1);
                     *self.failover.0.lock() = Step::InProgress(plan);

@@ -53,7 +53,10 @@ impl Body {
             let Some(flags) = word.strip_prefix(b"flags=") else {
                 return Err([b"ERR Unknown lua shebang option: ", &word[..]].concat());
             };
-            for flag in flags.split(|&byte| byte == b',').filter(|_| !flags.is_empty()) {
+            if flags.is_empty() {
+                continue;
+            }
+            for flag in flags.split(|&byte| byte == b',') {
                 if !FLAGS.iter().any(|known| known.as_bytes() == flag) {
                     return Err([b"ERR Unexpected flag in script shebang: ", flag].concat());
                 }
@@ -103,16 +106,19 @@ impl Bodies {
     /// Adds a script to the cache. `stays` is set for a loaded script, which is not evicted.
     pub(crate) fn keep(&mut self, body: &Arc<Body>, stays: bool) {
         match self.by_digest.get(&body.digest) {
-            Some(Cached { used: Some(used), .. }) if stays => drop(self.evaluated.remove(used)),
+            Some(Cached { used: Some(used), .. }) if stays => {
+                self.evaluated.remove(used);
+            }
             Some(_) => return,
             None => {}
         }
 
-        let used = (!stays).then(|| {
+        let mut used = None;
+        if !stays {
             self.clock += 1;
             self.evaluated.insert(self.clock, body.digest.clone());
-            self.clock
-        });
+            used = Some(self.clock);
+        }
         self.by_digest.insert(body.digest.clone(), Cached { body: body.clone(), used });
         if self.evaluated.len() > EVALUATED_MAX
             && let Some((_, oldest)) = self.evaluated.pop_first()

@@ -293,8 +293,9 @@ mod tests {
         let mut out = Encoder::default();
         let [echo, panics] = ["return redis.call(2^53)", "pcall(redis.acl_check_cmd, 'x')"]
             .map(|code| vm.compile("@user_script", code.as_bytes()).unwrap());
-        let mut run =
-            |script| drop(vm.run(script, Invocation::new(&mut Echo, &vm.control, (&[], &[]), &mut out), false));
+        let mut run = |script| {
+            let _ = vm.run(script, Invocation::new(&mut Echo, &vm.control, (&[], &[]), &mut out), false);
+        };
         assert!(echo.call::<()>(()).is_err());
         assert!(catch_unwind(AssertUnwindSafe(|| run(&panics))).is_err());
         assert!(echo.call::<()>(()).is_err());

@@ -41,7 +41,9 @@ impl Client {
     fn raw(&mut self, args: &[&[u8]]) -> Vec<u8> {
         let command = COMMANDS.get(args[0]).expect("known").called(args).expect("valid");
         match command.run {
-            Dispatch::Session(run) => drop(COMMANDS.run(run, &self.server, &mut self.state, args)),
+            Dispatch::Session(run) => {
+                let _ = COMMANDS.run(run, &self.server, &mut self.state, args);
+            }
             Dispatch::Data(_) => {
                 let requests = [Request { command: Some(command), args: 0..args.len() }];
                 let context = Context { now_ms: self.now_ms, seed: 7 };

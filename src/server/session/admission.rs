@@ -151,9 +151,14 @@ fn is_held(server: &Server, state: &SessionState, request: &Request, args: &[&[u
 /// Returns true if a request may change data.
 fn writes(server: &Server, state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
     let scripts = &*server.scripts;
-    let queued = state.queue.as_ref().filter(|_| request.command.is_some_and(|command| command.name == "exec"));
-    queued.is_some_and(|queue| queue.changes_data(scripts))
-        || request.command.is_some_and(|command| changes_data(scripts, command, &args[request.args.clone()]))
+    let Some(command) = request.command else { return false };
+    if let Some(queue) = &state.queue
+        && command.name == "exec"
+        && queue.changes_data(scripts)
+    {
+        return true;
+    }
+    changes_data(scripts, command, &args[request.args.clone()])
 }
 
 /// Replies with the reason why a request calls no command.

@@ -178,7 +178,8 @@ fn scope_of_session(
                 scope = scope_of(command, &args, scope)?;
                 has_data |= is_data;
             }
-            Ok(Some(scope).filter(|_| has_data || scope != SlotScope::Anywhere))
+            let needs_group = has_data || scope != SlotScope::Anywhere;
+            Ok(needs_group.then_some(scope))
         }
         ("watch", _) => scope_of(command, args, watched).map(Some),
         ("cluster|countkeysinslot" | "cluster|getkeysinslot", _) => {
@@ -243,7 +244,11 @@ pub(super) fn admit(
     command: Result<&'static Registered, Vec<u8>>,
     has_lease: bool,
 ) -> Result<&'static Registered, Vec<u8>> {
-    let (Ok(command), false) = (command.as_ref().copied(), has_lease) else { return command };
+    if has_lease {
+        return command;
+    }
+
+    let command = command?;
     let has_own_users = server.cluster.as_ref().is_some_and(|cluster| !cluster.has_shared_users());
     let may_stop = command.name == "shutdown" && (state.client.is_local() || has_own_users);
     let is_rescue = command.has(ADMIN) && server.config().value(setting::CLUSTER_IGNORE_USERS);
@@ -401,20 +406,25 @@ impl PendingReplies {
             transaction::abandon(server, state);
         }
 
+        let Some((group, slot)) = entered? else { return Ok(false) };
         // A subscription holds at once, so its reply cannot be withdrawn. It ends by a message when its slot moves.
-        let entered = entered?.filter(|_| !command.name.ends_with("subscribe"));
-        if let Some((group, slot)) = entered {
-            state.group = group;
-            self.slots.push(slot);
+        if command.name.ends_with("subscribe") {
+            return Ok(false);
         }
-        Ok(entered.is_some())
+
+        state.group = group;
+        self.slots.push(slot);
+        Ok(true)
     }
 
     /// Records the replies to the requests that were admitted last. `executed` is the number of executed requests, and `wrote` tells
     /// whether they wrote.
     pub(super) fn note(&mut self, span: Range<usize>, admitted: RoutedRequests, executed: usize, wrote: bool) {
+        let Some(group) = admitted.group else { return };
         // Outside a cluster there is no leadership to record.
-        let Some(group) = admitted.group.filter(|_| !self.leads.is_empty()) else { return };
+        if self.leads.is_empty() {
+            return;
+        }
         let first = self.slots.len() - admitted.requests;
         self.slots.truncate(first + executed);
         if executed > 0 {
@@ -488,7 +498,7 @@ impl PendingReplies {
         if let Some((was_unserved, waiting)) = stranded {
             // If the client was served meanwhile, the element may be lost, so close the connection.
             goes_on &= was_unserved && !ends;
-            if let Some(binding) = waiting.binding.filter(|_| goes_on) {
+            if goes_on && let Some(binding) = waiting.binding {
                 state.out.error(cluster.moved(binding.slot, has_tls));
             }
         }

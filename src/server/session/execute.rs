@@ -182,7 +182,9 @@ impl Executor {
             Err(flow @ Flow::Elect(_)) => flow,
             Err(flow) => {
                 let refused = first.command.or_else(|| COMMANDS.get(requests.args_of(first)[0]));
-                if let Some(command) = refused.filter(|_| state.out.errors() > errors) {
+                if let Some(command) = refused
+                    && state.out.errors() > errors
+                {
                     self.calls_of(command.name).rejected += 1;
                 }
                 self.executed += 1;
@@ -469,8 +471,9 @@ pub(super) fn keys_to_prefetch<'a>(
     for index in 0..parser.len() {
         args.clear();
         let request = request(server, parser.request(index, input).iter(), &mut args);
-        if let Some(command) =
-            request.command.filter(|_| request.is_data() && admission::is_permitted(state, &request, &args))
+        if let Some(command) = request.command
+            && request.is_data()
+            && admission::is_permitted(state, &request, &args)
         {
             command.key_positions(&args, &mut |at| keys.push(args[at]));
             members.extend(command.member(&args));

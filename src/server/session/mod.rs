@@ -309,7 +309,8 @@ impl Session {
         }
 
         let is_put_off = flow == Flow::Paused || executed == 0 && matches!(flow, Flow::Queue | Flow::Stalled);
-        let repeated = if is_put_off { None } else { self.retry.take().filter(|_| executed == 1) };
+        let retry = if is_put_off { None } else { self.retry.take() };
+        let repeated = if executed == 1 { retry } else { None };
         if let Some(waiting) = blocked {
             let timeout = Duration::from_millis(waiting.empty.timeout_ms);
             let deadline =
@@ -411,7 +412,9 @@ impl Session {
         let takes_mail = idle;
         planted!(HostEnv, "srv_waits_deaf" => let reads = reads && !waits);
         planted!(HostEnv, "srv_waits_without_mail" => let takes_mail = takes_mail && !waits);
-        planted!(HostEnv, "srv_waits_without_mail" => waits.then(|| self.upkeep = Upkeep::default()));
+        planted!(HostEnv, "srv_waits_without_mail" => if waits {
+            self.upkeep = Upkeep::default();
+        });
         let calls = call::KILL
             | call::ACCESS
             | if drains { 0 } else { call::DRAIN }

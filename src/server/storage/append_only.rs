@@ -146,7 +146,8 @@ impl AppendOnlyLog {
 
     /// Returns the path of a log that exists and holds data, but was not loaded.
     pub(super) fn left_out(&self) -> Option<PathBuf> {
-        let files = Files::find(&self.env, &self.paths).ok().filter(|_| self.check_names().is_ok())?;
+        let files = Files::find(&self.env, &self.paths).ok()?;
+        self.check_names().ok()?;
         let holds = |path: &PathBuf| {
             let opened = self.env.disk().open(path, OpenMode::Read);
             opened.and_then(|file| file.len()).is_ok_and(|bytes| bytes > 0)
@@ -250,9 +251,9 @@ impl AppendOnlyLog {
         let log = self.databases.command_log();
         self.note(|work| {
             let Settings { growth, bytes_min, .. } = work.settings;
+            let bytes = log.map_or(0, |log| log.bytes());
             // The rewrite that follows a load may be running.
-            let (bytes, refuses_writes) =
-                log.map_or((0, false), |log| (log.bytes(), log.is_stopped() || log.is_outdated() && !work.busy));
+            let refuses_writes = log.is_some_and(|log| log.is_stopped() || log.is_outdated() && !work.busy);
             let limit = work.bytes_then.max(1).saturating_mul(100 + growth) / 100;
             let has_grown = growth > 0 && bytes > bytes_min && bytes >= limit;
             work.asked |= (has_grown || refuses_writes) && self.may_try(work);
@@ -288,7 +289,10 @@ impl AppendOnlyLog {
     fn note(self: &Arc<Self>, change: impl FnOnce(&mut Work)) {
         let mut work = self.work.lock();
         change(&mut work);
-        let Some(job) = self.next_job(&work).filter(|_| !work.busy) else { return };
+        let Some(job) = self.next_job(&work) else { return };
+        if work.busy {
+            return;
+        }
         work.busy = true;
         work.writing_since = (job != Job::End).then(|| self.env.now());
         let appending = self.clone();

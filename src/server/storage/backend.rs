@@ -159,7 +159,9 @@ impl CommandRun<'_> {
     /// Gives a script the rights that it has to observe.
     #[inline]
     fn guard(&self, plan: &mut Plan, spec: &'static Spec) {
-        if let Some(principal) = self.principal.filter(|_| spec.has(REACHES)) {
+        if let Some(principal) = self.principal
+            && spec.has(REACHES)
+        {
             if principal.access == Access::Limited {
                 principal.begin_command(spec.name);
             }
@@ -544,8 +546,8 @@ impl Backend {
             None => system_memory::allowed_bytes(&HostEnv).unwrap_or(u64::MAX),
         });
         let appending = AppendOnlyLog::new(HostEnv, config, databases.clone());
-        let aside = (engine.is_some() && cluster.is_none())
-            .then(|| SetAside::of(HostEnv, &config.data_dir, &Options::default()));
+        let has_own_engine = engine.is_some() && cluster.is_none();
+        let aside = has_own_engine.then(|| SetAside::of(HostEnv, &config.data_dir, &Options::default()));
         if let Some(store) = &engine {
             databases.refuse_growth_while(store.engine().nearly_full_flag());
         }
@@ -748,11 +750,16 @@ impl Backend {
 
     /// Checks whether the storage accepts writes; see [`Databases::try_write`].
     pub(crate) fn try_write(&self) -> Result<bool> {
-        self.groups.iter().try_fold(true, |tried, databases| match databases.try_write() {
-            // Another node leads the group.
-            Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(tried),
-            now => Ok(now? && tried),
-        })
+        let mut has_tried_all = true;
+        for databases in &self.groups {
+            match databases.try_write() {
+                Ok(has_tried) => has_tried_all &= has_tried,
+                // Another node leads the group.
+                Err(error) if *error.kind() == ErrorKind::NotLeader => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(has_tried_all)
     }
 
     /// Counts and logs a write that the storage refused. Only the first of consecutive failures is logged, to keep a full disk from filling
@@ -845,8 +852,8 @@ impl Backend {
         });
         databases.set_collected_bytes_max(config.collected_bytes_max(system_memory::allowed_bytes(&HostEnv)));
         self.appending.adopt(config);
-        if let Some(Err(error)) =
-            self.engine().map(|engine| engine.set_scrub_every(config.value(setting::SCRUB_EVERY).time()))
+        if let Some(engine) = self.engine()
+            && let Err(error) = engine.set_scrub_every(config.value(setting::SCRUB_EVERY).time())
         {
             tracing::warn!("scrub-every has no effect: {error}");
         }

@@ -243,11 +243,18 @@ impl Saves {
         drop(progress);
         let backend = self.backend.clone();
         let freeze = |backend: &Backend| backend.databases().freeze(HostEnv.wall().millis());
-        let early =
-            (freezes && backend.has_one_group()).then(|| Some((changes(&backend), freeze(&backend).ok()?))).flatten();
+        let mut early = None;
+        if freezes && backend.has_one_group() {
+            let changes = changes(&backend);
+            // After an error the data is frozen again below, which reports it.
+            early = freeze(&backend).ok().map(|data| (changes, data));
+        }
+
         Ok(move || {
-            let (changes, early) =
-                early.map_or_else(|| (changes(&backend), None), |(changes, data)| (changes, Some(data)));
+            let (changes, early) = match early {
+                Some((changes, data)) => (changes, Some(data)),
+                None => (changes(&backend), None),
+            };
             let own =
                 move || Ok(View { snapshots: vec![early.map_or_else(|| freeze(&backend), Ok)?], remote: Vec::new() });
             Ok((changes, if let Some(take_view) = take_view { take_view(Box::new(own))? } else { own()? }))
@@ -264,10 +271,15 @@ impl Saves {
         let saves = self.clone();
         let path = self.settings.get().dump_path();
         self.progress.lock().is_in_background = true;
-        HostEnv.spawn("aikv-save", move || drop(saves.write(&path, view))).map(drop).map_err(|error| {
+        let write = move || {
+            // Ignore the result: no client waits for it.
+            let _ = saves.write(&path, view);
+        };
+        if let Err(error) = HostEnv.spawn("aikv-save", write) {
             self.progress.lock().began = None;
-            ReplyError::because(format_args!("cannot start a thread: {error}"))
-        })
+            return Err(ReplyError::because(format_args!("cannot start a thread: {error}")));
+        }
+        Ok(())
     }
 
     /// Ends the snapshot that runs in the background, at its next keys. Returns false if there is none.

@@ -55,7 +55,9 @@ impl CommandNames {
     #[inline]
     pub(crate) fn find(&self, args: &mut [&[u8]]) -> Option<&'static Registered> {
         let command = self.get(args[0]);
-        if let Some(command) = command.filter(|_| !self.renamed.is_empty()) {
+        if let Some(command) = command
+            && !self.renamed.is_empty()
+        {
             args[0] = command.name.as_bytes();
         }
         command

@@ -74,7 +74,11 @@ impl CommandSet {
 
     /// Applies a rule such as `select|0`.
     fn permit_first_argument(&mut self, table: &CommandTable, rule: &str, permit: bool) -> Result<(), RuleError> {
-        let (name, first) = rule.rsplit_once('|').filter(|_| permit).ok_or(RuleError::Unknown)?;
+        if !permit {
+            return Err(RuleError::Unknown);
+        }
+
+        let (name, first) = rule.rsplit_once('|').ok_or(RuleError::Unknown)?;
         let command = table.find(name.as_bytes()).ok_or(RuleError::Unknown)?;
         if name.contains('|') {
             return Err(RuleError::FirstArgumentOfSubcommand);

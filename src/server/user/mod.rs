@@ -25,6 +25,12 @@ pub(super) type Hash = [u8; 32];
 /// The user of clients that have not logged in as another one.
 pub(crate) const DEFAULT: &[u8] = b"default";
 
+/// Returns whether a name or a pattern has white space or a NUL, which would break its line in an ACL file.
+fn has_separator(word: &[u8]) -> bool {
+    const VERTICAL_TAB: u8 = 0x0b;
+    word.iter().any(|byte| byte.is_ascii_whitespace() || matches!(*byte, b'\0' | VERTICAL_TAB))
+}
+
 /// A user with its rights. It is replaced as a whole when its rules change.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct User {

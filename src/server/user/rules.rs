@@ -142,8 +142,12 @@ fn parse_hash(digits: &[u8]) -> Result<Hash, RuleError> {
         _ => None,
     };
     let (pairs, odd) = digits.as_chunks::<2>();
+    if !odd.is_empty() {
+        return Err(RuleError::NotAHash);
+    }
+
     let bytes: Option<Vec<u8>> = pairs.iter().map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect();
-    let hash = bytes.filter(|_| odd.is_empty()).and_then(|bytes| Hash::try_from(bytes).ok());
+    let hash = bytes.and_then(|bytes| Hash::try_from(bytes).ok());
     hash.ok_or(RuleError::NotAHash)
 }
 

@@ -171,7 +171,7 @@ impl Selector {
 
 /// Creates a pattern. It has no blanks, because files separate rules by them.
 fn checked(pattern: &[u8]) -> Result<Pattern, RuleError> {
-    if pattern.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 11)) {
+    if super::has_separator(pattern) {
         return Err(RuleError::Syntax);
     }
     Ok(Pattern::new(pattern))

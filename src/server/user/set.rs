@@ -32,7 +32,7 @@ pub(crate) fn admin_hashes(commands: &CommandTable, users: &UserSet) -> Option<V
 
 /// Returns true if a name has no blank and no NUL, which separate names in files.
 pub(crate) fn is_name(name: &[u8]) -> bool {
-    !name.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 11))
+    !super::has_separator(name)
 }
 
 /// Adds a user from its name and rules.

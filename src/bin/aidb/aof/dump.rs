@@ -178,7 +178,8 @@ impl Dump<'_> {
     }
 
     fn records(&self, output: &mut Output, offset: u64, frame: &FrameHeader, stored: &mut [u8]) -> Result<(), String> {
-        if let Some(key) = self.key.as_ref().filter(|_| frame.tagged)
+        if frame.tagged
+            && let Some(key) = &self.key
             && !key.open_frame(frame, self.lsn(offset), stored)
         {
             return output.line(&format!("\t{}", Fault::Authentication));

@@ -69,7 +69,7 @@ pub(super) fn number_of(key: &[u8], key_bytes: u32) -> Option<u64> {
         return None;
     }
     key.iter().try_fold(0u64, |number, &byte| {
-        let digit = byte.is_ascii_digit().then(|| u64::from(byte - b'0'))?;
+        let digit = u64::from(char::from(byte).to_digit(10)?);
         number.checked_mul(10)?.checked_add(digit)
     })
 }

@@ -163,8 +163,10 @@ impl<'a> Bench<'a> {
             let threads: Vec<_> = parts
                 .map(|(thread, range)| scope.spawn(move || stopping(job, job.work(workload, thread as u32, range))))
                 .collect();
-            let beside =
-                (workload == Workload::ReadWhileWriting).then(|| scope.spawn(|| stopping(job, job.write_beside())));
+            let mut beside = None;
+            if workload == Workload::ReadWhileWriting {
+                beside = Some(scope.spawn(|| stopping(job, job.write_beside())));
+            }
             while !bar.is_hidden() && threads.iter().any(|thread| !thread.is_finished()) {
                 bar.set_position(job.progress.done());
                 std::thread::sleep(POLL_TIME);

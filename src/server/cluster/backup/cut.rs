@@ -115,18 +115,25 @@ impl Cluster {
     pub(crate) async fn answer_step(&self, request: &[u8]) -> Option<Outcome> {
         let (step, id) = request.split_first()?;
         let (sender, marked) = oneshot::channel();
-        self.take_step(*step, id, move |groups| _ = sender.send(groups)).then_some(())?;
+        let report = move |groups| {
+            // Ignore the result: the wait below may have timed out.
+            let _ = sender.send(groups);
+        };
+        if !self.take_step(*step, id, report) {
+            return None;
+        }
         let groups = timeout(MARK_TIME, marked).await.ok().and_then(Result::ok).unwrap_or_default();
         Some(Outcome::Done(encode_groups(&groups).into()))
     }
 
     /// Handles a question of a released version, or its answer. Returns false if it is not understood.
     pub(crate) fn handle_question(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
-        let (Some((number, what, data)), links) = (decode_ask(body), self.links.clone()) else { return false };
+        let Some((number, what, data)) = decode_ask(body) else { return false };
         if kind == FrameKind::Told && what == DONE {
             self.marks.note(number, from, decode_groups(data));
             return true;
         }
+        let links = self.links.clone();
         let answer = move |groups: Vec<usize>| {
             links.ask(from, FrameKind::Told, encode_ask(number, DONE, &encode_groups(&groups)))
         };

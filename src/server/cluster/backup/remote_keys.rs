@@ -123,7 +123,12 @@ fn encode(
     let KeySummary { keys, expires, expires_fields } = KeySummary::of(&snapshots)?;
     send(KeysReply::Summary(keys, expires, expires_fields))?;
     let send_part = send.clone();
-    let send_bytes = move |bytes: &[u8]| bytes.chunks(PART_BYTES).try_for_each(|part| send_part(KeysReply::Part(part)));
+    let send_bytes = move |bytes: &[u8]| -> Result<()> {
+        for part in bytes.chunks(PART_BYTES) {
+            send_part(KeysReply::Part(part))?;
+        }
+        Ok(())
+    };
     let (last, keys) = encode_keys::<HostEnv>(&snapshots, options, Box::new(send_bytes.clone()))?;
     send_bytes(&last)?;
     send(KeysReply::End(keys))

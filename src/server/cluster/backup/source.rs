@@ -65,7 +65,7 @@ impl Cluster {
     /// There is no cut, or the users and functions of this node may be out of date.
     pub(crate) fn view_for_backup(self: &Arc<Self>) -> Result<(View, UserSet), ServerError> {
         self.check_cuts().map_err(|error| error.reason())?;
-        let known = (self.lease_state() == LeaseState::Held).then(|| self.known_metadata()).flatten();
+        let known = if self.lease_state() == LeaseState::Held { self.known_metadata() } else { None };
         // Behind a broken link, the replica of the meta group is older than the metadata in force.
         let applied = stored::read(&*self.node.store(self.meta_group()).applied_data())?;
         let known = known.filter(|known| applied.is_some_and(|applied| applied.libraries >= known.libraries));

@@ -104,7 +104,9 @@ impl BootstrapListener {
                 Ok(accepted) = self.listener.accept() => {
                     let from = accepted.1.ip();
                     answer_request(&applicant, config, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
-                        reason(&error).into_iter().for_each(|why| tracing::warn!("refused a connection from {from}: {why}"));
+                        if let Some(why) = reason(&error) {
+                            tracing::warn!("refused a connection from {from}: {why}");
+                        }
                         Next::Stay
                     })
                 }

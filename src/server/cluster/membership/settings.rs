@@ -189,7 +189,9 @@ impl NodeSettings for Config {
         let is_better = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
         // A connection within this machine comes from 127.0.0.1, wherever the server listens.
         let is_deaf = reached.is_loopback() && bound_ips(self).all(|ip| ip != reached && !ip.is_unspecified());
-        let bound = bound_ips(self).find(is_better).or(bound_ips(self).next().filter(|_| is_deaf));
+        let better = bound_ips(self).find(is_better);
+        let first = bound_ips(self).next();
+        let bound = if is_deaf { better.or(first) } else { better };
         let host = announced.into_iter().chain(bound.map(|ip| ip.to_string())).find(|host| !host.is_empty());
         let port = |settings: [Setting<u16>; 2], default: u64| {
             settings.into_iter().map(|setting| self.value(setting).into()).find(|port| *port != 0).unwrap_or(default)

@@ -125,7 +125,10 @@ impl Cluster {
         let parts = if kind == RequestKind::Together { decode_together(data) } else { Some(vec![(kind, data)]) };
         let parts = parts.ok_or_else(Unchanged::not_understood)?;
         let changed = self.change_metadata(Some(asked), |metadata, writes| {
-            parts.into_iter().try_for_each(|(kind, data)| share(metadata, writes, kind, data))
+            for (kind, data) in parts {
+                share(metadata, writes, kind, data)?;
+            }
+            Ok(())
         });
         // Also without a change: it may repeat one that is not acknowledged yet.
         let Changed { metadata, lead, .. } = changed.await?;

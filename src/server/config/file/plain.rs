@@ -69,8 +69,10 @@ fn from_utf16(bytes: &[u8], low_and_high: fn([u8; 2]) -> (u8, u8)) -> Result<Vec
         .map(|pair| low_and_high(*pair))
         .map(|(low, high)| u16::from(low) | (u16::from(high) << 8))
         .collect();
-    let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
-    text.map(String::into_bytes).ok_or_else(|| "this begins as UTF-16 text and is damaged: save it as UTF-8".into())
+    match String::from_utf16(&units) {
+        Ok(text) if odd.is_empty() => Ok(text.into_bytes()),
+        _ => Err("this begins as UTF-16 text and is damaged: save it as UTF-8".into()),
+    }
 }
 
 /// Replaces each CR without a following LF by LF.
@@ -122,7 +124,9 @@ fn odd_end(line: &[u8]) -> Option<&'static str> {
             _ => {}
         }
         is_escaped = quote == Some('"') && character == '\\' && !is_escaped;
-        recent = recent.filter(|_| !character.is_ascii_graphic());
+        if character.is_ascii_graphic() {
+            recent = None;
+        }
     }
     None
 }

@@ -208,7 +208,8 @@ pub(super) fn rewritten<E: Env>(
     config: &Config,
 ) -> Result<Vec<u8>, ServerError> {
     let before = settings(env, commands, old, name)?;
-    let (mut new, mut written) = (Vec::with_capacity(old.len()), BTreeSet::new());
+    let mut new = Vec::with_capacity(old.len());
+    let mut written = BTreeSet::new();
     let mut has_includes = false;
     let has_other_users = before.own_users() != config.sources.users;
     for line in old.split_inclusive(|byte| *byte == b'\n') {

@@ -327,7 +327,9 @@ where
 
 /// Writes the bytes in `buffer`, and empties it.
 async fn pass(buffer: &mut Vec<u8>, to: &mut (impl AsyncWrite + Unpin)) -> std::io::Result<()> {
-    planted!(HostEnv, "cluster_short_write_dropped" => _ = to.write(&buffer.split_off(0)).await?);
+    planted!(HostEnv, "cluster_short_write_dropped" => {
+        let _written = to.write(&buffer.split_off(0)).await?;
+    });
     to.write_all(buffer).await?;
     buffer.clear();
     to.flush().await

@@ -217,7 +217,9 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         self.send_snapshot(request, snapshot, id, position, reader.as_ref()).await?;
         HostEnv.reached("server.copy_sent");
         planted!(HostEnv, "server_wait_counts_loading" => {
-            reader.iter().for_each(|reader| self.replication.replicas.note_online(self.link, reader));
+            if let Some(reader) = &reader {
+                self.replication.replicas.note_online(self.link, reader);
+            }
             self.link.acked.store(position.offset, Ordering::Relaxed);
         });
         if reader.is_some() && self.options.takes_eof {

@@ -266,11 +266,11 @@ impl Applier {
 
     /// Ends the link if a library of the master is stored, but cannot be loaded. Only a later copy can bring a better one.
     fn check_libraries(&self) -> Result<(), ServerError> {
-        let Some(failure) =
-            self.replication.backend.scripts.load_failure().filter(|_| self.replication.backend.has_one_group())
-        else {
+        let backend = &self.replication.backend;
+        let Some(failure) = backend.scripts.load_failure() else { return Ok(()) };
+        if !backend.has_one_group() {
             return Ok(());
-        };
+        }
         self.status.wants_copy.store(true, Ordering::Relaxed);
         self.status.has_refused_copy.store(true, Ordering::Relaxed);
         Err(failure!("{failure}; change or delete it at the master"))

@@ -169,10 +169,12 @@ impl Link<'_> {
         }
 
         let repairs = self.replication.repair.wants_copy.load(Ordering::Relaxed);
-        let known = if repairs { None } else { replica::common_state(&mut targets)? };
+        let mut known = if repairs { None } else { replica::common_state(&mut targets)? };
         self.status.keep(&targets);
-        let known = known.filter(|_| !self.status.wants_copy.load(Ordering::Relaxed));
-        for (position, _) in &known {
+        if self.status.wants_copy.load(Ordering::Relaxed) {
+            known = None;
+        }
+        if let Some((position, _)) = &known {
             self.status.set_offsets(position.offset, position.offset);
         }
 
@@ -237,7 +239,11 @@ impl Link<'_> {
         let status = self.status.clone();
         let runtime = Host::current();
         let applier = Applier { replication, status, spool: spool.clone(), runtime };
-        let run = move || drop(ended.send(applier.run(&members, copy, condition)));
+        let run = move || {
+            let outcome = applier.run(&members, copy, condition);
+            // Ignore the result: the link may have ended first.
+            let _ = ended.send(outcome);
+        };
         self.replication.env.spawn("aikv-replica", run).map_err(|error| failure!("cannot start a thread: {error}"))?;
         let mut transfer = Transfer {
             replication: self.replication,

@@ -69,7 +69,7 @@ impl ReplicaRepair {
 impl Replication {
     /// Returns the engine, unless a cluster repairs that.
     pub(super) fn own_engine(&self) -> Option<&Engine<HostEnv>> {
-        self.backend.engine().filter(|_| self.cluster.is_none())
+        if self.cluster.is_some() { None } else { self.backend.engine() }
     }
 
     pub(super) fn damaged_tables(&self) -> Vec<u64> {
@@ -118,7 +118,10 @@ impl Replication {
 
     /// Returns whether a copy is due, and plans the one after it.
     fn begins_attempt(&self) -> bool {
-        let link = self.replica.role().map(|(_, link, _)| link).filter(|_| self.is_damaged());
+        let link = match self.replica.role() {
+            Some((_, link, _)) if self.is_damaged() => Some(link),
+            _ => None,
+        };
         let Attempts { history, next, replaced, .. } = &mut *self.repair.state.lock();
         if link.is_none() || replaced.is_some() {
             *next = None;
@@ -153,10 +156,16 @@ impl Replication {
     /// Deletes the files that were set aside, and `tables`, which are older than the present databases.
     pub(super) fn drop_damage(&self, tables: Vec<u64>) -> Result<()> {
         let aside = self.backend.aside.lock().clone();
-        let Some(engine) = self.own_engine().filter(|_| !tables.is_empty() || aside.is_some()) else { return Ok(()) };
+        let Some(engine) = self.own_engine() else { return Ok(()) };
+        if tables.is_empty() && aside.is_none() {
+            return Ok(());
+        }
+
         self.backend.databases().rewrite_id_bound()?;
         let seq = engine.flush_copy()?;
-        aside.map_or(Ok(()), |aside| aside.remove())?;
+        if let Some(aside) = aside {
+            aside.remove()?;
+        }
         *self.backend.aside.lock() = None;
         self.repair.state.lock().replaced = Some((tables, seq));
         self.drop_replaced()

@@ -179,10 +179,12 @@ impl State {
     /// Appends bytes to the last file, or to a new one if the memory is used up. Returns false if they have to stay in memory.
     fn write(&mut self, bytes: &[u8]) -> io::Result<bool> {
         let has_file = matches!(self.chunks.back(), Some(Chunk::File(file)) if file.end < file.bytes_max);
-        let Some(path) = self.path.as_ref().filter(|_| has_file || self.memory_bytes >= MEMORY_BYTES_MAX) else {
+        let Some(path) = &self.path else { return Ok(false) };
+        if !has_file && self.memory_bytes < MEMORY_BYTES_MAX {
             return Ok(false);
-        };
-        if let Some(Chunk::File(file)) = self.chunks.back_mut().filter(|_| has_file) {
+        }
+
+        if has_file && let Some(Chunk::File(file)) = self.chunks.back_mut() {
             file.file.write_at(bytes, file.end)?;
             file.end += bytes.len() as u64;
         } else {

@@ -117,7 +117,7 @@ impl ReplicaState {
         if following.term == term {
             following.was_up = following.was_linked();
             following.links = links;
-            following.partial_since = Some(following.partial_since.unwrap_or(now)).filter(|_| !are_all);
+            following.partial_since = if are_all { None } else { following.partial_since.or(Some(now)) };
         }
     }
 
@@ -306,7 +306,11 @@ impl Replication {
         let id = ReplicationId::random(|| self.env.rand_u64());
 
         // A master needs a log that takes writes. A copy may still arrive until the term ends.
-        let await_log = || master.is_none().then(|| self.backend.appending().await_copy());
+        let await_log = || {
+            if master.is_none() {
+                self.backend.appending().await_copy();
+            }
+        };
         await_log();
         let term = databases.follow(master.clone(), id).map_err(|error| Failure::Store(error).text().into_owned())?;
         await_log();
@@ -331,8 +335,9 @@ impl Replication {
         let config = self.config();
         let history = self.backend.databases().stream_history()?;
         let is_known = history.is_some();
-        let known = history.and_then(|history| history.master);
-        let master = config.value(setting::REPLICAOF).or(known.filter(|_| config.sources.origin.is_none()));
+        let has_config_file = config.sources.origin.is_some();
+        let stored_master = if has_config_file { None } else { history.and_then(|history| history.master) };
+        let master = config.value(setting::REPLICAOF).or(stored_master);
 
         if master.is_some() || is_known {
             let id = ReplicationId::random(|| self.env.rand_u64());

@@ -265,7 +265,11 @@ fn number(word: &[u8]) -> Option<(f64, bool)> {
         let value = u64::from_str_radix(hex, 16).ok()? as f64;
         return Some((if digits.len() < text.len() { -value } else { value }, false));
     }
-    let value: f64 = text.parse().ok().filter(|_| !text.starts_with('+'))?;
+    if text.starts_with('+') {
+        return None;
+    }
+
+    let value: f64 = text.parse().ok()?;
     let leads = digits.len() > 1 && digits.starts_with('0') && digits.as_bytes()[1].is_ascii_digit();
     Some((value, digits.starts_with(|first: char| first.is_ascii_digit()) && !leads))
 }

@@ -54,7 +54,8 @@ impl Nodes {
         let start = |port: u16| {
             let mut config = Config::default();
             let own = dir.path().join(port.to_string());
-            let (port, node_port) = (port.to_string(), (port + 2).to_string());
+            let node_port = (port + 2).to_string();
+            let port = port.to_string();
             let names =
                 ["dir", "port", "cluster-sentinel-port", "cluster-nodes", "cluster-groups", "notify-keyspace-events"];
             let values = [own.to_str().unwrap(), &port, &node_port, &list, "1", "KA"];
@@ -106,7 +107,8 @@ impl Client {
     /// Sends requests, and returns the lines up to the one that ends with `last`, or up to the end of the connection.
     fn ask(&mut self, requests: &str, last: &str) -> String {
         // Ignore the results: the connection may have ended, which the lines show.
-        let (_, mut lines) = (write!(self.0.get_mut(), "{requests}\r\n"), String::new());
+        let _ = write!(self.0.get_mut(), "{requests}\r\n");
+        let mut lines = String::new();
         while self.0.read_line(&mut lines).is_ok_and(|count| count > 0) && !lines.trim_end().ends_with(last) {}
         lines
     }
