@@ -20,8 +20,9 @@ use crate::server::cluster::Cluster;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
-use crate::server::storage::backend::{Backend, keys};
+use crate::server::storage::backend::Backend;
 use crate::server::storage::loading::Loading;
+use crate::server::storage::opening::keys;
 use crate::server::table::CommandTable;
 use crate::server::user::DEFAULT;
 

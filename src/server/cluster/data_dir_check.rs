@@ -16,7 +16,7 @@ use crate::repository::INCOMPLETE;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
-use crate::server::storage::backend::engine_options;
+use crate::server::storage::opening::engine_options;
 
 fn exists(path: &Path) -> bool {
     let opened = HostEnv.disk().open(path, OpenMode::Read);

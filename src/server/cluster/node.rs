@@ -39,7 +39,7 @@ use crate::server::config::value::Groups;
 use crate::server::config::{AppendFsync, Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{Host, HostEnv, Mutex, Runtime, run_blocking, sleep, timeout};
-use crate::server::storage::backend::engine_options;
+use crate::server::storage::opening::engine_options;
 use crate::server::storage::{Replicated, TakeView};
 use crate::server::user::set::UserSet;
 

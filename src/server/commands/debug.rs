@@ -15,7 +15,7 @@ use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::config::DebugCommand;
 use crate::server::host::run_blocking;
-use crate::server::storage::backend::CommandRun;
+use crate::server::storage::run::CommandRun;
 use crate::server::table::request::Request;
 
 /// The longest pause of `DEBUG SLEEP`.

@@ -12,7 +12,7 @@ use crate::server::Server;
 use crate::server::auth::Principal;
 use crate::server::commands::{COMMANDS, SessionState};
 use crate::server::config::Config;
-use crate::server::storage::backend::CommandRun;
+use crate::server::storage::run::CommandRun;
 use crate::server::table::Dispatch;
 use crate::server::table::request::Request;
 

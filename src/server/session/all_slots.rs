@@ -16,7 +16,7 @@ use crate::command::number::parse_cursor;
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::commands::SessionState;
-use crate::server::storage::backend::CommandRun;
+use crate::server::storage::run::CommandRun;
 use crate::server::table::request::Request;
 
 /// Executes a request in `groups`, in ascending order, and appends one reply. Returns true if data was written.

@@ -34,8 +34,8 @@ use crate::server::cluster::view::LeaseState;
 use crate::server::commands::{SessionState, integer, transaction};
 use crate::server::config::setting;
 use crate::server::host::HostEnv;
-use crate::server::storage::backend::BlockedRequest;
 use crate::server::storage::leadership::{LeadPin, LeaderBinding, LeaderTerm};
+use crate::server::storage::run::BlockedRequest;
 use crate::server::table::request::Request;
 use crate::server::table::{Dispatch, Registered};
 

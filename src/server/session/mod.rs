@@ -52,7 +52,7 @@ use crate::server::commands::{Flow, SessionState, observe, subscribe, transactio
 use crate::server::error::ReplyError;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep_until, timeout, unblock};
 use crate::server::replication::master::sender::{self, SyncRequest};
-use crate::server::storage::backend::BlockedRequest;
+use crate::server::storage::run::BlockedRequest;
 use crate::server::table::request::BATCH_BYTES_MAX;
 use execute::Executor;
 use upkeep::Upkeep;

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use super::backend::keys;
+use super::opening::keys;
 use crate::env::{Disk, Env, read_file, write_file_atomic};
 use crate::log::KeyRing;
 use crate::log::sealed::format::{seal, unseal};

@@ -40,7 +40,7 @@ use crate::server::cluster::{NodeDir, data_dir_check};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
-use crate::server::storage::backend::{engine_options, keys};
+use crate::server::storage::opening::{engine_options, keys};
 use crate::server::table::CommandTable;
 
 /// The directory that is being filled, in that of the server.

@@ -10,7 +10,7 @@ use crate::server::cluster::node::{Cluster, groups_in};
 use crate::server::config::{Config, setting};
 use crate::server::error::ServerError;
 use crate::server::host::HostEnv;
-use crate::server::storage::backend::engine_options;
+use crate::server::storage::opening::engine_options;
 use crate::server::table::CommandTable;
 
 impl Cluster {

@@ -21,7 +21,7 @@ use crate::server::metrics::figures::FigureList;
 use crate::server::metrics::figures::FigureValue::Parts;
 use crate::server::metrics::stats::Counter;
 use crate::server::replication::Replication;
-use crate::server::storage::backend::keys;
+use crate::server::storage::opening::keys;
 
 /// The properties that a replica has told with `REPLCONF`.
 #[derive(Clone, Debug, PartialEq, Eq)]

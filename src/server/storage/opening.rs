@@ -1,0 +1,148 @@
+//! Opens the engine of a server: its options and keys, and the explanation of a failure.
+//!
+//! A replica whose files are damaged sets them aside, and starts with an empty engine. It takes them back at a later start if they can be
+//! read, and no copy has arrived meanwhile.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::budget;
+use crate::base::{Error, ErrorKind, Result};
+use crate::command::format::Zone;
+use crate::command::slot::slots_of;
+use crate::command::{self, Databases, EngineStore};
+use crate::env::{Disk, Env, read_file};
+use crate::lsm::crypt::KeyRing;
+use crate::lsm::second_look::open_patiently;
+use crate::lsm::set_aside::SetAside;
+use crate::lsm::{Engine, Options, WAY_OUT};
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::HostEnv;
+use crate::server::os::system_memory;
+
+/// Reads the encryption keys, if a key file is configured.
+pub(crate) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, ServerError> {
+    if file.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let name = file.display();
+    let text = read_file(env.disk(), file).map_err(|error| failure!("cannot read key-file {name}: {error}"))?;
+    let text = String::from_utf8(text).map_err(|_| failure!("key-file {name} is not text"))?;
+    KeyRing::parse(&text).map(Some).map_err(|error| failure!("key-file {name}: {error}"))
+}
+
+/// Returns the options to open the engine with.
+pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, ServerError> {
+    let allowed = system_memory::allowed_bytes(env);
+    budget::check_allowed(allowed)?;
+    let encryption = keys(env, &config.key_file)?;
+    // Wide pieces of strings go to value files. Records stay in the tables, since scans read them all.
+    let separated_value_bytes_min = Some(command::string::format::WHOLE_BYTES_MAX + 64);
+    let compatible_with = config.value(setting::COMPATIBLE_WITH);
+    Ok(Options {
+        memory_bytes: budget::budget_bytes(config, allowed),
+        memtable_bytes: config.memtable_bytes,
+        block_cache_bytes: config.block_cache_bytes,
+        encryption,
+        separated_value_bytes_min,
+        compatible_with,
+        ..Options::default()
+    })
+}
+
+/// Returns the longest segment of the log for a disk with `free_bytes`. A segment takes its space at once and keeps it until its end, so
+/// it must fit into the slack of the engine's reserve.
+fn segment_bytes_max(free_bytes: u64) -> u64 {
+    const MIB: u64 = 1 << 20;
+    (free_bytes / 16 / MIB).max(1) * MIB
+}
+
+/// Opens the engine of a server outside a cluster, or creates it.
+pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, ServerError> {
+    let dir = &config.data_dir;
+    let mut options = engine_options(&env, config)?;
+    let created = env.disk().create_dir_all(dir);
+    created.map_err(|error| failure!("cannot create the directory {}: {error}", dir.display()))?;
+    if let Ok(free_bytes) = env.disk().free_space(dir) {
+        options.wal_segment_bytes = options.wal_segment_bytes.min(segment_bytes_max(free_bytes));
+    }
+
+    let aside = SetAside::of(HostEnv, dir, &options);
+    let open = || Engine::open_in(HostEnv, dir, options.clone());
+    let opened = aside.finish_return().and_then(|()| match config.value(setting::REPLICAOF) {
+        Some(_) => open_replica(&aside, config.databases, open),
+        None => open_patiently(&env, || false, open),
+    });
+    let opened = opened.and_then(|engine| match sound_engine_aside(&engine, &aside, &options) {
+        Some(number) => take_back(engine, &aside, number).and_then(|()| open_replica(&aside, config.databases, open)),
+        None => Ok(engine),
+    });
+    opened.and_then(|engine| engine.watch_damage().map(|()| engine)).map_err(|error| unopened(config, &error))
+}
+
+/// Returns the number of the engine that a replica has set aside, if that opens after all and no copy has filled the `present` one.
+fn sound_engine_aside(present: &Engine<HostEnv>, aside: &SetAside<HostEnv>, options: &Options) -> Option<u64> {
+    let engines = aside.engines().ok()?;
+    let records = || [Zone::Record as u8]..[Zone::Record as u8 + 1];
+    if engines.is_empty() || present.range(records()).next().is_some() {
+        return None;
+    }
+    engines.into_iter().find(|number| {
+        let (dir, options) = aside.locate(*number, options);
+        let Ok(former) = Engine::open_read_only_in(HostEnv, dir, options) else { return false };
+        former.range(..[Zone::Record as u8]).all(|entry| entry.is_ok()) && former.range(records()).next().is_some()
+    })
+}
+
+fn take_back(present: Engine<HostEnv>, aside: &SetAside<HostEnv>, number: u64) -> Result<()> {
+    present.close()?;
+    drop(present);
+    tracing::warn!("the files in {} can be read: this server takes them back", aside.path().display());
+    aside.bring_back(number)
+}
+
+/// Opens the engine of a replica. If damage would keep the server from starting, an empty engine takes its place.
+fn open_replica(
+    aside: &SetAside<HostEnv>,
+    databases: usize,
+    open: impl Fn() -> Result<Engine<HostEnv>>,
+) -> Result<Engine<HostEnv>> {
+    let checked = || {
+        let engine = open()?;
+        for entry in engine.range(..[Zone::Record as u8]) {
+            entry?;
+        }
+        let store = Arc::new(EngineStore::new(engine.clone()));
+        Databases::<HostEnv>::open_part(store, databases, Arc::default(), slots_of(0, 1))?.stream_history()?;
+        Ok(engine)
+    };
+
+    match open_patiently(&HostEnv, || false, checked) {
+        Err(error) if error.damaged_file().is_some() => {
+            tracing::error!(
+                "{error}; to repair that, this replica moves its files to {} and copies its master",
+                aside.path().display()
+            );
+            aside.move_engine()?;
+            HostEnv.reached("server.engine_set_aside");
+            open()
+        }
+        opened => opened,
+    }
+}
+
+/// Explains why the data cannot be opened, and how to solve that.
+pub(super) fn unopened(config: &Config, error: &Error) -> ServerError {
+    let dir = config.data_dir.display();
+    match error.kind() {
+        ErrorKind::Locked => failure!("{dir} is in use by another process: stop it, or choose another --dir"),
+        ErrorKind::Key => {
+            failure!("cannot open the data in {dir}: {error}; key-file names the file with the keys")
+        }
+        _ if error.damaged_file().is_some() && !error.to_string().contains("aidb repair") => {
+            failure!("cannot open the data in {dir}: {error}; {WAY_OUT}")
+        }
+        _ => failure!("cannot open the data in {dir}: {error}"),
+    }
+}

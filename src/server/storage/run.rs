@@ -1,0 +1,340 @@
+//! [`CommandRun`]: consecutive data commands of one session, which run as one batch, and the report on them.
+//!
+//! The [`Backend`](super::backend::Backend) takes the locks of a run, and commits its batch. This file executes the requests in between,
+//! and blocks the client of a request that finds nothing.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::leadership::{LeadPin, LeaderBinding};
+use super::turn::{LockedOut, Turn};
+use crate::command::db::{self, BlockedClient, Called, EmptyReply, Executed, KeyLocks, Rights};
+use crate::command::registry::{REACHES, Spec, WHOLE, WRITE};
+use crate::command::{self, Batch, Context, Databases, Plan};
+use crate::env::Env;
+use crate::planted;
+use crate::resp::{Encoder, Protocol};
+use crate::server::auth::{Access, Principal};
+use crate::server::clients::tracking::Tracking;
+use crate::server::clients::{Client, call};
+use crate::server::host::{HostEnv, Mutex};
+use crate::server::table::Dispatch;
+use crate::server::table::request::{BATCH_BYTES_MAX, Request};
+
+/// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
+const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
+
+/// The figures of one executed request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Expense {
+    /// The execution time, without locks and storage.
+    pub(crate) time: Duration,
+    pub(crate) reply_bytes: usize,
+}
+
+/// Consecutive data commands that are executed as one batch.
+pub(crate) struct CommandRun<'a> {
+    /// The commands, all known and with a valid number of arguments.
+    pub(crate) requests: &'a [Request],
+    /// The flat list of arguments, of which each request has a range.
+    pub(crate) args: &'a [&'a [u8]],
+    /// The group that serves their slots.
+    pub(crate) group: usize,
+    /// The selected database.
+    pub(crate) db: usize,
+    /// The seed of their random choices.
+    pub(crate) context: Context,
+    /// Returns the microseconds since 1970. It is called under the locks.
+    pub(crate) clock: &'a dyn Fn() -> u64,
+    /// Collects the positions of replies to writes, if the caller needs them.
+    pub(crate) writes: Option<&'a mut Vec<Range<usize>>>,
+    /// Collects the expense of each request.
+    pub(crate) expenses: &'a mut Vec<Expense>,
+    /// Whether a blocking command may block the client.
+    pub(crate) may_wait: bool,
+    /// The wait of the session for locked keys. Without one, the thread blocks.
+    pub(crate) turn: Option<&'a mut Turn>,
+    /// Whether to lock all keys.
+    pub(crate) locks_all: bool,
+    /// The client's identifier.
+    pub(crate) client: u64,
+    /// The client whose messages go in front of the replies, if they arrived before the data was read.
+    pub(crate) listener: Option<&'a Client>,
+    /// Clients to notify of changed keys.
+    pub(crate) tracking: &'a Arc<Tracking>,
+    /// Announces the changes, under the locks.
+    pub(crate) announce: &'a dyn Fn(&Plan),
+    /// Whether the client tracks the keys that it reads.
+    pub(crate) notes_reads: bool,
+    /// Whether to execute commands although memory is used up, because keys are being evicted.
+    pub(crate) admits_all: bool,
+    /// The client's rights; `None` if the requests come from the server itself or were checked already.
+    pub(crate) principal: Option<&'a Arc<Principal>>,
+}
+
+impl CommandRun<'_> {
+    /// Puts pending messages in front of the replies, so that a client that reads a value has received all earlier invalidations. Returns
+    /// where the replies begin.
+    #[inline]
+    pub(super) fn gather(&self, out: &mut Encoder) -> usize {
+        if let Some(client) = self.listener.filter(|client| client.called(call::MAIL) != 0) {
+            for frame in &client.collect() {
+                out.raw(frame);
+            }
+        }
+        out.len()
+    }
+
+    #[inline]
+    fn read_clock(&self, batch: &mut Batch<'_, HostEnv>, may_reach: bool) {
+        planted!(HostEnv, "server_clock_before_locks" => return);
+        batch.read_clock(may_reach, self.clock);
+    }
+
+    /// Replaces the requests of `plan` by the first `count` of the run.
+    #[inline]
+    pub(super) fn plan(&self, plan: &mut Plan, count: usize) {
+        plan.clear_for_shared_reads();
+        if self.locks_all {
+            plan.add_all();
+        }
+        plan.note_reads(self.notes_reads);
+        for request in &self.requests[..count] {
+            let spec = data_command(request).1;
+            plan.add(spec, &self.args[request.args.clone()]);
+            self.guard(plan, spec);
+        }
+    }
+
+    /// Gives a script the rights that it has to observe.
+    #[inline]
+    fn guard(&self, plan: &mut Plan, spec: &'static Spec) {
+        if let Some(principal) = self.principal
+            && spec.has(REACHES)
+        {
+            if principal.access == Access::Limited {
+                principal.begin_command(spec.name);
+            }
+            plan.guard(principal.clone());
+        }
+    }
+
+    /// Adds the locks of the requests after the first one, up to one whose keys are busy. Returns the number of requests with locks.
+    #[inline]
+    pub(super) fn extend(
+        &self,
+        databases: &Databases<HostEnv>,
+        held: &mut KeyLocks<'_, HostEnv>,
+        plan: &mut Plan,
+    ) -> usize {
+        for (number, request) in self.requests.iter().enumerate().skip(1) {
+            let spec = data_command(request).1;
+            if !databases.try_extend(held, plan, spec, &self.args[request.args.clone()]) {
+                return number;
+            }
+            self.guard(plan, spec);
+        }
+        self.requests.len()
+    }
+
+    /// Executes those of the first `count` requests that fit into `batch`, up to one that needs more locks.
+    #[inline]
+    pub(super) fn execute(
+        &mut self,
+        batch: &mut Batch<'_, HostEnv>,
+        count: usize,
+        report: &mut RunReport,
+        out: &mut Encoder,
+    ) {
+        let mut before = HostEnv.now();
+        let mut clock_read = before;
+        for request in &self.requests[..count] {
+            let start = out.len();
+            let changes = batch.changes();
+            let errors = out.errors();
+            let (command, spec) = data_command(request);
+            let args = &self.args[request.args.clone()];
+
+            // Earlier requests are stored first if that may make room, or if this one reads all keys without their locks.
+            if report.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.ran_write_command()) {
+                break;
+            }
+            if report.requests == 0 || spec.has(REACHES) {
+                self.read_clock(batch, spec.has(REACHES));
+            }
+
+            let outcome = batch.execute(self.db, command, spec, args, out);
+            if outcome == Executed::Unlocked {
+                break;
+            }
+
+            // A slow script may have outlasted its client. It can be dropped until the batch has served other clients.
+            if report.requests == 0 && self.principal.is_some_and(|principal| !principal.client().begin_effects()) {
+                out.truncate(start);
+                report.is_killed = true;
+                break;
+            }
+
+            report.called.extend(batch.take_called().into_iter().map(|called| (report.requests, called)));
+            let now = HostEnv.now();
+            if now.since(clock_read) >= CLOCK_AGE_MAX {
+                self.read_clock(batch, false);
+                clock_read = now;
+            }
+
+            batch.serve(changes);
+            self.expenses.push(Expense { time: now.since(before), reply_bytes: out.len() - start });
+            before = now;
+            if out.errors() > errors {
+                report.failed.push(report.requests);
+            }
+
+            report.requests += 1;
+            if let Executed::Empty(empty) = outcome
+                && self.may_wait
+            {
+                out.truncate(start);
+                report.waiting = Some(block(self, batch, request, out.protocol, empty));
+                break;
+            }
+
+            if let Some(writes) = &mut self.writes
+                && spec.flags & (WRITE | REACHES) != 0
+            {
+                writes.push(start..out.len());
+            }
+
+            if out.len() >= BATCH_BYTES_MAX {
+                break;
+            }
+        }
+    }
+}
+
+/// The figures of a run, for syncs, statistics and monitors.
+#[derive(Default)]
+pub(crate) struct RunReport {
+    /// Where its replies begin in the output.
+    pub(crate) start: usize,
+    /// The number of executed requests. It is less than all when the output grew large. It is 0 if the rights have changed meanwhile.
+    pub(crate) requests: usize,
+    /// Whether none was executed, because a key is locked.
+    pub(crate) is_locked_out: bool,
+    /// Whether none took effect, because the client was killed.
+    pub(super) is_killed: bool,
+    /// Whether the run wrote data.
+    pub(crate) stored: bool,
+    /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not be synced yet.
+    pub(crate) ran_write_command: bool,
+    /// Whether the store refused the writes. All of them are then answered with an error.
+    pub(crate) is_refused: bool,
+    /// Indexes of the requests that were answered with an error.
+    pub(crate) failed: Vec<usize>,
+    /// Commands that its scripts called, each with the index of the request.
+    pub(crate) called: Vec<(usize, Called)>,
+    /// Set if the last request found nothing and blocks its client.
+    pub(crate) waiting: Option<BlockedRequest>,
+}
+
+/// A client that is blocked on a key.
+pub(crate) struct BlockedRequest {
+    pub(super) waiter: Arc<BlockedClient<HostEnv>>,
+    /// The group that serves the key.
+    pub(super) group: usize,
+    /// The leadership under which the client is blocked, in a cluster.
+    pub(crate) binding: Option<LeaderBinding>,
+    /// Keeps that leadership from being transferred before the client has left the key, or has its reply.
+    pub(crate) pin: Option<LeadPin>,
+    /// Receives the reply, or the reason why there is none.
+    pub(crate) reply: oneshot::Receiver<Result<Vec<u8>, String>>,
+    /// The timeout, and the reply when it expires.
+    pub(crate) empty: EmptyReply,
+}
+
+impl BlockedRequest {
+    /// Tells a served `client` of the later changes in its batch. It tracks its keys only from the commit on.
+    pub(crate) fn invalidate_outdated(&self, tracking: &Tracking, client: u64) {
+        planted!(HostEnv, "server_served_read_untracked" => return);
+        for key in self.waiter.outdated_keys() {
+            tracking.invalidate(client, key);
+        }
+    }
+
+    /// Returns the time after which the request has to be repeated, if time alone may give it data.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        self.waiter.retry_after()
+    }
+}
+
+type Reply = Result<Vec<u8>, String>;
+
+/// Creates the channel that delivers a reply to a blocked session. If the client tracks its reads, `reads` are the keys that the reply
+/// reads.
+fn mailbox(run: &CommandRun<'_>, reads: Vec<Vec<u8>>) -> (db::ReplyCallback, oneshot::Receiver<Reply>) {
+    let (sender, reply) = oneshot::channel();
+    let sender = Mutex::new(Some((sender, reads)));
+    let tracking = run.tracking.clone();
+    let id = run.client;
+    let client = run.tracking.client(run.client);
+    let deliver = move |reply| {
+        let Some((sender, reads)) = sender.lock().take() else { return };
+        if let Some(client) = &client {
+            client.reply_given();
+        }
+        tracking.read(id, reads);
+        // The session may have ended meanwhile.
+        let _ = sender.send(reply);
+    };
+    (Box::new(deliver), reply)
+}
+
+/// Blocks the client of a request that found nothing.
+fn block(
+    run: &CommandRun<'_>,
+    batch: &mut Batch<'_, HostEnv>,
+    request: &Request,
+    protocol: Protocol,
+    empty: EmptyReply,
+) -> BlockedRequest {
+    let (deliver, reply) = mailbox(run, batch.take_awaited());
+    let rights = run.principal.map(|principal| principal.clone() as Arc<dyn Rights>);
+    let (command, spec) = data_command(request);
+    let args = &run.args[request.args.clone()];
+    let request = db::Request { db: run.db, run: command, spec, args, protocol, deliver };
+    BlockedRequest {
+        waiter: batch.wait_with_rights(request, empty, rights),
+        group: run.group,
+        binding: None,
+        pin: None,
+        reply,
+        empty,
+    }
+}
+
+/// Reports a run whose first request has not got its locks.
+pub(super) fn locked_out(run: &mut CommandRun<'_>, why: LockedOut, out: &mut Encoder) -> RunReport {
+    let report = RunReport { start: out.len(), ..RunReport::default() };
+    match why {
+        LockedOut::Queued => RunReport { is_locked_out: true, ..report },
+        LockedOut::Busy(text) => {
+            out.error(text);
+            run.expenses.push(Expense::default());
+            RunReport { requests: 1, failed: vec![0], ..report }
+        }
+    }
+}
+
+/// Returns the function of a request in a run, and its specification.
+#[inline]
+pub(super) fn data_command(request: &Request) -> (command::CommandFn, &'static Spec) {
+    match request.command {
+        Some(found) => match found.run {
+            Dispatch::Data(run) => (run, found),
+            Dispatch::Session(_) => unreachable!("{} is the session's", found.name),
+        },
+        None => unreachable!("a run holds known commands"),
+    }
+}
