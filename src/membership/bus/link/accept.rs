@@ -1,0 +1,197 @@
+//! The accepting end of a connection between nodes. It answers the HELLO, and then serves Raft messages, requests or a client.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, ReadHalf, WriteHalf, join, split};
+
+use super::{BEAT, Links, STATUS_BYTES_MAX, VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS, clock_ms};
+use crate::cluster::bus::format::{BODY_BYTES_MAX, FrameKind, PassedClient, Purpose, Start, Status, decode_published};
+use crate::cluster::bus::gossip::format::Gossip;
+use crate::cluster::bus::request::format::Outcome;
+use crate::env::NodeId;
+use crate::membership::bus::frame::{HELLO_TIME, read_frame, read_hello, write_frame};
+use crate::membership::bus::request::{read_request, serve_requests};
+use crate::membership::bus::transport::{Wire, broken};
+use crate::runtime::Platform;
+use crate::runtime::tasks::timeout;
+
+impl<P: Platform> Links<P> {
+    /// Receives the messages of another node until the connection breaks or a message is malformed. `from` has connected to `local`.
+    pub(super) async fn listen_to(
+        self: Arc<Self>,
+        stream: Wire,
+        (from, local): (SocketAddr, Option<SocketAddr>),
+        receive: impl Fn(&[u8]) -> bool,
+    ) {
+        let result = match self.guard.accept(stream, from.ip()).await {
+            Ok(wire) => self.receive(wire, from.ip(), local, receive).await,
+            Err(error) => Err(error),
+        };
+        self.log_refusal(result, format!("refused a connection from {}", from.ip()));
+    }
+
+    async fn receive(
+        &self,
+        wire: Wire,
+        from: IpAddr,
+        local: Option<SocketAddr>,
+        receive: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        let (reader, mut writer) = split(wire);
+        let mut reader = BufReader::with_capacity(64 << 10, reader);
+        let other = read_hello::<P>(&mut reader).await?;
+        let greeting = other.greeting;
+        let is_trusted = self.trusts(&other);
+
+        // This reply tells the connecting node why it is refused.
+        write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
+        let is_too_old = is_trusted && self.unmet_need(greeting.speaks).is_some();
+        let too_old = if is_too_old { self.too_old(self.caller(&other), greeting.speaks) } else { None };
+
+        // A node stops at a farewell, so that of another cluster gets none.
+        let is_member = is_too_old && self.caller(&other) != NodeId(0) && greeting.purpose == Purpose::Raft;
+        let farewell = self.farewell(&other.hello).or(if is_member { too_old.clone() } else { None });
+        if let Some(why) = farewell
+            && greeting.speaks >= VERSION_WITH_REQUESTS
+        {
+            write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
+        }
+
+        writer.flush().await?;
+        if let Some(why) = self.members().program.stranger(other.hello.version) {
+            return Err(broken(why));
+        }
+
+        if greeting.purpose == Purpose::Request
+            && let Some(why) = too_old
+        {
+            read_request::<P>(&mut reader).await?;
+            write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why.clone()).encode()).await?;
+            writer.flush().await?;
+            return Err(broken(why));
+        }
+
+        if greeting.purpose == Purpose::Request
+            && let Some(owner) = self.owner()
+        {
+            return serve_requests::<P>(&owner, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer)
+                .await;
+        }
+
+        if is_trusted {
+            self.check_rival(&other, from)?;
+        }
+        let node = self.check(&other, from)?;
+        if greeting.purpose == Purpose::Client {
+            return self.admit_client(node, reader, writer).await;
+        }
+
+        if let Some(local) = local {
+            // A node that has moved learns its own address this way.
+            let members = self.members();
+            self.relocate(members.own, members.node(members.own).clone().seen_at(local.ip()));
+        }
+
+        self.retry(node);
+        self.wait_for_hellos().await;
+        tokio::select! {
+            // Otherwise no keep-alive would be sent while there is always more to read.
+            biased;
+            end = self.beat(node, &mut writer, greeting.speaks.min(self.own_version())) => end,
+            end = self.hand_over(node, &mut reader, receive) => end,
+        }
+    }
+
+    /// Sends keep-alives, with the state of this node if the other one understands it. Ends when the cluster lets the other node go.
+    async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
+        loop {
+            let changed = self.own_changed.notified();
+            // The next hello of that node gets the reason.
+            self.check_version(node, version)?;
+            if let Some(why) = self.members().farewell(node) {
+                if version >= VERSION_WITH_REQUESTS {
+                    write_frame(writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
+                }
+                return writer.flush().await;
+            }
+
+            if version >= VERSION_WITH_REQUESTS {
+                let (status, gossip) = self.own.lock().clone();
+                let mut body = Status { clock_ms: clock_ms::<P>(), ..status }.encode();
+                if version >= VERSION_WITH_GOSSIP {
+                    let start = Start(self.renewed.load(Ordering::Relaxed));
+                    Gossip { time_ms: self.clocks.agreed_ms(), start, ..gossip }.put(&mut body);
+                    self.own_vitals.lock().put(&mut body);
+                }
+                write_frame(writer, FrameKind::Status, &body).await?;
+            } else {
+                write_frame(writer, FrameKind::Raft, &[]).await?;
+            }
+
+            writer.flush().await?;
+            // Ignore the result: either is a reason to send.
+            let _ = timeout::<P, _>(BEAT, changed).await;
+        }
+    }
+
+    /// Serves a client whose connection `from` passes on, if this node leads.
+    async fn admit_client(
+        &self,
+        from: NodeId,
+        mut reader: BufReader<ReadHalf<Wire>>,
+        mut writer: WriteHalf<Wire>,
+    ) -> io::Result<()> {
+        let mut body = Vec::new();
+        let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
+        let client = PassedClient::decode(&body).filter(|_| kind == FrameKind::Client);
+        let client = client.ok_or_else(|| broken("a client that is not understood"))?;
+        let serve = self.owner().and_then(|owner| owner.admit_client(from, client));
+        write_frame(&mut writer, FrameKind::Client, &[u8::from(serve.is_some())]).await?;
+        writer.flush().await?;
+        if let Some(serve) = serve {
+            serve(Box::new(join(reader, writer)));
+        }
+        Ok(())
+    }
+
+    /// Passes messages of `node` to `receive`, and all others to their receivers.
+    async fn hand_over(
+        &self,
+        node: NodeId,
+        reader: &mut BufReader<impl AsyncRead + Unpin>,
+        receive: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        let mut body = Vec::new();
+        loop {
+            let kind = read_frame::<P>(reader, &mut body, BODY_BYTES_MAX).await?;
+            let is_understood = match kind {
+                _ if !self.may_talk() => false,
+                FrameKind::Hello | FrameKind::Status | FrameKind::Client | FrameKind::Request | FrameKind::Reply => {
+                    false
+                }
+                FrameKind::Raft => receive(&body),
+                FrameKind::Ask | FrameKind::Told => {
+                    self.owner().is_some_and(|owner| owner.receive_question(node, kind, &body))
+                }
+                FrameKind::Published => decode_published(&body).is_some_and(|(channel, message)| {
+                    for owner in &self.owner() {
+                        owner.receive_published(channel, message);
+                    }
+                    true
+                }),
+            };
+            if !is_understood {
+                return Err(broken("a message that is not understood"));
+            }
+
+            if !body.is_empty() {
+                self.received.count(&body);
+            }
+            body.clear();
+            body.shrink_to(1 << 20);
+        }
+    }
+}
