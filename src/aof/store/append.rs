@@ -171,7 +171,7 @@ impl<E: Env> Shared<E> {
     /// Wakes the background thread if the next segment's file should be made, or if the log was idle.
     #[inline]
     fn tell_spare(&self, appended: &Appended) {
-        self.background.stir();
+        self.background.wake_if_dormant();
         if self.log.tell_spare(appended.end) {
             self.background.kick();
         }

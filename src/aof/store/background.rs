@@ -58,7 +58,7 @@ impl<E: Env> Background<E> {
 
     /// Ends the long sleep of an idle log. Called after each append.
     #[inline]
-    pub(super) fn stir(&self) {
+    pub(super) fn wake_if_dormant(&self) {
         if self.is_dormant.load(Ordering::Relaxed) && self.is_dormant.swap(false, Ordering::Relaxed) {
             self.kick();
         }

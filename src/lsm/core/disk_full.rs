@@ -1,8 +1,9 @@
 //! [`SpaceMonitor`]: frees space on a full device, and after many keys were deleted at once.
 //!
 //! A delete in a memtable frees no space, because the data it hides is removed only after a table holds the delete. So the flush thread
-//! regularly checks the memtables, and flushes those that free more space than they need: twice as much while there are writes, so that
-//! values which keep their size do not count. The [reserve](super::room) keeps the engine's own writers from filling the device.
+//! regularly checks the memtables ([`SpaceSearch`]), and flushes those that free more space than they need: twice as much while there are
+//! writes, so that values which keep their size do not count. The [reserve](super::room) keeps the engine's own writers from filling the
+//! device.
 //!
 //! The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
 //!
@@ -22,13 +23,13 @@
 //!
 //! The marks of this file and of `reserve` are not declared, because campaigns rarely fill a device.
 
-use super::commit::Leader;
 use super::compaction::Hidden;
+use super::room::Room;
 use super::state::{Core, State};
+use crate::base::key::SeqNum;
 use crate::base::{ErrorKind, Result};
 use crate::env::{Disk, Env};
 use crate::log::Log;
-use crate::lsm::data::manifest::Manifest;
 use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::data::table::{TableBuilder, TableOptions};
 use crate::lsm::parts::reserve::{LOAN_BYTES, Reserve};
@@ -36,7 +37,7 @@ use crate::lsm::versions::tree::{ImmutableMemtable, TreeState};
 use crate::lsm::versions::version::Version;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Minimum space that a flush must free if it runs only for that and the device is not full.
 const WORTH_BYTES: u64 = 1 << 20;
@@ -58,26 +59,11 @@ pub(in crate::lsm) struct SpaceMonitor<E: Env> {
     pub(in crate::lsm) reserve: Reserve<E>,
     /// A write found no space, and no flush has succeeded since.
     is_full: AtomicBool,
-    /// The newest commit at the last complete check of all memtables.
-    looked: AtomicU64,
-    /// The newest commit at the last check.
-    seen: AtomicU64,
-    /// Number of checks so far.
-    checks: AtomicUsize,
-    /// Number of the next checks that examine no entries.
-    paused_checks: AtomicU64,
 }
 
 impl<E: Env> SpaceMonitor<E> {
     pub(in crate::lsm) fn open(env: &E, dir: &Path) -> SpaceMonitor<E> {
-        SpaceMonitor {
-            reserve: Reserve::open(env, dir),
-            is_full: AtomicBool::new(false),
-            looked: AtomicU64::new(0),
-            seen: AtomicU64::new(0),
-            checks: AtomicUsize::new(0),
-            paused_checks: AtomicU64::new(0),
-        }
+        SpaceMonitor { reserve: Reserve::open(env, dir), is_full: AtomicBool::new(false) }
     }
 
     /// Records whether a write found no space.
@@ -116,123 +102,170 @@ impl<E: Env> SpaceMonitor<E> {
         let last = if self.is_full() { of.immutables.iter().rposition(has_ranges) } else { None };
         last.unwrap_or(0) + 1
     }
-}
-
-impl<E: Env> Core<E> {
-    /// Ensures space for an edit of the MANIFEST, before its table takes the rest of the reserve.
-    fn make_room_in_manifest(&self) -> Result<()> {
-        let mut manifest = self.manifest.lock();
-        let has_room =
-            |manifest: &mut Manifest<E>| if manifest.is_spoilt() { Ok(()) } else { manifest.make_room(EDIT_BYTES) };
-        self.space.with_reserve(|| has_room(&mut manifest))
-    }
 
     /// Creates table `number` at `path`. If the device is full and the table `frees_space`, it overwrites the reserve.
     pub(super) fn create_table(
         &self,
+        core: &Core<E>,
         path: &Path,
         number: u64,
         options: TableOptions,
         frees_space: bool,
     ) -> Result<TableBuilder<E>> {
-        if frees_space && self.space.is_full() {
-            match self.make_room_in_manifest() {
+        if frees_space && self.is_full() {
+            match self.make_room_in_manifest(core) {
                 // The table may leave enough of the reserve.
                 Err(error) if *error.kind() == ErrorKind::NoSpace => {}
                 made => made?,
             }
-            if self.space.reserve.give(path) {
-                return TableBuilder::reuse(&self.env, path, number, options);
+            if self.reserve.give(path) {
+                return TableBuilder::reuse(&core.env, path, number, options);
             }
         }
-        TableBuilder::create(&self.env, path, number, options)
+        TableBuilder::create(&core.env, path, number, options)
+    }
+
+    /// Ensures space for an edit of the MANIFEST, before its table takes the rest of the reserve.
+    fn make_room_in_manifest(&self, core: &Core<E>) -> Result<()> {
+        let mut manifest = core.manifest.lock();
+        self.with_reserve(|| if manifest.is_spoilt() { Ok(()) } else { manifest.make_room(EDIT_BYTES) })
     }
 
     /// Returns true if the memtable of `keyspace` must be flushed even if there are already too many full ones.
     pub(super) fn is_way_out(&self, state: &State<E>, keyspace: u32) -> bool {
-        self.space.is_full() && state.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.has_ranges())
+        self.is_full() && state.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.has_ranges())
     }
 
     /// Returns true if a range delete is the last commit of its memtable. Later values might not fit into the table that frees the device.
-    pub(super) fn switches_after_range_delete(&self, keyspace: u32) -> bool {
-        self.space.is_full() && self.state.lock().trees[&keyspace].immutables.len() < WAITING_MAX
+    pub(super) fn switches_after_range_delete(&self, core: &Core<E>, keyspace: u32) -> bool {
+        self.is_full() && core.state.lock().trees[&keyspace].immutables.len() < WAITING_MAX
     }
+}
 
-    /// Switches memtables that free space once they are in a table. Called by the flush thread, which does not wait for a commit leader but
-    /// tries again later.
-    pub(super) fn flush_for_space(&self) {
-        let visible = self.visible().0;
-        let room = self.room();
-        if self.space.looked.load(Ordering::Relaxed) == visible && !self.space.is_full() && !room.is_tight {
+/// The flush thread's search for memtables that free space once they are in a table.
+#[derive(Default)]
+pub(super) struct SpaceSearch {
+    /// The newest commit at the last complete check of all memtables.
+    examined: SeqNum,
+    /// The newest commit at the last check.
+    seen: SeqNum,
+    /// Number of checks so far.
+    checks: usize,
+    /// Number of the next checks that examine no entries.
+    paused_checks: u64,
+}
+
+/// An active memtable with entries, and the tables below it.
+struct Candidate<E: Env> {
+    keyspace: u32,
+    memtable: AnyMemtable,
+    version: Arc<Version<E>>,
+}
+
+/// One check of all memtables.
+struct SpaceCheck {
+    room: Room,
+    /// There was no commit since the last check.
+    is_idle: bool,
+    /// It examines entries, and not only range tombstones.
+    reads_entries: bool,
+    worth_bytes: u64,
+    /// The keys that it has read in tables.
+    reads: u64,
+}
+
+impl SpaceSearch {
+    /// Switches the memtables that free space. It does not wait for a commit leader, but tries again at the next call.
+    pub(super) fn switch_memtables<E: Env>(&mut self, core: &Core<E>) {
+        let visible = core.visible();
+        let room = core.room();
+        if self.examined == visible && !core.space.is_full() && !room.is_tight {
             return;
         }
 
-        // All entries are examined only once between two writes.
-        let is_idle = self.space.seen.swap(visible, Ordering::Relaxed) == visible;
-        let deleting: Vec<_> = {
-            let state = self.state.lock();
-            let looked_at = state.trees.values().filter(|of| !of.memtable.entries.is_empty());
-            looked_at.map(|of| (of.tree.id, of.memtable.entries.clone(), Arc::clone(&of.version))).collect()
-        };
-        let entries: usize = deleting.iter().map(|(_, memtable, _)| memtable.len()).sum();
-        let check = self.space.checks.fetch_add(1, Ordering::Relaxed);
-        let paused_checks = self.space.paused_checks.load(Ordering::Relaxed);
-        let is_due = if is_idle {
-            self.space.looked.load(Ordering::Relaxed) != visible
-        } else {
-            check.is_multiple_of(1 + entries / ENTRIES_PER_CHECK)
-        };
-        let reads_entries = is_due && paused_checks == 0;
-        let worth_bytes = self.env.limit("lsm.space_worth", WORTH_BYTES);
-        let bytes = deleting.iter().map(|(_, memtable, _)| memtable).filter(|memtable| memtable.has_ranges());
-        let bytes = bytes.map(|memtable| memtable.bytes() as u64).max().filter(|bytes| *bytes >= WORTH_BYTES);
+        let is_idle = self.seen == visible;
+        self.seen = visible;
+        let candidates = candidates(core);
 
-        // Otherwise later writes would take the last space, and join the table that has to fit into the reserve.
-        if bytes.is_some_and(|bytes| self.env.disk().free_space(&self.dir).is_ok_and(|free| free < bytes)) {
-            self.space.is_full.store(true, Ordering::Release);
+        let entries: usize = candidates.iter().map(|candidate| candidate.memtable.len()).sum();
+        let is_due = if is_idle {
+            // All entries are examined only once between two writes.
+            self.examined != visible
+        } else {
+            self.checks.is_multiple_of(1 + entries / ENTRIES_PER_CHECK)
+        };
+        self.checks += 1;
+        let reads_entries = is_due && self.paused_checks == 0;
+        let worth_bytes = core.env.limit("lsm.space_worth", WORTH_BYTES);
+
+        // Count the device as full early. Otherwise later writes would take the last space, and join the table that has to fit into the
+        // reserve.
+        let with_ranges = candidates.iter().filter(|candidate| candidate.memtable.has_ranges());
+        let largest_bytes = with_ranges.map(|candidate| candidate.memtable.bytes() as u64).max().unwrap_or(0);
+        if largest_bytes >= WORTH_BYTES && core.env.disk().free_space(&core.dir).is_ok_and(|free| free < largest_bytes)
+        {
+            core.space.is_full.store(true, Ordering::Release);
         }
 
-        let mut reads = 0;
-        let mut is_worth = |memtable: &AnyMemtable, version: &Version<E>| {
-            if room.wants_flush_of(memtable.bytes() as u64) || memtable.has_ranges() && self.space.is_full() {
-                return true;
+        let mut check = SpaceCheck { room, is_idle, reads_entries, worth_bytes, reads: 0 };
+        let mut worthwhile = Vec::new();
+        for candidate in &candidates {
+            if check.is_worth_flushing(&core.space, candidate) {
+                worthwhile.push(candidate.keyspace);
             }
-            let least = worth_bytes.max(memtable.bytes() as u64);
-            if version.stored_bytes() < least {
-                return false;
+        }
+        let pause = (check.reads / READS_PER_CHECK).min(PAUSED_CHECKS_MAX);
+        self.paused_checks = pause.max(self.paused_checks.saturating_sub(1));
+
+        if !worthwhile.is_empty() {
+            let switched = core.try_run_as_leader(|leader| leader.switch_without_waiting(core, &worthwhile));
+            if switched.is_none() {
+                return;
             }
-
-            let mut hidden = Hidden::under(version, 0);
-            hidden.note_ranges_of(memtable);
-            let under_ranges = hidden.take();
-            if under_ranges >= least || !reads_entries {
-                return under_ranges >= least;
-            }
-
-            hidden.note_entries_of(memtable);
-            reads += hidden.reads;
-            under_ranges + hidden.take() >= if is_idle { least } else { least * GAIN_MIN }
-        };
-        let worth = deleting.iter().filter(|(_, memtable, version)| is_worth(memtable, version));
-        let worth: Vec<u32> = worth.map(|(id, ..)| *id).collect();
-        let pause = (reads / READS_PER_CHECK).min(PAUSED_CHECKS_MAX);
-        self.space.paused_checks.store(pause.max(paused_checks.saturating_sub(1)), Ordering::Relaxed);
-
-        let switched = worth.is_empty() || self.try_run_as_leader(|leader| self.switch_all(leader, &worth)).is_some();
-        if switched && is_idle && reads_entries {
-            self.space.looked.store(visible, Ordering::Relaxed);
+        }
+        if is_idle && reads_entries {
+            self.examined = visible;
         }
     }
+}
 
-    pub(in crate::lsm) fn switch_all(&self, leader: &mut Leader<E>, keyspaces: &[u32]) {
-        let end = self.end_of(leader);
-        for keyspace in keyspaces {
-            let is_filled = leader.trees.get(keyspace).is_some_and(|writing| !writing.memtable.entries.is_empty());
-            let state = self.state.lock();
-            if is_filled && (self.has_room(&state, *keyspace) || self.is_way_out(&state, *keyspace)) {
-                self.env.reached("lsm.flush_for_space");
-                self.put_empty_memtable(leader, end, *keyspace, state);
-            }
+fn candidates<E: Env>(core: &Core<E>) -> Vec<Candidate<E>> {
+    let state = core.state.lock();
+    let filled = state.trees.values().filter(|of| !of.memtable.entries.is_empty());
+    let candidate = |of: &TreeState<E>| Candidate {
+        keyspace: of.tree.id,
+        memtable: of.memtable.entries.clone(),
+        version: Arc::clone(&of.version),
+    };
+    filled.map(candidate).collect()
+}
+
+impl SpaceCheck {
+    /// Returns true if a flush of `candidate` frees enough of the log, or of the tables below it.
+    fn is_worth_flushing<E: Env>(&mut self, space: &SpaceMonitor<E>, candidate: &Candidate<E>) -> bool {
+        let Candidate { memtable, version, .. } = candidate;
+        if self.room.wants_flush_of(memtable.bytes() as u64) || (memtable.has_ranges() && space.is_full()) {
+            return true;
         }
+
+        let freed_bytes_min = self.worth_bytes.max(memtable.bytes() as u64);
+        if version.stored_bytes() < freed_bytes_min {
+            return false;
+        }
+
+        let mut hidden = Hidden::under(version, 0);
+        hidden.note_ranges_of(memtable);
+        let under_ranges = hidden.take();
+        if under_ranges >= freed_bytes_min {
+            return true;
+        }
+        if !self.reads_entries {
+            return false;
+        }
+
+        hidden.note_entries_of(memtable);
+        self.reads += hidden.reads;
+        let gain = if self.is_idle { 1 } else { GAIN_MIN };
+        under_ranges + hidden.take() >= freed_bytes_min * gain
     }
 }

@@ -7,7 +7,7 @@
 //! 3. One edit of the MANIFEST adds both files, the sequence number and the log position. Then readers switch to the new table.
 //! 4. The log before that position is truncated.
 //!
-//! On a full device several memtables of a keyspace are flushed to one table, see `space`.
+//! On a full device several memtables of a keyspace are flushed to one table, see [`disk_full`](super::disk_full).
 //!
 //! A failure up to step 2 changes nothing, and the flush is repeated: at once on request, otherwise with growing pauses.
 
@@ -27,7 +27,6 @@ use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
 use crate::planted;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::sync::Arc;
 
 /// Entries between two checks whether the engine is closing.
@@ -39,12 +38,15 @@ impl<E: Env> Core<E> {
     pub(in crate::lsm) fn flush_and_wait(&self, keyspace: Option<u32>) -> Result<()> {
         self.check_caller()?;
         self.check_running()?;
-        self.run_as_leader(|leader| {
-            let filled =
-                leader.trees.range(meant(keyspace)).filter(|(_, writing)| !writing.memtable.entries.is_empty());
-            let filled: Vec<u32> = filled.map(|(of, _)| *of).collect();
-            filled.into_iter().try_for_each(|of| self.switch_memtable(leader, of))
+
+        self.run_as_leader(|leader| -> Result<()> {
+            let filled: Vec<u32> = leader.memtables.with_entries(meant(keyspace)).collect();
+            for keyspace in filled {
+                leader.switch_memtable(self, keyspace)?;
+            }
+            Ok(())
         })?;
+
         self.chunks.release();
         self.wait_for_flushes(keyspace)
     }
@@ -71,59 +73,71 @@ impl<E: Env> Core<E> {
         }
         Ok(())
     }
+}
 
+/// One flush while it runs.
+pub(super) struct FlushJob<'a, E: Env> {
+    core: &'a Core<E>,
+    tree: &'a Arc<Tree<E>>,
+    /// The memtables, oldest first, and the number of their entries.
+    full: &'a [Arc<ImmutableMemtable>],
+    entries: u64,
+    begun: Mono,
+}
+
+impl<E: Env> FlushJob<'_, E> {
     /// Flushes `full`, the oldest full memtables of `tree`, to one table.
-    pub(super) fn flush_memtables(&self, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>]) -> Result<()> {
+    pub(super) fn run(core: &Core<E>, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>]) -> Result<()> {
         assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
-        let begun = self.env.now();
-        let job = self.events.next_job();
-        let entries = count_entries(full);
-        self.events.tell(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
-        let flushed = self.flush_to_table(tree, full, begun);
-        self.events.tell(|| {
+        let begun = core.env.now();
+        let job = core.events.next_job();
+        let entries: u64 = full.iter().map(|full| full.memtable.len() as u64).sum();
+
+        core.events.tell(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
+        let flushed = FlushJob { core, tree, full, entries, begun }.flush_to_table();
+        core.events.tell(|| {
             let bytes_written = flushed.as_ref().copied().unwrap_or(0);
-            let duration = self.env.now().since(begun);
+            let duration = core.env.now().since(begun);
             Event::FlushEnded { job, bytes_written, duration, error: flushed.as_ref().err().cloned() }
         });
         flushed.map(|_| ())
     }
 
     /// Returns the length of the table, or 0 if the keyspace was dropped meanwhile.
-    fn flush_to_table(&self, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>], begun: Mono) -> Result<u64> {
-        let entries = count_entries(full);
+    fn flush_to_table(&self) -> Result<u64> {
+        let FlushJob { core, tree, full, entries, begun } = *self;
         let end = full.last().expect("a flush is of something").end;
         let _span =
             tracing::debug_span!("flush", keyspace = tree.name, entries, table = tracing::field::Empty).entered();
-        planted!(self.env, "wal_deleted_before_flush_installed" => {
-            self.check_log_result(self.log.sync_to(end.lsn))?;
-            self.check_log_result(self.log.truncate_before(end.lsn))?;
+
+        planted!(core.env, "wal_deleted_before_flush_installed" => {
+            core.check_log_result(core.log.sync_to(end.lsn))?;
+            core.check_log_result(core.log.truncate_before(end.lsn))?;
         });
-        self.check_log_result(self.log.sync_to(end.lsn))?;
+        core.check_log_result(core.log.sync_to(end.lsn))?;
         if full.len() > 1 {
-            self.env.reached("lsm.flush_together");
+            core.env.reached("lsm.flush_together");
         }
 
-        planted!(self.env, "immutable_dropped_before_install" => {
-            let mut state = self.state.lock();
+        planted!(core.env, "immutable_dropped_before_install" => {
+            let mut state = core.state.lock();
             if let Some(changed) = state.trees.get_mut(&tree.id) {
                 changed.immutables.retain(|queued| !full.iter().any(|full| Arc::ptr_eq(queued, full)));
             }
-            self.publish(&mut state, tree.id);
+            core.publish(&mut state, tree.id);
         });
 
-        let number = self.new_file_number();
+        let number = core.new_file_number();
         tracing::Span::current().record("table", number);
-        let mut values = Separator::new(self, tree.options(), Arc::default(), BTreeSet::new());
-        let written = self.write_table(tree, full, number, &mut values);
-        let written = written.and_then(|table| values.finish().and_then(|()| self.sync_dir(false)).map(|()| table));
-        let table = match written {
+        let mut values = Separator::new(core, tree.options(), Arc::default(), BTreeSet::new());
+        let table = match self.write_files(number, &mut values) {
             Ok(table) => table,
             Err(error) => {
-                if !self.options.wal && self.space.is_full() {
+                if !core.options.wal && core.space.is_full() {
                     // The table may have got the reserve. The caller's own log would take that space as soon as it is free.
-                    self.space.reserve.take_back(&table_path(&self.dir, number));
+                    core.space.reserve.take_back(&table_path(&core.dir, number));
                 }
-                self.remove_unused_files(&[values.abandon(), vec![number]].concat());
+                core.remove_unused_files(&[values.abandon(), vec![number]].concat());
                 return Err(error);
             }
         };
@@ -140,68 +154,64 @@ impl<E: Env> Core<E> {
             ingested: None,
         };
 
-        let installed = self.install(change, |_| {
+        let installed = core.install(change, |_| {
             // Count the flush before its waiters continue, because they may read the counters.
-            self.counters.flushes.add(1);
-            self.counters.flush_bytes.add(bytes);
-            self.counters.levels[0].rewritten(bytes, bytes, bytes);
-            self.timings.end(&self.env, Timed::Flush, Some(begun));
+            core.counters.flushes.add(1);
+            core.counters.flush_bytes.add(bytes);
+            core.counters.levels[0].rewritten(bytes, bytes, bytes);
+            core.timings.end(&core.env, Timed::Flush, Some(begun));
         })?;
         if !installed {
             return Ok(0);
         }
 
-        self.env.reached("lsm.flush");
-        self.truncate_log()?;
-        self.space.flushed(&self.log);
-        if self.room().is_tight {
-            self.log.release_space();
+        core.env.reached("lsm.flush");
+        core.truncate_log()?;
+        core.space.flushed(&core.log);
+        if core.room().is_tight {
+            core.log.release_space();
         }
         Ok(bytes)
     }
 
-    fn write_table(
-        &self,
-        tree: &Tree<E>,
-        full: &[Arc<ImmutableMemtable>],
-        number: u64,
-        values: &mut Separator<'_, E>,
-    ) -> Result<Table<E>> {
-        let path = table_path(&self.dir, number);
-        let written = self.fill_table(tree, full, &path, number, values)?;
-        let table = self.open_table(&written)?;
+    /// Writes table `number` and its file of `values`, durably.
+    fn write_files(&self, number: u64, values: &mut Separator<'_, E>) -> Result<Table<E>> {
+        let FlushJob { core, full, .. } = *self;
+        let written = self.write_table(number, values)?;
+        let table = core.open_table(&written)?;
         assert_eq!(*table.info(), written, "a table reads as it was written");
         assert!(full.iter().any(|full| written.seq_max <= full.end.seq), "a memtable holds entries past its end");
+
+        values.finish()?;
+        core.sync_dir(false)?;
         Ok(table)
     }
 
-    fn fill_table(
-        &self,
-        tree: &Tree<E>,
-        full: &[Arc<ImmutableMemtable>],
-        path: &Path,
-        number: u64,
-        values: &mut Separator<'_, E>,
-    ) -> Result<TableInfo> {
+    fn write_table(&self, number: u64, values: &mut Separator<'_, E>) -> Result<TableInfo> {
+        let FlushJob { core, tree, full, entries, .. } = *self;
+        let path = table_path(&core.dir, number);
         let options = table_options(&tree.options(), 0);
-        let readers = self.readers();
+        let readers = core.readers();
         let seqs: Vec<_> = readers.iter().map(|at| at.seq).collect();
+
         let sets: Vec<_> = full.iter().flat_map(|full| full.memtable.ranges()).collect();
         let ranges = RangeTombstones::joined(sets.iter().map(|set| &**set));
         let mut kept = ranges.as_ref().map_or_else(Fragments::default, |set| Fragments::kept(set, &seqs, |_, _| false));
+
         let current = tree.current();
         let below = Below::new(&current.version);
-        let mut rewrite = Rewrite::new(&self.env, readers, ranges, tree.merger(), None, Arc::default())
+        let mut rewrite = Rewrite::new(&core.env, readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
         let mut hidden = Hidden::under(&current.version, 0);
 
         // A few entries may hold back all of the caller's own log.
-        let is_short = || self.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
-        let frees_space = !sets.is_empty() || !self.options.wal && self.space.is_full() && is_short();
-        let mut builder = self.create_table(path, number, options, frees_space)?;
+        let is_short = || core.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
+        let frees_space = !sets.is_empty() || (!core.options.wal && core.space.is_full() && is_short());
+        let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
         builder.set_keyspace(tree.id, &tree.name);
-        builder.warm(&self.cache);
-        self.plan_index_on_top(&mut builder);
+        builder.warm(&core.cache);
+        core.memory.plan_index_on_top(core, &mut builder);
+
         let mut iter = match full {
             [one] => one.memtable.iter(),
             // Newest first.
@@ -214,30 +224,27 @@ impl<E: Env> Core<E> {
         while iter.valid() {
             seen += 1;
             if seen.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
-                self.check_running()?;
-                self.env.yield_point();
+                core.check_running()?;
+                core.env.yield_point();
             }
             let entry = (iter.key(), iter.tag(), iter.value());
             rewrite.add(entry, || false, |entry| add(&mut builder, values, &mut hidden, entry))?;
-            pace.keep(self, iter.key().len() + iter.value().len(), || builder.estimated_bytes() + values.bytes());
+            pace.keep(core, iter.key().len() + iter.value().len(), || builder.estimated_bytes() + values.bytes());
             iter.next()?;
         }
 
         rewrite.finish(|entry| add(&mut builder, values, &mut hidden, entry))?;
-        assert_eq!(seen, count_entries(full), "the flush saw every entry");
+        assert_eq!(seen, entries, "the flush saw every entry");
+
         let (fragments, _) = kept.take_before(None);
         hidden.note_ranges(&fragments);
         builder.set_hidden_bytes(hidden.take());
         builder.add_ranges(fragments);
         if builder.entries() == 0 {
-            self.env.reached("lsm.range_tombstone_alone");
+            core.env.reached("lsm.range_tombstone_alone");
         }
-        self.finish_table(builder)
+        core.finish_table(builder)
     }
-}
-
-fn count_entries(full: &[Arc<ImmutableMemtable>]) -> u64 {
-    full.iter().map(|full| full.memtable.len() as u64).sum()
 }
 
 /// Writes an entry to a table, with its value in the value file if it is large, and records what the entry hides.

@@ -12,7 +12,6 @@ use crate::lsm::parts::file_names::{CURRENT, FileType, manifest_name};
 use crate::lsm::versions::version::Version;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
 
 /// The outcome of [`Engine::validate_integrity`](crate::lsm::Engine::validate_integrity).
 #[derive(Clone, Debug, Default)]
@@ -60,7 +59,11 @@ impl fmt::Display for IntegrityReport {
             0 => write!(f, "sound"),
             count => write!(f, "{count} problems"),
         }?;
-        self.problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
+
+        for problem in &self.problems {
+            write!(f, "\n  {problem}")?;
+        }
+        Ok(())
     }
 }
 
@@ -89,44 +92,48 @@ impl<E: Env> Version<E> {
     }
 }
 
-impl<E: Env> Core<E> {
+/// A full check while it runs.
+pub(in crate::lsm) struct IntegrityCheck<'a, E: Env> {
+    core: &'a Core<E>,
+    report: IntegrityReport,
+}
+
+impl<E: Env> IntegrityCheck<'_, E> {
     /// Checks the directory against the version, the version against its rules, and every block of every table.
-    pub(in crate::lsm) fn check_integrity(&self) -> Result<IntegrityReport> {
-        self.check_open()?;
-        self.purge_obsolete();
-        let mut report = IntegrityReport::default();
-        self.check_directory(&mut report)?;
-        for version in self.versions() {
-            self.check_version(&version, &mut report)?;
+    pub(in crate::lsm) fn run(core: &Core<E>) -> Result<IntegrityReport> {
+        core.check_open()?;
+        core.purge_obsolete();
+
+        let mut check = IntegrityCheck { core, report: IntegrityReport::default() };
+        check.check_directory()?;
+        for version in core.versions() {
+            check.check_version(&version)?;
         }
-        Ok(report)
+        Ok(check.report)
     }
 
-    fn check_version(&self, version: &Version<E>, report: &mut IntegrityReport) -> Result<()> {
-        if let Some((level, a, b)) = version.overlap(&self.env) {
+    fn check_version(&mut self, version: &Version<E>) -> Result<()> {
+        let core = self.core;
+        if let Some((level, a, b)) = version.overlap(&core.env) {
             let what = format_args!("it overlaps with table {b} in level {level}");
             let table = version.tables().find(|(_, table)| table.info().file_no == a);
-            let path = table.map_or(&*self.dir, |(_, table)| table.path());
-            report.problems.push(Error::corruption(path, 0, what));
+            let path = table.map_or(&*core.dir, |(_, table)| table.path());
+            self.report.problems.push(Error::corruption(path, 0, what));
         }
-        version.verify(report, &|| self.check_open())
+        version.verify(&mut self.report, &|| core.check_open())
     }
 
-    /// Returns the tables of every keyspace.
-    pub(in crate::lsm) fn versions(&self) -> Vec<Arc<Version<E>>> {
-        self.state.lock().trees.values().map(|of| Arc::clone(&of.version)).collect()
-    }
-
-    fn check_directory(&self, report: &mut IntegrityReport) -> Result<()> {
+    fn check_directory(&mut self) -> Result<()> {
+        let core = self.core;
         // The lock of the MANIFEST keeps the version unchanged. Tables that are being written or removed are accounted for before and
         // after.
-        let manifest = self.manifest.lock();
+        let manifest = core.manifest.lock();
         // After a failed switch of CURRENT it is unknown which MANIFEST is in force.
-        self.check_running()?;
+        core.check_running()?;
         let mut known = self.known_files();
         let mut paths = Vec::new();
-        for dir in [&self.dir].into_iter().chain(self.options.cold.as_ref().map(|cold| &cold.dir)) {
-            let entries = self.env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
+        for dir in [&core.dir].into_iter().chain(core.options.cold.as_ref().map(|cold| &cold.dir)) {
+            let entries = core.env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
             paths.extend(entries.iter().map(|entry| dir.join(&entry.name)));
         }
 
@@ -143,26 +150,28 @@ impl<E: Env> Core<E> {
                 FileType::Manifest(_) if path != manifest.path() => "a manifest that is not the current one",
                 _ => continue,
             };
-            report.problems.push(Error::corruption(&path, 0, problem));
+            self.report.problems.push(Error::corruption(&path, 0, problem));
         }
 
-        for version in self.versions() {
+        for version in core.versions() {
             let tables = version.tables().map(|(_, table)| table.path());
             let missing = tables.chain(version.values().files().map(|file| file.path()));
             let missing = missing.filter(|path| !listed.contains(*path));
-            report.problems.extend(missing.map(|path| Error::corruption(path, 0, "the file is missing")));
+            self.report.problems.extend(missing.map(|path| Error::corruption(path, 0, "the file is missing")));
         }
 
-        match read_current(&self.env, &self.dir) {
-            Ok(number) if self.dir.join(manifest_name(number)) == manifest.path() => {}
-            Ok(_) => report.problems.push(Error::corruption(&self.dir.join(CURRENT), 0, "it names another manifest")),
-            Err(error) => report.problems.push(error),
+        match read_current(&core.env, &core.dir) {
+            Ok(number) if core.dir.join(manifest_name(number)) == manifest.path() => {}
+            Ok(_) => {
+                self.report.problems.push(Error::corruption(&core.dir.join(CURRENT), 0, "it names another manifest"))
+            }
+            Err(error) => self.report.problems.push(error),
         }
         Ok(())
     }
 
     fn known_files(&self) -> BTreeSet<u64> {
-        let state = self.state.lock();
+        let state = self.core.state.lock();
         let tables = state.trees.values().flat_map(|of| of.version.tables()).map(|(_, table)| table);
         let tables = tables.chain(&state.obsolete).map(|table| table.info().file_no);
         let values = state.trees.values().flat_map(|of| of.version.values().files());

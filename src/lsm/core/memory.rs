@@ -1,4 +1,4 @@
-//! Keeps the memory of an engine within its [`Budget`].
+//! [`MemoryAccount`]: keeps the memory of an engine within its [`Budget`].
 //!
 //! - The commit leader sums up the active memtables from time to time, and switches the largest ones when they exceed their share.
 //! - A switch waits while the full memtables of all keyspaces exceed theirs.
@@ -12,15 +12,13 @@
 //! memtables that iterators hold; the log that an open replays, if it was written under a larger budget; top indexes, at a
 //! four-thousandth of the data; and whole tables while the gate rules partitions out.
 
-use super::commit::Leader;
-use super::compaction::picker::{self, PickerInput};
-use super::compaction::plan::Compaction;
-use super::state::{Core, State};
+use super::state::Core;
 use crate::base::Result;
 use crate::base::release::{Need, Release};
 use crate::env::{Env, EnvCondvar};
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::parts::budget::Budget;
+use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::options::{KeyspaceOptions, Options};
 use crate::lsm::versions::tree::TreeState;
 use crate::planted;
@@ -30,9 +28,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Tables whose index and filter are in partitions.
 const PARTITIONS: Need<'static> = Need { release: Release::V0_2_0, feature: "partitioned-indexes" };
-/// The leader checks memory and disk after so many bytes, or after a smaller part of a small budget.
-const CHECK_BYTES: u64 = 1 << 20;
-const CHECKS_PER_BUDGET: u64 = 128;
 /// The cache grows for partitions in steps of this size.
 const PARTITION_STEP_BYTES: u64 = 1 << 20;
 
@@ -86,19 +81,19 @@ pub(super) fn whole_bytes<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<T
 #[derive(Default)]
 pub(in crate::lsm) struct MemoryAccount {
     /// 0 for none.
-    pub(in crate::lsm) budget_bytes: AtomicU64,
+    budget_bytes: AtomicU64,
     /// The size of the cache for blocks, if the budget allows it.
-    pub(in crate::lsm) wanted_cache_bytes: AtomicU64,
+    wanted_cache_bytes: AtomicU64,
     /// The part of the cache that partitions do not need.
-    pub(in crate::lsm) spare_cache_bytes: AtomicU64,
+    spare_cache_bytes: AtomicU64,
     /// The memory of the owner.
-    pub(in crate::lsm) charged_bytes: AtomicU64,
+    charged_bytes: AtomicU64,
     /// As of the leader's last check, less the memtables that were switched since.
-    pub(super) active_memtable_bytes: AtomicU64,
+    active_memtable_bytes: AtomicU64,
     /// Flushed memtables that readers still hold.
-    pub(super) held_memtable_bytes: AtomicU64,
+    held_memtable_bytes: AtomicU64,
     /// The engine belongs to a cluster that may have nodes of an earlier release.
-    pub(in crate::lsm) has_older_peers: AtomicBool,
+    has_older_peers: AtomicBool,
     /// As of the last change of a tree. The lock is never held during an `Env` operation.
     sizes: Mutex<Sizes>,
 }
@@ -120,13 +115,123 @@ impl MemoryAccount {
     pub(super) fn set_sizes(&self, sizes: Sizes) {
         *self.sizes.lock() = sizes;
     }
+
+    /// Returns the budget of an engine with these `options`.
+    #[inline]
+    fn budget(&self, options: &Options) -> Option<Budget> {
+        match self.budget_bytes.load(Ordering::Relaxed) {
+            0 => None,
+            bytes => Some(Budget::new(bytes, options)),
+        }
+    }
+
+    pub(in crate::lsm) fn set_budget(&self, bytes: Option<usize>) {
+        self.budget_bytes.store(bytes.unwrap_or(0) as u64, Ordering::Relaxed);
+    }
+
+    pub(in crate::lsm) fn set_wanted_cache_bytes(&self, bytes: u64) {
+        self.wanted_cache_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets the memory that the engine's owner takes from the budget.
+    pub(in crate::lsm) fn charge(&self, bytes: u64) {
+        self.charged_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets whether the cluster may have nodes of an earlier release, and returns whether that has changed.
+    pub(in crate::lsm) fn set_has_older_peers(&self, has_older_peers: bool) -> bool {
+        self.has_older_peers.swap(has_older_peers, Ordering::Relaxed) != has_older_peers
+    }
+
+    #[cfg(feature = "command")]
+    pub(in crate::lsm) fn spare_cache_bytes(&self) -> u64 {
+        self.spare_cache_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn active_memtable_bytes(&self) -> u64 {
+        self.active_memtable_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_active_memtable_bytes(&self, bytes: u64) {
+        self.active_memtable_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Records that a memtable of `bytes` is no longer active. Only the leader calls it.
+    pub(super) fn note_switched(&self, bytes: u64) {
+        self.set_active_memtable_bytes(self.active_memtable_bytes().saturating_sub(bytes));
+    }
+
+    pub(super) fn held_memtable_bytes(&self) -> u64 {
+        self.held_memtable_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_held_memtable_bytes(&self, bytes: u64) {
+        self.held_memtable_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Gives `cache` the size that the budget leaves.
+    fn fit_cache(&self, cache: &BlockCache, options: &Options) {
+        let wanted_bytes = self.wanted_cache_bytes.load(Ordering::Relaxed);
+        let partition_bytes = self.sizes().partition_bytes.next_multiple_of(PARTITION_STEP_BYTES);
+        let taken_bytes =
+            cache.pinned_bytes() + self.held_memtable_bytes() + self.charged_bytes.load(Ordering::Relaxed);
+        let allowed_bytes = self.budget(options).map_or(u64::MAX, |budget| budget.cache_bytes(taken_bytes));
+        let capacity_bytes = wanted_bytes.saturating_add(partition_bytes).min(allowed_bytes);
+
+        cache.set_capacity(capacity_bytes);
+        cache.set_holds_all_partitions(partition_bytes <= capacity_bytes / 4 * 3);
+        cache.set_ahead_bytes_max(self.budget(options).map(Budget::ahead_bytes));
+
+        let spare_bytes = capacity_bytes - partition_bytes.min(capacity_bytes / 2);
+        self.spare_cache_bytes.store(spare_bytes.min(wanted_bytes), Ordering::Relaxed);
+    }
+
+    /// Returns the budget, if new tables may have partitions.
+    fn budget_for_partitions<E: Env>(&self, core: &Core<E>) -> Option<Budget> {
+        planted!(core.env, "memory_indexes_stay_whole" => return None);
+        let is_compatible = core.options.compatible_with.is_none_or(|limit| limit >= PARTITIONS.release);
+        // The flush that frees a full disk must not need a new MANIFEST.
+        let may_mark = !self.has_older_peers.load(Ordering::Relaxed) && !core.space.is_full();
+        let is_allowed = is_compatible && (may_mark || core.gate.has_mark_of(PARTITIONS.release));
+        if is_allowed { self.budget(&core.options) } else { None }
+    }
+
+    /// Sets the size at which a new table of level 0 gets partitions.
+    pub(super) fn plan_index_on_top<E: Env>(&self, core: &Core<E>, builder: &mut TableBuilder<E>) {
+        let Some(budget) = self.budget_for_partitions(core) else { return };
+        let share = core.env.limit("lsm.whole_indexes", budget.whole_bytes());
+        builder.partition_above(share.saturating_sub(self.sizes().whole_bytes) as usize);
+    }
+
+    /// Sets the size at which a new table of a lower level gets partitions. Its job replaces whole tables with `replaced_bytes` of memory,
+    /// and has written some with `written_bytes`.
+    pub(in crate::lsm) fn plan_index_below<E: Env>(
+        &self,
+        core: &Core<E>,
+        builder: &mut TableBuilder<E>,
+        replaced_bytes: u64,
+        written_bytes: u64,
+    ) {
+        let Some(budget) = self.budget_for_partitions(core) else { return };
+        let sizes = self.sizes();
+        let share = core.env.limit("lsm.whole_indexes", budget.whole_bytes_below());
+        let left_bytes = (share + replaced_bytes).saturating_sub(sizes.whole_bytes_below + written_bytes);
+
+        // The builder of a whole table holds the hash of each key, which is four times its filter.
+        let bytes_max = if sizes.whole_bytes > budget.whole_bytes() { 0 } else { budget.builder_bytes() / 5 };
+        builder.partition_above(left_bytes.min(bytes_max) as usize);
+    }
+
+    /// Returns true if the whole tables of `sizes` take too much of the budget, and a rewrite would give them partitions.
+    pub(super) fn wants_rewrite<E: Env>(&self, core: &Core<E>, sizes: Sizes) -> bool {
+        self.budget_for_partitions(core).is_some_and(|budget| sizes.whole_bytes > budget.whole_bytes_tolerated())
+    }
 }
 
 impl<E: Env> Core<E> {
     #[inline]
     pub(in crate::lsm) fn budget(&self) -> Option<Budget> {
-        let bytes = self.memory.budget_bytes.load(Ordering::Relaxed);
-        (bytes > 0).then(|| Budget::new(bytes, &self.options))
+        self.memory.budget(&self.options)
     }
 
     /// Returns the options of a keyspace with these overrides, under the present budget.
@@ -137,105 +242,7 @@ impl<E: Env> Core<E> {
 
     /// Gives the cache the size that the budget leaves.
     pub(in crate::lsm) fn fit_cache(&self) {
-        let memory = &self.memory;
-        let wanted_bytes = memory.wanted_cache_bytes.load(Ordering::Relaxed);
-        let partition_bytes = memory.sizes().partition_bytes.next_multiple_of(PARTITION_STEP_BYTES);
-        let taken_bytes = self.cache.pinned_bytes()
-            + memory.held_memtable_bytes.load(Ordering::Relaxed)
-            + memory.charged_bytes.load(Ordering::Relaxed);
-        let allowed_bytes = self.budget().map_or(u64::MAX, |budget| budget.cache_bytes(taken_bytes));
-        let capacity_bytes = wanted_bytes.saturating_add(partition_bytes).min(allowed_bytes);
-
-        self.cache.set_capacity(capacity_bytes);
-        self.cache.set_holds_all_partitions(partition_bytes <= capacity_bytes / 4 * 3);
-        self.cache.set_ahead_bytes_max(self.budget().map(Budget::ahead_bytes));
-        let spare_bytes = capacity_bytes - partition_bytes.min(capacity_bytes / 2);
-        memory.spare_cache_bytes.store(spare_bytes.min(wanted_bytes), Ordering::Relaxed);
-    }
-
-    /// Switches memtables that take too much of the budget, or of a tight disk. Called by the leader before each group.
-    #[inline]
-    pub(super) fn check_memory_and_disk(&self, leader: &mut Leader<E>) {
-        let check_bytes = self.budget().map_or(CHECK_BYTES, |budget| CHECK_BYTES.min(budget.bytes / CHECKS_PER_BUDGET));
-        if leader.unchecked_bytes >= check_bytes {
-            leader.unchecked_bytes = 0;
-            self.check_memtables(leader);
-        }
-    }
-
-    #[cold]
-    fn check_memtables(&self, leader: &mut Leader<E>) {
-        let memtables = leader.trees.iter().map(|(id, writing)| (writing.memtable.entries.bytes() as u64, *id));
-        let mut memtables: Vec<(u64, u32)> = memtables.collect();
-        let mut active_bytes: u64 = memtables.iter().map(|(bytes, _)| bytes).sum();
-        self.memory.active_memtable_bytes.store(active_bytes, Ordering::Relaxed);
-
-        if self.measure_room().wants_flush_of(active_bytes) {
-            // This never waits: a delete must pass even if flushes fail.
-            self.pipeline.drain(&self.env);
-            self.switch_all(leader, &Vec::from_iter(memtables.iter().map(|(_, id)| *id)));
-            return;
-        }
-
-        planted!(self.env, "memory_share_for_each_keyspace" => return);
-        let Some(share) = self.budget().map(Budget::active_memtable_bytes) else { return };
-        if active_bytes < share {
-            return;
-        }
-
-        // Free a good part at once, or each check would flush a small memtable.
-        memtables.sort_unstable();
-        while active_bytes > share / 4 * 3
-            && let Some((bytes, id)) = memtables.pop()
-        {
-            active_bytes -= bytes;
-            if !leader.full.contains(&id) {
-                leader.full.push(id);
-            }
-        }
-    }
-
-    /// Returns true if the budget allows the active memtable of `tree` as a full one.
-    pub(super) fn takes_full_memtable(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
-        let Some(budget) = self.budget() else { return true };
-        let full_bytes = state.index.sizes.full_memtable_bytes;
-        full_bytes == 0 || full_bytes + tree.memtable.entries.bytes() as u64 <= budget.full_memtable_bytes()
-    }
-
-    /// Returns the budget, if new tables may have partitions.
-    fn budget_for_partitions(&self) -> Option<Budget> {
-        planted!(self.env, "memory_indexes_stay_whole" => return None);
-        let is_compatible = self.options.compatible_with.is_none_or(|limit| limit >= PARTITIONS.release);
-        // The flush that frees a full disk must not need a new MANIFEST.
-        let may_mark = !self.memory.has_older_peers.load(Ordering::Relaxed) && !self.space.is_full();
-        let is_allowed = is_compatible && (may_mark || self.gate.has_mark_of(PARTITIONS.release));
-        if is_allowed { self.budget() } else { None }
-    }
-
-    /// Sets the size at which a new table of level 0 gets partitions.
-    pub(super) fn plan_index_on_top(&self, builder: &mut TableBuilder<E>) {
-        if let Some(budget) = self.budget_for_partitions() {
-            let share = self.env.limit("lsm.whole_indexes", budget.whole_bytes());
-            builder.partition_above(share.saturating_sub(self.memory.sizes().whole_bytes) as usize);
-        }
-    }
-
-    /// Sets the size at which a new table of a lower level gets partitions. Its job replaces whole tables with `replaced_bytes` of memory,
-    /// and has written some with `written_bytes`.
-    pub(in crate::lsm) fn plan_index_below(
-        &self,
-        builder: &mut TableBuilder<E>,
-        replaced_bytes: u64,
-        written_bytes: u64,
-    ) {
-        let Some(budget) = self.budget_for_partitions() else { return };
-        let sizes = self.memory.sizes();
-        let share = self.env.limit("lsm.whole_indexes", budget.whole_bytes_below());
-        let left_bytes = (share + replaced_bytes).saturating_sub(sizes.whole_bytes_below + written_bytes);
-
-        // The builder of a whole table holds the hash of each key, which is four times its filter.
-        let bytes_max = if sizes.whole_bytes > budget.whole_bytes() { 0 } else { budget.builder_bytes() / 5 };
-        builder.partition_above(left_bytes.min(bytes_max) as usize);
+        self.memory.fit_cache(&self.cache, &self.options);
     }
 
     /// Finishes a table. If it has partitions, the directory gets its mark first.
@@ -253,14 +260,5 @@ impl<E: Env> Core<E> {
             let _state = self.state.lock();
             self.work.notify_all();
         }
-    }
-
-    /// Picks a whole table to rewrite, while such tables take too much of the budget.
-    pub(super) fn pick_for_memory(&self, state: &State<E>) -> Option<Compaction<E>> {
-        if state.index.sizes.whole_bytes <= self.budget_for_partitions()?.whole_bytes_tolerated() {
-            return None;
-        }
-        let mut sound = state.trees.values().filter(|of| of.damage.is_none());
-        sound.find_map(|of| picker::pick_for_memory(&PickerInput::new(&self.env, &of.tree, &of.version), &state.busy))
     }
 }

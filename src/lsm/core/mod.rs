@@ -5,8 +5,9 @@
 //! | `state`, `tree_index`, `recovery` | the shared state, and how opening finds it |
 //! | `commit`, `pipeline` | how batches become visible and durable |
 //! | `isolation`, `snapshots` | the state of open transactions and snapshots |
-//! | `background`, `flush`, `compaction`, `separate`, `wal_trim` | the threads and their work |
-//! | `overdraft` | write stalls that the owner passes on to its writers |
+//! | `background`, `flusher`, `log_thread` | the threads |
+//! | `flush`, `compaction`, `separate`, `wal_trim` | their work |
+//! | `stall`, `overdraft` | write stalls; those that the owner passes on to its writers |
 //! | `memory` | keeping the budget of memory |
 //! | `room`, `disk_full` | the free space that compactions need; freeing space on a full device |
 //! | `mark` | keeping earlier releases away |
@@ -18,8 +19,10 @@ pub(super) mod commit;
 pub(super) mod compaction;
 pub(super) mod disk_full;
 pub(super) mod flush;
+mod flusher;
 pub mod integrity;
 pub(super) mod isolation;
+pub(super) mod log_thread;
 mod mark;
 pub(super) mod memory;
 pub(super) mod overdraft;
@@ -29,6 +32,7 @@ pub(super) mod room;
 pub(super) mod scrub;
 pub(super) mod separate;
 pub(super) mod snapshots;
+mod stall;
 pub(super) mod state;
 pub mod stats;
 pub(super) mod tree_index;

@@ -17,19 +17,22 @@
 //!
 //! Source: Pebble `commit.go`.
 
-use super::commit::Leader;
 use super::state::Core;
-use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::key::{SeqNum, Tag};
 use crate::base::{Result, report_panic};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
-use crate::lsm::data::memtable::EXPECTED_TOGETHER_MAX;
-use crate::lsm::versions::tree::{CommitPosition, Tree};
+use crate::lsm::data::memtable::PREFETCHED_TOGETHER_MAX;
+use crate::lsm::versions::tree::Tree;
 use crate::planted;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A waiting writer inserts its own batch from this size on. The leader inserts a smaller one faster than that writer wakes.
+const OWN_INSERT_OPERATIONS: u64 = 4;
+const OWN_INSERT_BYTES: usize = 8 << 10;
 
 /// The groups between the log and their readers.
 pub(in crate::lsm) struct Pipeline<E: Env> {
@@ -42,74 +45,41 @@ pub(in crate::lsm) struct Pipeline<E: Env> {
 
 #[derive(Default)]
 struct Groups {
-    /// The last sequence number of each group, oldest first, and the number of threads that still insert it.
-    open: VecDeque<(SeqNum, usize)>,
+    /// Oldest first.
+    open: VecDeque<OpenGroup>,
+    /// A writer has panicked during its inserts.
     has_failed: bool,
+}
+
+struct OpenGroup {
+    last: SeqNum,
+    /// The number of threads that still insert it.
+    threads: usize,
 }
 
 impl<E: Env> Default for Pipeline<E> {
     fn default() -> Pipeline<E> {
-        let (groups, entered, left, has_left) = Default::default();
-        Pipeline { groups, entered, left, has_left }
-    }
-}
-
-/// A group in the pipeline, as its inserting threads know it.
-#[derive(Clone)]
-pub(super) struct Ticket<E: Env> {
-    last: SeqNum,
-    /// The keyspaces that it writes. Most groups have only the default one, and allocate nothing.
-    has_default: bool,
-    others: BTreeMap<u32, Arc<Tree<E>>>,
-}
-
-impl<E: Env> Ticket<E> {
-    /// Returns the ticket of a group that ends at `last`, or `None` if the leader has to insert it.
-    pub(in crate::lsm) fn new<'b>(
-        leader: &Leader<E>,
-        batches: impl Iterator<Item = &'b WriteBatch>,
-        last: SeqNum,
-    ) -> Option<Ticket<E>> {
-        let mut ticket = Ticket { last, has_default: false, others: BTreeMap::new() };
-        for operation in batches.flat_map(WriteBatch::iter) {
-            match (operation.kind, operation.keyspace) {
-                (ValueKind::RangeDelete, _) => return None,
-                (_, DEFAULT_KEYSPACE) => ticket.has_default = true,
-                (_, other) => _ = ticket.others.entry(other).or_insert_with(|| Arc::clone(&leader.trees[&other].tree)),
-            }
-        }
-        let is_sharable = ticket.keyspaces().all(|keyspace| leader.trees[&keyspace].memtable.entries.is_sharable());
-        is_sharable.then_some(ticket)
-    }
-
-    fn keyspaces(&self) -> impl Iterator<Item = u32> {
-        self.has_default.then_some(DEFAULT_KEYSPACE).into_iter().chain(self.others.keys().copied())
-    }
-
-    /// Prepares the memtables for the group, whose `bytes` the log has from `position` on.
-    pub(in crate::lsm) fn announce(&self, leader: &mut Leader<E>, position: CommitPosition, bytes: usize) {
-        for keyspace in self.keyspaces() {
-            let writing = &leader.trees[&keyspace];
-            writing.memtable.begin_at(position);
-            writing.tree.dead.announce(self.last);
-            // A group of several keyspaces is counted once it is inserted.
-            let coming = if self.keyspaces().nth(1).is_none() { bytes } else { 0 };
-            if writing.memtable.entries.bytes() + coming >= writing.bytes_max && leader.full.last() != Some(&keyspace) {
-                leader.full.push(keyspace);
-            }
+        Pipeline {
+            groups: Mutex::<E, _>::new(Groups::default()),
+            entered: AtomicU64::new(0),
+            left: AtomicU64::new(0),
+            has_left: Condvar::<E>::default(),
         }
     }
 }
 
 impl<E: Env> Pipeline<E> {
     #[inline]
-    pub(in crate::lsm) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.entered.load(Ordering::Acquire) == self.left.load(Ordering::Acquire)
     }
 
     /// Adds a group that `threads` will insert. The leader calls it.
     pub(super) fn enter(&self, ticket: &Ticket<E>, threads: usize) {
-        self.groups.lock().open.push_back((ticket.last, threads));
+        debug_assert!(threads > 0, "a group without a thread would never leave");
+        debug_assert!(self.entered.load(Ordering::Relaxed) <= ticket.last.0, "groups enter in the order of the log");
+
+        self.groups.lock().open.push_back(OpenGroup { last: ticket.last, threads });
         self.entered.store(ticket.last.0, Ordering::Release);
     }
 
@@ -124,20 +94,21 @@ impl<E: Env> Pipeline<E> {
     #[inline]
     fn wait(&self, env: &E, last: u64) {
         let has_left = || self.left.load(Ordering::Acquire) >= last;
-        if !has_left() && !env.spin(has_left) {
-            let mut groups = self.groups.lock();
-            while !has_left() {
-                self.has_left.wait(&mut groups);
-            }
+        if has_left() || env.spin(has_left) {
+            return;
+        }
+
+        let mut groups = self.groups.lock();
+        while !has_left() {
+            self.has_left.wait(&mut groups);
         }
     }
-}
 
-impl<E: Env> Core<E> {
     /// Calls `ordered`, inserts this thread's `batches` of a group, and waits until the group is visible. Each batch comes with the sequence
     /// number before it.
     pub(super) fn insert_share<'b>(
         &self,
+        core: &Core<E>,
         ticket: &Ticket<E>,
         batches: impl Iterator<Item = (SeqNum, &'b WriteBatch)>,
         ordered: Option<&mut dyn FnMut()>,
@@ -146,64 +117,116 @@ impl<E: Env> Core<E> {
             if let Some(ordered) = ordered {
                 ordered();
             }
-            self.env.race_point();
+            core.env.race_point();
             for (before, batch) in batches {
-                self.insert_batch(ticket, before, batch);
+                ticket.insert(core, before, batch);
             }
         };
+        let died = |panic: &str| {
+            core.poison_after_panic("a writer", panic);
+            self.groups.lock().has_failed = true;
+            // The group must leave all the same, because other threads wait for that.
+            self.end_share(core, ticket);
+        };
+        report_panic(insert, died);
+        self.end_share(core, ticket);
 
-        report_panic(insert, |panic| {
-            self.poison_after_panic("a writer", panic);
-            self.pipeline.groups.lock().has_failed = true;
-            self.end_share(ticket);
-        });
-        self.end_share(ticket);
-        planted!(self.env, "commit_returns_before_visible" => return Ok(()));
-        self.pipeline.wait(&self.env, ticket.last.0);
-        self.stir();
-        if self.visible() >= ticket.last { Ok(()) } else { self.check_running() }
-    }
+        planted!(core.env, "commit_returns_before_visible" => return Ok(()));
+        self.wait(&core.env, ticket.last.0);
+        core.wake_flusher();
 
-    fn insert_batch(&self, ticket: &Ticket<E>, mut seq: SeqNum, batch: &WriteBatch) {
-        let mut operations = batch.iter().peekable();
-        let mut lot = [(&[][..], Tag::seek(seq), &[][..]); EXPECTED_TOGETHER_MAX];
-        while let Some(keyspace) = operations.peek().map(|next| next.keyspace) {
-            let tree = ticket.others.get(&keyspace).unwrap_or(&self.tree);
-            let mut len = 0;
-            while let Some(operation) = operations.next_if(|next| len < lot.len() && next.keyspace == keyspace) {
-                seq.0 += 1;
-                lot[len] = (operation.key, Tag::new(seq, operation.kind), operation.value);
-                len += 1;
-            }
-
-            tree.load(&self.env).memtable.insert_shared(&lot[..len], &|| self.env.relax());
-            if tree.dead.is_watched() {
-                for (key, tag, _) in &lot[..len] {
-                    tree.dead.remove_key(key, tag.kind());
-                }
-            }
-            self.env.yield_point();
-        }
+        // A group leaves without becoming visible only after a panic, which has poisoned the engine.
+        if core.visible() >= ticket.last { Ok(()) } else { core.check_running() }
     }
 
     /// Records that one thread of a group has finished, and publishes the oldest groups if they are complete.
-    fn end_share(&self, ticket: &Ticket<E>) {
-        let mut groups = self.pipeline.groups.lock();
-        let at = groups.open.binary_search_by_key(&ticket.last, |(last, _)| *last).expect("the group has entered");
-        groups.open[at].1 -= 1;
+    fn end_share(&self, core: &Core<E>, ticket: &Ticket<E>) {
+        let mut groups = self.groups.lock();
+        let at = groups.open.binary_search_by_key(&ticket.last, |group| group.last).expect("the group has entered");
+        groups.open[at].threads -= 1;
         if at > 0 {
-            self.env.reached("lsm.insert_overtakes");
+            core.env.reached("lsm.insert_overtakes");
         }
+        planted!(core.env, "visible_before_earlier_group" => core.visible.store(ticket.last.0, Ordering::Release));
 
-        planted!(self.env, "visible_before_earlier_group" => self.visible.store(ticket.last.0, Ordering::Release));
-        let complete = std::iter::from_fn(|| groups.open.pop_front_if(|(_, threads)| *threads == 0));
-        let Some((last, _)) = complete.last() else { return };
+        let mut complete_up_to = None;
+        while let Some(group) = groups.open.pop_front_if(|group| group.threads == 0) {
+            complete_up_to = Some(group.last);
+        }
+        let Some(last) = complete_up_to else { return };
+
+        // Publish first: a writer returns as soon as its group has left.
         if !groups.has_failed {
-            self.visible.store(last.0, Ordering::Release);
+            core.visible.store(last.0, Ordering::Release);
         }
+        self.left.store(last.0, Ordering::Release);
 
-        self.pipeline.left.store(last.0, Ordering::Release);
         drop(groups);
-        self.pipeline.has_left.notify_all();
+        self.has_left.notify_all();
+    }
+}
+
+/// Returns true if the writer of `batch` is woken to insert it. Otherwise the leader of its group does.
+pub(super) fn is_inserted_by_its_writer<E: Env>(env: &E, batch: &WriteBatch) -> bool {
+    batch.len() as u64 >= env.limit("lsm.own_insert", OWN_INSERT_OPERATIONS) || batch.bytes() >= OWN_INSERT_BYTES
+}
+
+/// A group in the pipeline, as its inserting threads know it.
+#[derive(Clone)]
+pub(super) struct Ticket<E: Env> {
+    last: SeqNum,
+    /// The keyspaces that it writes. Most groups have only the default one, and allocate nothing.
+    has_default: bool,
+    others: BTreeMap<u32, Arc<Tree<E>>>,
+}
+
+impl<E: Env> Ticket<E> {
+    /// Returns the ticket of a group that ends at `last`, still without keyspaces.
+    pub(super) fn new(last: SeqNum) -> Ticket<E> {
+        Ticket { last, has_default: false, others: BTreeMap::new() }
+    }
+
+    /// Records that the group writes to `keyspace`, whose tree `tree` returns.
+    pub(super) fn add_keyspace(&mut self, keyspace: u32, tree: impl FnOnce() -> Arc<Tree<E>>) {
+        if keyspace == DEFAULT_KEYSPACE {
+            self.has_default = true;
+        } else {
+            self.others.entry(keyspace).or_insert_with(tree);
+        }
+    }
+
+    /// Returns the sequence number of the group's last operation.
+    pub(super) fn last(&self) -> SeqNum {
+        self.last
+    }
+
+    pub(super) fn keyspaces(&self) -> impl Iterator<Item = u32> {
+        let default = self.has_default.then_some(DEFAULT_KEYSPACE);
+        default.into_iter().chain(self.others.keys().copied())
+    }
+
+    /// Inserts a `batch` of the group, which follows the sequence number `seq`.
+    fn insert(&self, core: &Core<E>, mut seq: SeqNum, batch: &WriteBatch) {
+        let mut operations = batch.iter().peekable();
+        // Consecutive entries of one keyspace are inserted together, so that their cache misses overlap.
+        let mut entries = [(&[][..], Tag::seek(seq), &[][..]); PREFETCHED_TOGETHER_MAX];
+
+        while let Some(keyspace) = operations.peek().map(|next| next.keyspace) {
+            let tree = self.others.get(&keyspace).unwrap_or(&core.tree);
+            let mut len = 0;
+            while let Some(operation) = operations.next_if(|next| len < entries.len() && next.keyspace == keyspace) {
+                seq.0 += 1;
+                entries[len] = (operation.key, Tag::new(seq, operation.kind), operation.value);
+                len += 1;
+            }
+
+            tree.load(&core.env).memtable.insert_shared(&entries[..len], &|| core.env.relax());
+            if tree.dead.is_watched() {
+                for (key, tag, _) in &entries[..len] {
+                    tree.dead.remove_key(key, tag.kind());
+                }
+            }
+            core.env.yield_point();
+        }
     }
 }

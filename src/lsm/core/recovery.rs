@@ -17,16 +17,17 @@
 //!
 //! File numbers continue after the highest one in the MANIFEST and in both directories, so none is reused.
 
-use super::commit::{CommitQueue, Leader, LeaderMemtable};
-use super::compaction::{RateLimiter, RunningCompactions};
+use super::commit::{CommitQueue, Leader};
+use super::compaction::{CompactionSchedule, RateLimiter};
 use super::disk_full::SpaceMonitor;
 use super::isolation::locks::LockTable;
-use super::isolation::recent_commits::RECENT_BYTES_MAX;
-use super::isolation::recent_commits::RecentCommits;
+use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
+use super::overdraft::Overdraft;
 use super::pipeline::Pipeline;
 use super::snapshots::SnapshotRegistry;
-use super::state::{Core, Pressure, State, whole};
+use super::stall::WriteStall;
+use super::state::{Core, State, whole};
 use super::tree_index::TreeIndex;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, ErrorKind, Result};
@@ -51,7 +52,6 @@ use crate::lsm::parts::file_names::{
 use crate::lsm::parts::gate::{Gate, GateEvent, Mark};
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::timings::Timings;
-use crate::lsm::parts::write_throttle::WriteThrottle;
 use crate::lsm::versions::tree::{
     ActiveMemtable, CommitPosition, ImmutableMemtable, RecoveredTree as FoundTree, Tree, TreeState,
 };
@@ -76,7 +76,9 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
 
     let gate = Gate::open(dir, durable.mark.as_ref(), options.compatible_with)?;
     let pair = Pair::lock(&env, dir, options.cold.as_ref(), durable.cold_tables())?;
-    if let (Some(_), Some(cold)) = (&pair, &options.cold) {
+    if pair.is_some()
+        && let Some(cold) = &options.cold
+    {
         found.list_cold(&env, cold.dir.clone())?;
     }
 
@@ -247,7 +249,9 @@ impl<'a> Found<'a> {
     pub(in crate::lsm) fn list_cold<E: Env>(&mut self, env: &E, dir: PathBuf) -> Result<()> {
         let listed = Listed::new(env, &dir)?;
         // Otherwise the new engine would treat these tables as orphans.
-        if let Some(number) = listed.bytes.keys().next().filter(|_| !self.here.kinds.contains(&FileType::Current)) {
+        if let Some(number) = listed.bytes.keys().next()
+            && !self.here.kinds.contains(&FileType::Current)
+        {
             return Err(self.without_current(&table_path(&dir, *number)));
         }
         self.cold = Some((dir, listed));
@@ -730,24 +734,9 @@ struct Parts<'a, E: Env> {
 
 impl<E: Env> Parts<'_, E> {
     fn into_core(self, next_keyspace: u32, last_seq: SeqNum, next_file: u64) -> Core<E> {
-        let writing = self.trees.iter().map(|(keyspace, state)| (*keyspace, LeaderMemtable::new(state))).collect();
-        let recent = RecentCommits::new(last_seq, self.env.limit("lsm.recent", RECENT_BYTES_MAX));
-        let told = self.log.end();
         // The edit that settles ingests replaces an inherited MANIFEST before the log goes on.
-        let full = Vec::new();
-        let pace = WriteThrottle::default();
         let is_settled = self.manifest.orphans().is_none();
-        let leader = Leader {
-            trees: writing,
-            full,
-            last_seq,
-            recent,
-            pace,
-            told,
-            is_settled,
-            contended_groups: 0,
-            unchecked_bytes: 0,
-        };
+        let leader = Leader::new(&self.env, &self.trees, &self.log, last_seq, is_settled);
 
         let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("it is always there").tree);
         let mut index = TreeIndex::default();
@@ -763,18 +752,13 @@ impl<E: Env> Parts<'_, E> {
             options,
             flushed_memtables: Vec::new(),
             next_keyspace,
-            busy: RunningCompactions::default(),
-            compacting: 0,
-            manual: false,
-            ingesting: false,
-            stopped: 0,
+            compactions: CompactionSchedule::default(),
             pending: BTreeSet::new(),
             obsolete: Vec::new(),
             obsolete_values: Vec::new(),
             flush_error: None,
             compaction_error: None,
             poisoned: None,
-            log_grown: false,
             threads: Vec::new(),
         };
 
@@ -802,9 +786,9 @@ impl<E: Env> Parts<'_, E> {
             space: self.space,
             gauge: Default::default(),
             memory,
-            pressure: Pressure::default(),
+            stall: WriteStall::default(),
+            overdraft: Overdraft::default(),
             scrub: Default::default(),
-            log_underway: Default::default(),
             limiter,
             closing: AtomicBool::new(false),
             halted: AtomicBool::new(false),
@@ -817,7 +801,7 @@ impl<E: Env> Parts<'_, E> {
             manifest: Mutex::<E, _>::new(self.manifest),
             state: Mutex::<E, _>::new(state),
             work: Condvar::<E>::default(),
-            log_work: Condvar::<E>::default(),
+            log_thread: LogThread::default(),
             progress: Condvar::<E>::default(),
             dir_locks: Mutex::<E, _>::new(self.dir_locks),
         }

@@ -14,9 +14,10 @@
 //!
 //! **Limit:** the reserve is no file. If another program takes the space, only the [small reserve](super::disk_full) is left.
 
-use super::state::Core;
+use super::memory::MemoryAccount;
 use crate::env::{Disk, Env};
 use parking_lot::Mutex;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -94,7 +95,7 @@ impl Room {
 /// The last measurement. Its lock is never held during an `Env` operation.
 pub(in crate::lsm) struct RoomGauge {
     last: Mutex<Room>,
-    pub(in crate::lsm) is_nearly_full: Arc<AtomicBool>,
+    is_nearly_full: Arc<AtomicBool>,
 }
 
 impl Default for RoomGauge {
@@ -103,30 +104,38 @@ impl Default for RoomGauge {
     }
 }
 
-impl<E: Env> Core<E> {
+impl RoomGauge {
     /// Returns the last measurement of the disk.
-    pub(in crate::lsm) fn room(&self) -> Room {
-        let room = *self.gauge.last.lock();
-        let bytes_max = self.env.limit("lsm.compaction_room", COMPACTION_BYTES_MAX);
+    pub(super) fn last<E: Env>(&self, env: &E) -> Room {
+        let room = *self.last.lock();
+        let bytes_max = env.limit("lsm.compaction_room", COMPACTION_BYTES_MAX);
         Room { compaction_bytes: room.compaction_bytes.min(bytes_max), ..room }
     }
 
-    /// Measures the disk. The caller does not hold the state lock.
-    pub(in crate::lsm) fn measure_room(&self) -> Room {
-        let sizes = self.memory.sizes();
-        let unflushed_bytes = sizes.full_memtable_bytes + self.memory.active_memtable_bytes.load(Ordering::Relaxed);
-        let is_small = sizes.stored_bytes + unflushed_bytes < DATA_BYTES_MIN;
-        let free_bytes = if is_small { None } else { self.env.disk().free_space(&self.dir).ok() };
-        let room = free_bytes.map_or(Room::AMPLE, |free_bytes| {
-            Room::of(free_bytes, sizes.stored_bytes, unflushed_bytes, sizes.largest_file_bytes)
-        });
+    /// Returns the flag that is set while the disk is nearly full.
+    pub(in crate::lsm) fn nearly_full_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_nearly_full)
+    }
 
-        let mut last = self.gauge.last.lock();
+    /// Measures the disk of `dir`, for an engine with the data that `memory` has counted.
+    pub(super) fn measure<E: Env>(&self, env: &E, dir: &Path, memory: &MemoryAccount) -> Room {
+        let sizes = memory.sizes();
+        let unflushed_bytes = sizes.full_memtable_bytes + memory.active_memtable_bytes();
+        let room = if sizes.stored_bytes + unflushed_bytes >= DATA_BYTES_MIN
+            && let Ok(free_bytes) = env.disk().free_space(dir)
+        {
+            Room::of(free_bytes, sizes.stored_bytes, unflushed_bytes, sizes.largest_file_bytes)
+        } else {
+            Room::AMPLE
+        };
+
+        let mut last = self.last.lock();
         *last = room;
+
         // Writes resume with some room, or each one would raise the flag again.
-        let was_full = self.gauge.is_nearly_full.load(Ordering::Relaxed);
+        let was_full = self.is_nearly_full.load(Ordering::Relaxed);
         let spare_bytes_min = if was_full { room.slack_bytes / 4 } else { 0 };
-        self.gauge.is_nearly_full.store(room.spare_bytes <= spare_bytes_min, Ordering::Relaxed);
+        self.is_nearly_full.store(room.spare_bytes <= spare_bytes_min, Ordering::Relaxed);
         room
     }
 }

@@ -23,7 +23,8 @@ use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::parts::damage::DamageMark;
 use crate::lsm::parts::file_names::{SCRUB, manifest_name};
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -62,7 +63,7 @@ pub(in crate::lsm) struct Scrub<E: Env> {
     /// The log that the engine's owner keeps.
     other_log: OnceLock<Log<E>>,
     /// The owner watches the age of operations, so probes have a use.
-    pub(in crate::lsm) is_probing: AtomicBool,
+    is_probing: AtomicBool,
     is_running: AtomicBool,
     bytes: AtomicU64,
     ended_ms: AtomicU64,
@@ -83,14 +84,6 @@ impl<E: Env> Default for Scrub<E> {
     }
 }
 
-impl<E: Env> Scrub<E> {
-    pub(in crate::lsm) fn wake(&self) {
-        for changed in &self.changed.get() {
-            changed.notify_all();
-        }
-    }
-}
-
 /// The content of the file.
 #[derive(Clone, Default, PartialEq)]
 struct Progress {
@@ -98,7 +91,7 @@ struct Progress {
     began_ms: u64,
     ended_ms: u64,
     /// The numbers of the files that the pass has still to read, and one more for MANIFEST and logs. Empty between passes.
-    left: std::ops::Range<u64>,
+    left: Range<u64>,
     /// The numbers of the damaged files.
     damaged: Vec<u64>,
 }
@@ -117,16 +110,6 @@ impl Progress {
     }
 }
 
-/// The schedule of the work beside the passes.
-struct Looks {
-    /// The next check of the files that have failed one, and the pause after it.
-    recheck_at: Mono,
-    recheck_pause: Duration,
-    /// The last probe, and the last commit before it.
-    probed_at: Mono,
-    probed_seq: SeqNum,
-}
-
 /// A file that never changes.
 pub(in crate::lsm) enum DataFile<E: Env> {
     Table(Arc<Table<E>>),
@@ -134,6 +117,24 @@ pub(in crate::lsm) enum DataFile<E: Env> {
 }
 
 impl<E: Env> DataFile<E> {
+    /// Returns the current files of all keyspaces.
+    fn all(core: &Core<E>) -> Vec<DataFile<E>> {
+        let mut files = Vec::new();
+        for version in core.versions() {
+            files.extend(version.tables().map(|(_, table)| DataFile::Table(Arc::clone(table))));
+            files.extend(version.values().files().cloned().map(DataFile::Values));
+        }
+        files
+    }
+
+    /// Returns the current files that are marked as damaged.
+    pub(in crate::lsm) fn damaged(core: &Core<E>) -> Vec<DataFile<E>> {
+        if core.cache.damage().is_zero() {
+            return Vec::new();
+        }
+        DataFile::all(core).into_iter().filter(|file| file.mark().get().is_some()).collect()
+    }
+
     pub(in crate::lsm) fn number(&self) -> u64 {
         match self {
             DataFile::Table(table) => table.info().file_no,
@@ -203,215 +204,285 @@ impl<E: Env> Scrub<E> {
     pub(in crate::lsm) fn add_log(&self, log: Log<E>) {
         self.other_log.get_or_init(|| log);
     }
-}
 
-impl<E: Env> Core<E> {
-    /// Starts the thread of the scrub, or wakes it.
-    pub(in crate::lsm) fn watch_damage(self: &Arc<Self>) -> Result<()> {
-        let mut state = self.state.lock();
-        if !self.stopping() && self.scrub.changed.set(Condvar::<E>::default()).is_ok() {
-            let own = Arc::clone(self);
-            let thread = self.env.spawn("aidb-scrub", move || own.run_scrub());
-            state.threads.push(thread.map_err(|error| Error::io("start a thread for", &self.dir, error))?);
-            self.cache.damage().is_watched.store(true, Relaxed);
+    /// Makes the thread probe the device from now on.
+    pub(in crate::lsm) fn start_probing(&self) {
+        self.is_probing.store(true, Relaxed);
+    }
+
+    /// Starts the thread, or wakes it.
+    pub(in crate::lsm) fn start(&self, core: &Arc<Core<E>>) -> Result<()> {
+        let mut state = core.state.lock();
+        if !core.stopping() && self.changed.set(Condvar::<E>::default()).is_ok() {
+            let own = Arc::clone(core);
+            let thread = core.env.spawn("aidb-scrub", move || Scrubber::resume(&own).run());
+            state.threads.push(thread.map_err(|error| Error::io("start a thread for", &core.dir, error))?);
+            core.cache.damage().is_watched.store(true, Relaxed);
         }
-        self.scrub.wake();
+        self.wake();
         Ok(())
     }
 
-    fn data_files(&self) -> Vec<DataFile<E>> {
-        let mut files = Vec::new();
-        for version in self.versions() {
-            files.extend(version.tables().map(|(_, table)| DataFile::Table(Arc::clone(table))));
-            files.extend(version.values().files().cloned().map(DataFile::Values));
+    pub(super) fn wake(&self) {
+        if let Some(changed) = self.changed.get() {
+            changed.notify_all();
         }
-        files
     }
 
-    pub(in crate::lsm) fn damaged_files(&self) -> Vec<DataFile<E>> {
-        if self.cache.damage().is_zero() {
-            return Vec::new();
+    /// Checks `files` at the highest rate, on the caller's thread.
+    pub(in crate::lsm) fn check_again(&self, core: &Core<E>, files: Vec<DataFile<E>>) {
+        for file in files {
+            self.check_file(core, &file, BYTES_PER_SECOND_MAX);
         }
-        self.data_files().into_iter().filter(|file| file.mark().get().is_some()).collect()
     }
 
-    fn run_scrub(&self) {
-        let path = self.dir.join(SCRUB);
-        let opened = self.env.now();
-        let mut stored =
-            read_file(self.env.disk(), &path).ok().and_then(|bytes| Progress::parse(&bytes)).unwrap_or_default();
-        let mut progress = stored.clone();
-        self.check_again(
-            self.data_files().into_iter().filter(|file| stored.damaged.contains(&file.number())).collect(),
-        );
-        let mut looks =
-            Looks { recheck_at: opened, recheck_pause: LOOK, probed_at: opened, probed_seq: self.visible() };
+    /// Reads a file at `rate` bytes a second, and sets or clears its mark.
+    fn check_file(&self, core: &Core<E>, file: &DataFile<E>, rate: u64) {
+        let was_marked = file.mark().get().is_some();
+        let verify = || file.verify(&core.env, &|bytes| self.pace(core, bytes, rate));
+        // The check evicts the file by itself.
+        let is_sound = file.mark().confirm(verify, || ()).is_ok();
 
-        while !self.stopping() {
-            let every = Duration::from_millis(self.scrub.every_ms.load(Relaxed));
-            let now_ms = self.env.wall().0 / 1000;
-            let is_due = Duration::from_millis(now_ms.abs_diff(progress.began_ms)) >= every
-                && self.env.now().since(opened) >= WARM_UP.min(every / 2);
-            if progress.left.is_empty() && is_due && !every.is_zero() {
-                progress.began_ms = now_ms;
-                progress.left = 0..self.next_file.load(Relaxed) + 1;
-            }
+        if is_sound && was_marked && file.mark().clear() {
+            tracing::warn!("{} passes its checks again", file.path_and_bytes().0.display());
+            core.state.lock().forget_compaction_failures();
+            core.work.notify_all();
+        }
+    }
 
-            let is_running = !progress.left.is_empty() && !every.is_zero();
-            self.scrub.is_running.store(is_running, Relaxed);
-            self.scrub.ended_ms.store(progress.ended_ms, Relaxed);
+    /// Counts `bytes`, and pauses to keep to `rate` bytes a second. Fails once the engine stops.
+    fn pace(&self, core: &Core<E>, bytes: u64, rate: u64) -> Result<()> {
+        let bytes_before = self.bytes.fetch_add(bytes, Relaxed);
+        let steps = (bytes_before % STEP_BYTES + bytes) / STEP_BYTES;
+        if steps > 0 {
+            self.rest(core, Duration::from_micros(steps * STEP_BYTES * 1_000_000 / rate));
+        }
+        if core.stopping() { Err(Error::closed()) } else { Ok(()) }
+    }
+
+    fn rest(&self, core: &Core<E>, time: Duration) {
+        let mut state = core.state.lock();
+        if !core.stopping() {
+            self.changed.get().expect("it is older than the thread").wait_for(&mut state, time);
+        }
+    }
+}
+
+/// The state of the thread.
+struct Scrubber<'a, E: Env> {
+    core: &'a Core<E>,
+    /// The file `SCRUB`, and its content.
+    path: PathBuf,
+    stored: Progress,
+    progress: Progress,
+    started_at: Mono,
+    /// The next check of the files that have failed one, and the pause after it.
+    recheck_at: Mono,
+    recheck_pause: Duration,
+    /// The last probe, and the last commit before it.
+    probed_at: Mono,
+    probed_seq: SeqNum,
+}
+
+impl<'a, E: Env> Scrubber<'a, E> {
+    /// Loads the progress from before the restart, and checks the files that were damaged then.
+    fn resume(core: &'a Core<E>) -> Scrubber<'a, E> {
+        let path = core.dir.join(SCRUB);
+        let started_at = core.env.now();
+        let stored = match read_file(core.env.disk(), &path) {
+            Ok(bytes) => Progress::parse(&bytes).unwrap_or_default(),
+            Err(_) => Progress::default(),
+        };
+
+        let mut files = DataFile::all(core);
+        files.retain(|file| stored.damaged.contains(&file.number()));
+        core.scrub.check_again(core, files);
+
+        Scrubber {
+            core,
+            path,
+            progress: stored.clone(),
+            stored,
+            started_at,
+            recheck_at: started_at,
+            recheck_pause: LOOK,
+            probed_at: started_at,
+            probed_seq: core.visible(),
+        }
+    }
+
+    /// Scrubs until the engine stops.
+    fn run(mut self) {
+        let core = self.core;
+        let scrub = &core.scrub;
+        while !core.stopping() {
+            let every = Duration::from_millis(scrub.every_ms.load(Relaxed));
+            self.begin_pass_if_due(every);
+
+            let is_running = !self.progress.left.is_empty() && !every.is_zero();
+            scrub.is_running.store(is_running, Relaxed);
+            scrub.ended_ms.store(self.progress.ended_ms, Relaxed);
             if is_running {
-                self.continue_pass(&mut progress, every);
+                self.continue_pass(every);
             } else {
-                self.rest(if every.is_zero() { LOOK } else { LOOK.min(every / 4) });
+                scrub.rest(core, if every.is_zero() { LOOK } else { LOOK.min(every / 4) });
             }
 
-            self.recheck(&mut looks, &progress.damaged);
-            self.probe(&mut looks, &stored);
-            progress.damaged = self.damaged_files().iter().map(DataFile::number).collect();
-            if progress != stored && write_file_atomic(self.env.disk(), &path, progress.text().as_bytes()).is_ok() {
-                stored = progress.clone();
-            }
+            self.recheck();
+            self.probe();
+            self.store_progress();
         }
     }
 
-    /// Checks the marked files again. Those with the numbers `known` were marked at the last look already.
-    fn recheck(&self, looks: &mut Looks, known: &[u64]) {
-        let mut files = self.damaged_files();
-        if files.is_empty() {
-            return;
-        }
+    fn begin_pass_if_due(&mut self, every: Duration) {
+        let core = self.core;
+        let now_ms = core.env.wall().0 / 1000;
+        let since_last = Duration::from_millis(now_ms.abs_diff(self.progress.began_ms));
+        let is_due = since_last >= every && core.env.now().since(self.started_at) >= WARM_UP.min(every / 2);
 
-        let now = self.env.now();
-        if files.iter().any(|file| !known.contains(&file.number())) {
-            looks.recheck_at = now;
-            looks.recheck_pause = LOOK;
-        }
-
-        if now >= looks.recheck_at {
-            looks.recheck_at = now.after(looks.recheck_pause);
-            looks.recheck_pause = (looks.recheck_pause * 2).min(RECHECK_PAUSE_MAX);
-        } else {
-            files.retain(|file| file.mark().get().is_some_and(|error| !error.is_corruption()));
-        }
-        self.check_again(files);
-    }
-
-    /// Gives the device some work, if a probe is due. `stored` is the content of the file.
-    fn probe(&self, looks: &mut Looks, stored: &Progress) {
-        if !self.scrub.is_probing.load(Relaxed) || self.stopping() || self.env.now().since(looks.probed_at) < LOOK {
-            return;
-        }
-        looks.probed_at = self.env.now();
-
-        let table = self.tree.current().version.tables().next().map(|(_, table)| Arc::clone(table));
-        if let Some(table) = table {
-            table.probe();
-        }
-
-        // A busy engine syncs anyway, and one more sync would wait behind all its writes.
-        let seq = self.visible();
-        if std::mem::replace(&mut looks.probed_seq, seq) == seq && self.state.lock().compacting == 0 {
-            let write = || write_file_atomic(self.env.disk(), &self.dir.join(SCRUB), stored.text().as_bytes());
-            // Ignore the result: only the time counts.
-            let _ = self.cache.damage().device.during(0, write);
+        if self.progress.left.is_empty() && is_due && !every.is_zero() {
+            self.progress.began_ms = now_ms;
+            self.progress.left = 0..core.next_file.load(Relaxed) + 1;
         }
     }
 
     /// Reads files for about [`LOOK`].
-    fn continue_pass(&self, progress: &mut Progress, every: Duration) {
-        let bytes: u64 = self.data_files().iter().map(|file| file.path_and_bytes().1).sum();
+    fn continue_pass(&mut self, every: Duration) {
+        let core = self.core;
+        let bytes: u64 = DataFile::all(core).iter().map(|file| file.path_and_bytes().1).sum();
+        // The pass aims to end in half of its period.
         let rate = (2 * bytes / every.as_secs().max(1)).clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
-        let pace = |bytes| self.pace_scrub(bytes, rate);
-        let until = self.env.now().after(LOOK);
-        let next = |left: &std::ops::Range<u64>| {
-            self.data_files()
-                .into_iter()
-                .filter(|file| (left.start..left.end - 1).contains(&file.number()))
-                .min_by_key(DataFile::number)
-        };
+        let until = core.env.now().after(LOOK);
 
-        while let Some(file) = next(&progress.left) {
-            self.check_file(&file, &pace);
-            if self.stopping() {
+        while let Some(file) = self.next_file() {
+            core.scrub.check_file(core, &file, rate);
+            if core.stopping() {
                 return;
             }
-            progress.left.start = file.number() + 1;
-            if self.env.now() >= until {
+            self.progress.left.start = file.number() + 1;
+            if core.env.now() >= until {
                 return;
             }
         }
 
-        let repaired = self.scrub_manifest();
-        for log in [&self.log].into_iter().chain(self.scrub.other_log.get()) {
-            for segment in &log.segments() {
-                log.scrub_segment(segment, &pace);
-            }
+        let manifest_repaired = self.scrub_manifest();
+        let log_repaired = self.scrub_logs(rate);
+        if core.stopping() {
+            return;
         }
 
-        let repaired = repaired.and(self.log.damage().map_or(Ok(()), |_| self.flush_and_wait(None)));
-        if !self.stopping() {
-            repaired.unwrap_or_else(|error| tracing::warn!("the next scrub tries again: {error}"));
-            progress.ended_ms = self.env.wall().0 / 1000;
-            progress.left = 0..0;
+        if let Err(error) = manifest_repaired.and(log_repaired) {
+            tracing::warn!("the next scrub tries again: {error}");
         }
+        self.progress.ended_ms = core.env.wall().0 / 1000;
+        self.progress.left = 0..0;
     }
 
-    pub(in crate::lsm) fn check_again(&self, files: Vec<DataFile<E>>) {
-        for file in files {
-            self.check_file(&file, &|bytes| self.pace_scrub(bytes, BYTES_PER_SECOND_MAX));
-        }
-    }
-
-    /// Sets or clears the mark of a file.
-    fn check_file(&self, file: &DataFile<E>, pace: Pace<'_>) {
-        let was_marked = file.mark().get().is_some();
-        // The check evicts the file by itself.
-        let is_sound = file.mark().confirm(|| file.verify(&self.env, pace), || ()).is_ok();
-        if is_sound && was_marked && file.mark().clear() {
-            tracing::warn!("{} passes its checks again", file.path_and_bytes().0.display());
-            self.state.lock().forget_compaction_failures();
-            self.work.notify_all();
-        }
+    /// Returns the first file that the pass has still to read.
+    fn next_file(&self) -> Option<DataFile<E>> {
+        // The last number stands for MANIFEST and logs.
+        let numbers = self.progress.left.start..self.progress.left.end - 1;
+        let unread = DataFile::all(self.core).into_iter().filter(|file| numbers.contains(&file.number()));
+        unread.min_by_key(DataFile::number)
     }
 
     /// Writes the MANIFEST anew if it is damaged.
     fn scrub_manifest(&self) -> Result<()> {
-        let mut manifest = self.manifest.lock();
-        self.check_running()?;
-        for file in &self.env.disk().open(manifest.path(), OpenMode::Read) {
+        let core = self.core;
+        let mut manifest = core.manifest.lock();
+        core.check_running()?;
+        if let Ok(file) = core.env.disk().open(manifest.path(), OpenMode::Read) {
             file.evict(0, manifest.bytes());
         }
 
         let read = insist(|| {
-            let number = read_current(&self.env, &self.dir)?;
-            let (_, end) = read_manifest(&self.env, &self.dir, number, self.options.encryption.as_ref())?;
-            let is_whole = self.dir.join(manifest_name(number)) == manifest.path() && end >= manifest.bytes();
+            let number = read_current(&core.env, &core.dir)?;
+            let (_, end) = read_manifest(&core.env, &core.dir, number, core.options.encryption.as_ref())?;
+            let is_whole = core.dir.join(manifest_name(number)) == manifest.path() && end >= manifest.bytes();
             if is_whole { Ok(()) } else { Err(Error::corruption(manifest.path(), end, "the last edits are missing")) }
         });
 
         match read {
             Err(error) if !manifest.is_spoilt() && !error.is_transient() => {
                 tracing::error!("{error}; to repair that, the MANIFEST is written anew");
-                self.roll_manifest(&mut manifest)
+                core.roll_manifest(&mut manifest)
             }
             _ => Ok(()),
         }
     }
 
-    /// Counts `bytes`, and pauses to keep to `rate` bytes a second. Fails once the engine stops.
-    fn pace_scrub(&self, bytes: u64, rate: u64) -> Result<()> {
-        let steps = (self.scrub.bytes.fetch_add(bytes, Relaxed) % STEP_BYTES + bytes) / STEP_BYTES;
-        if steps > 0 {
-            self.rest(Duration::from_micros(steps * STEP_BYTES * 1_000_000 / rate));
+    /// Reads the sealed segments of the logs. If the engine's own log is damaged, flushes the memtables, which have its commits.
+    fn scrub_logs(&self, rate: u64) -> Result<()> {
+        let core = self.core;
+        let pace = |bytes| core.scrub.pace(core, bytes, rate);
+        for log in [&core.log].into_iter().chain(core.scrub.other_log.get()) {
+            for segment in &log.segments() {
+                log.scrub_segment(segment, &pace);
+            }
         }
-        if self.stopping() { Err(Error::closed()) } else { Ok(()) }
+
+        if core.log.damage().is_some() { core.flush_and_wait(None) } else { Ok(()) }
     }
 
-    fn rest(&self, time: Duration) {
-        let mut state = self.state.lock();
-        if !self.stopping() {
-            self.scrub.changed.get().expect("it is older than the thread").wait_for(&mut state, time);
+    /// Checks the marked files again: unreadable ones at each look, others after growing pauses.
+    fn recheck(&mut self) {
+        let core = self.core;
+        let mut files = DataFile::damaged(core);
+        if files.is_empty() {
+            return;
+        }
+
+        let now = core.env.now();
+        let has_new_damage = files.iter().any(|file| !self.progress.damaged.contains(&file.number()));
+        if has_new_damage {
+            self.recheck_at = now;
+            self.recheck_pause = LOOK;
+        }
+
+        if now >= self.recheck_at {
+            self.recheck_at = now.after(self.recheck_pause);
+            self.recheck_pause = (self.recheck_pause * 2).min(RECHECK_PAUSE_MAX);
+        } else {
+            files.retain(|file| file.mark().get().is_some_and(|error| !error.is_corruption()));
+        }
+        core.scrub.check_again(core, files);
+    }
+
+    /// Gives the device some work, if a probe is due.
+    fn probe(&mut self) {
+        let core = self.core;
+        if !core.scrub.is_probing.load(Relaxed) || core.stopping() || core.env.now().since(self.probed_at) < LOOK {
+            return;
+        }
+        self.probed_at = core.env.now();
+
+        let table = core.tree.current().version.tables().next().map(|(_, table)| Arc::clone(table));
+        if let Some(table) = table {
+            table.probe();
+        }
+
+        let seq = core.visible();
+        let has_commits = seq != self.probed_seq;
+        self.probed_seq = seq;
+
+        // A busy engine syncs anyway, and one more sync would wait behind all its writes.
+        if !has_commits && !core.state.lock().compactions.is_running() {
+            let write = || write_file_atomic(core.env.disk(), &self.path, self.stored.text().as_bytes());
+            // Ignore the result: only the time counts.
+            let _ = core.cache.damage().device.during(0, write);
+        }
+    }
+
+    /// Writes the progress and the marks to the file, if they have changed. After a failure the next look tries again.
+    fn store_progress(&mut self) {
+        self.progress.damaged = DataFile::damaged(self.core).iter().map(DataFile::number).collect();
+        if self.progress == self.stored {
+            return;
+        }
+
+        let written = write_file_atomic(self.core.env.disk(), &self.path, self.progress.text().as_bytes());
+        if written.is_ok() {
+            self.stored = self.progress.clone();
         }
     }
 }

@@ -7,18 +7,21 @@
 //! - A table's file is removed once no reader holds a version with it; its number is not reused.
 
 use super::commit::{CommitQueue, Leader};
-use super::compaction::{RateLimiter, RunningCompactions};
+use super::compaction::{CompactionSchedule, RateLimiter};
 use super::disk_full::SpaceMonitor;
 use super::isolation::locks::LockTable;
+use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
+use super::overdraft::Overdraft;
 use super::pipeline::Pipeline;
-use super::room::RoomGauge;
+use super::room::{Room, RoomGauge};
 use super::scrub::Scrub;
 use super::snapshots::SnapshotRegistry;
+use super::stall::WriteStall;
 use super::tree_index::TreeIndex;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result, report_panic};
-use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, Underway};
+use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, is_out_of_files};
 use crate::log::{Log, Lsn};
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::manifest::Manifest;
@@ -29,17 +32,19 @@ use crate::lsm::data::ttl::{Clock, ReadPoint};
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::crypt::KeyRing;
 use crate::lsm::parts::events::{Event, Events};
 use crate::lsm::parts::file_names::{table_path, value_path};
 use crate::lsm::parts::gate::{Gate, Mark};
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::timings::Timings;
 use crate::lsm::versions::tree::{CommitPosition, ImmutableMemtable, Tree, TreeState};
+use crate::lsm::versions::version::Version;
 use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 /// The shared state of one engine.
@@ -67,33 +72,31 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) visible: AtomicU64,
     pub(in crate::lsm) clock: Clock,
     pub(in crate::lsm) next_file: AtomicU64,
-    pub(in crate::lsm) pressure: Pressure,
+    pub(super) stall: WriteStall,
+    pub(in crate::lsm) overdraft: Overdraft,
     pub(in crate::lsm) space: SpaceMonitor<E>,
     pub(in crate::lsm) gauge: RoomGauge,
     pub(in crate::lsm) memory: MemoryAccount,
-    pub(in crate::lsm) limiter: RateLimiter<E>,
+    pub(super) limiter: RateLimiter<E>,
     pub(in crate::lsm) scrub: Scrub<E>,
-    /// The present work of the log's thread.
-    pub(in crate::lsm) log_underway: Underway,
     /// Set first by close.
     pub(in crate::lsm) closing: AtomicBool,
     /// Set once `State::poisoned` is.
     pub(in crate::lsm) halted: AtomicBool,
-    /// The flush thread sleeps, or is about to, until it is [stirred](Self::stir). Changed under the state lock.
+    /// The flush thread sleeps, or is about to, until it is [woken](Self::wake_flusher). Changed under the state lock.
     pub(super) is_dormant: AtomicBool,
     /// Distinguishes handles of this engine from those of another.
     pub(in crate::lsm) identity: Arc<()>,
     /// The default keyspace.
     pub(in crate::lsm) tree: Arc<Tree<E>>,
-    pub(in crate::lsm) queue: Mutex<E, CommitQueue<E>>,
-    pub(in crate::lsm) leader: Mutex<E, Leader<E>>,
+    pub(super) queue: Mutex<E, CommitQueue<E>>,
+    pub(super) leader: Mutex<E, Leader<E>>,
     pub(in crate::lsm) pipeline: Pipeline<E>,
     pub(in crate::lsm) manifest: Mutex<E, Manifest<E>>,
     pub(in crate::lsm) state: Mutex<E, State<E>>,
     /// There may be work for a thread that flushes or compacts.
     pub(in crate::lsm) work: Condvar<E>,
-    /// There may be work for the log's thread.
-    pub(super) log_work: Condvar<E>,
+    pub(in crate::lsm) log_thread: LogThread<E>,
     /// A flush or compaction has ended, successfully or not.
     pub(in crate::lsm) progress: Condvar<E>,
     /// The locks of its directories, until it is closed.
@@ -110,16 +113,7 @@ pub(in crate::lsm) struct State<E: Env> {
     pub(super) flushed_memtables: Vec<(Weak<dyn Send + Sync>, u64)>,
     /// The next unused keyspace number.
     pub(in crate::lsm) next_keyspace: u32,
-    /// The inputs and outputs of running compactions.
-    pub(in crate::lsm) busy: RunningCompactions<E>,
-    /// Number of running compactions.
-    pub(in crate::lsm) compacting: usize,
-    /// A forced compaction prevents others.
-    pub(in crate::lsm) manual: bool,
-    /// An ingest prevents compactions, except those that a stopped writer waits for.
-    pub(in crate::lsm) ingesting: bool,
-    /// Number of writers that are stopped.
-    pub(in crate::lsm) stopped: usize,
+    pub(in crate::lsm) compactions: CompactionSchedule<E>,
     /// Numbers of tables and value files that are not yet in a version, or whose removal failed.
     pub(in crate::lsm) pending: BTreeSet<u64>,
     /// Tables that are not in any current version.
@@ -131,8 +125,6 @@ pub(in crate::lsm) struct State<E: Env> {
     /// The error of the last compaction, until one succeeds. [Damage](TreeState::damage) stays with its tree.
     pub(in crate::lsm) compaction_error: Option<Error>,
     pub(in crate::lsm) poisoned: Option<Error>,
-    /// The log has grown since its thread last checked it.
-    pub(super) log_grown: bool,
     pub(in crate::lsm) threads: Vec<E::Join>,
 }
 
@@ -154,36 +146,12 @@ impl<E: Env> State<E> {
     }
 }
 
-/// Values that the commit leader reads, without a lock, to slow down writes.
-#[derive(Debug, Default)]
-pub(in crate::lsm) struct Pressure {
-    /// Rate limit for writes in bytes per second; 0 means no limit.
-    pub(super) bytes_per_second: AtomicU64,
-    /// The active memtable is the last one that is allowed before writes stop.
-    pub(super) last_memtable: AtomicBool,
-    /// Number of writers that are stopped, as in `State::stopped`.
-    pub(in crate::lsm) stopped: AtomicUsize,
-    pub(in crate::lsm) overdraft: super::overdraft::Overdraft,
-}
-
 /// The error for user code that would wait for the flush or compaction that has called it.
 const WAITS_FOR_ITSELF: &str = "a compaction filter or merge operator, called by a flush or compaction, writes to, flushes, compacts or \
      closes the same engine, which might wait for that very flush or compaction: hand it to another thread";
 
-/// Fastest and slowest rate limit for writes.
-const SLOW_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
-const SLOW_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// A flush looks at about this many trees on average to find the position from which the log is needed, while others wait.
 const TREES_PER_FLUSH: u64 = 256;
-
-/// Returns the rate limit for writes; `fraction` is 0 where slowing down begins and 1 where writes stop.
-pub(super) fn slow_rate(fraction: f64) -> u64 {
-    if fraction <= 0.0 {
-        return 0;
-    }
-    let left = (1.0 - fraction).clamp(0.0, 1.0);
-    ((SLOW_BYTES_PER_SECOND_MAX as f64 * left * left) as u64).max(SLOW_BYTES_PER_SECOND_MIN)
-}
 
 /// Returns an edit for each tree that creates it from nothing.
 pub(in crate::lsm) fn whole<E: Env>(trees: &BTreeMap<u32, TreeState<E>>) -> Vec<TreeEdit> {
@@ -260,6 +228,26 @@ impl<E: Env> Core<E> {
     pub(in crate::lsm) fn oldest_reader(&self) -> ReadPoint {
         let oldest = self.snapshots.oldest(|| self.at());
         ReadPoint { time: oldest.time.saturating_sub(self.clock.leap()), ..oldest }
+    }
+
+    /// Returns the tables of every keyspace.
+    pub(super) fn versions(&self) -> Vec<Arc<Version<E>>> {
+        self.state.lock().trees.values().map(|of| Arc::clone(&of.version)).collect()
+    }
+
+    /// Returns the number of the key for new files, 0 if they are not encrypted.
+    pub(super) fn key_id(&self) -> u32 {
+        self.options.encryption.as_ref().map_or(0, KeyRing::current)
+    }
+
+    /// Returns the last measurement of the disk.
+    pub(super) fn room(&self) -> Room {
+        self.gauge.last(&self.env)
+    }
+
+    /// Measures the disk. The caller does not hold the state lock.
+    pub(in crate::lsm) fn measure_room(&self) -> Room {
+        self.gauge.measure(&self.env, &self.dir, &self.memory)
     }
 
     /// Fails if this process is a fork of the one that opened the engine, because the engine's threads do not run here.
@@ -342,7 +330,7 @@ impl<E: Env> Core<E> {
     /// Wakes all threads and all their waiters after a final change of state.
     pub(in crate::lsm) fn wake_all(&self) {
         self.work.notify_all();
-        self.log_work.notify_all();
+        self.log_thread.wake();
         self.scrub.wake();
         self.progress.notify_all();
     }
@@ -374,8 +362,7 @@ impl<E: Env> Core<E> {
         index.update(id, trees.get(&id), options);
         self.memory.set_sizes(index.sizes);
         let pressure = if self.cache.damage().awaits_copy() { 0.0 } else { index.pressure() };
-        self.pressure.bytes_per_second.store(slow_rate(pressure), Ordering::Relaxed);
-        self.pressure.last_memtable.store(!index.crowded.is_empty(), Ordering::Relaxed);
+        self.stall.set_limits(pressure, !index.crowded.is_empty());
     }
 
     /// Returns an unused file number, and protects its file from removal as an orphan.
@@ -395,7 +382,7 @@ impl<E: Env> Core<E> {
     /// Releases numbers whose files are gone.
     fn release_numbers(&self, numbers: &[u64]) {
         let mut state = self.state.lock();
-        for number in numbers.iter() {
+        for number in numbers {
             state.pending.remove(number);
         }
     }
@@ -416,20 +403,39 @@ impl<E: Env> Core<E> {
     fn remove_file(&self, number: u64) -> bool {
         let cold = self.options.cold.as_ref().map(|cold| table_path(&cold.dir, number));
         let paths = [table_path(&self.dir, number), value_path(&self.dir, number)].into_iter().chain(cold);
-        paths.fold(true, |gone, path| match self.env.disk().remove(&path) {
-            Ok(()) => {
-                self.counters.files_deleted.add(1);
-                gone
+
+        let mut is_gone = true;
+        for path in paths {
+            match self.env.disk().remove(&path) {
+                Ok(()) => self.counters.files_deleted.add(1),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(_) => is_gone = false,
             }
-            Err(error) => gone && error.kind() == io::ErrorKind::NotFound,
-        })
+        }
+        is_gone
     }
 
     /// Returns the directory for cold tables, or for the others.
     pub(super) fn table_dir(&self, is_cold: bool) -> &Path {
-        let cold = self.options.cold.as_ref().filter(|_| is_cold);
-        assert!(cold.is_some() == is_cold, "a cold table, and no cold directory");
-        cold.map_or(&self.dir, |cold| &cold.dir)
+        if is_cold { &self.options.cold.as_ref().expect("a cold table, and no cold directory").dir } else { &self.dir }
+    }
+
+    /// Syncs the engine's directory, or the cold one.
+    ///
+    /// A failure poisons the engine: the lost names may belong to tables that another thread is about to install.
+    pub(in crate::lsm) fn sync_dir(&self, is_cold: bool) -> Result<()> {
+        planted!(self.env, "table_dir_not_synced" => return Ok(()));
+        planted!(self.env, "cold_dir_not_synced" => if is_cold { return Ok(()) });
+        let dir = self.table_dir(is_cold);
+        self.env.disk().sync_dir(dir).map_err(|error| {
+            // If no file descriptor was available, no sync was attempted, so nothing is lost.
+            let is_passing = is_out_of_files(&error);
+            let error = Error::io("sync directory", dir, error);
+            if !is_passing {
+                self.poison(&error);
+            }
+            error
+        })
     }
 
     /// Makes a change of a tree's tables durable, then visible. `finish` makes further changes of the state at the same time.
@@ -602,9 +608,13 @@ impl<E: Env> Core<E> {
     /// Drops the log before the position in the MANIFEST, unless that is inherited.
     pub(super) fn truncate_log(&self) -> Result<()> {
         let manifest = self.manifest.lock();
-        let needed = manifest.orphans().is_none().then(|| manifest.position().1);
+        if manifest.orphans().is_some() {
+            return Ok(());
+        }
+        let (_, needed) = manifest.position();
         drop(manifest);
-        needed.map_or(Ok(()), |needed| self.check_log_result(self.log.truncate_before(needed)))
+
+        self.check_log_result(self.log.truncate_before(needed))
     }
 
     /// Appends `edit`, to a new MANIFEST if the current one is full. If the device is full, uses space from the reserve.
@@ -687,7 +697,7 @@ impl<E: Env> Core<E> {
             index.replaced.retain(|id| trees.get(id).is_some_and(|of| !of.tree.release_old()));
             state.flushed_memtables.retain(|(memtable, _)| memtable.strong_count() > 0);
             let held_bytes = state.flushed_memtables.iter().map(|(_, bytes)| bytes).sum();
-            self.memory.held_memtable_bytes.store(held_bytes, Ordering::Relaxed);
+            self.memory.set_held_memtable_bytes(held_bytes);
 
             let tables = take_unused(&mut state.obsolete);
             let values = take_unused(&mut state.obsolete_values);

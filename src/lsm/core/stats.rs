@@ -18,7 +18,6 @@ use crate::lsm::parts::timings::Latencies;
 use crate::lsm::versions::version::SuperVersion;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The files on disk that need one encryption key.
@@ -393,7 +392,7 @@ impl<E: Env> Core<E> {
         let jobs;
         let (trees, pending_compaction_bytes, background_error): (Vec<_>, _, _) = {
             let state = self.state.lock();
-            jobs = state.compacting + state.index.flushes().min(1);
+            jobs = state.compactions.running().count() + state.index.flushes().min(1);
             let pending = state.trees.values().map(|of| picker::debt_bytes(&of.version, &of.tree.options())).sum();
             let trees = state.trees.values().map(|of| of.tree.current()).collect();
             let error = state.poisoned.as_ref().or(state.flush_error.as_ref()).or(state.compaction_error.as_ref());
@@ -438,7 +437,7 @@ impl<E: Env> Core<E> {
             cache_capacity_bytes: self.cache.capacity_bytes(),
             pinned_bytes: pinned_bytes(&trees),
             memory_budget_bytes: self.budget().map_or(0, |budget| budget.bytes),
-            held_memtable_bytes: self.memory.held_memtable_bytes.load(Ordering::Relaxed) + self.chunks.bytes(),
+            held_memtable_bytes: self.memory.held_memtable_bytes() + self.chunks.bytes(),
             background_memory_bytes: self.budget().map_or(0, |budget| jobs as u64 * budget.job_bytes()),
             partition_bytes: self.cache.partition_bytes(),
             partition_hits,

@@ -11,15 +11,15 @@
 //! 4. The log before that position is truncated.
 //!
 //! The log is needed from the first entry of the oldest memtable on. A memtable with few writes would hold back the log of all others. So
-//! it is flushed before it is full, as soon as that frees many times its cost ([`Core::laggards`]).
+//! it is flushed before it is full, as soon as that frees many times its cost ([`laggards`]).
 //!
 //! **Invariant:** truncated records are before a position that the MANIFEST names durably, and before every memtable's first entry.
 
-use super::commit::Leader;
 use super::state::Core;
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::data::manifest::format::VersionEdit;
+use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, TreeState};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
@@ -31,40 +31,48 @@ const FLUSH_BYTES: u64 = 1 << 20;
 /// A flush to free log space must free this many times its cost.
 const LOG_GAIN: u64 = 16;
 
-impl<E: Env> Core<E> {
-    /// Returns the keyspaces whose memtables hold back more of the log than [`wal_bytes_max`](crate::lsm::Options::wal_bytes_max), or more than
-    /// justifies the cost of a flush.
-    pub(super) fn laggards(&self, leader: &Leader<E>) -> Vec<u32> {
-        let end = self.log.end().0;
-        let flush_bytes = self.env.limit("lsm.flush_cost", FLUSH_BYTES);
-        let memtables = leader.trees.iter().filter_map(|(keyspace, writing)| {
-            let held = end.saturating_sub(writing.memtable.begin()?.lsn.0);
-            Some((held, flush_bytes + writing.memtable.entries.bytes() as u64, *keyspace))
-        });
-        let mut memtables: Vec<_> = memtables.collect();
-        memtables.sort_unstable_by(|a, b| b.cmp(a));
-        let oldest = memtables.first().map_or(0, |(held, ..)| *held);
-        let mut cost = 0;
-        let mut count = 0;
-        for (at, (held, bytes, _)) in memtables.iter().enumerate() {
-            cost += bytes;
-            let next = memtables.get(at + 1).map_or(0, |(held, ..)| *held);
-            if *held > self.options.wal_bytes_max || oldest - next >= cost.saturating_mul(LOG_GAIN) {
-                count = at + 1;
-            }
+/// A memtable with entries, which needs the log from the first of them on.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Laggard {
+    held_bytes: u64,
+    /// The cost of its flush.
+    cost_bytes: u64,
+    keyspace: u32,
+}
+
+/// Returns the keyspaces whose `memtables` hold back more of the log than [`wal_bytes_max`](crate::lsm::Options::wal_bytes_max), or more
+/// than justifies the cost of a flush.
+pub(super) fn laggards<'m, E: Env>(
+    core: &Core<E>,
+    memtables: impl Iterator<Item = (u32, &'m ActiveMemtable)>,
+) -> Vec<u32> {
+    let end = core.log.end().0;
+    let flush_bytes = core.env.limit("lsm.flush_cost", FLUSH_BYTES);
+
+    let mut oldest_first = Vec::new();
+    for (keyspace, memtable) in memtables {
+        let Some(begin) = memtable.begin() else { continue };
+        let held_bytes = end.saturating_sub(begin.lsn.0);
+        let cost_bytes = flush_bytes + memtable.entries.bytes() as u64;
+        oldest_first.push(Laggard { held_bytes, cost_bytes, keyspace });
+    }
+    oldest_first.sort_unstable_by(|a, b| b.cmp(a));
+
+    // The log is freed only up to the oldest memtable that stays, so a flush pays only together with all older ones.
+    let held_by = |index: usize| oldest_first.get(index).map_or(0, |laggard| laggard.held_bytes);
+    let mut cost_bytes = 0;
+    let mut count = 0;
+    for (index, laggard) in oldest_first.iter().enumerate() {
+        cost_bytes += laggard.cost_bytes;
+        let freed_bytes = held_by(0) - held_by(index + 1);
+        if laggard.held_bytes > core.options.wal_bytes_max || freed_bytes >= cost_bytes.saturating_mul(LOG_GAIN) {
+            count = index + 1;
         }
-        memtables[..count].iter().map(|(.., keyspace)| *keyspace).collect()
     }
+    oldest_first[..count].iter().map(|laggard| laggard.keyspace).collect()
+}
 
-    /// Flushes memtables that hold back much of the log while there are no writes.
-    pub(super) fn switch_laggards(&self) {
-        // If there is a leader, it does the same itself.
-        self.try_run_as_leader(|leader| {
-            let lagging = self.laggards(leader);
-            self.switch_all(leader, &lagging);
-        });
-    }
-
+impl<E: Env> Core<E> {
     /// Frees the log's space if that is worth its cost.
     ///
     /// # Errors
@@ -73,6 +81,7 @@ impl<E: Env> Core<E> {
         if self.halted.load(Ordering::Acquire) || !self.is_all_in_tables() {
             return Ok(());
         }
+
         self.log.release_space();
         let segments = self.log.segments();
         let bytes: u64 = segments.iter().map(|segment| segment.file_bytes).sum();
@@ -90,7 +99,7 @@ impl<E: Env> Core<E> {
             }
             let (end, _) = self.log.position();
             self.check_log_result(self.log.sync_to(end))?;
-            let edit = VersionEdit { last_seq: Some(leader.last_seq), wal_lsn: Some(end), ..VersionEdit::default() };
+            let edit = VersionEdit { last_seq: Some(leader.last_seq()), wal_lsn: Some(end), ..VersionEdit::default() };
             self.commit_edit(&mut manifest, &edit, |_| {})
         });
         noted.transpose()?;
@@ -99,6 +108,33 @@ impl<E: Env> Core<E> {
         // Free the segments that were just dropped. The new segment may have used a spare made meanwhile.
         self.log.release_space();
         self.env.reached("lsm.log_rested");
+        Ok(())
+    }
+
+    /// Truncates log segments with an old encryption key, once tables hold their commits.
+    pub(in crate::lsm) fn drop_old_keys_of_log(&self) -> Result<()> {
+        if self.log.segments().iter().all(|segment| segment.key_id == self.key_id()) {
+            return Ok(());
+        }
+
+        // The log position of the last flush may lie in such a segment, although no later record is needed. Advance it.
+        self.run_as_leader(|leader| {
+            self.check_running()?;
+            let begins = self.state.lock().trees.values().filter_map(TreeState::begin).min();
+            let needed = begins.unwrap_or(CommitPosition { lsn: self.log.position().0, seq: leader.last_seq() });
+            self.check_log_result(self.log.sync_to(needed.lsn))?;
+
+            let mut manifest = self.manifest.lock();
+            if manifest.position().1 >= needed.lsn {
+                return Ok(());
+            }
+            let last_seq = Some(needed.seq);
+            let wal_lsn = Some(needed.lsn);
+            self.commit_edit(&mut manifest, &VersionEdit { last_seq, wal_lsn, ..VersionEdit::default() }, |_| {})
+        })?;
+
+        self.truncate_log()?;
+        self.env.reached("lsm.key_rotated");
         Ok(())
     }
 

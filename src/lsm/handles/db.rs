@@ -6,27 +6,23 @@
 pub use crate::lsm::core::commit::CommitInfo;
 
 use super::handle::EngineHandle;
+use super::reader::TreeReader;
 use super::snapshot::Snapshot;
 use crate::base::Result;
-use crate::base::key::{SeqNum, ValueKind};
-use crate::env::{Env, EnvCondvar, EnvJoin, StdEnv};
+use crate::base::key::SeqNum;
+use crate::env::{Env, StdEnv};
 use crate::log::Lsn;
 use crate::lsm::core::commit::{Batch, PendingCommit};
-use crate::lsm::core::integrity::IntegrityReport;
+use crate::lsm::core::compaction::ManualCompaction;
+use crate::lsm::core::integrity::{IntegrityCheck, IntegrityReport};
 use crate::lsm::core::recovery;
 use crate::lsm::core::state::Core;
 use crate::lsm::core::stats::Statistics;
 use crate::lsm::data::batch::WriteBatch;
-use crate::lsm::data::manifest::format::VersionEdit;
-use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::parts::options::{Durability, Options, WriteOptions};
-use crate::lsm::parts::swap_cell::SwapGuard;
-use crate::lsm::parts::timings::Timed;
 use crate::lsm::parts::value::Value;
-use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
-use crate::lsm::versions::tree::{Tree, TreeState};
-use crate::lsm::versions::version::{SuperSource, SuperVersion};
-use crate::planted;
+use crate::lsm::versions::db_iter::{Bounds, DbIterator};
+use crate::lsm::versions::tree::TreeState;
 use std::ops::RangeBounds;
 use std::path::Path;
 use std::sync::Arc;
@@ -97,7 +93,7 @@ impl<E: Env> Engine<E> {
     #[inline(never)]
     fn open_dir(env: E, path: &Path, options: Options, has_older_peers: bool) -> Result<Engine<E>> {
         let core = Arc::new(recovery::open(env, path, options)?);
-        core.memory.has_older_peers.store(has_older_peers, Ordering::Relaxed);
+        core.memory.set_has_older_peers(has_older_peers);
         core.fit_cache();
 
         // From this point on, dropping the handle stops the started threads.
@@ -133,6 +129,13 @@ impl<E: Env> Engine<E> {
     #[inline]
     pub(in crate::lsm) fn core(&self) -> &Core<E> {
         self.here().own()
+    }
+
+    /// Returns a reader of the default keyspace.
+    #[inline]
+    pub(super) fn reader(&self) -> TreeReader<'_, E> {
+        let core = self.core();
+        TreeReader::new(core, &core.tree, None)
     }
 
     /// Sets `key` to `value`.
@@ -252,8 +255,7 @@ impl<E: Env> Engine<E> {
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the value was merged, and the operator is missing or cannot merge it.
     /// Damage or an I/O error of a table that may have the key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-        let core = self.core();
-        core.get_at(&core.tree, key.as_ref(), None)
+        self.reader().get(key.as_ref())
     }
 
     /// Returns the value of each of `keys`, in their order, all as of one point in time.
@@ -273,8 +275,7 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// As [`Engine::get`], of any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
-        let core = self.core();
-        core.get_many(&core.tree, &Vec::from_iter(keys), None)
+        self.reader().get_many(&Vec::from_iter(keys))
     }
 
     /// Starts to read the block of `key` from the device, without waiting. Returns false while [`get`](Self::get) would wait for it.
@@ -291,8 +292,7 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// As [`Engine::get`].
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        let core = self.core();
-        core.contains_at(&core.tree, key.as_ref(), None)
+        self.reader().contains(key.as_ref())
     }
 
     /// Commits `batch` with the durability of [`Options::durability`].
@@ -347,7 +347,7 @@ impl<E: Env> Engine<E> {
         let core = self.core();
         core.options.check_durability(Durability::Sync)?;
         core.check_running()?;
-        core.stir();
+        core.wake_flusher();
         core.check_log_result(core.log.sync_to(lsn))
     }
 
@@ -369,8 +369,7 @@ impl<E: Env> Engine<E> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
-        let core = self.core();
-        core.iter_at(&core.tree, Bounds::from_range(&range), None)
+        self.reader().iter(Bounds::from_range(&range))
     }
 
     /// Iterates over the keys from `low` up to, but not including, `high`.
@@ -380,8 +379,7 @@ impl<E: Env> Engine<E> {
 
     /// Iterates over the keys that begin with `prefix`.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
-        let core = self.core();
-        core.iter_at(&core.tree, Bounds::from_prefix(prefix.as_ref()), None)
+        self.reader().iter(Bounds::from_prefix(prefix.as_ref()))
     }
 
     /// Takes a consistent view, which keeps the engine open.
@@ -421,7 +419,7 @@ impl<E: Env> Engine<E> {
         let core = self.core();
         core.flush_and_wait(None)?;
         let trees: Vec<_> = core.state.lock().trees.values().map(|of| Arc::clone(&of.tree)).collect();
-        core.compact_all(&trees)?;
+        ManualCompaction::of_all(core, &trees)?;
         core.drop_old_keys_of_log()
     }
 
@@ -435,7 +433,7 @@ impl<E: Env> Engine<E> {
     /// As [`Engine::force_compaction`].
     pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
         let core = self.core();
-        core.compact_range(&core.tree, &Bounds::from_range(&range))
+        ManualCompaction::of_range(core, &core.tree, &Bounds::from_range(&range))
     }
 
     /// Reads every table, and checks the directory, the MANIFEST and the rules of the levels. Problems are in the report.
@@ -444,13 +442,13 @@ impl<E: Env> Engine<E> {
     /// The directory could not be listed, or the engine is closed.
     #[inline(never)]
     pub fn validate_integrity(&self) -> Result<IntegrityReport> {
-        self.core().check_integrity()
+        IntegrityCheck::run(self.core())
     }
 
     /// Returns whether a failure has ended all writes until the next open.
     #[doc(hidden)]
     pub fn is_poisoned(&self) -> bool {
-        self.core().halted.load(std::sync::atomic::Ordering::Acquire)
+        self.core().halted.load(Ordering::Acquire)
     }
 
     /// Returns counters and sizes; see [`Statistics`].
@@ -493,7 +491,7 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// The log could not be synced; without a [log](Options::wal), the memtables could not be flushed.
     pub fn close(&self) -> Result<()> {
-        self.core().close()
+        self.here().0.close()
     }
 
     /// Returns the directory.
@@ -541,174 +539,5 @@ impl<E: Env> Engine<E> {
     /// Waits until the write is as durable as the options demand.
     pub(crate) fn finish_write(&self, commit: crate::lsm::core::commit::VisibleCommit) -> Result<()> {
         self.core().finish_commit(commit).map(drop)
-    }
-}
-
-impl<E: Env> Core<E> {
-    /// Returns the value of `key` as `held` sees it, or the current one.
-    #[inline(never)]
-    pub(super) fn get_at(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<Option<Value>> {
-        let begun = self.timings.begin_get(&self.env);
-        let value = self.look_up(tree, key, held);
-        self.timings.end(&self.env, Timed::Get, begun);
-        value
-    }
-
-    #[inline]
-    fn look_up(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<Option<Value>> {
-        self.check_open()?;
-        tree.check_there()?;
-        let at = held.map(Snapshot::at);
-        let (current, seq) = match held {
-            Some(held) => (SwapGuard::Counted(held.current(tree)), held.at().seq),
-            None => self.newest(tree, || tree.load(&self.env)),
-        };
-        self.report_debt(tree, &current.version);
-
-        match current.get(key, seq, &self.counters)? {
-            None => Ok(None),
-            Some((tag, value)) if tag.kind() == ValueKind::Put => Ok(Some(value)),
-            Some((tag, value)) => {
-                let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
-                current.resolve(key, (tag, value), &ReadView::at(ReadPoint { seq, time }, tree.merger()))
-            }
-        }
-    }
-
-    /// Returns the super-version of `tree`, which `load` returns, and the sequence number to read it at.
-    ///
-    /// It loads the super-version first. Entries that a compaction drops in between are invisible at the later number. But if tables are
-    /// ingested in between, the super-version lacks them and has later commits, so it is loaded again.
-    #[inline]
-    pub(in crate::lsm) fn newest<C>(&self, tree: &Tree<E>, load: impl Fn() -> C) -> (C, SeqNum) {
-        loop {
-            let ingests = tree.ingests();
-            let current = load();
-            self.env.race_point();
-            let seq = self.visible();
-            planted!(self.env, "ingest_between_reads" => return (current, seq));
-            if tree.ingests() == ingests {
-                return (current, seq);
-            }
-        }
-    }
-
-    /// Returns true if `key` has a value, for `held` or at present.
-    #[inline(never)]
-    pub(super) fn contains_at(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<bool> {
-        self.check_open()?;
-        tree.check_there()?;
-        let at = held.map(Snapshot::at);
-        let (current, seq) = match held {
-            Some(held) => (held.current(tree), held.at().seq),
-            None => self.newest(tree, || tree.current()),
-        };
-        self.report_debt(tree, &current.version);
-        let Some(found) = current.get(key, seq, &self.counters)? else { return Ok(false) };
-        let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
-        current.holds(key, found, &ReadView::at(ReadPoint { seq, time }, tree.merger()))
-    }
-
-    /// Returns an iterator over the entries that `held` sees, or over the current ones.
-    #[inline(never)]
-    pub(super) fn iter_at(&self, tree: &Tree<E>, bounds: Bounds, held: Option<&Snapshot<E>>) -> DbIterator {
-        if let Err(error) = self.check_open().and_then(|()| tree.check_there()) {
-            return DbIterator::failed(error, bounds);
-        }
-
-        // Read this first, because later commits may be in a memtable that `current` lacks.
-        let sees = held.map_or_else(|| self.visible(), |held| held.at().seq);
-        let open = |current: Arc<SuperVersion<E>>, at| {
-            current.version.count_scan(&bounds);
-            self.report_debt(tree, &current.version);
-            let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };
-            DbIterator::new(Box::new(SuperSource(current)), view, bounds)
-        };
-
-        planted!(self.env, "iterator_moment_first" => if held.is_none() {
-            let at = self.at();
-            self.env.race_point();
-            return open(self.newest(tree, || tree.current()).0, at);
-        });
-        self.env.race_point();
-        match held {
-            Some(held) => open(held.current(tree), held.at()),
-            None => {
-                let (current, seq) = self.newest(tree, || tree.current());
-                open(current, ReadPoint { seq, time: self.clock.now(&self.env) })
-            }
-        }
-    }
-
-    /// Flushes and compacts the keys within `bounds`.
-    #[inline(never)]
-    pub(in crate::lsm) fn compact_range(&self, tree: &Arc<Tree<E>>, bounds: &Bounds) -> Result<()> {
-        self.check_caller()?;
-        self.check_running()?;
-        tree.check_there()?;
-        if tree.current().memtables_meet(bounds)? {
-            self.flush_and_wait(Some(tree.id))?;
-        }
-        self.compact_bounds(tree, bounds)
-    }
-
-    /// Tells the threads to end, without waiting for them.
-    pub(in crate::lsm) fn abandon(&self) {
-        self.closing.store(true, Ordering::Release);
-        self.wake_all();
-    }
-
-    #[inline(never)]
-    pub(in crate::lsm) fn close(&self) -> Result<()> {
-        self.check_process()?;
-        self.check_caller()?;
-        let in_tables = match self.options.wal || self.closing.load(Ordering::Acquire) {
-            true => Ok(()),
-            false => self.flush_and_wait(None),
-        };
-        if self.closing.swap(true, Ordering::AcqRel) {
-            return Ok(());
-        }
-
-        let threads = {
-            // Wake the threads under the lock, so that a thread which has checked its condition is already asleep.
-            let mut state = self.state.lock();
-            self.wake_all();
-            std::mem::take(&mut state.threads)
-        };
-
-        // Wait for the last leader. Later ones see that the engine is closing.
-        self.run_as_leader(|_| ());
-        for thread in threads {
-            thread.join();
-        }
-
-        // A forced compaction runs on its caller's thread, and must not use the directory after its lock is released.
-        let mut state = self.state.lock();
-        while state.manual || state.ingesting || state.compacting > 0 {
-            self.progress.wait(&mut state);
-        }
-
-        drop(state);
-        self.purge_obsolete();
-        self.chunks.release();
-        let kept = self.keep_clock();
-
-        // Ignore the result: a lack of space is harmless here, and closing the log reports other failures.
-        let _ = self.trim_idle_log();
-        let closed = self.log.close();
-        self.dir_locks.lock().clear();
-        self.events.close();
-        closed.and(kept).and(in_tables)
-    }
-
-    /// Stores the latest time of the clock in the MANIFEST, so that expired values stay expired.
-    fn keep_clock(&self) -> Result<()> {
-        let (clock @ Some(_), wall) = self.clock.to_record(&self.env) else { return Ok(()) };
-        if let Some(error) = self.state.lock().poisoned.clone() {
-            return Err(error);
-        }
-        let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
-        self.commit_edit(&mut self.manifest.lock(), &edit, |_| {})
     }
 }

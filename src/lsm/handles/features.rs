@@ -20,7 +20,7 @@ impl<E: Env> Engine<E> {
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn set_has_older_peers(&self, has_older_peers: bool) {
         let core = self.core();
-        if core.memory.has_older_peers.swap(has_older_peers, std::sync::atomic::Ordering::Relaxed) != has_older_peers {
+        if core.memory.set_has_older_peers(has_older_peers) {
             core.wake_for_memory();
         }
     }

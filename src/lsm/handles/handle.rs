@@ -7,9 +7,10 @@
 //! says so.
 
 use super::db::Engine;
-use crate::base::{ErrorKind, while_dropping};
-use crate::env::{Disk, Env};
+use crate::base::{ErrorKind, Result, while_dropping};
+use crate::env::{Disk, Env, EnvCondvar, EnvJoin};
 use crate::lsm::core::state::Core;
+use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::parts::options::Options;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -46,7 +47,9 @@ impl<E: Env> EngineHandle<E> {
         while self.child.get().is_none() {
             let options = Options { error_if_exists: false, ..core.options.clone() };
             match Engine::open_in(core.env.clone(), &core.dir, options) {
-                Ok(engine) => drop(self.child.set(engine)),
+                Ok(engine) => {
+                    let _ = self.child.set(engine);
+                }
                 Err(error) if *error.kind() == ErrorKind::Locked && looks > 1 => {
                     looks -= 1;
                     core.env.sleep(BETWEEN_LOOKS);
@@ -55,6 +58,68 @@ impl<E: Env> EngineHandle<E> {
             }
         }
         self.child.get()
+    }
+
+    /// Closes the engine; see [`Engine::close`].
+    #[inline(never)]
+    pub(super) fn close(&self) -> Result<()> {
+        let core = &*self.core;
+        core.check_process()?;
+        core.check_caller()?;
+
+        // Without a log only tables keep the data.
+        let needs_flush = !core.options.wal && !core.closing.load(Ordering::Acquire);
+        let flushed = if needs_flush { core.flush_and_wait(None) } else { Ok(()) };
+        if core.closing.swap(true, Ordering::AcqRel) {
+            return Ok(());
+        }
+
+        self.end_work();
+        core.purge_obsolete();
+        core.chunks.release();
+        let kept = self.keep_clock();
+
+        // Ignore the result: a lack of space is harmless here, and closing the log reports other failures.
+        let _ = core.trim_idle_log();
+        let closed = core.log.close();
+        core.dir_locks.lock().clear();
+        core.events.close();
+        closed.and(kept).and(flushed)
+    }
+
+    /// Waits for the end of all commits, threads and compactions of an engine that is closing.
+    fn end_work(&self) {
+        let core = &*self.core;
+        let threads = {
+            // Wake the threads under the lock, so that a thread which has checked its condition is already asleep.
+            let mut state = core.state.lock();
+            core.wake_all();
+            std::mem::take(&mut state.threads)
+        };
+
+        // Wait for the last leader. Later ones see that the engine is closing.
+        core.run_as_leader(|_| ());
+        for thread in threads {
+            thread.join();
+        }
+
+        // A forced compaction runs on its caller's thread, and must not use the directory after its lock is released.
+        let mut state = core.state.lock();
+        while state.compactions.is_held_off() || state.compactions.is_running() {
+            core.progress.wait(&mut state);
+        }
+    }
+
+    /// Stores the latest time of the clock in the MANIFEST, so that expired values stay expired.
+    fn keep_clock(&self) -> Result<()> {
+        let core = &*self.core;
+        let (clock @ Some(_), wall) = core.clock.to_record(&core.env) else { return Ok(()) };
+        if let Some(error) = core.state.lock().poisoned.clone() {
+            return Err(error);
+        }
+
+        let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
+        core.commit_edit(&mut core.manifest.lock(), &edit, |_| {})
     }
 }
 
@@ -67,9 +132,13 @@ impl<E: Env> Drop for EngineHandle<E> {
         // If the disk is gone, waiting is pointless: the threads are told to end and left alone. The same applies on a background thread,
         // which cannot wait for itself.
         if self.core.env.disk().free_space(&self.core.dir).is_err() || self.core.check_caller().is_err() {
-            self.core.abandon();
+            self.core.closing.store(true, Ordering::Release);
+            self.core.wake_all();
         } else {
-            while_dropping(|| drop(self.core.close()));
+            while_dropping(|| {
+                // A drop cannot report a failure.
+                let _ = self.close();
+            });
         }
     }
 }

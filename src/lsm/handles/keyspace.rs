@@ -5,12 +5,13 @@
 //! call returns.
 
 use super::db::Engine;
-use crate::base::key::SeqNum;
+use super::reader::TreeReader;
 use crate::base::key::ValueKind;
 use crate::base::limits::KEYSPACE_NAME_BYTES_MAX;
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
-use crate::lsm::core::commit::LeaderMemtable;
+use crate::lsm::core::commit::{Leader, LeaderMemtable};
+use crate::lsm::core::compaction::ManualCompaction;
 use crate::lsm::core::recovery::no_log_for_keyspaces;
 use crate::lsm::core::state::{Core, State};
 use crate::lsm::data::batch::WriteBatch;
@@ -84,6 +85,10 @@ impl<E: Env> Keyspace<E> {
 
     pub(in crate::lsm) fn engine(&self) -> &Engine<E> {
         &self.engine
+    }
+
+    pub(super) fn reader(&self) -> TreeReader<'_, E> {
+        TreeReader::new(self.core(), &self.tree, None)
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
@@ -165,7 +170,7 @@ impl<E: Env> Keyspace<E> {
     /// # Errors
     /// As [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-        self.engine.own().get_at(&self.tree, key.as_ref(), None)
+        self.reader().get(key.as_ref())
     }
 
     /// Returns the value of each of `keys`, in their order, all as of one point in time; see [`Engine::multi_get`].
@@ -173,7 +178,7 @@ impl<E: Env> Keyspace<E> {
     /// # Errors
     /// As [`get`](Keyspace::get), of any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
-        self.engine.own().get_many(&self.tree, &Vec::from_iter(keys), None)
+        self.reader().get_many(&Vec::from_iter(keys))
     }
 
     /// Returns true if `key` has a value.
@@ -181,7 +186,7 @@ impl<E: Env> Keyspace<E> {
     /// # Errors
     /// As [`get`](Keyspace::get).
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        self.engine.own().contains_at(&self.tree, key.as_ref(), None)
+        self.reader().contains(key.as_ref())
     }
 
     /// Iterates over all keys in order; see [`Engine::iter`].
@@ -191,7 +196,7 @@ impl<E: Env> Keyspace<E> {
 
     /// Iterates over the keys in `range`.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
-        self.engine.own().iter_at(&self.tree, Bounds::from_range(&range), None)
+        self.reader().iter(Bounds::from_range(&range))
     }
 
     /// Iterates over the keys from `low` up to, but not including, `high`.
@@ -201,7 +206,7 @@ impl<E: Env> Keyspace<E> {
 
     /// Iterates over the keys that begin with `prefix`.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
-        self.engine.own().iter_at(&self.tree, Bounds::from_prefix(prefix.as_ref()), None)
+        self.reader().iter(Bounds::from_prefix(prefix.as_ref()))
     }
 
     /// Writes its memtables to tables and waits for it.
@@ -219,7 +224,7 @@ impl<E: Env> Keyspace<E> {
     #[inline(never)]
     pub fn force_compaction(&self) -> Result<()> {
         self.flush()?;
-        self.engine.own().compact_all(std::slice::from_ref(&self.tree))
+        ManualCompaction::of_all(self.core(), std::slice::from_ref(&self.tree))
     }
 
     /// As [`Engine::compact_range`], for this keyspace.
@@ -227,7 +232,7 @@ impl<E: Env> Keyspace<E> {
     /// # Errors
     /// As [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
     pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
-        self.engine.own().compact_range(&self.tree, &Bounds::from_range(&range))
+        ManualCompaction::of_range(self.core(), &self.tree, &Bounds::from_range(&range))
     }
 
     /// Returns its tables by level, newest first.
@@ -255,11 +260,8 @@ impl<E: Env> Engine<E> {
                 "the name of a keyspace has {len} bytes, must have 1 to {KEYSPACE_NAME_BYTES_MAX}"
             )));
         }
-        let engine = self.here();
-        let core = engine.own();
-        options.over(&core.options).validate()?;
-        let tree = core.open_keyspace(name, &options)?;
-        Ok(Keyspace { engine: engine.clone(), tree })
+
+        Keyspace::open(self.here(), name, &options)
     }
 
     /// Returns the names of all keyspaces except the default one, in the order of their creation.
@@ -279,7 +281,7 @@ impl<E: Env> Engine<E> {
     /// # Durability
     /// When the call returns, the removal survives any crash. A later keyspace with this name is empty.
     pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
-        let dropped = self.core().drop_keyspace(name)?;
+        let dropped = Keyspace::remove(self.core(), name)?;
         self.core().purge_obsolete();
         Ok(dropped)
     }
@@ -289,89 +291,95 @@ fn find<E: Env>(state: &State<E>, name: &str) -> Option<Arc<Tree<E>>> {
     state.index.names.get(name).map(|id| Arc::clone(&state.trees[id].tree))
 }
 
-impl<E: Env> Core<E> {
-    fn open_keyspace(&self, name: &str, options: &KeyspaceOptions) -> Result<Arc<Tree<E>>> {
-        self.check_caller()?;
-        self.check_running()?;
-        self.run_as_leader(|leader| {
-            self.check_running()?;
-            let there = find(&self.state.lock(), name);
-            if let Some(tree) = &there {
-                tree.check_operator(options.over(&self.options).merge_operator.as_deref())?;
-            }
+/// The beginning and the end of a keyspace.
+impl<E: Env> Keyspace<E> {
+    fn open(engine: &Engine<E>, name: &str, options: &KeyspaceOptions) -> Result<Keyspace<E>> {
+        let core = engine.own();
+        options.over(&core.options).validate()?;
+        core.check_caller()?;
+        core.check_running()?;
 
+        let tree = core.run_as_leader(|leader| -> Result<_> {
+            core.check_running()?;
+            let there = find(&core.state.lock(), name);
             let tree = match there {
-                Some(tree) => tree,
-                None => {
-                    let (tree, writing) = self.create_keyspace(name, leader.last_seq)?;
-                    leader.trees.insert(tree.id, writing);
+                Some(tree) => {
+                    tree.check_operator(options.over(&core.options).merge_operator.as_deref())?;
                     tree
                 }
+                None => Self::create(core, leader, name)?,
             };
-            let writing = leader.trees.get_mut(&tree.id).expect("the leader writes what is there");
-            writing.configure(self, options.clone());
+            leader.memtables.configure(core, tree.id, options.clone());
             Ok(tree)
-        })
+        })?;
+        Ok(Keyspace { engine: engine.clone(), tree })
     }
 
     /// Makes the keyspace durable, then visible. Called by a commit leader, so no other thread creates one at the same time.
-    fn create_keyspace(&self, name: &str, last_seq: SeqNum) -> Result<(Arc<Tree<E>>, LeaderMemtable<E>)> {
-        if !self.options.wal {
+    fn create(core: &Core<E>, leader: &mut Leader<E>, name: &str) -> Result<Arc<Tree<E>>> {
+        if !core.options.wal {
             return Err(no_log_for_keyspaces());
         }
-        let mut manifest = self.manifest.lock();
-        let id = self.state.lock().next_keyspace;
+
+        let mut manifest = core.manifest.lock();
+        let id = core.state.lock().next_keyspace;
         let Some(next) = id.checked_add(1).filter(|next| *next < NOWHERE) else {
             return Err(Error::invalid_argument("numbers of keyspaces are used up"));
         };
-        let options = self.options_with(&KeyspaceOptions::default());
+
+        let last_seq = leader.last_seq();
+        let options = core.options_with(&KeyspaceOptions::default());
         let found = RecoveredTree {
-            version: Version::empty(self.options.levels_max),
+            version: Version::empty(core.options.levels_max),
             flushed: last_seq,
             merge_operator: None,
-            memtable: ActiveMemtable::new(&self.env, options.memtable, options.memtable_bytes),
+            memtable: ActiveMemtable::new(&core.env, options.memtable, options.memtable_bytes),
             immutables: VecDeque::new(),
         };
         let state = Tree::open(id, name.to_owned(), options, found);
+        let tree = Arc::clone(&state.tree);
         let writing = LeaderMemtable::new(&state);
 
         // The keyspace begins after everything written so far. If that were lost, its own sequence numbers would be reused.
-        self.check_log_result(self.log.sync_to(self.log.end()))?;
+        core.check_log_result(core.log.sync_to(core.log.end()))?;
         let created =
             TreeEdit { keyspace: id, created: Some(name.to_owned()), flushed: Some(last_seq), ..TreeEdit::default() };
         let edit = VersionEdit { next_keyspace: Some(next), trees: vec![created], ..VersionEdit::default() };
-        self.commit_edit(&mut manifest, &edit, |all| {
+        core.commit_edit(&mut manifest, &edit, |all| {
             all.next_keyspace = next;
             all.index.add(&state, &all.options);
             all.trees.insert(id, state);
         })?;
-        self.env.reached("lsm.keyspace_created");
-        Ok((Arc::clone(&writing.tree), writing))
+
+        core.env.reached("lsm.keyspace_created");
+        leader.memtables.add(writing);
+        Ok(tree)
     }
 
+    /// Drops the keyspace `name` durably; returns false if there is none.
     #[inline(never)]
-    fn drop_keyspace(&self, name: &str) -> Result<bool> {
-        self.check_caller()?;
-        self.check_running()?;
-        self.run_as_leader(|leader| {
-            self.check_running()?;
-            let mut manifest = self.manifest.lock();
-            let there = find(&self.state.lock(), name);
+    fn remove(core: &Core<E>, name: &str) -> Result<bool> {
+        core.check_caller()?;
+        core.check_running()?;
+        core.run_as_leader(|leader| {
+            core.check_running()?;
+            let mut manifest = core.manifest.lock();
+            let there = find(&core.state.lock(), name);
             let Some(tree) = there else { return Ok(false) };
             let dropped = TreeEdit { keyspace: tree.id, dropped: true, ..TreeEdit::default() };
             let edit = VersionEdit { trees: vec![dropped], ..VersionEdit::default() };
-            self.commit_edit(&mut manifest, &edit, |state| {
+            core.commit_edit(&mut manifest, &edit, |state| {
                 tree.set_dropped();
                 state.index.names.remove(name);
                 if let Some(TreeState { version, .. }) = state.trees.remove(&tree.id) {
                     state.obsolete.extend(version.tables().map(|(_, table)| Arc::clone(table)));
                     state.obsolete_values.extend(version.values().files().map(Arc::clone));
                 }
-                self.publish(state, tree.id);
+                core.publish(state, tree.id);
             })?;
 
-            tree.forget(&self.env);
-            leader.trees.remove(&tree.id);
+            tree.forget(&core.env);
+            leader.memtables.remove(tree.id);
             Ok(true)
         })
     }

@@ -2,13 +2,8 @@
 
 use super::db::Engine;
 use super::keyspace::Keyspace;
-use super::snapshot::Snapshot;
 use crate::base::Result;
 use crate::env::Env;
-use crate::lsm::core::state::Core;
-use crate::lsm::data::ttl::ReadPoint;
-use crate::lsm::versions::db_iter::ReadView;
-use crate::lsm::versions::tree::Tree;
 use std::time::Duration;
 
 impl<E: Env> Engine<E> {
@@ -30,8 +25,7 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// As [`Engine::get`].
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
-        let core = self.core();
-        core.ttl_of(&core.tree, key.as_ref())
+        self.reader().ttl(key.as_ref())
     }
 }
 
@@ -41,29 +35,6 @@ impl<E: Env> Keyspace<E> {
     /// # Errors
     /// As [`Keyspace::get`].
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
-        self.core().ttl_of(self.tree(), key.as_ref())
-    }
-}
-
-impl<E: Env> Core<E> {
-    #[inline(never)]
-    fn ttl_of(&self, tree: &Tree<E>, key: &[u8]) -> Result<Option<Duration>> {
-        let Some(expiry) = self.expiry_at(tree, key, None)? else { return Ok(None) };
-        let left = expiry.saturating_sub(self.clock.now(&self.env));
-        Ok((left > 0).then(|| Duration::from_micros(left)))
-    }
-
-    /// Returns the expiry time of the value of `key`, for `held` or at present. Returns `None` if it does not expire or does not exist.
-    pub(super) fn expiry_at(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<Option<u64>> {
-        self.check_open()?;
-        tree.check_there()?;
-        let at = held.map(Snapshot::at);
-        let (current, seq) = match held {
-            Some(held) => (held.current(tree), held.at().seq),
-            None => self.newest(tree, || tree.current()),
-        };
-        let Some(found) = current.get(key, seq, &self.counters)? else { return Ok(None) };
-        let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
-        current.expiry(key, found, &ReadView::at(ReadPoint { seq, time }, tree.merger()))
+        self.reader().ttl(key.as_ref())
     }
 }

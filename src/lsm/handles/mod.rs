@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `db`, `handle`, `keyspace`, `snapshot` | the engine, its keyspaces, and views of them |
 //! | `txn` | transactions |
+//! | `reader` | the reads that these share |
 //! | `multi_get`, `ends`, `lifetime` | gets of many keys; first and last entry; remaining time of a value |
 //! | `repair_by_copy` | the damage that is known, the scrub, and tables that a copy has replaced |
 //! | `resources` | the budget of memory, and the space on the disk |
@@ -20,6 +21,7 @@ pub mod keyspace;
 pub(super) mod lifetime;
 pub(super) mod multi_get;
 pub mod ops;
+mod reader;
 pub(super) mod repair_by_copy;
 mod resources;
 pub mod snapshot;

@@ -6,21 +6,15 @@
 //! - Internally the keys are sorted. Each source is searched for all keys that the newer sources have not decided. So neighbouring keys
 //!   share the search for a table, a cache lookup and a read of the file (`table::many`).
 
-use super::snapshot::Snapshot;
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
-use crate::lsm::core::state::Core;
 use crate::lsm::data::table::{LookupKey, Table};
-use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::parts::counters::Counters;
-use crate::lsm::parts::swap_cell::SwapGuard;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::ReadView;
-use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::{Misses, SuperVersion, lookup_in_memory, under};
-use crate::planted;
 
 /// Keys, and the results so far.
 struct Many<'k> {
@@ -107,32 +101,5 @@ impl<E: Env> SuperVersion<E> {
             (Some((tag, value)), None) => Ok((tag.kind() == ValueKind::Put).then_some(value)),
         };
         keys.iter().zip(many.found).map(value).collect()
-    }
-}
-
-impl<E: Env> Core<E> {
-    /// Returns the values of `keys` as `held` sees them, or the current ones.
-    pub(in crate::lsm) fn get_many<K: AsRef<[u8]>>(
-        &self,
-        tree: &Tree<E>,
-        keys: &[K],
-        held: Option<&Snapshot<E>>,
-    ) -> Result<Vec<Option<Value>>> {
-        self.check_open()?;
-        tree.check_there()?;
-        planted!(self.env, "multi_get_not_at_once" => {
-            return keys.iter().map(|key| self.get_at(tree, key.as_ref(), held)).collect();
-        });
-        let at = held.map(Snapshot::at);
-        let (current, seq) = match held {
-            Some(held) => (SwapGuard::Counted(held.current(tree)), held.at().seq),
-            None => self.newest(tree, || tree.load(&self.env)),
-        };
-        self.report_debt(tree, &current.version);
-        let view = || {
-            let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
-            ReadView::at(ReadPoint { seq, time }, tree.merger())
-        };
-        current.get_many(keys, seq, &self.counters, view)
     }
 }

@@ -10,8 +10,9 @@ use super::db::Engine;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::Env;
-use crate::lsm::core::scrub::ScrubStatus;
-use crate::lsm::core::state::{Change, Core};
+use crate::lsm::core::compaction::HeldOffBy;
+use crate::lsm::core::scrub::{DataFile, ScrubStatus};
+use crate::lsm::core::state::Change;
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::TableInfo;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ impl<E: Env> Engine<E> {
     /// still in use. It reads no file.
     pub fn damage(&self) -> Vec<Error> {
         let core = self.core();
-        let files = core.damaged_files().into_iter().filter_map(|file| file.mark().get().cloned());
+        let files = DataFile::damaged(core).into_iter().filter_map(|file| file.mark().get().cloned());
         files.chain(core.log.damage().map(|(_, error)| error)).collect()
     }
 
@@ -63,7 +64,8 @@ impl<E: Env> Engine<E> {
     /// Starts the thread of the scrub, or wakes it. Without a period it only keeps the marks.
     #[doc(hidden)]
     pub fn watch_damage(&self) -> Result<()> {
-        self.here().0.core.watch_damage()
+        let core = &self.here().0.core;
+        core.scrub.start(core)
     }
 
     /// Lets each pass of the scrub read `log` too.
@@ -85,25 +87,27 @@ impl<E: Env> Engine<E> {
         use crate::planted;
 
         planted!(self.core().env, "cluster_stall_in_round" => return);
-        self.core().pressure.overdraft.is_allowed.store(true, Ordering::Relaxed);
+        self.core().overdraft.allow();
     }
 
     /// Returns whether commits have gone beyond a write stall, which has not ended yet.
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(crate) fn is_overdrawn(&self) -> bool {
-        self.core().is_overdrawn()
+        let core = self.core();
+        core.overdraft.is_overdrawn(core)
     }
 
     /// Returns for how long new writes should sleep, so that compactions keep up.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn write_delay(&self) -> Duration {
-        self.core().write_delay()
+        let core = self.core();
+        core.overdraft.write_delay(&core.env)
     }
 
     /// Returns for how long the present background write or sync of the log has been under way.
     #[doc(hidden)]
     pub fn log_wait(&self) -> Duration {
-        self.core().log_underway.age(self.core().env.now())
+        self.core().log_thread.busy_for(self.core().env.now())
     }
 
     /// Returns for how long the oldest read or probe of the device is known to be under way. Call it once a second or more often. From the
@@ -111,14 +115,15 @@ impl<E: Env> Engine<E> {
     #[doc(hidden)]
     pub fn device_wait(&self) -> Duration {
         let core = self.core();
-        core.scrub.is_probing.store(true, Ordering::Relaxed);
+        core.scrub.start_probing();
         core.cache.damage().device.age(core.env.now())
     }
 
     /// Reads the damaged files again from the device, and clears the marks of those that pass. Blocks.
     #[doc(hidden)]
     pub fn check_damage_again(&self) {
-        self.core().check_again(self.core().damaged_files());
+        let core = self.core();
+        core.scrub.check_again(core, DataFile::damaged(core));
     }
 
     /// Says whether replicas follow this server, so that errors name a failover as the way out.
@@ -137,7 +142,7 @@ impl<E: Env> Engine<E> {
     #[doc(hidden)]
     pub fn damaged_tables(&self) -> Vec<DamagedTable> {
         let core = self.core();
-        let files: Vec<u64> = core.damaged_files().iter().map(|file| file.number()).collect();
+        let files: Vec<u64> = DataFile::damaged(core).iter().map(|file| file.number()).collect();
         if files.is_empty() {
             return Vec::new();
         }
@@ -188,20 +193,20 @@ impl<E: Env> Engine<E> {
         if core.oldest_reader().seq < replaced {
             return Ok(false);
         }
-        core.hold_off()?;
-        let dropped = core.drop_tables(numbers);
-        core.let_on().forget_compaction_failures();
+
+        core.hold_off_compactions(HeldOffBy::Manual)?;
+        let dropped = self.drop_tables(numbers);
+        core.resume_compactions().forget_compaction_failures();
         core.purge_obsolete();
         dropped
     }
-}
 
-impl<E: Env> Core<E> {
     fn drop_tables(&self, numbers: &[u64]) -> Result<bool> {
-        let version = Arc::clone(&self.tree.current().version);
+        let core = self.core();
+        let version = Arc::clone(&core.tree.current().version);
         let tables = || version.tables().filter(|(_, table)| numbers.contains(&table.info().file_no));
         let change = Change {
-            tree: Arc::clone(&self.tree),
+            tree: Arc::clone(&core.tree),
             removed: tables().map(|(level, table)| (level, table.info().file_no)).collect(),
             added: Vec::new(),
             values: Vec::new(),
@@ -209,6 +214,6 @@ impl<E: Env> Core<E> {
             filtered_after: None,
             ingested: None,
         };
-        self.install(change, |state| state.obsolete.extend(tables().map(|(_, table)| Arc::clone(table))))
+        core.install(change, |state| state.obsolete.extend(tables().map(|(_, table)| Arc::clone(table))))
     }
 }

@@ -3,9 +3,10 @@
 use super::db::Engine;
 use crate::base::Result;
 use crate::env::Env;
+use crate::lsm::core::compaction::ManualCompaction;
 use crate::lsm::parts::options::{KeyspaceOptions, Options};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 impl<E: Env> Engine<E> {
     /// Changes how much memory the engine takes: the size at which memtables of the default keyspace are full, and that of the block cache.
@@ -21,13 +22,13 @@ impl<E: Env> Engine<E> {
         let core = self.core();
         let own = KeyspaceOptions { memtable_bytes: Some(memtable_bytes), ..KeyspaceOptions::default() };
         own.over(&core.options).validate()?;
-        core.memory.wanted_cache_bytes.store(block_cache_bytes as u64, Ordering::Relaxed);
+        core.memory.set_wanted_cache_bytes(block_cache_bytes as u64);
         core.fit_cache();
 
         core.check_caller()?;
         core.run_as_leader(|leader| {
             core.check_running()?;
-            leader.trees.get_mut(&core.tree.id).expect("the default keyspace is there").configure(core, own);
+            leader.memtables.configure(core, core.tree.id, own);
             Ok(())
         })
     }
@@ -46,24 +47,18 @@ impl<E: Env> Engine<E> {
 
         core.run_as_leader(|leader| -> Result<()> {
             core.check_running()?;
-            core.memory.budget_bytes.store(memory_bytes.unwrap_or(0) as u64, Ordering::Relaxed);
-            let mut too_large = Vec::new();
-            for (id, writing) in &mut leader.trees {
-                writing.configure(core, writing.own.clone());
-                if writing.memtable.entries.bytes() >= writing.bytes_max {
-                    too_large.push(*id);
-                }
-            }
+            core.memory.set_budget(memory_bytes);
+            let too_large = leader.memtables.apply_budget(core);
 
             // The sizes of the levels have changed with the budget.
             let mut state = core.state.lock();
             state.options = core.options_with(&KeyspaceOptions::default());
-            for id in leader.trees.keys() {
-                core.publish(&mut state, *id);
+            for (keyspace, _) in leader.memtables.iter() {
+                core.publish(&mut state, keyspace);
             }
-
             drop(state);
-            core.switch_all(leader, &too_large);
+
+            leader.switch_without_waiting(core, &too_large);
             Ok(())
         })?;
 
@@ -83,7 +78,7 @@ impl<E: Env> Engine<E> {
     #[doc(hidden)]
     pub fn charge_memory(&self, bytes: u64) {
         let core = self.core();
-        core.memory.charged_bytes.store(bytes, Ordering::Relaxed);
+        core.memory.charge(bytes);
         core.fit_cache();
     }
 
@@ -96,14 +91,14 @@ impl<E: Env> Engine<E> {
     /// Returns the capacity of the cache that the partitions of indexes do not need, in bytes.
     #[cfg(feature = "command")]
     pub(crate) fn spare_cache_bytes(&self) -> usize {
-        self.core().memory.spare_cache_bytes.load(Ordering::Relaxed) as usize
+        self.core().memory.spare_cache_bytes() as usize
     }
 
     /// Returns a flag that is set while the free space of the disk is below the [reserve](crate::Statistics::disk_reserve_bytes). The
     /// caller should then refuse writes that add data, so that deletes can still free space.
     #[doc(hidden)]
     pub fn nearly_full_flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.core().gauge.is_nearly_full)
+        self.core().gauge.nearly_full_flag()
     }
 
     /// Measures the disk for that flag, which an idle engine does not do by itself. Returns the reserve in bytes.
@@ -119,6 +114,6 @@ impl<E: Env> Engine<E> {
     /// A flush or compaction failed; nothing is lost.
     #[inline(never)]
     pub fn compact_in_steps(&self, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<()> {
-        self.core().compact_in_steps(goes_on)
+        ManualCompaction::in_steps(self.core(), goes_on)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::db::Engine;
 use super::keyspace::Keyspace;
+use super::reader::TreeReader;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
@@ -60,6 +61,10 @@ impl<E: Env> Snapshot<E> {
         self.at
     }
 
+    fn reader(&self) -> TreeReader<'_, E> {
+        TreeReader::new(self.engine.own(), &self.tree, Some(self))
+    }
+
     /// Returns a snapshot of `keyspace`, a keyspace of the same engine, at the same point in time.
     ///
     /// # Errors
@@ -83,7 +88,7 @@ impl<E: Env> Snapshot<E> {
     /// # Errors
     /// As [`Engine::get`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-        self.engine.own().get_at(&self.tree, key.as_ref(), Some(self))
+        self.reader().get(key.as_ref())
     }
 
     /// Returns the value of each of `keys`, in their order; see [`Engine::multi_get`].
@@ -91,7 +96,7 @@ impl<E: Env> Snapshot<E> {
     /// # Errors
     /// As [`Engine::get`], of any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
-        self.engine.own().get_many(&self.tree, &Vec::from_iter(keys), Some(self))
+        self.reader().get_many(&Vec::from_iter(keys))
     }
 
     /// Returns true if `key` has a value.
@@ -99,7 +104,7 @@ impl<E: Env> Snapshot<E> {
     /// # Errors
     /// As [`Engine::get`].
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        self.engine.own().contains_at(&self.tree, key.as_ref(), Some(self))
+        self.reader().contains(key.as_ref())
     }
 
     /// Iterates over all keys in order.
@@ -109,7 +114,7 @@ impl<E: Env> Snapshot<E> {
 
     /// Iterates over the keys in `range`.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
-        self.engine.own().iter_at(&self.tree, Bounds::from_range(&range), Some(self))
+        self.reader().iter(Bounds::from_range(&range))
     }
 
     /// Iterates over the keys from `low` up to, but not including, `high`.
@@ -119,7 +124,7 @@ impl<E: Env> Snapshot<E> {
 
     /// Iterates over the keys that begin with `prefix`.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
-        self.engine.own().iter_at(&self.tree, Bounds::from_prefix(prefix.as_ref()), Some(self))
+        self.reader().iter(Bounds::from_prefix(prefix.as_ref()))
     }
 }
 

@@ -495,7 +495,7 @@ impl<E: Env> SuperVersion<E> {
     #[cfg(feature = "command")]
     pub(in crate::lsm) fn warm(&self, key: &[u8]) {
         for memtable in self.memtables() {
-            memtable.expect(key);
+            memtable.prefetch(key);
         }
         let hash = hash64(key, 0);
         for sorted in &self.version.sorted {
@@ -677,9 +677,10 @@ impl<E: Env> LevelIterator<E> {
     fn skip_backward(&mut self) -> Result<()> {
         while self.current.as_ref().is_some_and(|current| !current.valid()) {
             let first = &self.tables[self.at].info().smallest.0;
-            match self.at.checked_sub(1).filter(|_| self.limits.as_ref().is_none_or(|limits| limits.low < *first)) {
-                Some(at) => self.enter(at).expect("there is a table before").seek_to_last()?,
-                None => self.current = None,
+            if self.at > 0 && self.limits.as_ref().is_none_or(|limits| limits.low < *first) {
+                self.enter(self.at - 1).expect("there is a table before").seek_to_last()?;
+            } else {
+                self.current = None;
             }
         }
         Ok(())

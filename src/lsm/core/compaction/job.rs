@@ -1,4 +1,4 @@
-//! Runs a compaction: merges the inputs, writes the entries that [`Rewrite`] produces, and replaces the inputs with the outputs. Some
+//! [`CompactionJob`]: merges the inputs, writes the entries that [`Rewrite`] produces, and replaces the inputs with the outputs. Some
 //! inputs are only moved or dropped.
 //!
 //! Runs on a background thread, or on the caller's thread for a manual compaction. It holds a lock only to install the outputs.
@@ -15,11 +15,11 @@ use super::picker::table_options;
 use super::plan::{Compaction, Work};
 use super::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer};
 use crate::base::key::SeqNum;
-use crate::base::{Error, Result};
-use crate::env::{Disk, Env, Mono, is_out_of_files};
+use crate::base::{Result, report_panic};
+use crate::env::{Disk, Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::core::memory::whole_bytes;
 use crate::lsm::core::separate::Separator;
-use crate::lsm::core::state::{Change, Core};
+use crate::lsm::core::state::{Change, Core, State};
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, Fragments, RangeTombstones};
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
@@ -48,12 +48,42 @@ struct Compacted {
     bytes_written: u64,
 }
 
-impl<E: Env> Core<E> {
-    /// Runs `compaction`. The caller has reserved its inputs.
-    pub(in crate::lsm) fn compact(&self, compaction: &Compaction<E>) -> Result<()> {
-        let begun = self.env.now();
-        let job = self.events.next_job();
-        self.events.tell(|| Event::CompactionBegun {
+/// One compaction while it runs.
+pub(super) struct CompactionJob<'a, E: Env> {
+    core: &'a Core<E>,
+    compaction: &'a Compaction<E>,
+    begun: Mono,
+}
+
+impl<'a, E: Env> CompactionJob<'a, E> {
+    /// Runs `compaction`, whose inputs are reserved, and releases them in every case. Returns with the state locked since the release.
+    pub(super) fn run_reserved(
+        core: &'a Core<E>,
+        compaction: &Compaction<E>,
+    ) -> (MutexGuard<'a, E, State<E>>, Result<()>) {
+        let release = || {
+            let mut state = core.state.lock();
+            state.compactions.release(compaction);
+            core.work.notify_all();
+            core.progress.notify_all();
+            state
+        };
+        let run = || CompactionJob { core, compaction, begun: core.env.now() }.run();
+
+        let result = report_panic(
+            || core.run_job("a compaction", run),
+            |_| {
+                let _state = release();
+            },
+        );
+        (release(), result)
+    }
+
+    /// Does the work between its two events.
+    fn run(&self) -> Result<()> {
+        let CompactionJob { core, compaction, begun } = *self;
+        let job = core.events.next_job();
+        core.events.tell(|| Event::CompactionBegun {
             job,
             keyspace: compaction.tree.name.clone(),
             reason: compaction.reason,
@@ -63,41 +93,43 @@ impl<E: Env> Core<E> {
             bytes: compaction.inputs().map(|(_, table)| table.info().file_bytes).sum(),
         });
 
-        let compacted = self.run_compaction(compaction, begun);
-        planted!(self.env, "event_end_forgotten" => if compaction.work != Work::Rewrite {
+        let compacted = self.work();
+        planted!(core.env, "event_end_forgotten" => if compaction.work != Work::Rewrite {
             return compacted.map(|_| ());
         });
-        self.events.tell(|| {
+        core.events.tell(|| {
             let Compacted { bytes_read, bytes_written } = compacted.as_ref().copied().unwrap_or_default();
-            let duration = self.env.now().since(begun);
+            let duration = core.env.now().since(begun);
             let error = compacted.as_ref().err().cloned();
             Event::CompactionEnded { job, bytes_read, bytes_written, duration, error }
         });
         compacted.map(|_| ())
     }
 
-    fn run_compaction(&self, compaction: &Compaction<E>, begun: Mono) -> Result<Compacted> {
+    fn work(&self) -> Result<Compacted> {
+        let CompactionJob { core, compaction, .. } = *self;
         let Compaction { tree, output_level, work, .. } = compaction;
         let from = compaction.inputs().next().map(|(level, _)| level);
         let tables = compaction.inputs().count();
         let span = tracing::debug_span!("compaction", keyspace = tree.name, from, to = output_level, tables, ?work);
         let _entered = span.entered();
+
         match work {
-            Work::Rewrite => self.rewrite(compaction, begun),
+            Work::Rewrite => self.rewrite(),
             Work::Move => {
                 let moved =
                     compaction.inputs().map(|(_, table)| (compaction.output_level, Arc::clone(table))).collect();
-                if self.install(self.change(compaction, moved), |_| {})? {
-                    self.env.reached("lsm.compaction_move");
-                    self.counters.compaction_moves.add(1);
+                if core.install(self.change(moved), |_| {})? {
+                    core.env.reached("lsm.compaction_move");
+                    core.counters.compaction_moves.add(1);
                 }
                 Ok(Compacted::default())
             }
             Work::Drop => {
                 let dropped: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
-                if self.install(self.change(compaction, Vec::new()), |state| state.obsolete.extend(dropped))? {
-                    self.env.reached("lsm.compaction_drop");
-                    self.counters.compaction_drops.add(tables as u64);
+                if core.install(self.change(Vec::new()), |state| state.obsolete.extend(dropped))? {
+                    core.env.reached("lsm.compaction_drop");
+                    core.counters.compaction_drops.add(tables as u64);
                 }
                 Ok(Compacted::default())
             }
@@ -105,33 +137,31 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the change that replaces the inputs with `added`.
-    fn change(&self, compaction: &Compaction<E>, added: Vec<(usize, Arc<Table<E>>)>) -> Change<E> {
+    fn change(&self, added: Vec<(usize, Arc<Table<E>>)>) -> Change<E> {
+        let compaction = self.compaction;
         let removed = compaction.inputs().map(|(level, table)| (level, table.info().file_no)).collect();
         let tree = Arc::clone(&compaction.tree);
         let values = Vec::new();
         Change { tree, removed, added, values, flushed: Vec::new(), filtered_after: None, ingested: None }
     }
 
-    fn rewrite(&self, compaction: &Compaction<E>, begun: Mono) -> Result<Compacted> {
-        let mut outputs = Outputs::new(self, compaction);
-        let written = outputs.write().and_then(|filtered_after| {
-            self.sync_dir(outputs.is_cold)?;
-            // Files of values lie in the engine's directory even if the tables are cold.
-            if outputs.is_cold && !outputs.values.numbers().is_empty() {
-                self.sync_dir(false)?;
-            }
-            Ok(filtered_after)
-        });
+    fn rewrite(&self) -> Result<Compacted> {
+        let CompactionJob { core, compaction, begun } = *self;
+        let mut outputs = Outputs::new(core, compaction);
+        let written = outputs.write();
 
         let Outputs { done, numbers, is_cold, values, .. } = outputs;
         let filtered_after = match written {
             Ok(filtered_after) => filtered_after,
             Err(error) => {
                 drop(done);
-                if let Some(first) = numbers.first().filter(|_| !is_cold && self.space.is_full()) {
-                    self.space.reserve.take_back(&table_path(&self.dir, *first));
+                if let Some(first) = numbers.first()
+                    && !is_cold
+                    && core.space.is_full()
+                {
+                    core.space.reserve.take_back(&table_path(&core.dir, *first));
                 }
-                self.remove_unused_files(&[values.abandon(), numbers].concat());
+                core.remove_unused_files(&[values.abandon(), numbers].concat());
                 return Err(error);
             }
         };
@@ -143,28 +173,30 @@ impl<E: Env> Core<E> {
         let added = done.into_iter().map(|table| (compaction.output_level, table)).collect();
         let obsolete: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
 
-        // If the installation fails, the MANIFEST may still name the outputs. Keep both outputs and inputs then.
-        planted!(self.env, "cold_tables_removed_early" => {
-            let cold = obsolete.iter().filter(|table| table.info().is_cold);
-            cold.for_each(|table| drop(self.env.disk().remove(table.path())));
+        planted!(core.env, "cold_tables_removed_early" => {
+            for table in obsolete.iter().filter(|table| table.info().is_cold) {
+                let _ = core.env.disk().remove(table.path());
+            }
         });
-        let change = Change { values, filtered_after, ..self.change(compaction, added) };
-        if !self.install(change, |state| state.obsolete.extend(obsolete))? {
+
+        // If the installation fails, the MANIFEST may still name the outputs. Keep both outputs and inputs then.
+        let change = Change { values, filtered_after, ..self.change(added) };
+        if !core.install(change, |state| state.obsolete.extend(obsolete))? {
             return Ok(Compacted::default());
         }
 
-        self.counters.compactions.add(1);
-        self.counters.compaction_bytes_read.add(read);
-        self.counters.compaction_bytes_written.add(bytes);
+        core.counters.compactions.add(1);
+        core.counters.compaction_bytes_read.add(read);
+        core.counters.compaction_bytes_written.add(bytes);
         let above = compaction.inputs().filter(|(level, _)| *level != compaction.output_level);
         let from_above = above.map(|(_, table)| table.info().file_bytes).sum();
-        self.counters.levels[compaction.output_level].rewritten(from_above, read, bytes);
-        self.timings.end(&self.env, Timed::Compaction, Some(begun));
-        self.env.reached("lsm.compaction");
+        core.counters.levels[compaction.output_level].rewritten(from_above, read, bytes);
+        core.timings.end(&core.env, Timed::Compaction, Some(begun));
+        core.env.reached("lsm.compaction");
         if is_cold {
-            self.env.reached("lsm.cold_written");
+            core.env.reached("lsm.cold_written");
         } else if compaction.inputs().any(|(_, table)| table.info().is_cold) {
-            self.env.reached("lsm.cold_left");
+            core.env.reached("lsm.cold_left");
         }
         Ok(Compacted { bytes_read: read, bytes_written: bytes })
     }
@@ -270,12 +302,19 @@ impl<'a, E: Env> Outputs<'a, E> {
         MergingIterator::new(children)
     }
 
-    /// Writes all outputs. If the filter removed or changed an entry, returns the sequence number after which it filters.
+    /// Writes all outputs durably. If the filter removed or changed an entry, returns the sequence number after which it filters.
     fn write(&mut self) -> Result<Option<SeqNum>> {
         let written = self.write_all().and_then(|filtered_after| self.values.finish().map(|()| filtered_after));
         // Close the file of an unfinished table, which is removed by its number.
         self.builder = None;
-        written
+        let filtered_after = written?;
+
+        self.core.sync_dir(self.is_cold)?;
+        // Files of values lie in the engine's directory even if the tables are cold.
+        if self.is_cold && !self.values.numbers().is_empty() {
+            self.core.sync_dir(false)?;
+        }
+        Ok(filtered_after)
     }
 
     fn write_all(&mut self) -> Result<Option<SeqNum>> {
@@ -391,11 +430,11 @@ impl<'a, E: Env> Outputs<'a, E> {
             let options = table_options(&self.options, self.compaction.output_level);
             let path = table_path(core.table_dir(self.is_cold), number);
             let frees_space = self.done.is_empty() && !self.is_cold && self.compaction.version.has_ranges();
-            let mut builder = core.create_table(&path, number, options, frees_space)?;
+            let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
             builder.warm(&core.cache);
             let replaced = self.compaction.inputs().filter(|(level, _)| *level > 0).map(|(_, table)| table);
-            core.plan_index_below(&mut builder, whole_bytes(replaced), whole_bytes(&self.done));
+            core.memory.plan_index_below(core, &mut builder, whole_bytes(replaced), whole_bytes(&self.done));
             self.builder = Some(builder);
             self.first_key.clear();
             self.first_key.extend_from_slice(key);
@@ -480,25 +519,5 @@ impl<'a, E: Env> Outputs<'a, E> {
         assert_eq!(*table.info(), written, "a table reads as it was written");
         self.done.push(Arc::new(table));
         Ok(())
-    }
-}
-
-impl<E: Env> Core<E> {
-    /// Syncs the engine's directory, or the cold one.
-    ///
-    /// A failure poisons the engine: the lost names may belong to tables that another thread is about to install.
-    pub(in crate::lsm) fn sync_dir(&self, is_cold: bool) -> Result<()> {
-        planted!(self.env, "table_dir_not_synced" => return Ok(()));
-        planted!(self.env, "cold_dir_not_synced" => if is_cold { return Ok(()) });
-        let dir = self.table_dir(is_cold);
-        self.env.disk().sync_dir(dir).map_err(|error| {
-            // If no file descriptor was available, no sync was attempted, so nothing is lost.
-            let is_passing = is_out_of_files(&error);
-            let error = Error::io("sync directory", dir, error);
-            if !is_passing {
-                self.poison(&error);
-            }
-            error
-        })
     }
 }

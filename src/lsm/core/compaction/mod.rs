@@ -3,11 +3,12 @@
 //! [`picker`] decides what to compact, as a pure function under the state lock. `level_sizes` gives it target sizes, and `delete_only`
 //! the tables to drop unread. `garbage` bounds the wasted space, and `steps` fits a compaction into the free space. `tiered` replaces the
 //! picker if the user chose that style. `job` runs the compaction (I/O, on a background thread or on the caller's thread for a manual
-//! one), at the rate that `rate_limiter` allows.
-//! [`Retention`] decides which entries survive, and [`Rewrite`]
-//! what is written for them. Flushes use both too.
+//! one), at the rate that `rate_limiter` allows. `compactor` is such a thread, `manual` has the calls, and `schedule` keeps them apart.
+//!
+//! [`Retention`] decides which entries survive, and [`Rewrite`] what is written for them. Flushes use both too.
 
 mod below;
+mod compactor;
 mod delete_only;
 pub(in crate::lsm) mod garbage;
 mod hidden;
@@ -19,15 +20,19 @@ pub(super) mod plan;
 mod rate_limiter;
 mod rewrite;
 mod running;
+mod schedule;
 mod small_tables;
 pub(super) mod steps;
 mod tiered;
 
 pub(in crate::lsm) use below::Below;
+pub(super) use compactor::Compactor;
 pub(in crate::lsm) use hidden::Hidden;
+pub(in crate::lsm) use manual::ManualCompaction;
 pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};
 pub(in crate::lsm) use rewrite::{Read, Rewrite};
 pub(in crate::lsm) use running::RunningCompactions;
+pub(in crate::lsm) use schedule::{CompactionSchedule, HeldOffBy};
 
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::lsm::data::ranges::{Cover, RangeTombstones};

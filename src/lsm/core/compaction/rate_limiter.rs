@@ -9,7 +9,6 @@
 
 use crate::env::{Env, Mono, Mutex};
 use crate::lsm::core::state::Core;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Bytes written between two checks.
@@ -58,6 +57,30 @@ impl<E: Env> RateLimiter<E> {
         let now = env.now();
         RateLimiter { bytes_per_second, paid: Mutex::<E, _>::new(Paid { flushes: now, all: now }) }
     }
+
+    /// Adds `bytes` of `writer`, and sleeps until the rate allows them.
+    fn pay(&self, core: &Core<E>, writer: Writer, bytes: u64) {
+        let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
+        let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        let until = self.paid.lock().add(writer, cost, core.env.now());
+
+        loop {
+            let left = until.since(core.env.now());
+            if left.is_zero() || core.stopping() {
+                return;
+            }
+
+            if core.stall.has_stopped_writers() {
+                core.env.reached("lsm.rate_lifted");
+                let now = core.env.now();
+                *self.paid.lock() = Paid { flushes: now, all: now };
+                return;
+            }
+
+            core.env.reached("lsm.rate_limited");
+            core.env.sleep(left.min(SLEEP_MAX));
+        }
+    }
 }
 
 /// The write progress of one flush or compaction.
@@ -66,12 +89,12 @@ pub(in crate::lsm) struct LimitedWrites {
     /// Bytes of entries since the last check.
     entries: u64,
     /// Bytes of tables already reported to the limiter.
-    told: u64,
+    reported: u64,
 }
 
 impl LimitedWrites {
     pub(in crate::lsm) fn new(writer: Writer) -> LimitedWrites {
-        LimitedWrites { writer, entries: 0, told: 0 }
+        LimitedWrites { writer, entries: 0, reported: 0 }
     }
 
     /// Counts an entry of `bytes`. `written` returns the current length of the tables. Sleeps if the rate is exceeded.
@@ -81,30 +104,8 @@ impl LimitedWrites {
         if self.entries >= PIECE_BYTES && core.limiter.bytes_per_second > 0 {
             self.entries = 0;
             let written = written();
-            core.pay(self.writer, written.saturating_sub(self.told));
-            self.told = self.told.max(written);
-        }
-    }
-}
-
-impl<E: Env> Core<E> {
-    fn pay(&self, writer: Writer, bytes: u64) {
-        let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.limiter.bytes_per_second);
-        let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        let until = self.limiter.paid.lock().add(writer, cost, self.env.now());
-        loop {
-            let left = until.since(self.env.now());
-            if left.is_zero() || self.stopping() {
-                return;
-            }
-            if self.pressure.stopped.load(Ordering::Relaxed) > 0 {
-                self.env.reached("lsm.rate_lifted");
-                let now = self.env.now();
-                *self.limiter.paid.lock() = Paid { flushes: now, all: now };
-                return;
-            }
-            self.env.reached("lsm.rate_limited");
-            self.env.sleep(left.min(SLEEP_MAX));
+            core.limiter.pay(core, self.writer, written.saturating_sub(self.reported));
+            self.reported = self.reported.max(written);
         }
     }
 }

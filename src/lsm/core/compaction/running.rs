@@ -27,6 +27,10 @@ impl<E: Env> Default for RunningCompactions<E> {
 }
 
 impl<E: Env> RunningCompactions<E> {
+    pub(in crate::lsm) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns true if a running compaction has table `file_no` as input.
     pub(in crate::lsm) fn has(&self, file_no: u64) -> bool {
         self.0.iter().flat_map(|running| &running.inputs).any(|table| table.info().file_no == file_no)

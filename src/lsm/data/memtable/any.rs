@@ -83,18 +83,23 @@ impl AnyMemtable {
 
     /// Prefetches memory for an [`insert`](Self::insert) of `key` that follows soon. Changes nothing.
     #[inline]
-    pub fn expect(&self, key: &[u8]) {
+    pub fn prefetch(&self, key: &[u8]) {
         match &self.entries {
-            Entries::Wide(table) => table.expect(key),
-            Entries::SkipList(list) => list.expect(key),
+            Entries::Wide(table) => table.prefetch(key),
+            Entries::SkipList(list) => list.prefetch(key),
             Entries::Sorted(_) => {}
         }
     }
 
-    /// As [`expect`](Self::expect) for several keys, and for the nodes on their paths.
-    pub(in crate::lsm) fn expect_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    #[doc(hidden)]
+    pub fn expect(&self, key: &[u8]) {
+        self.prefetch(key);
+    }
+
+    /// As [`prefetch`](Self::prefetch) for several keys, and for the nodes on their paths.
+    pub(in crate::lsm) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         if let Entries::Wide(table) = &self.entries {
-            table.expect_all(keys);
+            table.prefetch_all(keys);
         }
     }
 

@@ -31,7 +31,7 @@ use crate::base::key::{SeqNum, Tag};
 use std::sync::Arc;
 
 /// The most keys whose searches are prefetched together. A processor overlaps about as many cache misses.
-pub(in crate::lsm) const EXPECTED_TOGETHER_MAX: usize = 16;
+pub(in crate::lsm) const PREFETCHED_TOGETHER_MAX: usize = 16;
 
 /// Key, tag and value.
 pub(super) type NewEntry<'a> = (&'a [u8], Tag, &'a [u8]);
@@ -42,7 +42,12 @@ pub trait Memtable: Send + Sync + 'static {
     type Iter: InternalIterator + 'static;
 
     /// Prefetches memory for an [`insert`](Self::insert) of `key` that follows soon. Changes nothing.
-    fn expect(&self, key: &[u8]);
+    fn prefetch(&self, _key: &[u8]) {}
+
+    #[doc(hidden)]
+    fn expect(&self, key: &[u8]) {
+        self.prefetch(key);
+    }
 
     /// Adds an entry.
     ///

@@ -272,7 +272,7 @@ impl Memtable for SkipList {
     type Iter = SkipListIterator;
 
     #[inline]
-    fn expect(&self, key: &[u8]) {
+    fn prefetch(&self, key: &[u8]) {
         if let Some(filter) = &self.filter {
             filter.fetch(key);
         }

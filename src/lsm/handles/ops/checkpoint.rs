@@ -21,7 +21,7 @@ use crate::lsm::handles::db::Engine;
 use crate::lsm::parts::file_names::{table_path, value_path};
 use crate::planted;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The result of [`Engine::checkpoint`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl<E: Env> Engine<E> {
         core.check_running()?;
         let dir = core.env.disk().absolute(dir);
         let made = EngineDirBuilder::fill(&core.env, &dir, core.options.encryption.as_ref(), |fresh| {
-            core.fill_checkpoint(fresh)
+            CheckpointWriter::new(core, fresh)?.write()
         });
         // Compacted tables were kept until the links existed.
         core.purge_obsolete();
@@ -96,52 +96,70 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> Core<E> {
-    fn fill_checkpoint(&self, fresh: &EngineDirBuilder<'_, E>) -> Result<CheckpointReport> {
-        let live = self.live_files()?;
-        planted!(self.env, "checkpoint_current_first" => {
-            fresh.finish(live.next_file, &live.as_edit())?;
-            return self.link_tables(&live, fresh);
-        });
-        let mut report = self.link_tables(&live, fresh)?;
-        let has_records = live.has_records();
-        planted!(self.env, "checkpoint_without_log" => let has_records = false);
+/// Fills the directory of a checkpoint.
+struct CheckpointWriter<'a, E: Env> {
+    core: &'a Core<E>,
+    fresh: &'a EngineDirBuilder<'a, E>,
+    live: LiveFiles<E>,
+}
 
+impl<'a, E: Env> CheckpointWriter<'a, E> {
+    /// Chooses the moment of the checkpoint.
+    fn new(core: &'a Core<E>, fresh: &'a EngineDirBuilder<'a, E>) -> Result<CheckpointWriter<'a, E>> {
+        Ok(CheckpointWriter { core, fresh, live: LiveFiles::take(core)? })
+    }
+
+    fn write(self) -> Result<CheckpointReport> {
+        let CheckpointWriter { core, fresh, ref live } = self;
+        planted!(core.env, "checkpoint_current_first" => {
+            fresh.finish(live.next_file, &live.as_edit())?;
+            return self.link_files();
+        });
+        let mut report = self.link_files()?;
+
+        let has_records = live.has_records();
+        planted!(core.env, "checkpoint_without_log" => let has_records = false);
         if has_records {
-            fresh.write_log(self.options.wal_segment_bytes, |take| {
+            fresh.write_log(core.options.wal_segment_bytes, |take| {
                 live.records(&mut |frame| {
                     report.records += 1;
-                    self.check_open()?;
+                    core.check_open()?;
                     take(frame)
                 })
             })?;
         }
 
         fresh.finish(live.next_file, &live.as_edit())?;
-        self.env.reached("lsm.checkpoint");
+        core.env.reached("lsm.checkpoint");
         Ok(report)
     }
 
-    fn link_tables(&self, live: &LiveFiles<E>, fresh: &EngineDirBuilder<'_, E>) -> Result<CheckpointReport> {
-        let mut report = CheckpointReport { seq: live.seq, ..CheckpointReport::default() };
-        let mut share = |from: &Path, to: PathBuf, bytes: u64| {
-            self.check_open()?;
-            if link_or_copy(&self.env, from, &to, bytes)? == Shared::Copied {
-                self.env.reached("lsm.checkpoint_copied");
-                report.copied += 1;
-            }
-            report.bytes += bytes;
-            Ok::<(), crate::Error>(())
-        };
-        for info in live.tables().map(|table| (table.path(), table.info())) {
-            share(info.0, table_path(fresh.dir(), info.1.file_no), info.1.file_bytes)?;
+    /// Links or copies the tables and the files of values.
+    fn link_files(&self) -> Result<CheckpointReport> {
+        let dir = self.fresh.dir();
+        let mut report = CheckpointReport { seq: self.live.seq, ..CheckpointReport::default() };
+
+        for table in self.live.tables() {
+            let info = table.info();
+            self.link(table.path(), &table_path(dir, info.file_no), info.file_bytes, &mut report)?;
+            report.tables += 1;
         }
 
-        for file in live.values() {
-            share(file.path(), value_path(fresh.dir(), file.info().file_no), file.info().file_bytes)?;
+        for file in self.live.values() {
+            let info = file.info();
+            self.link(file.path(), &value_path(dir, info.file_no), info.file_bytes, &mut report)?;
+            report.values += 1;
         }
-        report.tables = live.tables().count() as u64;
-        report.values = live.values().count() as u64;
         Ok(report)
+    }
+
+    fn link(&self, from: &Path, to: &Path, bytes: u64, report: &mut CheckpointReport) -> Result<()> {
+        self.core.check_open()?;
+        if link_or_copy(&self.core.env, from, to, bytes)? == Shared::Copied {
+            self.core.env.reached("lsm.checkpoint_copied");
+            report.copied += 1;
+        }
+        report.bytes += bytes;
+        Ok(())
     }
 }

@@ -22,15 +22,14 @@
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::{Error, Result, report_panic};
-use crate::env::{Env, EnvCondvar, MutexGuard};
+use crate::env::{Env, EnvCondvar};
 use crate::log::{Append, FrameKind, Lsn};
-use crate::lsm::core::commit::CommitInfo;
-use crate::lsm::core::commit::Leader;
+use crate::lsm::core::commit::{CommitInfo, Leader};
+use crate::lsm::core::compaction::HeldOffBy;
 use crate::lsm::core::compaction::picker::table_options;
 use crate::lsm::core::separate::Separator;
-use crate::lsm::core::state::{Change, Core, State};
+use crate::lsm::core::state::{Change, Core};
 use crate::lsm::data::batch::format::{NOWHERE, Operation, put_operation, record_header};
-use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::handles::db::Engine;
@@ -43,6 +42,9 @@ use crate::lsm::versions::version::Version;
 use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// Entries between two checks whether the engine is closing.
+const ENTRIES_BETWEEN_CHECKS: usize = 256;
 
 impl<E: Env> Engine<E> {
     /// Sets keys to values in strictly ascending key order, all at once: the fast way to load much data.
@@ -71,7 +73,7 @@ impl<E: Env> Engine<E> {
         entries: impl IntoIterator<Item = (K, V)>,
     ) -> Result<CommitInfo> {
         let core = self.core();
-        core.ingest(&core.tree, entries)
+        ingest(core, &core.tree, entries)
     }
 }
 
@@ -84,181 +86,177 @@ impl<E: Env> Keyspace<E> {
         &self,
         entries: impl IntoIterator<Item = (K, V)>,
     ) -> Result<CommitInfo> {
-        self.core().ingest(self.tree(), entries)
+        ingest(self.core(), self.tree(), entries)
     }
 }
 
-impl<E: Env> Core<E> {
-    fn ingest<K: AsRef<[u8]>, V: AsRef<[u8]>>(
-        &self,
-        tree: &Arc<Tree<E>>,
-        entries: impl IntoIterator<Item = (K, V)>,
-    ) -> Result<CommitInfo> {
-        self.check_caller()?;
-        self.check_running()?;
-        tree.check_there()?;
-        let values = Separator::new(self, tree.options(), Arc::default(), Default::default());
-        let tables = Vec::new();
-        let numbers = Vec::new();
-        let mut staged = Staged { core: self, tree, builder: None, last_key: None, values, tables, numbers };
-        let written = staged.write(entries).and_then(|()| staged.values.finish()).and_then(|()| self.sync_dir(false));
-        let Staged { builder, tables, mut numbers, values, .. } = staged;
+/// Writes `entries` to tables, and installs them in `tree`.
+fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
+    core: &Core<E>,
+    tree: &Arc<Tree<E>>,
+    entries: impl IntoIterator<Item = (K, V)>,
+) -> Result<CommitInfo> {
+    core.check_caller()?;
+    core.check_running()?;
+    tree.check_there()?;
 
-        // Dropping the builder removes an unfinished file along with its number.
-        drop(builder);
-        numbers.extend(values.numbers());
-        let values = match &written {
-            Ok(()) => values.into_files(),
-            Err(_) => {
-                drop(values);
-                Vec::new()
-            }
-        };
+    let values = Separator::new(core, tree.options(), Arc::default(), Default::default());
+    let mut staged =
+        Staged { core, tree, builder: None, last_key: None, values, tables: Vec::new(), numbers: Vec::new() };
+    let written = staged.write(entries);
+    let Staged { builder, tables, mut numbers, values, .. } = staged;
 
-        let (Some(first), Some(last)) = (tables.first(), tables.last()) else {
-            self.remove_unused_files(&numbers);
-            return written.map(|()| CommitInfo { seq: self.visible(), lsn: self.log.end() });
-        };
-        let bounds = Bounds::from_range(&(&first.info().smallest.0[..]..=&last.info().largest.0[..]));
-        let mut step = written.map(|()| Step::Again(tables));
+    // Dropping the builder removes an unfinished file along with its number.
+    drop(builder);
+    numbers.extend(values.numbers());
+    let values = if written.is_ok() {
+        values.into_files()
+    } else {
+        drop(values);
+        Vec::new()
+    };
 
+    let (Some(first), Some(last)) = (tables.first(), tables.last()) else {
+        core.remove_unused_files(&numbers);
+        written?;
+        return Ok(CommitInfo { seq: core.visible(), lsn: core.log.end() });
+    };
+    let bounds = Bounds::from_range(&(&first.info().smallest.0[..]..=&last.info().largest.0[..]));
+
+    let ingest = Ingest { core, tree, bounds, values };
+    let installed = match written {
+        Ok(()) => ingest.install(tables),
+        Err(error) => {
+            drop(tables);
+            Err(error)
+        }
+    };
+
+    // After a failed write the MANIFEST may still name these files, so a poisoned engine keeps them.
+    if installed.is_err() && core.check_running().is_ok() {
+        core.remove_unused_files(&numbers);
+    }
+    installed
+}
+
+/// An ingest whose files are written.
+struct Ingest<'a, E: Env> {
+    core: &'a Core<E>,
+    tree: &'a Arc<Tree<E>>,
+    /// Its first and last key.
+    bounds: Bounds,
+    /// The files of values that its tables refer to.
+    values: Vec<Arc<ValueFile<E>>>,
+}
+
+impl<E: Env> Ingest<'_, E> {
+    /// Makes `tables` visible, with as many attempts as it takes.
+    #[inline(never)]
+    fn install(&self, mut tables: Vec<Table<E>>) -> Result<CommitInfo> {
         loop {
-            step = match step {
-                Ok(Step::Again(tables)) => self.try_install(tree, &bounds, (tables, &values)),
-                Ok(Step::NoRoom(tables)) => self.wait_for_flush_room(tree).map(|()| Step::Again(tables)),
-                Ok(Step::Done(info)) => {
-                    self.env.reached("lsm.ingest");
-                    return Ok(info);
+            tables = match self.try_install(tables)? {
+                Step::Again(tables) => tables,
+                Step::NoRoom(tables) => {
+                    self.wait_for_flush_room()?;
+                    tables
                 }
-                Err(error) => {
-                    // After a failed write the MANIFEST may still name these files, so keep them.
-                    if self.check_running().is_ok() {
-                        self.remove_unused_files(&numbers);
-                    }
-                    return Err(error);
+                Step::Done(info) => {
+                    self.core.env.reached("lsm.ingest");
+                    return Ok(info);
                 }
             };
         }
     }
 
-    #[inline(never)]
-    fn try_install(&self, tree: &Arc<Tree<E>>, bounds: &Bounds, staged: Written<'_, E>) -> Result<Step<E>> {
-        self.flush_overlap(tree, bounds)?;
-        self.env.race_point();
-        self.hold_off_for_ingest()?;
-        let install = || self.run_as_leader(|leader| self.install_led(leader, tree, bounds, staged));
-        let step = report_panic(install, |_| drop(self.let_compactions_on()));
-        drop(self.let_compactions_on());
+    fn try_install(&self, tables: Vec<Table<E>>) -> Result<Step<E>> {
+        let core = self.core;
+        self.flush_overlap()?;
+        core.env.race_point();
+
+        core.hold_off_compactions(HeldOffBy::Ingest)?;
+        let resume = || {
+            let _state = core.resume_compactions();
+        };
+        let install = || core.run_as_leader(|leader| self.install_as_leader(leader, tables));
+        let step = report_panic(install, |_| resume());
+        resume();
         step
     }
 
-    /// Flushes the memtables of `tree` if they have keys within `bounds`.
-    fn flush_overlap(&self, tree: &Tree<E>, bounds: &Bounds) -> Result<()> {
-        planted!(self.env, "ingest_over_memtable" => return Ok(()));
-        if tree.current().memtables_meet(bounds)? {
-            self.flush_and_wait(Some(tree.id))?;
+    /// Flushes the memtables if they have keys within the bounds.
+    fn flush_overlap(&self) -> Result<()> {
+        planted!(self.core.env, "ingest_over_memtable" => return Ok(()));
+        if self.tree.current().memtables_meet(&self.bounds)? {
+            self.core.flush_and_wait(Some(self.tree.id))?;
         }
         Ok(())
     }
 
-    /// Waits until `tree` may flush another memtable. Compactions continue, because flushes of other writers may have filled level 0.
-    fn wait_for_flush_room(&self, tree: &Tree<E>) -> Result<()> {
-        let mut state = self.state.lock();
-        while state.trees.contains_key(&tree.id) && !self.has_room(&state, tree.id) {
-            self.check_open()?;
-            let error = [&state.poisoned, &state.flush_error, state.compaction_failure(tree.id)]
-                .into_iter()
-                .flatten()
-                .find(|error| !error.is_repairable());
-            if let Some(error) = error {
+    /// Waits until the keyspace may flush another memtable. Compactions continue, because flushes of other writers may have filled level 0.
+    fn wait_for_flush_room(&self) -> Result<()> {
+        let Ingest { core, tree, .. } = *self;
+        let mut state = core.state.lock();
+        while state.trees.contains_key(&tree.id) && !core.has_room(&state, tree.id) {
+            core.check_open()?;
+            let failures = [&state.poisoned, &state.flush_error, state.compaction_failure(tree.id)];
+            if let Some(error) = failures.into_iter().flatten().find(|error| !error.is_repairable()) {
                 return Err(error.clone());
             }
-            self.progress.wait(&mut state);
-            planted!(self.env, "ingests_wake_each_other" => break);
+
+            core.progress.wait(&mut state);
+            planted!(core.env, "ingests_wake_each_other" => break);
         }
         Ok(())
-    }
-
-    /// Waits until no compaction runs. Until the ingest ends, compactions start only if a writer waits for one.
-    fn hold_off_for_ingest(&self) -> Result<()> {
-        let mut state = self.state.lock();
-        while state.manual || state.ingesting {
-            self.check_open()?;
-            self.progress.wait(&mut state);
-        }
-        self.check_open()?;
-        state.ingesting = true;
-        while state.compacting > 0 {
-            self.progress.wait(&mut state);
-        }
-        Ok(())
-    }
-
-    fn let_compactions_on(&self) -> MutexGuard<'_, E, State<E>> {
-        let mut state = self.state.lock();
-        state.ingesting = false;
-        self.work.notify_all();
-        self.progress.notify_all();
-        state
     }
 
     /// Makes the tables visible. The leader calls this while no compaction starts.
-    fn install_led(
-        &self,
-        leader: &mut Leader<E>,
-        tree: &Arc<Tree<E>>,
-        bounds: &Bounds,
-        (tables, values): Written<'_, E>,
-    ) -> Result<Step<E>> {
-        self.check_running()?;
+    fn install_as_leader(&self, leader: &mut Leader<E>, tables: Vec<Table<E>>) -> Result<Step<E>> {
+        let Ingest { core, tree, .. } = *self;
+        core.check_running()?;
         tree.check_there()?;
-        let mut current = tree.current();
-        let in_top = tables.iter().any(|table| lowest_level(&current.version, table.info(), &self.options) == 0);
-        let in_memory = current.has_memtables() && (in_top || current.memtables_meet(bounds)?);
-        planted!(self.env, "ingest_checked_early" => let in_memory = false);
-        planted!(self.env, "ingest_over_memtable" => let in_memory = false);
 
+        let mut current = tree.current();
+        let in_top = tables.iter().any(|table| lowest_level(&current.version, table.info(), &core.options) == 0);
+        let in_memory = current.has_memtables() && (in_top || current.memtables_meet(&self.bounds)?);
+        planted!(core.env, "ingest_checked_early" => let in_memory = false);
+        planted!(core.env, "ingest_over_memtable" => let in_memory = false);
         if in_memory {
-            if !self.has_room(&self.state.lock(), tree.id) {
+            if !core.has_room(&core.state.lock(), tree.id) {
                 return Ok(Step::NoRoom(tables));
             }
-            let writing = leader.trees.get(&tree.id);
-            if writing.is_some_and(|writing| !writing.memtable.entries.is_empty()) {
-                self.switch_memtable(leader, tree.id)?;
+            if leader.memtables.has_entries(tree.id) {
+                leader.switch_memtable(core, tree.id)?;
             }
-            self.wait_for_flushes(Some(tree.id))?;
+            core.wait_for_flushes(Some(tree.id))?;
             current = tree.current();
         }
 
-        if self.state.lock().compacting > 0 {
+        if core.state.lock().compactions.is_running() {
             // A stalled writer needed a compaction. Its outputs may go where these tables would, so retry.
             return Ok(Step::Again(tables));
         }
 
-        let before = leader.last_seq;
+        // Each table takes one sequence number.
+        let before = leader.last_seq();
         let count = tables.len() as u64;
-        if before.0 + count >= SeqNum::MAX.0 {
+        let seq = SeqNum(before.0 + count);
+        if seq >= SeqNum::MAX {
             return Err(Error::invalid_argument("sequence numbers are used up"));
         }
-
-        self.resolve_last_ingest(leader)?;
+        leader.resolve_last_ingest(core)?;
         let end = self.append_nothing(SeqNum(before.0 + 1), count)?;
-        let seq = SeqNum(before.0 + count);
-        let show = || self.show_ingested(tree, seq);
-        leader.is_settled = false;
-        self.use_numbers(leader, seq);
+        leader.begin_ingest(&core.env, seq);
 
         // Use the version from the time of the memtable check. Tables flushed since then are older than these and share no key.
         let place = |(number, table): (u64, Table<E>)| {
-            let level = lowest_level(&current.version, table.info(), &self.options);
+            let level = lowest_level(&current.version, table.info(), &core.options);
             (level, Arc::new(table.with_seq(SeqNum(before.0 + number))))
         };
-        let added = (1..).zip(tables).map(place).collect();
         let change = Change {
             tree: Arc::clone(tree),
             removed: Vec::new(),
-            added,
-            values: values.to_vec(),
+            added: (1..).zip(tables).map(place).collect(),
+            values: self.values.clone(),
             flushed: Vec::new(),
             filtered_after: None,
             ingested: Some(seq),
@@ -266,53 +264,37 @@ impl<E: Env> Core<E> {
 
         tree.dead.announce(seq);
         tree.dead.forget();
-        planted!(self.env, "ingest_seen_early" => show());
+        planted!(core.env, "ingest_seen_early" => self.show(seq));
+
         // Advance the visible sequence number once the tables are in place, but before another thread can lock the MANIFEST and read both.
-        let installed = self.sync_ingest(end).and_then(|()| self.install(change, |_| show()));
-        show();
-        leader.is_settled = matches!(installed, Ok(true));
-        match installed? {
-            true => Ok(Step::Done(CommitInfo { seq, lsn: end })),
-            false => Err(Error::invalid_argument("the keyspace was dropped")),
+        let installed = self.sync_log(end).and_then(|()| core.install(change, |_| self.show(seq)));
+        // The numbers are used even if the tables are not installed.
+        self.show(seq);
+        if !installed? {
+            return Err(Error::invalid_argument("the keyspace was dropped"));
         }
+
+        leader.settle_ingest();
+        Ok(Step::Done(CommitInfo { seq, lsn: end }))
     }
 
-    /// Records that an ingest has the sequence numbers up to `seq`.
-    fn use_numbers(&self, leader: &mut Leader<E>, seq: SeqNum) {
-        planted!(self.env, "ingest_sequence_reused" => return);
-        leader.last_seq = seq;
-        leader.recent.forget(seq);
+    fn sync_log(&self, end: Lsn) -> Result<()> {
+        planted!(self.core.env, "ingest_log_not_synced" => return Ok(()));
+        self.core.check_log_result(self.core.log.sync_to(end))
     }
 
-    fn sync_ingest(&self, end: Lsn) -> Result<()> {
-        planted!(self.env, "ingest_log_not_synced" => return Ok(()));
-        self.check_log_result(self.log.sync_to(end))
-    }
-
-    /// Lets readers see the ingested tables up to `seq`, once the super-version of `tree` has them.
-    fn show_ingested(&self, tree: &Tree<E>, seq: SeqNum) {
-        tree.has_ingested();
-        self.visible.store(seq.0, Ordering::Release);
-    }
-
-    /// Records the outcome of the last ingest in the MANIFEST, if it is not there yet. The log must not continue before.
-    ///
-    /// # Errors
-    /// There is still no space for the edit.
-    pub(in crate::lsm) fn resolve_last_ingest(&self, leader: &mut Leader<E>) -> Result<()> {
-        if !leader.is_settled {
-            let edit = VersionEdit { settled: Some(leader.last_seq), ..VersionEdit::default() };
-            self.commit_edit(&mut self.manifest.lock(), &edit, |_| {})?;
-            leader.is_settled = true;
-        }
-        Ok(())
+    /// Lets readers see the ingested tables up to `seq`, once the super-version has them.
+    fn show(&self, seq: SeqNum) {
+        self.tree.has_ingested();
+        self.core.visible.store(seq.0, Ordering::Release);
     }
 
     /// Appends a record of `count` operations without effect, and returns its end.
     fn append_nothing(&self, first: SeqNum, count: u64) -> Result<Lsn> {
-        if !self.options.wal {
+        let core = self.core;
+        if !core.options.wal {
             // Without a log no replay could assign these numbers again.
-            return Ok(self.log.end());
+            return Ok(core.log.end());
         }
 
         let count = u32::try_from(count).map_err(|_| Error::invalid_argument("an ingest of 4 billion tables"))?;
@@ -330,12 +312,9 @@ impl<E: Env> Core<E> {
         let append = Append { kind: FrameKind::Data, count, first_id: Some(first.0), tag: 0, parts };
 
         // Append it alone: a refused record that stayed in the log would share the sequence numbers of the next commit.
-        Ok(self.check_log_result(self.log.append_alone(&append))?.end)
+        Ok(core.check_log_result(core.log.append_alone(&append))?.end)
     }
 }
-
-/// Tables, and the files of values that they refer to.
-type Written<'a, E> = (Vec<Table<E>>, &'a [Arc<ValueFile<E>>]);
 
 /// The outcome of an attempt to install the tables.
 enum Step<E: Env> {
@@ -371,6 +350,7 @@ struct Staged<'a, E: Env> {
 }
 
 impl<E: Env> Staged<'_, E> {
+    /// Writes `entries` to tables and files of values, durably.
     fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(&mut self, entries: impl IntoIterator<Item = (K, V)>) -> Result<()> {
         let options = self.tree.options();
         let builder_bytes_max = self.core.budget().map_or(u64::MAX, |budget| budget.builder_bytes());
@@ -378,7 +358,7 @@ impl<E: Env> Staged<'_, E> {
             let key = key.as_ref();
             let value = value.as_ref();
             self.check(key, value)?;
-            if at.is_multiple_of(256) {
+            if at.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
                 self.core.check_running()?;
                 self.core.env.yield_point();
             }
@@ -397,7 +377,10 @@ impl<E: Env> Staged<'_, E> {
             last.clear();
             last.extend_from_slice(key);
         }
-        self.finish_table()
+
+        self.finish_table()?;
+        self.values.finish()?;
+        self.core.sync_dir(false)
     }
 
     fn check(&self, key: &[u8], value: &[u8]) -> Result<()> {
@@ -431,7 +414,7 @@ impl<E: Env> Staged<'_, E> {
             builder.set_keyspace(tree.id, &tree.name);
             builder.set_ingested_after(core.visible());
             let whole = self.tables.iter().filter(|table| !table.is_partitioned());
-            core.plan_index_below(&mut builder, 0, whole.map(Table::pinned_bytes).sum());
+            core.memory.plan_index_below(core, &mut builder, 0, whole.map(Table::pinned_bytes).sum());
             self.builder = Some(builder);
         }
         Ok(self.builder.as_mut().expect("made above"))

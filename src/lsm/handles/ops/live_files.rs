@@ -44,40 +44,44 @@ pub(super) struct LiveFiles<E: Env> {
     wal_dir: PathBuf,
 }
 
-impl<E: Env> Core<E> {
+impl<E: Env> LiveFiles<E> {
     /// Takes a snapshot of all committed data.
     ///
     /// # Errors
     /// The engine is closed or poisoned, or the log's buffer could not be written to the operating system.
-    pub(super) fn live_files(&self) -> Result<LiveFiles<E>> {
-        if !self.options.wal {
-            self.flush_and_wait(None)?;
+    pub(super) fn take(core: &Core<E>) -> Result<LiveFiles<E>> {
+        if !core.options.wal {
+            core.flush_and_wait(None)?;
         }
-        let manifest = self.manifest.lock();
-        self.check_running()?;
+
+        let manifest = core.manifest.lock();
+        core.check_running()?;
         let (seq, lsn) = manifest.position();
         let position = CommitPosition { lsn, seq };
         let (trees, versions, next_keyspace) = {
-            let state = self.state.lock();
+            let state = core.state.lock();
             let versions: Vec<_> = state.trees.values().map(|of| Arc::clone(&of.version)).collect();
             (whole(&state.trees), versions, state.next_keyspace)
         };
-        let seq = if self.options.wal { self.visible() } else { position.seq };
-        self.check_log_result(self.log.write_out())?;
-        let tail = self.log.tail(lsn)?;
+
+        let seq = if core.options.wal { core.visible() } else { position.seq };
+        core.check_log_result(core.log.write_out())?;
+        let tail = core.log.tail(lsn)?;
+
         let newest = versions.iter().flat_map(|version| version.tables()).map(|(_, table)| table.info().seq_max).max();
         assert!(newest.is_none_or(|newest| newest <= seq), "tables hold {newest:?}, committed is {seq}");
         assert!(position.seq <= seq, "the MANIFEST says {}, committed is {seq}", position.seq);
-        let next_file = self.next_file.load(Ordering::Relaxed);
-        let wal_dir = self.dir.join(WAL_DIR);
-        let clock = self.clock.to_record(&self.env);
+
+        let next_file = core.next_file.load(Ordering::Relaxed);
+        let wal_dir = core.dir.join(WAL_DIR);
+        let clock = core.clock.to_record(&core.env);
         Ok(LiveFiles {
             seq,
             next_file,
             position,
             next_keyspace,
             clock,
-            mark: self.gate.mark(),
+            mark: core.gate.mark(),
             trees,
             versions,
             tail,
@@ -85,17 +89,16 @@ impl<E: Env> Core<E> {
         })
     }
 
-    /// As [`live_files`](Self::live_files) after a flush, without the commits that have followed it.
+    /// As [`take`](Self::take) after a flush, without the commits that have followed it.
     #[cfg(feature = "command")]
-    pub(super) fn flushed_files(&self) -> Result<LiveFiles<E>> {
-        if self.options.wal {
-            self.flush_and_wait(None)?;
+    pub(super) fn take_flushed(core: &Core<E>) -> Result<LiveFiles<E>> {
+        if core.options.wal {
+            core.flush_and_wait(None)?;
         }
-        self.live_files().map(|live| LiveFiles { seq: live.position.seq, ..live })
+        let live = LiveFiles::take(core)?;
+        Ok(LiveFiles { seq: live.position.seq, ..live })
     }
-}
 
-impl<E: Env> LiveFiles<E> {
     /// Returns the tables.
     pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table<E>>> {
         self.versions.iter().flat_map(|version| version.tables()).map(|(_, table)| table)

@@ -32,7 +32,7 @@ impl<E: Env> Engine<E> {
     /// Flushes an engine that has one keyspace, and lends its files to `copy`.
     pub(crate) fn with_pinned_files<R>(&self, copy: impl FnOnce(&PinnedFiles<'_, E>) -> Result<R>) -> Result<R> {
         let core = self.core();
-        let copied = copy(&PinnedFiles { engine: self, live: core.flushed_files()? });
+        let copied = copy(&PinnedFiles { engine: self, live: LiveFiles::take_flushed(core)? });
         // A closed engine no longer owns its directory.
         if core.check_open().is_ok() {
             core.purge_obsolete();

@@ -32,6 +32,7 @@ mod write_view;
 
 use super::db::Engine;
 use super::keyspace::Keyspace;
+use super::reader::TreeReader;
 use super::snapshot::Snapshot;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::{Error, Result};
@@ -649,18 +650,18 @@ impl<E: Env> Transaction<E> {
         let is_current = self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key));
         let held = (!is_current).then_some(&self.snapshot);
         // Read the expiry time first: the value may expire before the second read, and is then absent.
-        let expiry = self.engine.own().expiry_at(tree, key, held)?;
+        let expiry = TreeReader::new(self.engine.own(), tree, held).expiry(key)?;
         let value = self.get_committed(tree, key)?;
-        let expiry = expiry.filter(|_| value.is_some());
+        let expiry = if value.is_some() { expiry } else { None };
         Ok((value, expiry))
     }
 
     fn get_committed(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
         let core = self.engine.own();
         if self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key)) {
-            return core.get_at(tree, key, None);
+            return TreeReader::new(core, tree, None).get(key);
         }
-        let value = core.get_at(tree, key, Some(&self.snapshot))?;
+        let value = TreeReader::new(core, tree, Some(&self.snapshot)).get(key)?;
         planted!(core.env, "txn_misses_unrecorded" => if value.is_none() { return Ok(None) });
         self.reads.lock().cover(tree, key, Edge::Through(key))?;
         Ok(value)
@@ -675,7 +676,7 @@ impl<E: Env> Transaction<E> {
             !has_written && !self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key))
         };
         let plain: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).filter(is_plain).collect();
-        let committed = core.get_many(tree, &plain, Some(&self.snapshot))?;
+        let committed = TreeReader::new(core, tree, Some(&self.snapshot)).get_many(&plain)?;
         let mut reads = self.reads.lock();
         for key in &plain {
             reads.cover(tree, key, Edge::Through(key))?;
@@ -703,9 +704,9 @@ impl<E: Env> Transaction<E> {
         let mut has_read = false;
         let value = self.own_or(tree, key, || {
             has_read = true;
-            core.get_at(tree, key, None)
+            TreeReader::new(core, tree, None).get(key)
         })?;
-        if let Some(holdings) = self.holdings.as_mut().filter(|_| has_read) {
+        if has_read && let Some(holdings) = &mut self.holdings {
             holdings.note_read(tree.id, key, seq);
         }
         Ok(value)

@@ -52,7 +52,7 @@ pub use cursor::WideIterator;
 use super::any::Planted;
 use super::filter::MemtableFilter;
 use super::sync::{AtomicU64, Ordering};
-use super::{ChunkPool, EXPECTED_TOGETHER_MAX, Memtable};
+use super::{ChunkPool, Memtable, PREFETCHED_TOGETHER_MAX};
 use crate::base::key::{SeqNum, Tag};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use node::{Count, EntryRef, Inner, Keys, Leaf, Ref, Store, Target, head};
@@ -129,12 +129,12 @@ impl WideTable {
 
     /// Prefetches the nodes for inserts of `keys` that follow soon. The searches descend together, so that their cache misses overlap.
     /// If a node splits meanwhile, a search may go astray, which costs only its prefetch.
-    pub(super) fn expect_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(super) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let (root, height) = unpack(self.root.load(Ordering::Acquire));
-        let mut searches = [(root, &[][..]); EXPECTED_TOGETHER_MAX];
+        let mut searches = [(root, &[][..]); PREFETCHED_TOGETHER_MAX];
         let mut len = 0;
         for (search, key) in searches.iter_mut().zip(keys) {
-            self.expect(key);
+            self.prefetch(key);
             search.1 = key;
             len += 1;
         }
@@ -252,7 +252,7 @@ impl Memtable for WideTable {
     type Iter = WideIterator;
 
     #[inline]
-    fn expect(&self, key: &[u8]) {
+    fn prefetch(&self, key: &[u8]) {
         if let Some(filter) = &self.filter {
             filter.fetch(key);
         }

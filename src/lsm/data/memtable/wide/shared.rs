@@ -13,15 +13,15 @@
 
 use super::node::{Count, Header, Ref, Target, WIDTH, head};
 use super::writer::Writer;
-use super::{EXPECTED_TOGETHER_MAX, WideTable};
+use super::{PREFETCHED_TOGETHER_MAX, WideTable};
 use crate::lsm::data::memtable::NewEntry;
 
 impl WideTable {
-    /// Adds at most [`EXPECTED_TOGETHER_MAX`] entries. Other threads may call this meanwhile, but not `insert`. `relax` lets them run.
+    /// Adds at most [`PREFETCHED_TOGETHER_MAX`] entries. Other threads may call this meanwhile, but not `insert`. `relax` lets them run.
     pub(in crate::lsm::data::memtable) fn insert_shared(&self, entries: &[NewEntry<'_>], relax: &dyn Fn()) {
-        assert!(entries.len() <= EXPECTED_TOGETHER_MAX);
+        assert!(entries.len() <= PREFETCHED_TOGETHER_MAX);
         let writer = Writer::wait(self, relax);
-        let places: [_; EXPECTED_TOGETHER_MAX] =
+        let places: [_; PREFETCHED_TOGETHER_MAX] =
             std::array::from_fn(|at| entries.get(at).map(|(key, _, value)| writer.allocate(key, value)));
         drop(writer);
 
@@ -29,12 +29,12 @@ impl WideTable {
         #[cfg(all(loom, test))]
         relax();
         if entries.len() > 1 {
-            self.expect_all(entries.iter().map(|(key, ..)| *key));
+            self.prefetch_all(entries.iter().map(|(key, ..)| *key));
         }
 
         for (&(key, tag, value), place) in entries.iter().zip(places.into_iter().flatten()) {
             let target = Target { key, tag };
-            for filter in &self.filter {
+            if let Some(filter) = &self.filter {
                 filter.insert_shared(key);
             }
             let entry = place.fill(&target, value);

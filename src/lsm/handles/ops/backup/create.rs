@@ -67,7 +67,9 @@ impl<E: Env> Engine<E> {
     ///
     /// ```
     /// # let scratch = tempfile::tempdir()?;
-    /// # let (dir, backups, again) = (scratch.path().join("db"), scratch.path().join("backups"), scratch.path().join("again"));
+    /// # let dir = scratch.path().join("db");
+    /// # let backups = scratch.path().join("backups");
+    /// # let again = scratch.path().join("again");
     /// let db = aidb::DB::open(&dir, aidb::Options::default())?;
     /// db.put("key", "then")?;
     /// let then = db.backup(&backups)?.number;
@@ -93,207 +95,209 @@ impl<E: Env> Engine<E> {
     fn backup_to(&self, dir: &Path) -> Result<BackupReport> {
         let core = self.core();
         core.check_running()?;
-        let made = core.backup(&Store::new(&core.env, &core.env.disk().absolute(dir)));
+        let made = BackupWriter::add(core, &Store::new(&core.env, &core.env.disk().absolute(dir)));
         // Compacted tables were kept until the copy was complete.
         core.purge_obsolete();
         made
     }
 }
 
-impl<E: Env> Core<E> {
-    fn backup(&self, store: &Store<'_, E>) -> Result<BackupReport> {
+/// Writes one backup into a store that is locked.
+struct BackupWriter<'a, E: Env> {
+    core: &'a Core<E>,
+    store: &'a Store<'a, E>,
+    live: LiveFiles<E>,
+    report: BackupReport,
+}
+
+impl<E: Env> BackupWriter<'_, E> {
+    /// Adds the current state of `core` to `store`.
+    fn add(core: &Core<E>, store: &Store<'_, E>) -> Result<BackupReport> {
         for dir in [store.dir(), &store.tables_dir(), &store.logs_dir()] {
-            let made = self.env.disk().create_dir_all(dir);
+            let made = core.env.disk().create_dir_all(dir);
             made.map_err(|error| Error::io("create directory", dir, error))?;
         }
 
         let _lock = store.lock()?;
         store.remove_temporary()?;
-        let number = store.numbers()?.last().map_or(Some(1), |last| last.checked_add(1));
-        let number = number.ok_or_else(|| Error::invalid_argument("numbers of backups are used up"))?;
-        let live = self.live_files()?;
-        let mut report = BackupReport { number, seq: live.seq, ..BackupReport::default() };
-        planted!(self.env, "backup_manifest_first" => {
-            let tables = self.checksums(&live)?;
-            let values = self.value_checksums(&live)?;
-            self.write_manifest(store, number, &live, None,tables, values)?;
-        });
-        let tables = self.backup_tables(store, &live, &mut report)?;
-        let values = self.backup_values(store, &live, &mut report)?;
-        let log = match live.has_records() {
-            true => Some(self.backup_log(store, &live, number)?),
-            false => None,
+        let last_number = store.numbers()?.last().copied().unwrap_or(0);
+        let Some(number) = last_number.checked_add(1) else {
+            return Err(Error::invalid_argument("numbers of backups are used up"));
         };
+
+        let live = LiveFiles::take(core)?;
+        let report = BackupReport { number, seq: live.seq, ..BackupReport::default() };
+        BackupWriter { core, store, live, report }.write()
+    }
+
+    fn write(mut self) -> Result<BackupReport> {
+        let core = self.core;
+        planted!(core.env, "backup_manifest_first" => {
+            let tables = self.checksums()?;
+            let values = self.value_checksums()?;
+            self.write_manifest(None, tables, values)?;
+        });
+
+        let tables = self.add_tables()?;
+        let values = self.add_values()?;
+        let log = if self.live.has_records() { Some(self.write_log()?) } else { None };
         if let Some(log) = log {
-            report.records = log.records;
-            report.bytes += log.bytes;
-            report.bytes_new += log.bytes;
+            self.report.records = log.records;
+            self.report.bytes += log.bytes;
+            self.report.bytes_new += log.bytes;
         }
 
-        self.sync_tables(store)?;
-        store.sync_dir(&store.logs_dir())?;
-        self.write_manifest(store, number, &live, log, tables, values)?;
-        self.env.reached("lsm.backup");
-        if report.tables_new < report.tables {
-            self.env.reached("lsm.backup_shared");
+        // The manifest comes last, so that it names only durable files.
+        self.sync_tables()?;
+        self.store.sync_dir(&self.store.logs_dir())?;
+        self.write_manifest(log, tables, values)?;
+
+        core.env.reached("lsm.backup");
+        if self.report.tables_new < self.report.tables {
+            core.env.reached("lsm.backup_shared");
         }
-        Ok(report)
+        Ok(self.report)
     }
 
-    fn sync_tables(&self, store: &Store<'_, E>) -> Result<()> {
-        planted!(self.env, "backup_table_not_synced" => return Ok(()));
-        store.sync_dir(&store.tables_dir())
+    fn sync_tables(&self) -> Result<()> {
+        planted!(self.core.env, "backup_table_not_synced" => return Ok(()));
+        self.store.sync_dir(&self.store.tables_dir())
     }
 
-    fn write_manifest(
-        &self,
-        store: &Store<'_, E>,
-        number: u64,
-        live: &LiveFiles<E>,
-        log: Option<LogFile>,
-        tables: Vec<TableFile>,
-        values: Vec<TableFile>,
-    ) -> Result<()> {
-        let created = self.env.wall().0;
-        let seq = live.seq;
-        let manifest_no = live.next_file;
-        let manifest = Manifest { created, seq, log, tables, values, manifest_no, state: live.as_edit() };
-        let path = store.manifest_path(number);
-        let key = FileKey::create(&self.env, self.options.encryption.as_ref(), FileKind::Manifest, manifest_no);
+    fn write_manifest(&self, log: Option<LogFile>, tables: Vec<TableFile>, values: Vec<TableFile>) -> Result<()> {
+        let number = self.report.number;
+        let created = self.core.env.wall().0;
+        let seq = self.live.seq;
+        let manifest_no = self.live.next_file;
+        let manifest = Manifest { created, seq, log, tables, values, manifest_no, state: self.live.as_edit() };
+
+        let path = self.store.manifest_path(number);
+        let key =
+            FileKey::create(&self.core.env, self.core.options.encryption.as_ref(), FileKind::Manifest, manifest_no);
         let bytes = manifest.encode(number, key.as_ref());
         let read = Outline::decode(&bytes, number).and_then(|outline| outline.open(key.as_ref()));
         assert_eq!(read.as_ref(), Ok(&manifest), "a manifest reads as it was written");
-        write_file_atomic(self.env.disk(), &path, &bytes).map_err(|error| Error::io("write", &path, error))
+        write_file_atomic(self.core.env.disk(), &path, &bytes).map_err(|error| Error::io("write", &path, error))
     }
 
     /// Returns the checksums of the tables for the planted bug `backup_manifest_first`, which writes the manifest before the tables.
-    fn checksums(&self, live: &LiveFiles<E>) -> Result<Vec<TableFile>> {
+    fn checksums(&self) -> Result<Vec<TableFile>> {
         let file = |table: &Arc<Table<E>>| {
             let file_no = table.info().file_no;
             let bytes = table.info().file_bytes;
-            Ok(TableFile { file_no, bytes, crc: checksum(&self.env, table.path(), bytes)? })
+            Ok(TableFile { file_no, bytes, crc: checksum(&self.core.env, table.path(), bytes)? })
         };
-        let mut tables: Vec<TableFile> = live.tables().map(file).collect::<Result<_>>()?;
+        let mut tables: Vec<TableFile> = self.live.tables().map(file).collect::<Result<_>>()?;
         tables.sort_unstable();
         Ok(tables)
     }
 
-    fn value_checksums(&self, live: &LiveFiles<E>) -> Result<Vec<TableFile>> {
+    fn value_checksums(&self) -> Result<Vec<TableFile>> {
         let file = |file: &Arc<ValueFile<E>>| {
             let file_no = file.info().file_no;
             let bytes = file.info().file_bytes;
-            Ok(TableFile { file_no, bytes, crc: checksum(&self.env, file.path(), bytes)? })
+            Ok(TableFile { file_no, bytes, crc: checksum(&self.core.env, file.path(), bytes)? })
         };
-        let mut files: Vec<TableFile> = live.values().map(file).collect::<Result<_>>()?;
+        let mut files: Vec<TableFile> = self.live.values().map(file).collect::<Result<_>>()?;
         files.sort_unstable();
         Ok(files)
     }
 
-    /// Copies the files of values that `store` lacks.
-    fn backup_values(
-        &self,
-        store: &Store<'_, E>,
-        live: &LiveFiles<E>,
-        report: &mut BackupReport,
-    ) -> Result<Vec<TableFile>> {
-        let there = store.values()?;
-        let files = self.value_checksums(live)?;
+    /// Copies the files of values that the store lacks.
+    fn add_values(&mut self) -> Result<Vec<TableFile>> {
+        let there = self.store.values()?;
+        let files = self.value_checksums()?;
         for file in &files {
-            self.check_open()?;
-            report.bytes += file.bytes;
+            self.core.check_open()?;
+            self.report.bytes += file.bytes;
             if there.contains(file) {
                 continue;
             }
-            let source = live.values().find(|source| source.info().file_no == file.file_no);
-            self.copy_values(store, source.expect("the checksum is of one of them"), file)?;
-            report.bytes_new += file.bytes;
+            let source = self.live.values().find(|source| source.info().file_no == file.file_no);
+            self.copy_values(source.expect("the checksum is of one of them"), file)?;
+            self.report.bytes_new += file.bytes;
         }
         Ok(files)
     }
 
-    fn copy_values(&self, store: &Store<'_, E>, source: &ValueFile<E>, file: &TableFile) -> Result<()> {
-        let temporary = store.temporary_path(file.file_no);
-        copy(&self.env, source.path(), &temporary, file.bytes, &mut |_| ())?;
-        let keys = self.options.encryption.as_ref();
-        let copied = ValueFile::open(&self.env, &temporary, file.file_no, keys, BlockCache::new(0));
+    fn copy_values(&self, source: &ValueFile<E>, file: &TableFile) -> Result<()> {
+        let temporary = self.store.temporary_path(file.file_no);
+        copy(&self.core.env, source.path(), &temporary, file.bytes, &mut |_| ())?;
+        let keys = self.core.options.encryption.as_ref();
+        let copied = ValueFile::open(&self.core.env, &temporary, file.file_no, keys, BlockCache::new(0));
         if let Err(error) = copied.and_then(|copied| copied.records(&mut |_, _, _| Ok(()))) {
-            store.remove(&temporary)?;
+            self.store.remove(&temporary)?;
             // The engine's own file has the same damage, unless the disk changed the copy.
             source.records(&mut |_, _, _| Ok(()))?;
             return Err(error);
         }
 
-        if checksum(&self.env, &temporary, file.bytes)? != file.crc {
-            store.remove(&temporary)?;
+        if checksum(&self.core.env, &temporary, file.bytes)? != file.crc {
+            self.store.remove(&temporary)?;
             return Err(Error::corruption(&temporary, 0, "the copy of a file of values is not that file"));
         }
-        let path = store.value_path(file);
-        self.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))
+        let path = self.store.value_path(file);
+        self.core.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))
     }
 
-    /// Copies the tables that `store` lacks.
-    fn backup_tables(
-        &self,
-        store: &Store<'_, E>,
-        live: &LiveFiles<E>,
-        report: &mut BackupReport,
-    ) -> Result<Vec<TableFile>> {
-        let there = store.tables()?;
+    /// Copies the tables that the store lacks.
+    fn add_tables(&mut self) -> Result<Vec<TableFile>> {
+        let there = self.store.tables()?;
         let mut tables = Vec::new();
-        for table in live.tables() {
-            self.check_open()?;
+        for table in self.live.tables() {
+            self.core.check_open()?;
             let file_no = table.info().file_no;
             let bytes = table.info().file_bytes;
             // If the directory has no table with this number, the copy yields the checksum.
             let known = match there.iter().any(|there| there.file_no == file_no) {
-                true => Some(TableFile { file_no, bytes, crc: checksum(&self.env, table.path(), bytes)? }),
+                true => Some(TableFile { file_no, bytes, crc: checksum(&self.core.env, table.path(), bytes)? }),
                 false => None,
             };
             let file = match known.filter(|known| there.contains(known)) {
                 Some(known) => known,
                 None => {
-                    report.tables_new += 1;
-                    report.bytes_new += bytes;
-                    self.copy_table(store, table)?
+                    self.report.tables_new += 1;
+                    self.report.bytes_new += bytes;
+                    self.copy_table(table)?
                 }
             };
 
-            report.tables += 1;
-            report.bytes += bytes;
+            self.report.tables += 1;
+            self.report.bytes += bytes;
             tables.push(file);
         }
         tables.sort_unstable();
         Ok(tables)
     }
 
-    fn copy_table(&self, store: &Store<'_, E>, table: &Table<E>) -> Result<TableFile> {
+    fn copy_table(&self, table: &Table<E>) -> Result<TableFile> {
         let file_no = table.info().file_no;
         let bytes = table.info().file_bytes;
-        let temporary = store.temporary_path(file_no);
+        let temporary = self.store.temporary_path(file_no);
         let mut crc = Crc64::new();
-        copy(&self.env, table.path(), &temporary, bytes, &mut |piece| crc.update(piece))?;
-        let keys = self.options.encryption.as_ref();
-        let copied = Table::open_named(&self.env, &temporary, table.info(), keys, BlockCache::new(0));
+        copy(&self.core.env, table.path(), &temporary, bytes, &mut |piece| crc.update(piece))?;
+        let keys = self.core.options.encryption.as_ref();
+        let copied = Table::open_named(&self.core.env, &temporary, table.info(), keys, BlockCache::new(0));
         let copied = copied.and_then(|copy| copy.verify());
 
         // The engine's own table has the same damage, unless the disk changed the copy.
         if !copied.as_ref().is_ok_and(|info| info == table.info()) {
-            store.remove(&temporary)?;
+            self.store.remove(&temporary)?;
             table.verify()?;
             copied?;
             return Err(Error::corruption(&temporary, 0, "the copy of a table is not that table"));
         }
 
         let file = TableFile { file_no, bytes, crc: crc.value() };
-        let path = store.table_path(&file);
-        self.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))?;
+        let path = self.store.table_path(&file);
+        self.core.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))?;
         Ok(file)
     }
 
-    fn backup_log(&self, store: &Store<'_, E>, live: &LiveFiles<E>, number: u64) -> Result<LogFile> {
-        let mut log = LogWriter::create(store, number, self.options.encryption.as_ref())?;
-        live.records(&mut |frame| {
-            self.check_open()?;
+    fn write_log(&self) -> Result<LogFile> {
+        let mut log = LogWriter::create(self.store, self.report.number, self.core.options.encryption.as_ref())?;
+        self.live.records(&mut |frame| {
+            self.core.check_open()?;
             log.add(frame.payload)
         })?;
         log.finish()

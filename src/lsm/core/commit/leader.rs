@@ -1,0 +1,410 @@
+//! [`Leader`]: the work of a commit under the leader's lock.
+//!
+//! 1. Check the leader's own commit.
+//! 2. Make room: sleep if writes are [slowed down](crate::lsm::core::stall), and switch full memtables.
+//! 3. Gather a group from the queue, and check its commits in order.
+//! 4. Number the operations, and append them to the log as one record.
+//! 5. Insert and publish them, or add the group to the pipeline.
+
+use super::memtables::LeaderMemtables;
+use super::queue::CommitGroup;
+use super::{Batch, PendingCommit};
+use crate::base::key::{SeqNum, ValueKind};
+use crate::base::limits::BATCH_BYTES_MAX;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::Env;
+use crate::log::{Append, FrameKind, Log, Lsn};
+use crate::lsm::core::isolation::recent_commits::{RECENT_BYTES_MAX, RecentCommits};
+use crate::lsm::core::isolation::validation::Validation;
+use crate::lsm::core::pipeline::{Ticket, is_inserted_by_its_writer};
+use crate::lsm::core::stall;
+use crate::lsm::core::state::Core;
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::batch::format::{RECORD_HEADER_BYTES, record_header};
+use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
+use crate::lsm::parts::options::Durability;
+use crate::lsm::parts::write_throttle::WriteThrottle;
+use crate::lsm::versions::tree::{CommitPosition, TreeState};
+use crate::planted;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+/// Bytes of a group at which the leader takes no more batches.
+const GROUP_BYTES_MAX: usize = 1 << 20;
+/// After writers have met, this many groups go through the pipeline. A lone writer is faster without it.
+const CONTENDED_GROUPS: u32 = 64;
+/// The log's thread is woken after so many bytes of log, or so many times in a small segment.
+const LOG_WAKE_BYTES: u64 = 1 << 20;
+const LOG_WAKES_PER_SEGMENT: u64 = 16;
+
+/// State that only the leader accesses.
+pub(in crate::lsm) struct Leader<E: Env> {
+    pub(in crate::lsm) memtables: LeaderMemtables<E>,
+    last_seq: SeqNum,
+    recent: RecentCommits,
+    throttle: WriteThrottle,
+    /// Log position at the last wake-up of the log's thread.
+    log_woken_at: Lsn,
+    /// The MANIFEST records the outcome of the last ingest.
+    is_settled: bool,
+    /// The groups that are left of [`CONTENDED_GROUPS`].
+    contended_groups: u32,
+}
+
+/// A group that the log has.
+pub(super) struct Appended<E: Env> {
+    /// The sequence number before it.
+    pub(super) before: SeqNum,
+    /// The end of its record.
+    pub(super) lsn: Lsn,
+    /// `None` if it is visible already.
+    pub(super) ticket: Option<Ticket<E>>,
+}
+
+impl<E: Env> Leader<E> {
+    /// Continues after `last_seq`, at the end of `log`. Unless it `is_settled`, the first commit begins with an edit of the MANIFEST.
+    pub(in crate::lsm) fn new(
+        env: &E,
+        trees: &BTreeMap<u32, TreeState<E>>,
+        log: &Log<E>,
+        last_seq: SeqNum,
+        is_settled: bool,
+    ) -> Leader<E> {
+        Leader {
+            memtables: LeaderMemtables::new(trees),
+            last_seq,
+            recent: RecentCommits::new(last_seq, env.limit("lsm.recent", RECENT_BYTES_MAX)),
+            throttle: WriteThrottle::default(),
+            log_woken_at: log.end(),
+            is_settled,
+            contended_groups: 0,
+        }
+    }
+
+    /// Returns the last sequence number that is used.
+    pub(in crate::lsm) fn last_seq(&self) -> SeqNum {
+        self.last_seq
+    }
+
+    /// Replaces the memtable of `keyspace` by an empty one, once another full memtable is allowed.
+    pub(in crate::lsm) fn switch_memtable(&mut self, core: &Core<E>, keyspace: u32) -> Result<()> {
+        self.memtables.switch(core, keyspace, self.last_seq)
+    }
+
+    /// Switches the memtables of those `keyspaces` that have entries and need not wait.
+    pub(in crate::lsm) fn switch_without_waiting(&mut self, core: &Core<E>, keyspaces: &[u32]) {
+        self.memtables.switch_without_waiting(core, keyspaces, self.last_seq);
+    }
+
+    /// Records that the log has an ingest with the sequence numbers up to `seq`, and that the MANIFEST lacks its outcome.
+    pub(in crate::lsm) fn begin_ingest(&mut self, env: &E, seq: SeqNum) {
+        self.is_settled = false;
+        planted!(env, "ingest_sequence_reused" => return);
+        self.last_seq = seq;
+        self.recent.forget(seq);
+    }
+
+    /// Records that the MANIFEST names the tables of the last ingest.
+    pub(in crate::lsm) fn settle_ingest(&mut self) {
+        self.is_settled = true;
+    }
+
+    /// Records the outcome of the last ingest in the MANIFEST, if it is not there yet. The log must not continue before.
+    ///
+    /// # Errors
+    /// There is still no space for the edit.
+    pub(in crate::lsm) fn resolve_last_ingest(&mut self, core: &Core<E>) -> Result<()> {
+        if !self.is_settled {
+            let edit = VersionEdit { settled: Some(self.last_seq), ..VersionEdit::default() };
+            core.commit_edit(&mut core.manifest.lock(), &edit, |_| {})?;
+            self.is_settled = true;
+        }
+        Ok(())
+    }
+
+    /// Commits `own` with the batches that wait behind it. Returns their writers, which the caller has to wake, and the result.
+    ///
+    /// This is all the work under the commit lock, so profiles name it.
+    #[inline(never)]
+    pub(super) fn lead_group(
+        &mut self,
+        core: &Core<E>,
+        own: &PendingCommit<E>,
+        is_contended: bool,
+    ) -> (CommitGroup<E>, Result<Appended<E>>) {
+        if is_contended || !core.pipeline.is_empty() {
+            self.contended_groups = CONTENDED_GROUPS;
+        } else {
+            self.contended_groups = self.contended_groups.saturating_sub(1);
+        }
+
+        if let Err(error) = self.admit_own(core, own) {
+            return (CommitGroup::new(), Err(error));
+        }
+
+        if let Batch::Large(sorted) = &own.batch {
+            // The batch can only take the place of an empty memtable.
+            self.memtables.mark_full(sorted.keyspace());
+        }
+        let room = match self.make_room(core, own.batch.bytes()) {
+            Err(error) if self.may_overfill(core, &own.batch, &error) => Ok(()),
+            room => room,
+        };
+
+        // Gather the group after waiting for space, when most writers have joined.
+        let mut group = self.gather(core, own);
+        self.admit_group(core, own, &mut group);
+
+        let appended = match room {
+            Ok(()) => self.commit_group(core, own, &group),
+            Err(error) => Err(error),
+        };
+        (group, appended)
+    }
+
+    /// Checks the leader's own commit, and prepares the MANIFEST for it.
+    fn admit_own(&self, core: &Core<E>, own: &PendingCommit<E>) -> Result<()> {
+        let validated = match &own.check {
+            Some(check) => check.run_last(core, &self.recent),
+            None => Ok(()),
+        };
+        // If both fail, the error of the batch counts.
+        self.memtables.check(&own.batch)?;
+        validated?;
+
+        self.record_operators(core, &own.batch)
+    }
+
+    /// Records the merge operator durably in the MANIFEST for keyspaces in which `batch` is the first to merge.
+    fn record_operators(&self, core: &Core<E>, batch: &WriteBatch) -> Result<()> {
+        for tree in self.memtables.merged_trees(batch) {
+            if tree.merged_by().is_some() {
+                continue;
+            }
+
+            let options = tree.options();
+            let name = options.merge_operator.as_ref().expect("the leader checked the batch").name();
+            core.check_running()?;
+
+            let edit = TreeEdit { keyspace: tree.id, merge_operator: Some(name.to_owned()), ..TreeEdit::default() };
+            let edit = VersionEdit { trees: vec![edit], ..VersionEdit::default() };
+            core.commit_edit(&mut core.manifest.lock(), &edit, |_| tree.set_merged_by(name))?;
+        }
+        Ok(())
+    }
+
+    /// Slows the writer down, and switches memtables that are full or hold back too much of the log.
+    fn make_room(&mut self, core: &Core<E>, bytes: usize) -> Result<()> {
+        core.check_running()?;
+        assert!(bytes <= BATCH_BYTES_MAX - RECORD_HEADER_BYTES, "a batch over its limit was let through");
+
+        if let Some(delay) = self.throttle.take_delay() {
+            stall::delay_commit(core, delay);
+        }
+
+        self.memtables.check_memory_and_disk(core, self.last_seq);
+        self.memtables.switch_full(core, self.last_seq)
+    }
+
+    /// Returns true if `batch` may make a memtable longer than allowed, after `error` has prevented the switch.
+    fn may_overfill(&self, core: &Core<E>, batch: &Batch, error: &Error) -> bool {
+        // The caller's own log already has this batch, so a refusal would only delay it.
+        let is_logged_by_caller = !core.options.wal && error.is_transient();
+        let frees_space =
+            *error.kind() == ErrorKind::NoSpace && matches!(batch, Batch::Small(batch) if deletes_ranges(batch));
+
+        // Every memtable must be able to grow, because other batches may join the group.
+        (is_logged_by_caller || frees_space) && self.memtables.can_grow()
+    }
+
+    /// Takes the batches that are committed with `own`. Batches that will be refused, that need the MANIFEST, or that become a memtable
+    /// themselves stay in the queue and lead later.
+    fn gather(&self, core: &Core<E>, own: &PendingCommit<E>) -> CommitGroup<E> {
+        let mut group = CommitGroup::new();
+        if matches!(own.batch, Batch::Large(_)) {
+            return group;
+        }
+
+        let mut bytes = own.batch.bytes();
+        let mut queue = core.queue.lock();
+        while let Some(batch) = queue.first_small_batch() {
+            bytes = bytes.saturating_add(batch.bytes());
+            if bytes > GROUP_BYTES_MAX || self.memtables.check(batch).is_err() {
+                break;
+            }
+
+            let needs_manifest = self.memtables.merged_trees(batch).any(|tree| tree.merged_by().is_none());
+            if needs_manifest {
+                break;
+            }
+            queue.move_first_to(&mut group);
+        }
+        group
+    }
+
+    /// Removes the commits from `group` whose checks fail after `own` and the earlier commits, in this order. Their writers get the error.
+    fn admit_group(&self, core: &Core<E>, own: &PendingCommit<E>, group: &mut CommitGroup<E>) {
+        let mut admitted = 0;
+        while let Some(commit) = group.get(admitted) {
+            let validated = match &commit.check {
+                Some(check) => self.validate(core, check, group.batches_after(own).take(1 + admitted)),
+                None => Ok(()),
+            };
+            match validated {
+                Ok(()) => admitted += 1,
+                Err(error) => group.refuse(admitted, error),
+            }
+        }
+    }
+
+    /// Runs `check` against all commits so far, and against the `earlier` batches of its group.
+    fn validate<'b>(
+        &self,
+        core: &Core<E>,
+        check: &Validation<E>,
+        earlier: impl Iterator<Item = &'b WriteBatch>,
+    ) -> Result<()> {
+        check.run_last(core, &self.recent)?;
+        check.against(core, earlier)
+    }
+
+    /// Appends a group to the log. Then inserts and publishes it, or adds it to the pipeline.
+    fn commit_group(&mut self, core: &Core<E>, own: &PendingCommit<E>, group: &CommitGroup<E>) -> Result<Appended<E>> {
+        debug_assert!(matches!(own.batch, Batch::Small(_)) || group.is_empty(), "a large batch has no group");
+        let batches = || group.batches_after(own);
+        let operations = || batches().flat_map(WriteBatch::iter);
+        let count: u64 = batches().map(|batch| batch.len() as u64).sum();
+        let bytes: u64 = batches().map(|batch| batch.bytes() as u64).sum();
+
+        let before = self.last_seq;
+        let last = SeqNum(before.0 + count);
+        if last >= SeqNum::MAX {
+            return Err(Error::invalid_argument("sequence numbers are used up"));
+        }
+        self.resolve_last_ingest(core)?;
+
+        let is_plain = |commit: &PendingCommit<E>| commit.check.is_none() && matches!(commit.batch, Batch::Small(_));
+        let may_share = self.contended_groups > 0 && group.commits_after(own).all(is_plain);
+        let ticket = if may_share { self.memtables.ticket(operations(), last) } else { None };
+        if ticket.is_none() {
+            core.pipeline.drain(&core.env);
+            // A writer in the pipeline may have panicked, and left its group incomplete.
+            core.check_running()?;
+            // The memory loads while the log is written.
+            self.memtables.prefetch(operations());
+        }
+
+        let (begin, end) = append_record(core, SeqNum(before.0 + 1), count, own, group)?;
+        self.wake_log_thread(core, end);
+        planted!(core.env, "visible_before_batch_complete" => core.visible.store(last.0, Ordering::Release));
+
+        let position = CommitPosition { lsn: begin, seq: before };
+        if let Some(ticket) = &ticket {
+            self.memtables.announce(ticket, position, bytes as usize);
+        } else {
+            let inserted = match &own.batch {
+                // Without a log and without space, a large batch joins the memtable that could not be switched.
+                Batch::Large(sorted) if !self.memtables.has_entries(sorted.keyspace()) => {
+                    self.memtables.replace_by_batch(core, position, sorted)
+                }
+                _ => self.memtables.insert_all(core, position, count, operations()),
+            };
+            assert_eq!(inserted, last, "every operation of the group has its number");
+            core.visible.store(last.0, Ordering::Release);
+            core.wake_flusher();
+        }
+        self.last_seq = last;
+
+        // Only transactions that are being validated need the recent keys.
+        if core.checking.load(Ordering::Acquire) == 0 {
+            self.recent.forget(last);
+        } else {
+            self.recent.note(before, operations());
+        }
+
+        self.count_group(core, 1 + group.len() as u64, count, bytes);
+
+        // This comes last: after a panic of the leader, nobody would insert the group.
+        if let Some(ticket) = &ticket {
+            let others = batches().skip(1).filter(|batch| is_inserted_by_its_writer(&core.env, batch)).count();
+            core.pipeline.enter(ticket, 1 + others);
+        }
+        Ok(Appended { before, lsn: end, ticket })
+    }
+
+    /// Wakes the log's thread from time to time, as the log grows to `end`.
+    fn wake_log_thread(&mut self, core: &Core<E>, end: Lsn) {
+        let step_bytes = LOG_WAKE_BYTES.min(core.options.wal_segment_bytes / LOG_WAKES_PER_SEGMENT);
+        if end.0 - self.log_woken_at.0 >= step_bytes {
+            self.log_woken_at = end;
+            core.log_thread.note_growth(core);
+        }
+    }
+
+    /// Adds a group to the throttle, to the use of memory, and to the statistics.
+    fn count_group(&mut self, core: &Core<E>, batches: u64, operations: u64, bytes: u64) {
+        let rate = core.stall.rate(|| self.memtables.highest_fill());
+        self.throttle.note(bytes, rate);
+        self.memtables.note_written(operations, bytes);
+
+        core.counters.write_groups.add_alone(1);
+        core.counters.write_batches.add_alone(batches);
+        core.counters.write_operations.add_alone(operations);
+        core.counters.write_bytes.add_alone(bytes);
+        if batches > 1 {
+            core.env.reached("lsm.commit_group");
+        }
+    }
+}
+
+/// Appends one record for `own` and `group`, and returns its start and end. Without a log all records have the position of its end.
+fn append_record<E: Env>(
+    core: &Core<E>,
+    first: SeqNum,
+    operations: u64,
+    own: &PendingCommit<E>,
+    group: &CommitGroup<E>,
+) -> Result<(Lsn, Lsn)> {
+    if !core.options.wal {
+        let (end, _) = core.log.position();
+        return Ok((end, end));
+    }
+
+    let count = u32::try_from(operations).expect("an operation takes two bytes, and a group has less than 4 GiB");
+    let header = record_header(first, count);
+
+    // A lone writer allocates nothing.
+    let alone: [&[u8]; 2] = [&header, own.batch.encoded()];
+    let mut all: Vec<&[u8]> = Vec::new();
+    let parts = if group.is_empty() {
+        &alone[..]
+    } else {
+        all.extend(alone);
+        for batch in group.batches_after(own).skip(1) {
+            all.push(batch.encoded());
+        }
+        &all[..]
+    };
+
+    let count = u16::try_from(count).unwrap_or(u16::MAX);
+    let frame = Append { kind: FrameKind::Data, count, first_id: Some(first.0), tag: 0, parts };
+    // Other records stay in the log's buffer.
+    let goes_to_system = group.commits_after(own).any(|commit| commit.durability == Durability::Os);
+    let append = || {
+        let appended = if goes_to_system { core.log.append_through(&frame) } else { core.log.append(&frame) };
+        appended.map(|appended| (appended.lsn, appended.end))
+    };
+
+    let appended = match append() {
+        Err(error) if *error.kind() == ErrorKind::NoSpace && deletes_ranges(&own.batch) => {
+            core.space.with_reserve(append)
+        }
+        appended => appended,
+    };
+    core.check_log_result(appended)
+}
+
+/// Returns true if `batch` deletes ranges, which frees space later.
+fn deletes_ranges(batch: &WriteBatch) -> bool {
+    batch.iter().any(|operation| operation.kind == ValueKind::RangeDelete)
+}

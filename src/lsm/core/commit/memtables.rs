@@ -1,0 +1,419 @@
+//! [`LeaderMemtables`]: the active memtable of each keyspace, as the commit leader writes and switches it.
+//!
+//! Before the next group, full memtables are switched. So are those that hold back too much of the log, and the largest ones when the
+//! [budget](crate::lsm::core::memory) or the [disk](crate::lsm::core::room) is short. A switch may [stall](crate::lsm::core::stall).
+//!
+//! - The leader writes to the memtables that readers see.
+//! - A memtable is switched only between two groups, with the pipeline drained, and only if it has entries.
+
+use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::{Error, Result};
+use crate::env::{Env, EnvCondvar, MutexGuard};
+use crate::lsm::core::pipeline::Ticket;
+use crate::lsm::core::state::{Core, State};
+use crate::lsm::core::wal_trim::laggards;
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::batch::format::Operation;
+use crate::lsm::data::memtable::{AnyMemtable, PREFETCHED_TOGETHER_MAX, SortedBatch};
+use crate::lsm::parts::budget::Budget;
+use crate::lsm::parts::options::KeyspaceOptions;
+use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, Tree, TreeState};
+use crate::planted;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// Number of a group's keys that the memtables prefetch before the log is written.
+const PREFETCHED_MAX: usize = 64;
+/// In a group with at least this many operations, the searches of the memtable are prefetched together.
+const PREFETCHED_TOGETHER_MIN: u64 = 4;
+/// The memory of an operation in a memtable beside its own bytes, about.
+const OPERATION_BYTES: u64 = 48;
+/// Memory and disk are checked after so many bytes, or after a smaller part of a small budget.
+const CHECK_BYTES: u64 = 1 << 20;
+const CHECKS_PER_BUDGET: u64 = 128;
+
+/// The active memtables of all keyspaces.
+pub(in crate::lsm) struct LeaderMemtables<E: Env> {
+    by_keyspace: BTreeMap<u32, LeaderMemtable<E>>,
+    /// Keyspaces whose memtable must be switched.
+    full: Vec<u32>,
+    /// The memory that commits have taken since the last check of memory and disk, about.
+    unchecked_bytes: u64,
+}
+
+/// The memtable of a keyspace, as the leader uses it.
+pub(in crate::lsm) struct LeaderMemtable<E: Env> {
+    tree: Arc<Tree<E>>,
+    memtable: ActiveMemtable,
+    /// Bytes at which it is full.
+    bytes_max: usize,
+    overrides: KeyspaceOptions,
+}
+
+impl<E: Env> LeaderMemtable<E> {
+    pub(in crate::lsm) fn new(state: &TreeState<E>) -> LeaderMemtable<E> {
+        let bytes_max = state.tree.options().memtable_bytes;
+        let overrides = KeyspaceOptions::default();
+        LeaderMemtable { tree: Arc::clone(&state.tree), memtable: state.memtable.clone(), bytes_max, overrides }
+    }
+
+    fn configure(&mut self, core: &Core<E>, overrides: KeyspaceOptions) {
+        self.tree.configure(core.options_with(&overrides));
+        self.bytes_max = self.tree.options().memtable_bytes;
+        self.overrides = overrides;
+    }
+
+    fn bytes(&self) -> usize {
+        self.memtable.entries.bytes()
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes() >= self.bytes_max
+    }
+}
+
+/// The keyspaces and their options.
+impl<E: Env> LeaderMemtables<E> {
+    pub(super) fn new(trees: &BTreeMap<u32, TreeState<E>>) -> LeaderMemtables<E> {
+        let by_keyspace = trees.iter().map(|(keyspace, state)| (*keyspace, LeaderMemtable::new(state))).collect();
+        LeaderMemtables { by_keyspace, full: Vec::new(), unchecked_bytes: 0 }
+    }
+
+    /// Adds the memtable of a new keyspace.
+    pub(in crate::lsm) fn add(&mut self, writing: LeaderMemtable<E>) {
+        self.by_keyspace.insert(writing.tree.id, writing);
+    }
+
+    /// Removes the memtable of a dropped keyspace.
+    pub(in crate::lsm) fn remove(&mut self, keyspace: u32) {
+        self.by_keyspace.remove(&keyspace);
+    }
+
+    /// Gives `keyspace` its options, for data written from now on.
+    pub(in crate::lsm) fn configure(&mut self, core: &Core<E>, keyspace: u32, overrides: KeyspaceOptions) {
+        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader writes what is there");
+        writing.configure(core, overrides);
+    }
+
+    /// Gives all keyspaces their options under a new budget. Returns those whose memtable is now too large.
+    pub(in crate::lsm) fn apply_budget(&mut self, core: &Core<E>) -> Vec<u32> {
+        let mut too_large = Vec::new();
+        for (keyspace, writing) in &mut self.by_keyspace {
+            writing.configure(core, writing.overrides.clone());
+            if writing.is_full() {
+                too_large.push(*keyspace);
+            }
+        }
+        too_large
+    }
+
+    /// Returns each keyspace with its memtable.
+    pub(in crate::lsm) fn iter(&self) -> impl Iterator<Item = (u32, &ActiveMemtable)> {
+        self.by_keyspace.iter().map(|(keyspace, writing)| (*keyspace, &writing.memtable))
+    }
+
+    /// Returns true if `keyspace` exists, and its memtable is not empty.
+    pub(in crate::lsm) fn has_entries(&self, keyspace: u32) -> bool {
+        self.by_keyspace.get(&keyspace).is_some_and(|writing| !writing.memtable.entries.is_empty())
+    }
+
+    /// Returns those of `keyspaces` whose memtable is not empty.
+    pub(in crate::lsm) fn with_entries(&self, keyspaces: RangeInclusive<u32>) -> impl Iterator<Item = u32> {
+        let filled = self.by_keyspace.range(keyspaces).filter(|(_, writing)| !writing.memtable.entries.is_empty());
+        filled.map(|(keyspace, _)| *keyspace)
+    }
+
+    /// Returns true if all memtables take inserts.
+    pub(super) fn can_grow(&self) -> bool {
+        self.by_keyspace.values().all(|writing| writing.memtable.entries.can_grow())
+    }
+
+    /// Returns the size of the fullest memtable, as a fraction of its limit.
+    pub(super) fn highest_fill(&self) -> f64 {
+        let fills = self.by_keyspace.values().map(|writing| writing.bytes() as f64 / writing.bytes_max as f64);
+        fills.fold(0.0, f64::max)
+    }
+
+    /// Fails if `batch` writes to a dropped keyspace, or merges in one that cannot.
+    pub(super) fn check(&self, batch: &WriteBatch) -> Result<()> {
+        if !batch.keyspaces().iter().all(|keyspace| self.by_keyspace.contains_key(keyspace)) {
+            return Err(Error::invalid_argument("the batch writes to a keyspace that was dropped"));
+        }
+        for tree in self.merged_trees(batch) {
+            tree.check_merges()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the keyspaces in which `batch` merges.
+    pub(super) fn merged_trees<'a>(&'a self, batch: &'a WriteBatch) -> impl Iterator<Item = &'a Arc<Tree<E>>> {
+        batch.merged().iter().filter_map(|keyspace| self.by_keyspace.get(keyspace)).map(|writing| &writing.tree)
+    }
+}
+
+/// The inserts of a group.
+impl<E: Env> LeaderMemtables<E> {
+    /// Returns the ticket of a group that ends at `last`, or `None` if the leader has to insert it.
+    pub(super) fn ticket<'a>(
+        &self,
+        operations: impl Iterator<Item = Operation<'a>>,
+        last: SeqNum,
+    ) -> Option<Ticket<E>> {
+        let mut ticket = Ticket::new(last);
+        for operation in operations {
+            if operation.kind == ValueKind::RangeDelete {
+                return None;
+            }
+            ticket.add_keyspace(operation.keyspace, || Arc::clone(&self.by_keyspace[&operation.keyspace].tree));
+        }
+
+        let is_sharable = ticket.keyspaces().all(|keyspace| self.by_keyspace[&keyspace].memtable.entries.is_sharable());
+        is_sharable.then_some(ticket)
+    }
+
+    /// Prepares for a group that goes through the pipeline. The log has its `bytes` from `position` on.
+    pub(super) fn announce(&mut self, ticket: &Ticket<E>, position: CommitPosition, bytes: usize) {
+        // A group of several keyspaces is counted once it is inserted.
+        let has_several = ticket.keyspaces().nth(1).is_some();
+        let coming_bytes = if has_several { 0 } else { bytes };
+
+        for keyspace in ticket.keyspaces() {
+            let writing = &self.by_keyspace[&keyspace];
+            writing.memtable.begin_at(position);
+            writing.tree.dead.announce(ticket.last());
+            if writing.bytes() + coming_bytes >= writing.bytes_max && self.full.last() != Some(&keyspace) {
+                self.full.push(keyspace);
+            }
+        }
+    }
+
+    /// Prefetches memory for the first of `operations`.
+    pub(super) fn prefetch<'a>(&self, operations: impl Iterator<Item = Operation<'a>>) {
+        for operation in operations.take(PREFETCHED_MAX) {
+            if let Some(writing) = self.by_keyspace.get(&operation.keyspace) {
+                writing.memtable.entries.prefetch(operation.key);
+            }
+        }
+    }
+
+    /// Inserts `count` operations, which the log has from `position` on, and returns the sequence number of the last one.
+    pub(super) fn insert_all<'a>(
+        &mut self,
+        core: &Core<E>,
+        position: CommitPosition,
+        count: u64,
+        operations: impl Iterator<Item = Operation<'a>> + Clone,
+    ) -> SeqNum {
+        let LeaderMemtables { by_keyspace, full, .. } = self;
+        let last = SeqNum(position.seq.0 + count);
+        let mut seq = position.seq;
+        let mut current: Option<(u32, &LeaderMemtable<E>)> = None;
+        let mut ahead = operations.clone();
+
+        for (index, operation) in operations.enumerate() {
+            let keyspace = operation.keyspace;
+            let writing = match current {
+                Some((previous, writing)) if previous == keyspace => writing,
+                _ => {
+                    let writing = by_keyspace.get(&keyspace).expect("the leader checked the batch");
+                    writing.memtable.begin_at(position);
+                    writing.tree.dead.announce(last);
+                    current = Some((keyspace, writing));
+                    writing
+                }
+            };
+
+            if count >= PREFETCHED_TOGETHER_MIN && index % PREFETCHED_TOGETHER_MAX == 0 {
+                let coming = ahead.by_ref().take(PREFETCHED_TOGETHER_MAX);
+                let keys = coming.filter(|next| next.keyspace == keyspace).map(|next| next.key);
+                writing.memtable.entries.prefetch_all(keys);
+            }
+
+            seq.0 += 1;
+            writing.memtable.entries.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
+            if writing.tree.dead.is_watched() {
+                writing.tree.dead.remove_key(operation.key, operation.kind);
+            }
+
+            let ends_memtable =
+                operation.kind == ValueKind::RangeDelete && core.space.switches_after_range_delete(core, keyspace);
+            if (ends_memtable || writing.is_full()) && full.last() != Some(&keyspace) {
+                full.push(keyspace);
+            }
+            core.env.yield_point();
+        }
+        seq
+    }
+
+    /// Replaces the empty memtable by `sorted`, which the log has from `position` on. Returns the sequence number of its last operation.
+    pub(super) fn replace_by_batch(
+        &mut self,
+        core: &Core<E>,
+        position: CommitPosition,
+        sorted: &Arc<SortedBatch>,
+    ) -> SeqNum {
+        core.env.reached("lsm.large_batch");
+        sorted.number(position.seq);
+        let keyspace = sorted.keyspace();
+        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader checked the batch");
+        let memtable = ActiveMemtable::of(AnyMemtable::of_batch::<E>(Arc::clone(sorted)));
+        memtable.begin_at(position);
+
+        // The batch may revive any dead key.
+        let last = SeqNum(position.seq.0 + sorted.batch().len() as u64);
+        writing.tree.dead.announce(last);
+        writing.tree.dead.forget();
+
+        let mut state = core.state.lock();
+        let changed = state.trees.get_mut(&keyspace).expect("the leader writes what is there");
+        assert!(changed.memtable.entries.is_empty(), "a batch takes the place of a memtable with entries");
+        changed.memtable = memtable.clone();
+        writing.memtable = memtable;
+        core.publish(&mut state, keyspace);
+
+        // A sorted batch takes no inserts, so the next group needs another memtable.
+        self.full.push(keyspace);
+        last
+    }
+
+    /// Counts a group towards the next check of memory and disk.
+    pub(super) fn note_written(&mut self, operations: u64, bytes: u64) {
+        self.unchecked_bytes += bytes + operations * OPERATION_BYTES;
+    }
+}
+
+/// The switch of memtables. `last_seq` is the sequence number of the last commit.
+impl<E: Env> LeaderMemtables<E> {
+    /// Marks the memtable of `keyspace` for a switch before the next group.
+    pub(super) fn mark_full(&mut self, keyspace: u32) {
+        self.full.push(keyspace);
+    }
+
+    /// From time to time, finds memtables that take too much of the budget, or of a tight disk.
+    #[inline]
+    pub(super) fn check_memory_and_disk(&mut self, core: &Core<E>, last_seq: SeqNum) {
+        let check_bytes = core.budget().map_or(CHECK_BYTES, |budget| CHECK_BYTES.min(budget.bytes / CHECKS_PER_BUDGET));
+        if self.unchecked_bytes >= check_bytes {
+            self.unchecked_bytes = 0;
+            self.check_sizes(core, last_seq);
+        }
+    }
+
+    #[cold]
+    fn check_sizes(&mut self, core: &Core<E>, last_seq: SeqNum) {
+        let sizes = self.by_keyspace.iter().map(|(keyspace, writing)| (writing.bytes() as u64, *keyspace));
+        let mut sizes: Vec<(u64, u32)> = sizes.collect();
+        let mut active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
+        core.memory.set_active_memtable_bytes(active_bytes);
+
+        if core.measure_room().wants_flush_of(active_bytes) {
+            core.pipeline.drain(&core.env);
+            let keyspaces: Vec<u32> = sizes.iter().map(|(_, keyspace)| *keyspace).collect();
+            // A delete must pass even if flushes fail.
+            self.switch_without_waiting(core, &keyspaces, last_seq);
+            return;
+        }
+
+        planted!(core.env, "memory_share_for_each_keyspace" => return);
+        let Some(share_bytes) = core.budget().map(Budget::active_memtable_bytes) else { return };
+        if active_bytes < share_bytes {
+            return;
+        }
+
+        // Free a good part at once, or each check would flush a small memtable.
+        let target_bytes = share_bytes / 4 * 3;
+        sizes.sort_unstable();
+        while active_bytes > target_bytes
+            && let Some((bytes, keyspace)) = sizes.pop()
+        {
+            active_bytes -= bytes;
+            if !self.full.contains(&keyspace) {
+                self.full.push(keyspace);
+            }
+        }
+    }
+
+    /// Switches the memtables that are marked as full. Those that hold back too much of the log are switched with them.
+    pub(super) fn switch_full(&mut self, core: &Core<E>, last_seq: SeqNum) -> Result<()> {
+        if self.full.is_empty() {
+            return Ok(());
+        }
+        core.pipeline.drain(&core.env);
+
+        let lagging = laggards(core, self.iter());
+        for keyspace in lagging {
+            if !self.full.contains(&keyspace) {
+                core.env.reached("lsm.flush_for_log");
+                self.full.push(keyspace);
+            }
+        }
+
+        // A keyspace stays marked if its switch fails, so that the next group tries again.
+        while let Some(&keyspace) = self.full.last() {
+            if self.has_entries(keyspace) {
+                self.switch(core, keyspace, last_seq)?;
+            }
+            self.full.retain(|full| *full != keyspace);
+        }
+        Ok(())
+    }
+
+    /// Replaces the memtable of `keyspace` by an empty one, once another full memtable is allowed.
+    pub(super) fn switch(&mut self, core: &Core<E>, keyspace: u32, last_seq: SeqNum) -> Result<()> {
+        let end = CommitPosition { lsn: core.log.position().0, seq: last_seq };
+
+        let mut state = core.state.lock();
+        if !may_switch(core, &state, keyspace) && !core.overdraft.overdraw(core, &state, keyspace) {
+            core.stall.wait_for_room(core, &mut state, keyspace)?;
+        }
+
+        self.replace_by_empty(core, keyspace, end, state);
+        Ok(())
+    }
+
+    /// Switches the memtables of those `keyspaces` that have entries and need not wait.
+    pub(super) fn switch_without_waiting(&mut self, core: &Core<E>, keyspaces: &[u32], last_seq: SeqNum) {
+        let end = CommitPosition { lsn: core.log.position().0, seq: last_seq };
+        for &keyspace in keyspaces {
+            let has_entries = self.has_entries(keyspace);
+            let state = core.state.lock();
+            if has_entries && may_switch(core, &state, keyspace) {
+                core.env.reached("lsm.flush_for_space");
+                self.replace_by_empty(core, keyspace, end, state);
+            }
+        }
+    }
+
+    /// Queues the memtable of `keyspace`, which has entries, for its flush. The last commit ends at `end`.
+    fn replace_by_empty(
+        &mut self,
+        core: &Core<E>,
+        keyspace: u32,
+        end: CommitPosition,
+        mut state: MutexGuard<'_, E, State<E>>,
+    ) {
+        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader writes it");
+        let empty = ActiveMemtable::new(&core.env, core.options.memtable, writing.bytes_max);
+        empty.entries.use_pool(&core.chunks);
+        let full = std::mem::replace(&mut writing.memtable, empty.clone());
+
+        let changed = state.trees.get_mut(&keyspace).expect("the leader writes what is there");
+        assert!(full.entries.is(&changed.memtable.entries), "the leader writes what readers see");
+        let full = full.into_full(end);
+        core.memory.note_switched(full.memtable.bytes() as u64);
+
+        assert!(changed.immutables.back().is_none_or(|before| before.end <= full.end), "log positions grow");
+        changed.immutables.push_back(Arc::new(full));
+        changed.tree.dead.forget_unused();
+        changed.memtable = empty;
+
+        core.publish(&mut state, keyspace);
+        core.work.notify_all();
+    }
+}
+
+/// Returns true if `keyspace` has room for another full memtable, or if this one frees a full device.
+fn may_switch<E: Env>(core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
+    core.has_room(state, keyspace) || core.space.is_way_out(state, keyspace)
+}

@@ -1,0 +1,202 @@
+//! [`CommitQueue`]: the writers that wait for the leader, each on its own thread.
+//!
+//! - Writers wait only while there is a leader. A leader that steps down makes the first of them its successor.
+//! - Each waiting writer gets exactly one [`WriterTurn`], even if the leader panics.
+
+use super::{Batch, CommitInfo, LEADER, PendingCommit, last_of};
+use crate::base::key::SeqNum;
+use crate::base::{Error, Result};
+use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use crate::log::Lsn;
+use crate::lsm::core::pipeline::Ticket;
+use crate::lsm::data::batch::WriteBatch;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Writers waiting for the leader.
+pub(in crate::lsm) struct CommitQueue<E: Env> {
+    has_leader: bool,
+    waiting: VecDeque<Arc<Waiter<E>>>,
+}
+
+impl<E: Env> Default for CommitQueue<E> {
+    fn default() -> CommitQueue<E> {
+        CommitQueue { has_leader: false, waiting: VecDeque::new() }
+    }
+}
+
+impl<E: Env> CommitQueue<E> {
+    /// Makes the caller the leader. Returns false if there is one already.
+    pub(super) fn try_lead(&mut self) -> bool {
+        if self.has_leader {
+            return false;
+        }
+        self.has_leader = true;
+        true
+    }
+
+    /// Adds a writer. One without a `commit` asks for leadership alone.
+    pub(super) fn enqueue(&mut self, commit: Option<PendingCommit<E>>) -> Arc<Waiter<E>> {
+        debug_assert!(self.has_leader, "a writer waits, and no leader will wake it");
+        let turn = Mutex::<E, _>::new(None);
+        let wake = Condvar::<E>::default();
+        let waiter = Arc::new(Waiter { commit, turn, wake, has_turn: AtomicBool::new(false) });
+        self.waiting.push_back(Arc::clone(&waiter));
+        waiter
+    }
+
+    /// Returns the batch of the first writer, if it has a small one.
+    pub(super) fn first_small_batch(&self) -> Option<&WriteBatch> {
+        match &self.waiting.front()?.commit()?.batch {
+            Batch::Small(batch) => Some(batch),
+            Batch::Large(_) => None,
+        }
+    }
+
+    /// Moves the first writer to the end of `group`.
+    pub(super) fn move_first_to(&mut self, group: &mut CommitGroup<E>) {
+        group.0.extend(self.waiting.pop_front());
+    }
+
+    /// Ends the caller's leadership. Returns the next leader, which the caller has to wake.
+    pub(super) fn take_successor(&mut self) -> Option<Arc<Waiter<E>>> {
+        debug_assert!(self.has_leader, "only a leader steps down");
+        let successor = self.waiting.pop_front();
+        self.has_leader = successor.is_some();
+        successor
+    }
+}
+
+/// The next step of a writer that has waited.
+pub(super) enum WriterTurn<E: Env> {
+    Lead,
+    /// The log has the batch after the sequence number `before` and up to `lsn`, and its writer inserts it.
+    Insert {
+        ticket: Ticket<E>,
+        before: SeqNum,
+        lsn: Lsn,
+    },
+    Done(Result<CommitInfo>),
+}
+
+/// One writer in the queue.
+pub(super) struct Waiter<E: Env> {
+    /// `None` requests leadership without a group.
+    commit: Option<PendingCommit<E>>,
+    turn: Mutex<E, Option<WriterTurn<E>>>,
+    wake: Condvar<E>,
+    /// The writer's turn has come; read without the lock.
+    has_turn: AtomicBool,
+}
+
+impl<E: Env> Waiter<E> {
+    pub(super) fn commit(&self) -> Option<&PendingCommit<E>> {
+        self.commit.as_ref()
+    }
+
+    /// Ends the writer's wait.
+    pub(super) fn give_turn(&self, turn: WriterTurn<E>) {
+        debug_assert!(!self.has_turn.load(Ordering::Relaxed), "a writer gets one turn");
+        *self.turn.lock() = Some(turn);
+        self.has_turn.store(true, Ordering::Release);
+        self.wake.notify_one();
+    }
+
+    /// Blocks until this writer is the leader, or another leader has taken its batch.
+    pub(super) fn wait(&self, env: &E) -> WriterTurn<E> {
+        env.spin(|| self.has_turn.load(Ordering::Acquire));
+
+        let mut slot = self.turn.lock();
+        loop {
+            if let Some(turn) = slot.take() {
+                return turn;
+            }
+            self.wake.wait(&mut slot);
+        }
+    }
+}
+
+/// Writers whose batches the leader commits after its own. When the group is dropped, writers without a turn get the error that the leader
+/// has panicked.
+pub(super) struct CommitGroup<E: Env>(Vec<Arc<Waiter<E>>>);
+
+/// A writer of a group that has its sequence numbers.
+pub(super) struct GroupMember<'g, E: Env> {
+    pub(super) waiter: &'g Waiter<E>,
+    pub(super) batch: &'g WriteBatch,
+    /// The sequence number before its batch.
+    pub(super) before: SeqNum,
+}
+
+impl<E: Env> CommitGroup<E> {
+    pub(super) fn new() -> CommitGroup<E> {
+        CommitGroup(Vec::new())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the commit of the writer at `index`.
+    pub(super) fn get(&self, index: usize) -> Option<&PendingCommit<E>> {
+        self.0.get(index)?.commit()
+    }
+
+    /// Returns the leader's `own` commit, and then those of the group.
+    pub(super) fn commits_after<'g>(
+        &'g self,
+        own: &'g PendingCommit<E>,
+    ) -> impl Iterator<Item = &'g PendingCommit<E>> + Clone {
+        std::iter::once(own).chain(self.0.iter().filter_map(|waiter| waiter.commit()))
+    }
+
+    /// Returns the batches of [`commits_after`](Self::commits_after).
+    pub(super) fn batches_after<'g>(
+        &'g self,
+        own: &'g PendingCommit<E>,
+    ) -> impl Iterator<Item = &'g WriteBatch> + Clone {
+        self.commits_after(own).map(|commit| &*commit.batch)
+    }
+
+    /// Returns the writers in order. The first batch follows the sequence number `seq`.
+    pub(super) fn members(&self, mut seq: SeqNum) -> impl Iterator<Item = GroupMember<'_, E>> {
+        self.0.iter().map(move |waiter| {
+            let batch = &*waiter.commit().expect("a group is of batches").batch;
+            let before = seq;
+            seq = last_of(batch, before);
+            GroupMember { waiter, batch, before }
+        })
+    }
+
+    /// Returns those [`members`](Self::members) that have had no turn yet.
+    pub(super) fn waiting_members(&self, seq: SeqNum) -> impl Iterator<Item = GroupMember<'_, E>> {
+        self.members(seq).filter(|member| !member.waiter.has_turn.load(Ordering::Relaxed))
+    }
+
+    /// Removes the writer at `index`, and fails its commit.
+    pub(super) fn refuse(&mut self, index: usize, error: Error) {
+        self.0.remove(index).give_turn(WriterTurn::Done(Err(error)));
+    }
+
+    /// Fails the commits of all writers.
+    pub(super) fn fail(&self, error: &Error) {
+        for waiter in &self.0 {
+            waiter.give_turn(WriterTurn::Done(Err(error.clone())));
+        }
+    }
+}
+
+impl<E: Env> Drop for CommitGroup<E> {
+    fn drop(&mut self) {
+        for waiter in &self.0 {
+            if !waiter.has_turn.load(Ordering::Acquire) {
+                waiter.give_turn(WriterTurn::Done(Err(Error::panicked(LEADER, "see there"))));
+            }
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! [`Compactor`]: a thread that picks compactions and runs them.
+//!
+//! It takes the first that is due of these:
+//!
+//! 1. A compaction that the [`picker`] requires.
+//! 2. The rewrite of a table whose index takes too much of the budget of memory.
+//! 3. An optional compaction, if the engine is idle.
+//! 4. A compaction that a read debt pays for.
+//!
+//! If an input table is damaged, the compactions of its keyspace stop.
+
+use super::job::CompactionJob;
+use super::picker::{self, PickerInput};
+use super::plan::Compaction;
+use super::{RunningCompactions, steps};
+use crate::env::{Env, EnvCondvar, MutexGuard};
+use crate::lsm::core::background::{IDLE, RetryPause};
+use crate::lsm::core::state::{Core, State};
+use crate::lsm::versions::read_debt::Balance;
+use crate::lsm::versions::tree::{Tree, TreeState};
+use crate::lsm::versions::version::Version;
+use crate::planted;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// After a pause of this length, level 0 is compacted for the sake of readers.
+const LONG_IDLE: Duration = Duration::from_secs(60);
+/// Longest wait for values to expire, because their clock also advances while the machine is suspended, and the wait does not.
+const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(3600);
+
+/// A keyspace and its tables.
+type Candidate<E> = (Arc<Tree<E>>, Arc<Version<E>>);
+
+/// The state of one compaction thread.
+pub(in crate::lsm) struct Compactor<'a, E: Env> {
+    core: &'a Core<E>,
+    pause: RetryPause,
+    /// The last sleep has timed out without a commit.
+    is_idle: bool,
+    /// The time that the thread has slept since the last commit, or its last compaction.
+    rested: Duration,
+    /// The limit of the next sleep. Without one the thread sleeps until it is woken.
+    timeout: Option<Duration>,
+}
+
+impl<'a, E: Env> Compactor<'a, E> {
+    pub(in crate::lsm) fn new(core: &'a Core<E>) -> Compactor<'a, E> {
+        Compactor { core, pause: RetryPause::FIRST, is_idle: false, rested: Duration::ZERO, timeout: None }
+    }
+
+    /// Compacts until the engine stops.
+    pub(in crate::lsm) fn run(mut self) {
+        let core = self.core;
+        while let Some(compaction) = self.next_compaction() {
+            let (mut state, result) = CompactionJob::run_reserved(core, &compaction);
+            match result {
+                Ok(()) => {
+                    self.pause = RetryPause::FIRST;
+                    state.compaction_error = None;
+                    drop(state);
+
+                    // The inputs are removed only once nothing holds them.
+                    drop(compaction);
+                    core.purge_obsolete();
+                }
+                Err(error) => {
+                    // Set it under this lock: a repair may drop the damaged input at once, and clear the error.
+                    if !error.is_corruption() {
+                        state.compaction_error = Some(error.clone());
+                    } else if let Some(of) = state.trees.get_mut(&compaction.tree.id) {
+                        of.damage = Some(error.clone());
+                    }
+                    drop(compaction);
+                    drop(state);
+
+                    core.env.reached("lsm.compaction_failed");
+                    let state = core.background_failed(&error);
+                    core.progress.notify_all();
+                    self.pause.sleep(core, state, |state| state.compaction_error.is_none());
+                }
+            }
+        }
+    }
+
+    /// Waits for a compaction and reserves its inputs; `None` ends the thread.
+    fn next_compaction(&mut self) -> Option<Compaction<E>> {
+        let core = self.core;
+        self.is_idle = false;
+        self.rested = Duration::ZERO;
+
+        let mut state = core.state.lock();
+        while !core.stopping() {
+            self.timeout = None;
+            if state.compactions.allows_background(core.stall.has_stopped_writers())
+                && let Some(compaction) = self.pick(&mut state)
+            {
+                state.compactions.reserve(&compaction);
+                return Some(compaction);
+            }
+            self.sleep(&mut state);
+        }
+        None
+    }
+
+    /// Sleeps until there may be work, and keeps track of the idle time.
+    fn sleep(&mut self, state: &mut MutexGuard<'_, E, State<E>>) {
+        let core = self.core;
+        let seen = core.visible();
+        let has_timed_out = match self.timeout {
+            Some(timeout) => core.work.wait_for(state, timeout),
+            None => {
+                core.work.wait(state);
+                false
+            }
+        };
+
+        let has_commits = core.visible() != seen;
+        self.is_idle = has_timed_out && !has_commits;
+        if has_commits {
+            self.rested = Duration::ZERO;
+        } else if has_timed_out {
+            self.rested += self.timeout.unwrap_or_default();
+        }
+    }
+
+    /// Returns the compaction that is due, and sets the time after which one may be.
+    fn pick(&mut self, state: &mut State<E>) -> Option<Compaction<E>> {
+        let core = self.core;
+        self.timeout = Some(IDLE);
+        let oldest = core.oldest_reader();
+        let candidates = self.candidates(state);
+        let trees: Vec<_> =
+            candidates.iter().map(|(tree, version)| PickerInput::new(&core.env, tree, version)).collect();
+
+        let busy = state.compactions.running();
+        planted!(core.env, "compactions_share_inputs" => let busy = &RunningCompactions::default());
+        let room = core.room();
+        let fit = |picked: Option<Compaction<E>>, busy: &RunningCompactions<E>| {
+            steps::fit(&core.env, picked?, busy, room.compaction_bytes)
+        };
+
+        if let Some(due) = fit(picker::pick(&trees, busy, oldest, room), busy) {
+            return Some(due);
+        }
+        if let Some(due) = fit(self.pick_for_memory(state), busy) {
+            return Some(due);
+        }
+
+        if self.is_idle {
+            let has_rested_long = self.rested >= LONG_IDLE;
+            let due = fit(picker::pick_idle(&trees, busy, oldest, has_rested_long), busy);
+            if due.is_some() {
+                core.env.reached("lsm.compaction_idle");
+            }
+
+            self.timeout = self.time_to_expiry(&trees);
+            if due.is_some() {
+                return due;
+            }
+            if !has_rested_long && picker::pick_idle(&trees, busy, oldest, true).is_some() {
+                self.timeout = Some(self.timeout_within(LONG_IDLE));
+            }
+        }
+
+        let picked = self.pick_for_readers(state);
+        fit(picked, state.compactions.running())
+    }
+
+    /// Returns the undamaged keyspaces that may need a compaction. In an idle engine all of them may.
+    fn candidates(&self, state: &State<E>) -> Vec<Candidate<E>> {
+        let is_sound = |of: &&TreeState<E>| of.damage.is_none();
+        let candidate = |of: &TreeState<E>| (Arc::clone(&of.tree), Arc::clone(&of.version));
+        if self.is_idle {
+            state.trees.values().filter(is_sound).map(candidate).collect()
+        } else {
+            let unsettled = state.index.to_compact.iter().map(|id| &state.trees[id]);
+            unsettled.filter(is_sound).map(candidate).collect()
+        }
+    }
+
+    /// Picks a whole table to rewrite, while such tables take too much of the budget.
+    fn pick_for_memory(&self, state: &State<E>) -> Option<Compaction<E>> {
+        let core = self.core;
+        if !core.memory.wants_rewrite(core, state.index.sizes) {
+            return None;
+        }
+
+        let busy = state.compactions.running();
+        let mut sound = state.trees.values().filter(|of| of.damage.is_none());
+        sound.find_map(|of| picker::pick_for_memory(&PickerInput::new(&core.env, &of.tree, &of.version), busy))
+    }
+
+    /// Picks a compaction that a read debt pays for. Shortens the timeout to the time at which a price falls.
+    fn pick_for_readers(&mut self, state: &mut State<E>) -> Option<Compaction<E>> {
+        let core = self.core;
+        let State { trees, index, compactions, .. } = state;
+
+        let mut due = None;
+        index.indebted.retain(|id| {
+            let Some(of) = trees.get(id).filter(|of| of.damage.is_none()) else { return false };
+            match of.version.debt().balance(core.env.now()) {
+                Balance::Low => return false,
+                Balance::CheaperIn(left) => self.timeout = Some(self.timeout_within(left).max(IDLE)),
+                Balance::Due if due.is_some() => {}
+                Balance::Due => {
+                    let tree = PickerInput::new(&core.env, &of.tree, &of.version);
+                    due = picker::pick_for_readers(&tree, compactions.running());
+                }
+            }
+            true
+        });
+
+        if due.is_some() {
+            core.env.reached("lsm.compaction_reads");
+        }
+        due
+    }
+
+    /// Returns the time to sleep until values of `trees` expire, if any do.
+    fn time_to_expiry(&self, trees: &[PickerInput<'_, E>]) -> Option<Duration> {
+        let clock = &self.core.clock;
+        let now = clock.now(&self.core.env).saturating_sub(clock.leap());
+        if !clock.is_used() {
+            return None;
+        }
+
+        let next = picker::next_expiry(trees, now)?;
+        Some(Duration::from_micros(next - now).clamp(IDLE, EXPIRY_WAIT_MAX))
+    }
+
+    /// Returns the timeout, or `limit` if that is shorter.
+    fn timeout_within(&self, limit: Duration) -> Duration {
+        self.timeout.map_or(limit, |timeout| timeout.min(limit))
+    }
+}

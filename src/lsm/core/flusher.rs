@@ -1,0 +1,136 @@
+//! [`Flusher`]: the thread that [flushes](super::flush) full memtables, oldest first.
+//!
+//! After each idle second it also frees memory and space. Once nothing is left to free, it sleeps until the next write.
+
+use super::background::{IDLE, RetryPause};
+use super::disk_full::SpaceSearch;
+use super::flush::FlushJob;
+use super::state::Core;
+use super::wal_trim::laggards;
+use crate::base::Error;
+use crate::env::{Env, EnvCondvar};
+use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// After this many idle rounds in a row the thread has done all that it can. It then sleeps for [`DORMANT`], or until the next write.
+const IDLE_ROUNDS: u32 = 8;
+const DORMANT: Duration = Duration::from_secs(3600);
+
+/// A keyspace, and its oldest full memtables, which are flushed to one table.
+type NextFlush<E> = (Arc<Tree<E>>, Vec<Arc<ImmutableMemtable>>);
+
+/// The state of the flush thread.
+pub(super) struct Flusher<'a, E: Env> {
+    core: &'a Core<E>,
+    pause: RetryPause,
+    space_search: SpaceSearch,
+}
+
+impl<'a, E: Env> Flusher<'a, E> {
+    pub(super) fn new(core: &'a Core<E>) -> Flusher<'a, E> {
+        Flusher { core, pause: RetryPause::FIRST, space_search: SpaceSearch::default() }
+    }
+
+    /// Flushes until the engine stops.
+    pub(super) fn run(mut self) {
+        let core = self.core;
+        while let Some((tree, full)) = self.next_flush() {
+            match core.run_job("a flush", || FlushJob::run(core, &tree, &full)) {
+                Ok(()) => {
+                    self.pause = RetryPause::FIRST;
+                    core.state.lock().flush_error = None;
+
+                    // Otherwise the memtables would count as held by a reader.
+                    drop(full);
+                    core.purge_obsolete();
+                    core.catch_up_mark();
+                }
+                Err(error) => {
+                    drop(full);
+                    self.pause_after(error);
+                }
+            }
+        }
+    }
+
+    /// Passes the `error` of a flush on to its waiters, and pauses until one of them asks for another attempt.
+    fn pause_after(&mut self, error: Error) {
+        let core = self.core;
+        core.env.reached("lsm.flush_failed");
+        let mut state = core.background_failed(&error);
+        state.flush_error = Some(error);
+        core.progress.notify_all();
+        drop(state);
+
+        self.space_search.switch_memtables(core);
+        self.pause.sleep(core, core.state.lock(), |state| state.flush_error.is_none());
+    }
+
+    /// Waits for full memtables to flush; `None` ends the thread.
+    fn next_flush(&mut self) -> Option<NextFlush<E>> {
+        let core = self.core;
+        let mut state = core.state.lock();
+        let mut seen = core.visible();
+        let mut idle_rounds = 0;
+
+        loop {
+            if core.stopping() {
+                return None;
+            }
+            if let Some((_, id)) = state.index.next_flush() {
+                let of = &state.trees[&id];
+                let together = of.immutables.iter().take(core.space.count_together(of));
+                return Some((Arc::clone(&of.tree), together.cloned().collect()));
+            }
+
+            let was_woken = idle_rounds >= IDLE_ROUNDS && !core.is_dormant.load(Ordering::Relaxed);
+            let has_work = core.space.is_full() || !state.obsolete.is_empty() || !state.obsolete_values.is_empty();
+            let visible = core.visible();
+            if was_woken || has_work || visible != seen {
+                idle_rounds = 0;
+            } else {
+                idle_rounds += 1;
+            }
+            seen = visible;
+
+            // The flag is set one round before the long sleep. So a commit sees the flag, or this thread sees the commit.
+            core.is_dormant.store(idle_rounds >= IDLE_ROUNDS, Ordering::Relaxed);
+            let timeout = if idle_rounds > IDLE_ROUNDS { DORMANT } else { IDLE };
+            let has_timed_out = core.work.wait_for(&mut state, timeout);
+
+            if has_timed_out {
+                drop(state);
+                self.when_idle();
+                state = core.state.lock();
+            } else {
+                idle_rounds = 0;
+            }
+        }
+    }
+
+    fn when_idle(&mut self) {
+        let core = self.core;
+        core.chunks.trim();
+        if !core.options.wal {
+            // The caller frees its own log some time after the flush that took the reserve.
+            core.space.reserve.fill();
+        }
+
+        self.space_search.switch_memtables(core);
+        // If there is a leader, it switches the memtables that hold back the log itself.
+        core.try_run_as_leader(|leader| {
+            let lagging = laggards(core, leader.memtables.iter());
+            leader.switch_without_waiting(core, &lagging);
+        });
+
+        core.catch_up_mark();
+        // A failure poisons the log, and the next write returns it.
+        let _ = core.check_log_result(core.log.mark());
+
+        // Ignore the result: a full disk is harmless here, and other failures poison the engine.
+        let _ = core.trim_idle_log();
+        core.purge_obsolete();
+    }
+}

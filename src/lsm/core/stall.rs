@@ -1,0 +1,165 @@
+//! [`WriteStall`]: slows writers down, and stops them, while flushes and compactions fall behind.
+//!
+//! The switch of a memtable waits while there are too many full memtables, also for the [budget](super::memory), or too many runs in
+//! level 0. Long before that, each group sleeps in proportion to its bytes and the debt, 10 ms at most, without reading a clock. The engine
+//! of a node leaves both to its owner: see [`overdraft`](super::overdraft).
+
+use super::state::{Core, State};
+use crate::base::{Error, Result};
+use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
+use crate::lsm::parts::events::Event;
+use crate::lsm::parts::timings::Timed;
+use crate::lsm::versions::tree::TreeState;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+/// Fastest and slowest rate limit for writes.
+const SLOW_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
+const SLOW_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+
+/// The limits for writers. They change under the state lock, and are read without it.
+#[derive(Debug, Default)]
+pub(in crate::lsm) struct WriteStall {
+    /// Rate limit for writes in bytes per second; 0 means no limit.
+    bytes_per_second: AtomicU64,
+    /// An active memtable is the last one that is allowed before writes stop.
+    is_last_memtable: AtomicBool,
+    stopped_writers: AtomicUsize,
+}
+
+impl WriteStall {
+    /// Sets the limits after a change of a tree. `pressure` is 0 where slowing down begins and 1 where writes stop.
+    pub(super) fn set_limits(&self, pressure: f64, is_last_memtable: bool) {
+        self.bytes_per_second.store(slow_rate(pressure), Relaxed);
+        self.is_last_memtable.store(is_last_memtable, Relaxed);
+    }
+
+    /// Returns the current rate limit for writes in bytes per second; 0 means no limit. `fill` returns the size of the fullest active
+    /// memtable, as a fraction of its limit.
+    #[inline]
+    pub(super) fn rate(&self, fill: impl FnOnce() -> f64) -> u64 {
+        let by_tables = self.bytes_per_second.load(Relaxed);
+        if !self.is_last_memtable.load(Relaxed) {
+            return by_tables;
+        }
+
+        // The second half of the last memtable fills ever more slowly.
+        let by_memtable = slow_rate(2.0 * fill() - 1.0);
+        match (by_tables, by_memtable) {
+            (rate, 0) | (0, rate) => rate,
+            _ => by_tables.min(by_memtable),
+        }
+    }
+
+    pub(super) fn has_stopped_writers(&self) -> bool {
+        self.stopped_writers.load(Relaxed) > 0
+    }
+
+    /// Stops the calling writer until `keyspace` has room for another full memtable.
+    ///
+    /// # Errors
+    /// The engine closes, or the work that would make room fails.
+    #[cold]
+    pub(super) fn wait_for_room<E: Env>(
+        &self,
+        core: &Core<E>,
+        state: &mut MutexGuard<'_, E, State<E>>,
+        keyspace: u32,
+    ) -> Result<()> {
+        core.env.reached("lsm.write_stop");
+        count_begin(core);
+        let begun = core.env.now();
+
+        // The cause of an earlier failure may be gone, so retry once for this writer.
+        state.flush_error = None;
+        state.compaction_error = None;
+        self.stopped_writers.fetch_add(1, Relaxed);
+        core.work.notify_all();
+
+        let result = loop {
+            if core.has_room(state, keyspace) {
+                break Ok(());
+            }
+            if let Err(error) = core.check_open() {
+                break Err(error);
+            }
+            if let Some(error) = core.obstacle(state, keyspace) {
+                break Err(error.clone());
+            }
+            core.progress.wait(state);
+        };
+
+        self.stopped_writers.fetch_sub(1, Relaxed);
+        count_end(core, begun);
+        result
+    }
+}
+
+/// The conditions of a stall.
+impl<E: Env> Core<E> {
+    /// Returns true if `keyspace` may have another full memtable.
+    pub(in crate::lsm) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
+        let tree = state.trees.get(&keyspace).expect("only a leader drops a keyspace");
+        !self.awaits_flush(state, tree) && self.takes_more_runs(tree)
+    }
+
+    /// Returns true if the full memtables leave no room for the active one of `tree`, by their number or by the budget.
+    fn awaits_flush(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
+        if tree.immutables.len() >= self.options.immutable_memtables_max {
+            return true;
+        }
+
+        let Some(budget) = self.budget() else { return false };
+        let full_bytes = state.index.sizes.full_memtable_bytes;
+        // One full memtable is always allowed: without it no flush would end the wait.
+        full_bytes > 0 && full_bytes + tree.memtable.entries.bytes() as u64 > budget.full_memtable_bytes()
+    }
+
+    /// Returns true if level 0 of `tree` may grow. It has no limit while a damaged engine waits for a copy.
+    pub(super) fn takes_more_runs(&self, tree: &TreeState<E>) -> bool {
+        tree.version.runs().len() < self.options.l0_stall_files || self.cache.damage().awaits_copy()
+    }
+
+    /// Returns the failure that keeps background work from making room in `keyspace`.
+    pub(super) fn obstacle<'s>(&self, state: &'s State<E>, keyspace: u32) -> Option<&'s Error> {
+        let awaits_flush = state.trees.get(&keyspace).is_some_and(|tree| self.awaits_flush(state, tree));
+        let failure = if awaits_flush { &state.flush_error } else { state.compaction_failure(keyspace) };
+        state.poisoned.as_ref().or(failure.as_ref())
+    }
+}
+
+/// Sleeps for the `delay` that the rate limit demands of a commit, unless the engine's owner does.
+pub(super) fn delay_commit<E: Env>(core: &Core<E>, delay: Duration) {
+    core.env.reached("lsm.write_delay");
+    core.counters.stall_delays.add(1);
+    core.counters.stall_delay_nanos.add(delay.as_nanos() as u64);
+    core.timings.note(Timed::Stall, delay);
+
+    if !core.overdraft.pass_delay_on(&core.env, delay) {
+        core.env.sleep(delay);
+    }
+}
+
+/// Reports the beginning of a stall to statistics and listener.
+pub(super) fn count_begin<E: Env>(core: &Core<E>) {
+    core.counters.stall_stops.add(1);
+    core.events.tell(|| Event::StallBegun);
+}
+
+/// Reports the end of a stall that has lasted since `begun`.
+pub(super) fn count_end<E: Env>(core: &Core<E>, begun: Mono) {
+    let duration = core.env.now().since(begun);
+    core.counters.stall_stop_nanos.add(duration.as_nanos() as u64);
+    core.timings.note(Timed::Stall, duration);
+    core.events.tell(|| Event::StallEnded { duration });
+}
+
+/// Returns the rate limit for writes; `fraction` is 0 where slowing down begins and 1 where writes stop.
+fn slow_rate(fraction: f64) -> u64 {
+    if fraction <= 0.0 {
+        return 0;
+    }
+    let left = (1.0 - fraction).clamp(0.0, 1.0);
+    let rate = (SLOW_BYTES_PER_SECOND_MAX as f64 * left * left) as u64;
+    rate.max(SLOW_BYTES_PER_SECOND_MIN)
+}

@@ -1,0 +1,179 @@
+//! [`TreeReader`]: the reads of one keyspace, at present or as a snapshot sees it.
+//!
+//! Every handle that reads makes one for each call, on the caller's thread.
+
+use super::snapshot::Snapshot;
+use crate::base::Result;
+use crate::base::key::{SeqNum, ValueKind};
+use crate::env::Env;
+use crate::lsm::core::state::Core;
+use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::parts::swap_cell::SwapGuard;
+use crate::lsm::parts::timings::Timed;
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
+use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::version::{SuperSource, SuperVersion};
+use crate::planted;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A keyspace, and the moment at which it is read.
+pub(super) struct TreeReader<'a, E: Env> {
+    core: &'a Core<E>,
+    tree: &'a Tree<E>,
+    /// `None` reads the newest commits.
+    snapshot: Option<&'a Snapshot<E>>,
+}
+
+impl<'a, E: Env> TreeReader<'a, E> {
+    #[inline]
+    pub(super) fn new(core: &'a Core<E>, tree: &'a Tree<E>, snapshot: Option<&'a Snapshot<E>>) -> TreeReader<'a, E> {
+        TreeReader { core, tree, snapshot }
+    }
+
+    /// Returns the value of `key`.
+    #[inline(never)]
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        let core = self.core;
+        let begun = core.timings.begin_get(&core.env);
+        let value = self.look_up(key);
+        core.timings.end(&core.env, Timed::Get, begun);
+        value
+    }
+
+    #[inline]
+    fn look_up(&self, key: &[u8]) -> Result<Option<Value>> {
+        let TreeReader { core, tree, snapshot } = *self;
+        self.check_open()?;
+        let (current, seq) = match snapshot {
+            Some(snapshot) => (SwapGuard::Counted(snapshot.current(tree)), snapshot.at().seq),
+            None => self.newest(|| tree.load(&core.env)),
+        };
+        core.report_debt(tree, &current.version);
+
+        match current.get(key, seq, &core.counters)? {
+            None => Ok(None),
+            // A plain value needs no clock.
+            Some((tag, value)) if tag.kind() == ValueKind::Put => Ok(Some(value)),
+            Some(found) => current.resolve(key, found, &self.view_at(seq)),
+        }
+    }
+
+    /// Returns the values of `keys`; see [`multi_get`](super::multi_get).
+    pub(super) fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Value>>> {
+        let TreeReader { core, tree, snapshot } = *self;
+        self.check_open()?;
+        planted!(core.env, "multi_get_not_at_once" => return keys.iter().map(|key| self.get(key.as_ref())).collect());
+
+        let (current, seq) = match snapshot {
+            Some(snapshot) => (SwapGuard::Counted(snapshot.current(tree)), snapshot.at().seq),
+            None => self.newest(|| tree.load(&core.env)),
+        };
+        core.report_debt(tree, &current.version);
+        current.get_many(keys, seq, &core.counters, || self.view_at(seq))
+    }
+
+    /// Returns true if `key` has a value.
+    #[inline(never)]
+    pub(super) fn contains(&self, key: &[u8]) -> Result<bool> {
+        self.check_open()?;
+        let (current, seq) = self.current();
+        self.core.report_debt(self.tree, &current.version);
+
+        let Some(found) = current.get(key, seq, &self.core.counters)? else { return Ok(false) };
+        current.holds(key, found, &self.view_at(seq))
+    }
+
+    /// Returns the expiry time of the value of `key`, or `None` if it does not expire or does not exist.
+    pub(super) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
+        self.check_open()?;
+        let (current, seq) = self.current();
+
+        let Some(found) = current.get(key, seq, &self.core.counters)? else { return Ok(None) };
+        current.expiry(key, found, &self.view_at(seq))
+    }
+
+    /// Returns the time from now until the [`expiry`](Self::expiry) of `key`.
+    #[inline(never)]
+    pub(super) fn ttl(&self, key: &[u8]) -> Result<Option<Duration>> {
+        let Some(expiry) = self.expiry(key)? else { return Ok(None) };
+        let left = expiry.saturating_sub(self.core.clock.now(&self.core.env));
+        Ok((left > 0).then(|| Duration::from_micros(left)))
+    }
+
+    /// Returns an iterator over the entries within `bounds`.
+    #[inline(never)]
+    pub(super) fn iter(&self, bounds: Bounds) -> DbIterator {
+        let TreeReader { core, tree, snapshot } = *self;
+        if let Err(error) = self.check_open() {
+            return DbIterator::failed(error, bounds);
+        }
+
+        // Read this first, because later commits may be in a memtable that `current` lacks.
+        let sees = snapshot.map_or_else(|| core.visible(), |snapshot| snapshot.at().seq);
+        let open = |current: Arc<SuperVersion<E>>, at| {
+            current.version.count_scan(&bounds);
+            core.report_debt(tree, &current.version);
+            let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };
+            DbIterator::new(Box::new(SuperSource(current)), view, bounds)
+        };
+
+        planted!(core.env, "iterator_moment_first" => if snapshot.is_none() {
+            let at = core.at();
+            core.env.race_point();
+            return open(self.current().0, at);
+        });
+        core.env.race_point();
+        let (current, seq) = self.current();
+        open(current, ReadPoint { seq, time: self.time() })
+    }
+
+    /// Fails if the engine was closed, or the keyspace dropped.
+    #[inline]
+    fn check_open(&self) -> Result<()> {
+        self.core.check_open()?;
+        self.tree.check_there()
+    }
+
+    /// Returns the super-version to read, and the sequence number to read it at.
+    #[inline]
+    fn current(&self) -> (Arc<SuperVersion<E>>, SeqNum) {
+        match self.snapshot {
+            Some(snapshot) => (snapshot.current(self.tree), snapshot.at().seq),
+            None => self.newest(|| self.tree.current()),
+        }
+    }
+
+    /// Returns the newest super-version, which `load` returns, and the sequence number to read it at.
+    ///
+    /// It loads the super-version first. Entries that a compaction drops in between are invisible at the later number. But if tables are
+    /// ingested in between, the super-version lacks them and has later commits, so it is loaded again.
+    #[inline]
+    fn newest<C>(&self, load: impl Fn() -> C) -> (C, SeqNum) {
+        let TreeReader { core, tree, .. } = *self;
+        loop {
+            let ingests = tree.ingests();
+            let current = load();
+            core.env.race_point();
+            let seq = core.visible();
+
+            planted!(core.env, "ingest_between_reads" => return (current, seq));
+            if tree.ingests() == ingests {
+                return (current, seq);
+            }
+        }
+    }
+
+    /// Returns the time by which values expire for this reader.
+    fn time(&self) -> u64 {
+        match self.snapshot {
+            Some(snapshot) => snapshot.at().time,
+            None => self.core.clock.now(&self.core.env),
+        }
+    }
+
+    fn view_at(&self, seq: SeqNum) -> ReadView {
+        ReadView::at(ReadPoint { seq, time: self.time() }, self.tree.merger())
+    }
+}
