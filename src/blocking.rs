@@ -115,7 +115,12 @@ impl<T: Clone + Send + 'static> Offloaded<T> {
     ) -> Result<R> {
         let thread = permit(&self.threads).await;
         let target = self.target.clone();
-        blocking(move || call(&target).inspect(|_| drop(thread))).await
+        blocking(move || {
+            let result = call(&target);
+            drop(thread);
+            result
+        })
+        .await
     }
 
     /// Runs `call` after all earlier writes, and before all later ones.

@@ -83,9 +83,17 @@ pub trait Disk: Send + Sync + 'static {
         match self.link(from, to) {
             Ok(()) => return self.remove(from),
             Err(error) if !NO_LINKS.contains(&error.kind()) => return Err(error),
-            Err(_) => drop(self.open(to, OpenMode::CreateNew)?),
+            Err(_) => {
+                // Claim the name, so that the rename replaces no other file.
+                self.open(to, OpenMode::CreateNew)?;
+            }
         }
-        self.rename(from, to).inspect_err(|_| drop(self.remove(to)))
+
+        let renamed = self.rename(from, to);
+        if renamed.is_err() {
+            let _ = self.remove(to);
+        }
+        renamed
     }
 
     /// Makes the entries of `dir` durable, as far as its file system supports that.

@@ -274,7 +274,8 @@ mod tests {
         fn a_file_holds_what_a_vector_does(
             steps in prop::collection::vec((0u8..4, 0..3 * BLOCK_BYTES, 0..2 * BLOCK_BYTES, 0u8..3), 1..20),
         ) {
-            let (file, mut model) = (MemoryFile::default(), Vec::new());
+            let file = MemoryFile::default();
+            let mut model = Vec::new();
             for (kind, at, count, byte) in steps {
                 match kind {
                     0 => {

@@ -223,7 +223,11 @@ mod tests {
             for from in 0..4 {
                 let files = &files;
                 let read = move |at: usize| assert_eq!(usize::from(first(&files[at % 40]).unwrap()), at % 40);
-                scope.spawn(move || (from * 10..from * 10 + 4000).for_each(read));
+                scope.spawn(move || {
+                    for at in from * 10..from * 10 + 4000 {
+                        read(at);
+                    }
+                });
             }
         });
 

@@ -272,7 +272,12 @@ impl Disk for SystemDisk {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !dir.is_dir() => return Err(error),
             _ => {}
         }
-        self.sync_dir(parent).inspect_err(|_| drop(fs::remove_dir(dir)))
+
+        let synced = self.sync_dir(parent);
+        if synced.is_err() {
+            let _ = fs::remove_dir(dir);
+        }
+        synced
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -420,7 +425,8 @@ impl DiskFile for SystemFile {
 
     fn write_over(&self, bytes: &mut Vec<u8>, offset: u64, end: u64) -> io::Result<()> {
         let goes_to = {
-            let (mut window, now) = (self.window.lock(), window::coarse_now());
+            let mut window = self.window.lock();
+            let now = window::coarse_now();
             if window.put(bytes, offset, now) {
                 return Ok(());
             }

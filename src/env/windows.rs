@@ -177,7 +177,8 @@ fn settle(aside: &Path) {
 /// Gives `aside` its former name, unless a file has that name.
 fn move_back(aside: &Path) -> io::Result<()> {
     let aside = fs::canonicalize(aside)?;
-    let (from, to) = (wide(&aside), wide(&aside.with_extension("")));
+    let from = wide(&aside);
+    let to = wide(&aside.with_extension(""));
     // SAFETY: both paths end with a NUL.
     #[expect(unsafe_code, reason = "the standard library's rename would replace the new file")]
     if unsafe { MoveFileW(from.as_ptr(), to.as_ptr()) } == 0 {
@@ -213,7 +214,9 @@ pub(super) fn read_dir(dir: &Path) -> io::Result<ReadDir> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         match path.extension().and_then(OsStr::to_str) {
-            Some(REMOVED) => drop(fs::remove_file(path)),
+            Some(REMOVED) => {
+                let _ = fs::remove_file(path);
+            }
             Some(REPLACED) => settle(&path),
             _ => {}
         }

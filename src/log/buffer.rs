@@ -348,7 +348,11 @@ impl LogBuffer {
 
     /// Returns the position where a search for `what` begins in the segment of the next frame, or `None` while that segment cannot be read.
     pub(super) fn find(&self, what: Find) -> Option<Lsn> {
-        let index = &self.index.as_ref().filter(|_| !self.rolling)?.sparse;
+        if self.rolling {
+            return None;
+        }
+
+        let index = &self.index.as_ref()?.sparse;
         let (begins_before, found) = match what {
             Find::Id(id) => (self.segment.base_id <= id, index.at_id(id)),
             Find::Time(ts) => (self.segment.base_ts < ts, index.at_time(ts)),

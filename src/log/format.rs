@@ -273,9 +273,10 @@ impl SegmentHeader {
         }
 
         let version = FormatVersion::decode(checked[11]).ok_or(Fault::Version(checked[11]))?;
-        let of_keys = checked[72..76].iter().chain(&checked[104..112]);
-        let unused = checked[12..16].iter().chain(&checked[76..80]).chain(&checked[112..]);
-        if unused.chain(of_keys.filter(|_| version == FormatVersion::V1)).any(|byte| *byte != 0) {
+        let mut of_keys = checked[72..76].iter().chain(&checked[104..112]);
+        let mut unused = checked[12..16].iter().chain(&checked[76..80]).chain(&checked[112..]);
+        let is_set = |byte: &u8| *byte != 0;
+        if unused.any(is_set) || (version == FormatVersion::V1 && of_keys.any(is_set)) {
             return Err(Fault::Reserved);
         }
 
@@ -321,7 +322,10 @@ impl SegmentHeader {
             bytes[at] ^= mask;
             Some((at, SegmentHeader::decode(&bytes).ok()?))
         });
-        repaired.next().filter(|_| repaired.next().is_none())
+
+        let first = repaired.next()?;
+        let is_unique = repaired.next().is_none();
+        is_unique.then_some(first)
     }
 
     /// Checks that a decoded frame is allowed in this segment.

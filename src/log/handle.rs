@@ -283,7 +283,9 @@ impl<E: Env> Log<E> {
         while inner.durable.load(Ordering::Acquire) < end.0 {
             inner.check()?;
             if inner.group.join(&inner.env) == Turn::Lead {
-                let died = |panic: &str| drop(self.poison_after_panic("the thread that synced for others", panic));
+                let died = |panic: &str| {
+                    self.poison_after_panic("the thread that synced for others", panic);
+                };
                 report_panic(|| inner.lead(cause), died)?;
             }
         }
@@ -599,7 +601,11 @@ impl<E: Env> Log<E> {
     /// The roll has failed, in this thread or in another one. Readers never see the frames that were written during it.
     pub(super) fn finish_roll(&self) -> Result<()> {
         self.0.end_roll()?;
-        let Some(failure) = self.poisoned().filter(|_| self.0.io.lock().next.is_some()) else { return Ok(()) };
+        let Some(failure) = self.poisoned() else { return Ok(()) };
+        if self.0.io.lock().next.is_none() {
+            return Ok(());
+        }
+
         planted!(self.0.env, "aof_tail_after_failed_roll" => return Ok(()));
         Err(failure)
     }

@@ -54,7 +54,8 @@ impl Listing {
     pub(crate) fn classify(entries: Vec<DirEntry>) -> Listing {
         let mut listing = Listing::default();
         for entry in entries {
-            let numbered = |suffix| entry.name.to_str().and_then(|name| parse(name, suffix)).filter(|_| !entry.is_dir);
+            let file_name = if entry.is_dir { None } else { entry.name.to_str() };
+            let numbered = |suffix| parse(file_name?, suffix);
             if let Some(number) = numbered(".log") {
                 listing.segments.push((number, entry.bytes));
             } else if let Some(number) = numbered(".spare") {
@@ -84,7 +85,7 @@ fn is_ours(entry: &DirEntry) -> bool {
 fn parse(name: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_suffix(suffix)?;
     let is_number = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse().ok().filter(|_| is_number)
+    if is_number { digits.parse().ok() } else { None }
 }
 
 #[cfg(test)]

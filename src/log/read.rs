@@ -190,7 +190,9 @@ impl<E: Env> SegmentReader<E> {
         keys: Option<&KeyRing>,
     ) -> Result<SegmentReader<E>> {
         let mut file = LocalFile::open(env, &dir.join(segment_name(number)))?;
-        if let (None, Ok(header)) = (end, read_header(&file)?) {
+        if let Ok(header) = read_header(&file)?
+            && end.is_none()
+        {
             file = file.restored(env, dir, &header)?;
         }
         SegmentReader::new(env.clone(), Box::new(file), number, end, keys)

@@ -116,7 +116,9 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
     let listing = Listing::classify(disk.list(dir).map_err(|error| Error::io("list", dir, error))?);
-    if let (true, Some(parent)) = (listing.segments.is_empty(), dir.parent()) {
+    if listing.segments.is_empty()
+        && let Some(parent) = dir.parent()
+    {
         // An earlier open may have crashed after it made the directory, before this sync.
         disk.sync_dir(parent).map_err(|error| Error::io("sync", parent, error))?;
     }

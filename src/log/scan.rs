@@ -221,7 +221,9 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
 
         let mut payload = stored.start..(stored.start + header.len as usize).min(stored.end);
         self.plain.clear();
-        if let Some(key) = self.key.as_ref().filter(|_| header.tagged) {
+        if header.tagged
+            && let Some(key) = &self.key
+        {
             self.plain.extend_from_slice(&self.window.bytes[stored]);
             if !key.open_frame(&header, lsn, &mut self.plain) {
                 return Ok(Some(Err(Fault::Authentication)));

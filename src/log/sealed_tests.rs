@@ -75,7 +75,9 @@ fn live(env: &TestEnv, segment_bytes: u64) -> usize {
             match draw(5) {
                 0 => log.sync_to(appended.end).unwrap(),
                 1 => log.write_out().unwrap(),
-                2 if draw(4) == 0 => drop(log.seal().unwrap()),
+                2 if draw(4) == 0 => {
+                    log.seal().unwrap();
+                }
                 3 => log.mark().unwrap(),
                 _ => {}
             }

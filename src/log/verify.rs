@@ -137,7 +137,7 @@ fn look_at<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyR
         let end = if is_gap { End::Unknown } else { next.map_or(End::Last, End::At) };
         let mut check = Check::new(env, file, header, &mut report);
         check.ids_contiguous = ids_contiguous;
-        check.next_id = next_id.or(check.next_id).filter(|_| ids_contiguous);
+        check.next_id = if ids_contiguous { next_id.or(check.next_id) } else { None };
         check.segment(end)?;
         next_id = if is_gap { None } else { check.next_id };
     }

@@ -52,7 +52,10 @@ impl PersistenceConfig {
     /// # Errors
     /// As [`AofWriter::new`].
     pub fn open_aof(&self) -> Result<Option<AofWriter>> {
-        self.enable_aof.then(|| AofWriter::new(&self.aof_path, self.aof_sync_policy)).transpose()
+        if !self.enable_aof {
+            return Ok(None);
+        }
+        AofWriter::new(&self.aof_path, self.aof_sync_policy).map(Some)
     }
 
     /// Returns true if a snapshot is due, given the time since the last one.

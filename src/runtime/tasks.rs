@@ -159,7 +159,11 @@ pub fn unblock<P: Platform, R: Send + 'static, W: FnOnce() -> R + Send + 'static
     work: W,
 ) -> impl Future<Output = Result<R, Abandoned>> + Send + use<P, R, W> {
     let (sender, result) = oneshot::channel();
-    P::Runtime::spawn_blocking(name, move || drop(sender.send(work())));
+    P::Runtime::spawn_blocking(name, move || {
+        let done = work();
+        // The caller may have stopped waiting.
+        let _ = sender.send(done);
+    });
     async { result.await.map_err(|_| Abandoned) }
 }
 

@@ -483,8 +483,8 @@ impl Trailer {
 /// Returns the one-byte changes of the checksum at `at` that would explain why it is `stored` instead of `found`.
 fn flips_of_checksum(stored: u32, found: u32, at: usize) -> Option<Flip> {
     let changed = (stored ^ found).to_le_bytes();
-    let mut bytes = changed.iter().enumerate().filter(|(_, mask)| **mask != 0);
-    let (byte, mask) = bytes.next().filter(|_| bytes.next().is_none())?;
+    let bytes = changed.iter().enumerate().filter(|(_, mask)| **mask != 0);
+    let (byte, mask) = only(bytes)?;
     Some(Flip { at: at + byte, mask: *mask })
 }
 
@@ -501,19 +501,25 @@ fn repaired<T, const N: usize>(
     flips: impl Iterator<Item = Flip>,
     decode: impl Fn(&[u8]) -> Result<T, Fault>,
 ) -> Option<(usize, T)> {
-    let mut good = flips.filter_map(|flip| {
+    let good = flips.filter_map(|flip| {
         let mut part = *part;
         *part.get_mut(flip.at)? ^= flip.mask;
         Some((flip.at, decode(&part).ok()?))
     });
-    good.next().filter(|_| good.next().is_none())
+    only(good)
+}
+
+/// Returns the item of `items`, if there is exactly one.
+fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    let first = items.next()?;
+    if items.next().is_none() { Some(first) } else { None }
 }
 
 /// Finds the one changed byte that explains why the checksum of `bytes` is not `crc`; `bytes` has index, summary and seal. Returns its
 /// offset and the corrected bytes.
 pub fn repair_index(salt: &[u8; 16], bytes: &[u8], crc: u32) -> Option<(usize, Vec<u8>)> {
-    let mut flips = flips(crc, index_crc(salt, bytes), salt.len() + bytes.len(), salt.len(), 0);
-    let flip = flips.next().filter(|_| flips.next().is_none())?;
+    let flips = flips(crc, index_crc(salt, bytes), salt.len() + bytes.len(), salt.len(), 0);
+    let flip = only(flips)?;
     let mut bytes = bytes.to_vec();
     bytes[flip.at] ^= flip.mask;
     Some((flip.at, bytes))

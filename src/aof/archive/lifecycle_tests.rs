@@ -449,7 +449,9 @@ fn missing_or_damaged_objects_are_named_and_nothing_else_is_lost() {
         assert_eq!(store.ids_from(CursorStart::Id(21)).unwrap(), Vec::from_iter(21..=42));
         let before: Vec<_> = Cursor::new(store.chain(), CursorStart::First).map_while(|read| read.ok()).collect();
         assert_eq!(before.len(), 15);
-        storage.change(|objects| drop(objects.insert(keys[3].clone(), lost.unwrap())));
+        storage.change(|objects| {
+            objects.insert(keys[3].clone(), lost.unwrap());
+        });
     }
     assert_eq!(open(&env, &storage).unwrap().ids().unwrap(), Vec::from_iter(1..=42));
 }

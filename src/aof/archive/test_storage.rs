@@ -44,8 +44,12 @@ struct State {
 impl State {
     fn apply(&mut self, change: Change) {
         match change {
-            Change::Put(key, bytes) => drop(self.objects.entry(key).or_insert(bytes)),
-            Change::Delete(key) => drop(self.objects.remove(&key)),
+            Change::Put(key, bytes) => {
+                self.objects.entry(key).or_insert(bytes);
+            }
+            Change::Delete(key) => {
+                self.objects.remove(&key);
+            }
         }
     }
 

@@ -183,7 +183,7 @@ pub fn segment_of_key(log_prefix: &str, key: &str) -> Option<u64> {
     let (number, attempt) = key.strip_prefix(log_prefix)?.strip_suffix(".seg")?.split_once('-')?;
     let hex = attempt.len() == 16 && attempt.bytes().all(|byte| byte.is_ascii_hexdigit());
     let digits = number.len() == 20 && number.bytes().all(|byte| byte.is_ascii_digit());
-    number.parse().ok().filter(|_| hex && digits)
+    if hex && digits { number.parse().ok() } else { None }
 }
 
 /// Returns the number of the log's complete `segments` that are not archived.

@@ -205,7 +205,9 @@ impl ObjectCheck<'_> {
         stored_crc.update(&end);
         let covered = entry.archived_bytes - TRAILER_BYTES as u64;
         let byte = locate_crc64(trailer.stored_crc64, stored_crc.value(), covered as usize);
-        if let (Some((at, block)), 1, Some(byte)) = (unclear, self.found.len(), byte)
+        if self.found.len() == 1
+            && let Some((at, block)) = unclear
+            && let Some(byte) = byte
             && block.contains(&(byte.at as u64))
         {
             self.found[at].offset = byte.at as u64;

@@ -397,8 +397,10 @@ impl<E: Env> Cursor<E> {
         }
 
         let mut decoder = Decoder::new(frames.payload().get(batch.at..).unwrap_or_default());
-        let Some(bytes) = decoder.slice().filter(|_| batch.left > 1 || decoder.is_empty()) else {
-            return Err(frames.damage(batch.lsn, "the frame does not hold the records it counts"));
+        let bytes = match decoder.slice() {
+            // The last record ends the frame.
+            Some(bytes) if batch.left > 1 || decoder.is_empty() => bytes,
+            _ => return Err(frames.damage(batch.lsn, "the frame does not hold the records it counts")),
         };
         if self.ends.shown_bytes.saturating_add(bytes.len() as u64) > self.ends.bytes {
             return Ok(Next::Ended);

@@ -225,9 +225,9 @@ impl ManifestState {
     fn undo(&mut self, undo: Undo) {
         fn restore<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, before: Option<V>) {
             match before {
-                Some(before) => drop(map.insert(key, before)),
-                None => drop(map.remove(&key)),
-            }
+                Some(before) => map.insert(key, before),
+                None => map.remove(&key),
+            };
         }
 
         match undo {

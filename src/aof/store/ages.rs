@@ -54,7 +54,9 @@ impl Ages {
 
         // A jump that is reversed did not count.
         let mut back = due.saturating_sub(log);
-        while let Some((_, ahead)) = self.leaps.last_mut().filter(|_| back > 0) {
+        while back > 0
+            && let Some((_, ahead)) = self.leaps.last_mut()
+        {
             let part = back.min(*ahead);
             *ahead -= part;
             back -= part;

@@ -13,7 +13,9 @@ fn entries(state: &ManifestState, local: &[SegmentInfo], end: (u64, u64)) -> Vec
     let first = local.first().map_or(u64::MAX, |segment| segment.number);
     let mut entries: Vec<_> = state.kept().filter(|entry| entry.number < first).cloned().collect();
     for (at, segment) in local.iter().enumerate() {
-        if let Some(entry) = state.entries.get(&segment.number).filter(|_| segment.end_lsn.is_some()) {
+        if segment.end_lsn.is_some()
+            && let Some(entry) = state.entries.get(&segment.number)
+        {
             entries.push(entry.clone());
             continue;
         }

@@ -170,7 +170,9 @@ fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is
     // No retention or archive has removed this segment.
     let entry = entries.iter().find(|entry| entry.status == super::super::SegmentStatus::LocalDeleted);
     if let Some(entry) = entry {
-        storage.change(|objects| drop(objects.remove(&entry.archived_key)));
+        storage.change(|objects| {
+            objects.remove(&entry.archived_key);
+        });
         let error = reader(&env, Some(&storage)).read(entry.base_id.max(450)).unwrap_err();
         assert!(error.is_corruption() && error.to_string().contains(&entry.archived_key), "{error}");
     }
@@ -205,7 +207,9 @@ fn a_changed_byte_of_an_object_or_of_the_manifest_is_named() {
         for report in [reader.verify().unwrap(), aof.verify().unwrap()] {
             assert_eq!(named(&report), [(Path::new(key), 0)], "the object is missing");
         }
-        storage.change(|objects| drop(objects.insert(object, bytes)));
+        storage.change(|objects| {
+            objects.insert(object, bytes);
+        });
     }
 
     aof.close().unwrap();

@@ -55,7 +55,7 @@ pub const fn footer_frame_bytes(entries: usize) -> u64 {
 pub fn footer_start(last: [u8; FOOTER_LEN_BYTES], end: u64) -> Option<u64> {
     let len = u32::from_le_bytes(last);
     let is_len = len as usize >= FOOTER_FIXED_BYTES && (len as usize - FOOTER_FIXED_BYTES).is_multiple_of(ENTRY_BYTES);
-    end.checked_sub(frame_bytes(u64::from(len))).filter(|_| is_len)
+    if is_len { end.checked_sub(frame_bytes(u64::from(len))) } else { None }
 }
 
 /// The content of a footer.
@@ -195,7 +195,9 @@ mod tests {
         #[test]
         fn footers_round_trip(frames in proptest::collection::vec((0u8..3, 1u16..5, 1u32..9000, 0u64..10), 0..60), crc64: u64, base in 0u64..1 << 50) {
             let mut index = SegmentIndex::new(1);
-            let (mut lsn, mut id, mut ts) = (base * 8, 1, 5);
+            let mut lsn = base * 8;
+            let mut id = 1;
+            let mut ts = 5;
             for (kind, count, len, passed) in frames {
                 let kind = [FrameKind::Data, FrameKind::Meta, FrameKind::Mark][kind as usize];
                 ts += passed;

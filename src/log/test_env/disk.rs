@@ -109,7 +109,7 @@ impl Disk for TestDisk {
 
     /// Takes no lock in memory: its release would remove the files, and tests open a directory again.
     fn lock_dir(&self, dir: &Path) -> io::Result<Option<StdDirLock>> {
-        matches!(self.files, Files::System).then(|| StdDisk.lock_dir(dir)).transpose()
+        if matches!(self.files, Files::System) { StdDisk.lock_dir(dir).map(Some) } else { Ok(None) }
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {

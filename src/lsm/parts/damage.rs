@@ -119,7 +119,7 @@ impl DamageMark {
     }
 
     pub(in crate::lsm) fn get(&self) -> Option<&Error> {
-        self.is_set.load(Ordering::Acquire).then(|| self.first.get())?
+        if self.is_set.load(Ordering::Acquire) { self.first.get() } else { None }
     }
 
     /// Returns whether it was set.

@@ -164,7 +164,9 @@ pub enum Event {
 ///
 /// # let dir = tempfile::tempdir()?;
 /// let (tell, told) = mpsc::channel();
-/// let listener = move |event: &Event| drop(tell.send(event.clone()));
+/// let listener = move |event: &Event| {
+///     let _ = tell.send(event.clone());
+/// };
 /// let db = aidb::DB::open(dir.path(), aidb::Options { listener: Some(Arc::new(listener)), ..aidb::Options::default() })?;
 /// db.put("key", "value")?;
 /// db.flush()?;

@@ -189,7 +189,10 @@ impl Merger {
 pub struct AddI64;
 
 fn number(bytes: &[u8]) -> Option<i128> {
-    get_u64(bytes, 0).filter(|_| bytes.len() == size_of::<i64>()).map(|number| (number as i64).into())
+    if bytes.len() != size_of::<i64>() {
+        return None;
+    }
+    get_u64(bytes, 0).map(|number| (number as i64).into())
 }
 
 fn sum<'a>(mut numbers: impl Iterator<Item = &'a [u8]>) -> Option<Vec<u8>> {
@@ -315,7 +318,8 @@ mod tests {
             cut in 0usize..6,
         ) {
             let bytes = |number: &i64| number.to_le_bytes().to_vec();
-            let (base, operands) = (base.as_ref().map(bytes), operands.iter().map(bytes).collect::<Vec<_>>());
+            let base = base.as_ref().map(bytes);
+            let operands = operands.iter().map(bytes).collect::<Vec<_>>();
             let slices: Vec<&[u8]> = operands.iter().map(|operand| &operand[..]).collect();
             let cut = cut.min(slices.len());
             for operator in operators() {

@@ -75,8 +75,10 @@ impl<E: Env> Reserve<E> {
             bytes if bytes > bytes_max => file.truncate(bytes_max),
             // A file system may refuse a long write altogether, although a part of it would fit.
             bytes => write_zeros(&file, bytes, bytes_max).or_else(|_| {
-                let mut blocks = (file.len()?..bytes_max).step_by(BLOCK_BYTES as usize);
-                blocks.try_for_each(|from| write_zeros(&file, from, bytes_max.min(from + BLOCK_BYTES)))
+                for from in (file.len()?..bytes_max).step_by(BLOCK_BYTES as usize) {
+                    write_zeros(&file, from, bytes_max.min(from + BLOCK_BYTES))?;
+                }
+                Ok(())
             }),
         };
         file.len()

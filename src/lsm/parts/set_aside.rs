@@ -139,8 +139,11 @@ impl<E: Env> SetAside<E> {
 
     /// Completes a [return](Self::bring_back), if one is under way. Call it before the engine opens.
     pub fn finish_return(&self) -> Result<()> {
-        let finished = self.numbers().and_then(|all| all.into_iter().try_for_each(|number| self.finish(number)));
-        finished.map_err(|error| Error::io("take back the files in", &self.path(), error))
+        let failed = |error| Error::io("take back the files in", &self.path(), error);
+        for number in self.numbers().map_err(failed)? {
+            self.finish(number).map_err(failed)?;
+        }
+        Ok(())
     }
 
     fn finish(&self, number: u64) -> io::Result<()> {
@@ -181,8 +184,10 @@ impl<E: Env> SetAside<E> {
 
     /// Deletes them.
     pub fn remove(&self) -> Result<()> {
-        let removed = self.dirs.iter().rev().try_for_each(|dir| self.remove_tree(&dir.join(DAMAGED_DIR)));
-        removed.map_err(|error| Error::io("remove", &self.path(), error))
+        for dir in self.dirs.iter().rev() {
+            self.remove_tree(&dir.join(DAMAGED_DIR)).map_err(|error| Error::io("remove", &self.path(), error))?;
+        }
+        Ok(())
     }
 
     fn remove_tree(&self, dir: &Path) -> io::Result<()> {

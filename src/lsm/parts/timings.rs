@@ -77,13 +77,15 @@ impl<E: Env> Timings<E> {
     /// Counts a get; returns its start time if it should be timed.
     #[inline]
     pub(in crate::lsm) fn begin_get(&self, env: &E) -> Option<Mono> {
-        self.gets.count(env).is_multiple_of(GETS_A_SAMPLE).then(|| env.now())
+        let count = self.gets.count(env);
+        if count.is_multiple_of(GETS_A_SAMPLE) { Some(env.now()) } else { None }
     }
 
     /// Counts a commit; returns its start time if it should be timed.
     #[inline]
     pub(in crate::lsm) fn begin_commit(&self, env: &E) -> Option<Mono> {
-        self.commits.count(env).is_multiple_of(COMMITS_A_SAMPLE).then(|| env.now())
+        let count = self.commits.count(env);
+        if count.is_multiple_of(COMMITS_A_SAMPLE) { Some(env.now()) } else { None }
     }
 
     /// Records an operation that began at `begun` and ends now, if it is timed.
@@ -192,7 +194,12 @@ mod tests {
     #[test]
     fn one_get_in_so_many_is_timed_and_all_are_counted() {
         let timings = Timings::<StdEnv>::new();
-        let timed = (0..3 * GETS_A_SAMPLE).filter(|_| timings.begin_get(&StdEnv).is_some()).count();
+        let mut timed = 0;
+        for _ in 0..3 * GETS_A_SAMPLE {
+            if timings.begin_get(&StdEnv).is_some() {
+                timed += 1;
+            }
+        }
         assert_eq!((timed, timings.gets()), (3, 3 * GETS_A_SAMPLE));
     }
 

@@ -30,10 +30,11 @@ impl WriteThrottle {
     #[inline]
     pub(in crate::lsm) fn take_delay(&mut self) -> Option<Duration> {
         let delay = self.owed.min(DELAY_MAX);
-        (delay >= DELAY_MIN).then(|| {
-            self.owed = Duration::ZERO;
-            delay
-        })
+        if delay < DELAY_MIN {
+            return None;
+        }
+        self.owed = Duration::ZERO;
+        Some(delay)
     }
 }
 

@@ -134,7 +134,8 @@ fn one_snapshot_sees_all_keyspaces_at_one_moment() {
     let dir = TempDir::new().unwrap();
     let elsewhere = TempDir::new().unwrap();
     let db = open(&dir);
-    let (left, right) = (keyspace(&db, "left"), keyspace(&db, "right"));
+    let left = keyspace(&db, "left");
+    let right = keyspace(&db, "right");
     for number in 0..50 {
         let mut batch = WriteBatch::new();
         batch.put_in(&left, "key", value(number));

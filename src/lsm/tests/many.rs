@@ -117,5 +117,10 @@ fn neighbours_share_lookups_and_reads() {
 
     // Distant keys share no reads.
     let keys: Vec<_> = (0..10).map(|number| key(2000 * number)).collect();
-    assert_eq!(cost(&|db| drop(db.multi_get(&keys).unwrap())), (10, 10));
+    assert_eq!(
+        cost(&|db| {
+            db.multi_get(&keys).unwrap();
+        }),
+        (10, 10)
+    );
 }

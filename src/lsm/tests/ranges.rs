@@ -219,10 +219,14 @@ fn a_transaction_sees_its_own_and_conflicts_for_others() {
         reader.put("read", "").unwrap();
         reader
     };
-    let of_key = reader(&|reader| drop(reader.get(key(3)).unwrap()));
+    let of_key = reader(&|reader| {
+        reader.get(key(3)).unwrap();
+    });
     let of_range = reader(&|reader| assert_eq!(reader.range(key(3)..key(5)).count(), 2));
     let of_others = reader(&|reader| assert_eq!(reader.range(key(6)..).count(), 4));
-    let later = reader(&|reader| drop(reader.get(key(2)).unwrap()));
+    let later = reader(&|reader| {
+        reader.get(key(2)).unwrap();
+    });
     own.commit().unwrap();
     assert_eq!(numbers(db.iter()), [0, 1, 5, 6, 7, 8, 9]);
     assert_eq!(of_key.commit().unwrap_err().kind(), &ErrorKind::Conflict);

@@ -35,7 +35,9 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         match entry.is_dir() {
             true => found.extend(files(&entry)),
             false if entry.ends_with("LOCK") => {}
-            false => _ = found.insert(entry.clone(), fs::read(&entry).unwrap()),
+            false => {
+                found.insert(entry.clone(), fs::read(&entry).unwrap());
+            }
         }
     }
     found

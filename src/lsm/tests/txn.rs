@@ -167,7 +167,9 @@ fn what_an_iterator_has_passed_is_read_and_no_more() {
             let read = |transaction: &Transaction| take(transaction.range("c".."o"), front, back);
             let result = commit_after(&db, read, || db.put(key, "new").unwrap());
             match touched.contains(key) {
-                true => drop(assert_conflict(result, &format!("\"{key}\""))),
+                true => {
+                    assert_conflict(result, &format!("\"{key}\""));
+                }
                 false => result.unwrap_or_else(|error| panic!("{front} {back}: {error}")),
             }
         }
@@ -215,8 +217,12 @@ fn a_phantom_conflicts_in_memory_in_level_0_and_further_down() {
 
 #[test]
 fn a_deletion_conflicts_even_if_its_tombstone_has_reached_the_bottom() {
-    let read: [fn(&Transaction); 2] =
-        [|transaction| drop(transaction.get("h").unwrap()), |transaction| take(transaction.range("g".."i"), 9, 0)];
+    let read: [fn(&Transaction); 2] = [
+        |transaction| {
+            transaction.get("h").unwrap();
+        },
+        |transaction| take(transaction.range("g".."i"), 9, 0),
+    ];
     for read in read {
         let (_dir, db) = ladder();
         db.force_compaction().unwrap();
@@ -356,7 +362,8 @@ impl Random {
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn compare_views(random: &mut Random, transaction: &Transaction, model: &Model) {
-    let (a, b) = (key(random.below(60)), key(random.below(60)));
+    let a = key(random.below(60));
+    let b = key(random.below(60));
     let (low, high) = (a.clone().min(b.clone()), a.max(b));
     let wanted: Vec<_> =
         model.range(low.clone()..high.clone()).map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -462,7 +469,11 @@ fn merged_view_matches_a_map() {
         let result = transaction.commit();
         match interferes {
             // The transaction may have nothing to commit. The contents of the engine are compared below.
-            true => drop(result.is_err().then(|| assert_conflict(result, "key"))),
+            true => {
+                if result.is_err() {
+                    assert_conflict(result, "key");
+                }
+            }
             false => {
                 result.unwrap();
                 committed = model;
@@ -487,7 +498,9 @@ fn concurrent_increments_add_up() {
                     transaction.put(&name, (count + 1).to_string()).unwrap();
                     match transaction.commit() {
                         Ok(_) => break,
-                        Err(error) => drop(assert_conflict(Err::<(), _>(error), "counter")),
+                        Err(error) => {
+                            assert_conflict(Err::<(), _>(error), "counter");
+                        }
                     }
                     conflicts += 1;
                 }
@@ -517,7 +530,9 @@ fn concurrent_appends_behind_the_last_entry_leave_no_hole() {
                     transaction.put(key(next), thread.to_string()).unwrap();
                     match transaction.commit() {
                         Ok(_) => appended += 1,
-                        Err(error) => drop(assert_conflict(Err::<(), _>(error), "key")),
+                        Err(error) => {
+                            assert_conflict(Err::<(), _>(error), "key");
+                        }
                     }
                 }
             });

@@ -140,7 +140,8 @@ impl<E: Env> SkipRanges<E> {
         if matches!(kind, ValueKind::Delete | ValueKind::RangeDelete) || !holds(&self.all.read()) {
             return;
         }
-        let (all, span) = (&mut *self.all.write(), (key.to_vec(), [key, b"\0"].concat()));
+        let all = &mut *self.all.write();
+        let span = (key.to_vec(), [key, b"\0"].concat());
         let may_split = all.splits_left > 0;
         all.splits_left -= usize::from(all.known.remove(&span, may_split) | all.awaited.remove(&span, may_split));
     }
@@ -292,8 +293,12 @@ impl TombstoneRun {
     /// Ends the row, and returns its start if it is long enough for a stretch.
     #[inline]
     pub(in crate::lsm) fn end(&mut self) -> Option<Vec<u8>> {
-        let is_long = (std::mem::take(&mut self.count) >= NOTE_AFTER) | (std::mem::take(&mut self.leaps) >= JOIN_AFTER);
-        (std::mem::take(&mut self.is_row) && is_long).then(|| std::mem::take(&mut self.first))
+        let count = std::mem::take(&mut self.count);
+        let leaps = std::mem::take(&mut self.leaps);
+        let is_row = std::mem::take(&mut self.is_row);
+
+        let is_long = count >= NOTE_AFTER || leaps >= JOIN_AFTER;
+        if is_row && is_long { Some(std::mem::take(&mut self.first)) } else { None }
     }
 }
 

@@ -122,7 +122,7 @@ impl<E: Env> CommandLog<E> {
         let disk = env.disk();
         let dir = paths.dir();
         let lock = take_dir(&env, &dir)?;
-        let base = files.paths(&paths).into_iter().next().filter(|_| files.manifest.base.is_some());
+        let base = if files.manifest.base.is_some() { files.paths(&paths).into_iter().next() } else { None };
         let Files { mut manifest, is_old } = files;
         for part in &manifest.history {
             // The manifest still names them until its next change.
@@ -157,7 +157,8 @@ impl<E: Env> CommandLog<E> {
             write_manifest(&env, &paths, &manifest)?;
         }
         if is_old {
-            let (from, to) = (paths.old_file(), dir.join(&paths.file_name));
+            let from = paths.old_file();
+            let to = dir.join(&paths.file_name);
             let moved = disk.rename(&from, &to).and_then(|()| disk.sync_dir(&paths.data_dir));
             let moved = moved.and_then(|()| disk.sync_dir(&dir));
             moved.map_err(|error| Error::io("take over", &from, error))?;

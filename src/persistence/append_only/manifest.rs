@@ -170,7 +170,7 @@ fn quoted(name: &str) -> String {
     for c in name.chars() {
         match c {
             '"' | '\\' => text.extend(['\\', c]),
-            c if c.is_ascii_control() => drop(write!(text, "\\x{:02x}", u32::from(c))),
+            c if c.is_ascii_control() => write!(text, "\\x{:02x}", u32::from(c)).expect("a string takes any text"),
             c => text.push(c),
         }
     }

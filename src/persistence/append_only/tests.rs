@@ -26,9 +26,13 @@ impl Replay for Data {
         let words: Vec<String> = args.iter().map(|arg| String::from_utf8_lossy(arg).into_owned()).collect();
         match &words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             ["SELECT", db] => self.db = db.parse().map_err(|_| "no number".to_owned())?,
-            ["SET", key, value] => drop(self.strings.insert((self.db, (*key).to_owned()), (*value).to_owned())),
+            ["SET", key, value] => {
+                self.strings.insert((self.db, (*key).to_owned()), (*value).to_owned());
+            }
             ["APPEND", key, value] => *self.strings.entry((self.db, (*key).to_owned())).or_default() += value,
-            ["DEL", key] => drop(self.strings.remove(&(self.db, (*key).to_owned()))),
+            ["DEL", key] => {
+                self.strings.remove(&(self.db, (*key).to_owned()));
+            }
             other => return Err(format!("unknown command {other:?}")),
         }
         Ok(())

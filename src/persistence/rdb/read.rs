@@ -108,7 +108,8 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
                 next.expiry = Some(time(i64::from(seconds) * 1000));
             }
             format::SIZES => {
-                let (keys, _) = (input.len()?, input.len()?);
+                let keys = input.len()?;
+                let _expiring_keys = input.len()?;
                 content.size(next.db, keys.min(input.left()));
             }
             format::SLOT => skip_lens(input, 3)?,
@@ -218,7 +219,10 @@ fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn 
 
 /// Returns the type of the value with encoding `form`, if it is known.
 fn known_kind(input: &Input<'_>, form: u8) -> Option<Kind> {
-    body::kind(form).filter(|_| !input.is_valkey || form <= format::types::HASH_TIMED_DRAFT)
+    if input.is_valkey && form > format::types::HASH_TIMED_DRAFT {
+        return None;
+    }
+    body::kind(form)
 }
 
 /// Returns the error for the key that follows, whose value has the unknown encoding `form`.

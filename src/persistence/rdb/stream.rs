@@ -173,11 +173,16 @@ fn group(
     }
 
     let piece = |&(id, (delivered_ms, count)): &Delivery| Piece::Pending { id, delivered_ms, count };
-    let owned = consumers.iter().flat_map(|(name, seen_ms, active_ms, owned)| {
-        std::iter::once(Piece::Consumer { name, seen_ms: *seen_ms, active_ms: *active_ms })
-            .chain(owned.iter().map(piece))
-    });
-    input.explain(offset, unowned.iter().map(piece).chain(owned).try_for_each(give))
+    for delivery in &unowned {
+        input.explain(offset, give(piece(delivery)))?;
+    }
+    for (name, seen_ms, active_ms, owned) in &consumers {
+        input.explain(offset, give(Piece::Consumer { name, seen_ms: *seen_ms, active_ms: *active_ms }))?;
+        for delivery in owned {
+            input.explain(offset, give(piece(delivery)))?;
+        }
+    }
+    Ok(())
 }
 
 /// A pending entry, with the time of its last delivery and the number of all.

@@ -130,7 +130,7 @@ impl Body {
     }
 
     fn begin(out: &mut Vec<u8>, shape: Shape, compresses: bool, is_valkey: bool) -> Body {
-        if let Some(first) = shape.first_expiry.filter(|_| !is_valkey) {
+        if !is_valkey && let Some(first) = shape.first_expiry {
             put_u64(out, first);
         }
         match shape.kind {
@@ -162,7 +162,9 @@ impl Body {
                 put_u64(out, score.to_bits());
             }
             Piece::Field { name, value, expiry } => {
-                if let Some(first) = self.shape.first_expiry.filter(|_| !self.is_valkey) {
+                if !self.is_valkey
+                    && let Some(first) = self.shape.first_expiry
+                {
                     // The distance plus 1, since 0 means no expiry.
                     format::put_len(out, expiry.map_or(0, |expiry| expiry.saturating_sub(first) + 1));
                 }

@@ -66,7 +66,7 @@ pub(super) fn find(config: &S3Config, world: &Surroundings<'_>) -> Result<Access
     }
 
     let decided = access.keys.is_some() || access.origin == WEB_IDENTITY;
-    let named = config.profile.clone().or_else(|| variable("AWS_PROFILE").filter(|_| !decided));
+    let named = if config.profile.is_none() && !decided { variable("AWS_PROFILE") } else { config.profile.clone() };
     let profile = find_profile(named.as_deref(), decided, world, &variable)?;
     if !decided && let Some(keys) = profile.keys {
         access.keys = Some(keys);
@@ -75,7 +75,9 @@ pub(super) fn find(config: &S3Config, world: &Surroundings<'_>) -> Result<Access
 
     let endpoints = [access.endpoint, variable("AWS_ENDPOINT_URL_S3"), variable("AWS_ENDPOINT_URL"), profile.endpoint];
     access.endpoint = endpoints.into_iter().flatten().next();
-    if let (None, Some(services)) = (&access.endpoint, profile.missing_services) {
+    if access.endpoint.is_none()
+        && let Some(services) = profile.missing_services
+    {
         let what =
             format_args!("the profile refers to services {services:?}, and there is no section [services {services}]");
         return Err(Error::invalid_argument(what));

@@ -85,7 +85,7 @@ pub(super) fn find(credentials: &str, config: &str, name: &str) -> Result<Profil
     };
     let of_services = services.as_ref().and_then(|_| nested_value(config, is_meant, "s3", "endpoint_url"));
     let endpoint = value("endpoint_url_s3").or(of_services).or_else(|| value("endpoint_url"));
-    let missing_services = services.clone().filter(|_| !has_section(config, is_meant));
+    let missing_services = if services.is_some() && !has_section(config, is_meant) { services.clone() } else { None };
     Ok(Profile { keys, region: value("region"), endpoint, missing_services })
 }
 
@@ -125,7 +125,7 @@ fn nested_value(text: &str, wanted: impl Fn(&str) -> bool, above: &str, key: &st
         if let Some(name) = section_of(line) {
             inside = wanted(name);
             below = false;
-        } else if let (true, Some((name, value))) = (inside, line.split_once('=')) {
+        } else if inside && let Some((name, value)) = line.split_once('=') {
             if !line.starts_with([' ', '\t']) {
                 below = name.trim() == above;
             } else if below && name.trim() == key {

@@ -68,10 +68,12 @@ impl<E: Env> Compaction<E> {
     pub(in crate::lsm) fn ranges_beside(&self) -> impl Iterator<Item = &Arc<RangeTombstones>> {
         let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
         let meets = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| input.info().meets(table.info()));
-        let tables = self.version.tables().filter(|_| self.version.has_ranges()).map(|(_, table)| table);
-        tables
-            .filter(move |table| table.ranges().is_some() && !is_input(table) && meets(table))
-            .filter_map(|table| table.ranges())
+        let has_ranges = self.version.has_ranges();
+        let may_cover =
+            move |table: &Arc<Table<E>>| has_ranges && table.ranges().is_some() && !is_input(table) && meets(table);
+
+        let tables = self.version.tables().map(|(_, table)| table);
+        tables.filter(move |table| may_cover(table)).filter_map(|table| table.ranges())
     }
 
     /// Turns the compaction into one that rewrites its inputs, which removes hidden entries.

@@ -48,9 +48,9 @@ fn runs<E: Env>(version: &Version<E>, busy: &RunningCompactions<E>) -> Vec<Sorte
     let mut oldest = SeqNum::MAX;
     for table in &version.levels()[0] {
         // Tables written by one compaction overlap in their sequence numbers.
-        match runs.last_mut().filter(|_| table.info().seq_max >= oldest) {
-            Some((_, run)) => run.push(Arc::clone(table)),
-            None => runs.push((0, vec![Arc::clone(table)])),
+        match runs.last_mut() {
+            Some((_, run)) if table.info().seq_max >= oldest => run.push(Arc::clone(table)),
+            _ => runs.push((0, vec![Arc::clone(table)])),
         }
         oldest = oldest.min(table.info().seq_min);
     }
@@ -128,7 +128,9 @@ fn merging<E: Env>(of: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level:
             None => inputs.push((run.level, run.tables.clone())),
         }
     }
-    if let Some((0, top)) = inputs.first().filter(|_| output_level > 0) {
+    if output_level > 0
+        && let Some((0, top)) = inputs.first()
+    {
         check_newer_stays(of.version, top);
     }
     let work = if may_move(of, &inputs, output_level) { Work::Move } else { Work::Rewrite };

@@ -312,7 +312,8 @@ mod tests {
         fn ranges_hold_what_was_covered_and_do_not_touch(
             covered in prop::collection::vec((key(), 0u8..12, key()), 0..12),
         ) {
-            let (mut ranges, mut wanted) = (Ranges::default(), BTreeSet::new());
+            let mut ranges = Ranges::default();
+            let mut wanted = BTreeSet::new();
             for (low, kind, high) in &covered {
                 // Generate mostly points.
                 let edge = if *kind < 6 { Edge::Through(low) } else { edge(*kind % 3, high) };
@@ -334,7 +335,8 @@ mod tests {
     proptest! {
         #[test]
         fn parting_gives_back_what_was(covered in prop::collection::vec((key(), 0u8..3, key()), 0..12)) {
-            let (mut ranges, mut before) = (Ranges::default(), Vec::new());
+            let mut ranges = Ranges::default();
+            let mut before = Vec::new();
             for (low, kind, high) in &covered {
                 let edge = edge(*kind, high);
                 if edge.holds(low) {

@@ -15,9 +15,11 @@ impl Statistics {
             writeln!(f, "directories: {:.2} MiB in the engine's, {cold:.2} MiB in the cold one", all - cold)?;
         }
 
-        for KeyStatistics { key, tables, log_segments } in self.keys.iter().filter(|_| self.is_encrypted()) {
-            let key = if *key == 0 { "not encrypted".to_owned() } else { format!("encrypted with key {key}") };
-            writeln!(f, "{key}: {tables} tables, {log_segments} segments of the log")?;
+        if self.is_encrypted() {
+            for KeyStatistics { key, tables, log_segments } in &self.keys {
+                let key = if *key == 0 { "not encrypted".to_owned() } else { format!("encrypted with key {key}") };
+                writeln!(f, "{key}: {tables} tables, {log_segments} segments of the log")?;
+            }
         }
 
         if self.value_files > 0 {

@@ -389,7 +389,9 @@ mod tests {
 
         #[test]
         fn matches_a_sorted_vec(mut children in children(), mut steps in steps(), times in 1usize..9) {
-            children.iter_mut().flatten().for_each(|entry| stretched(&mut entry.0, times));
+            for entry in children.iter_mut().flatten() {
+                stretched(&mut entry.0, times);
+            }
             for step in &mut steps {
                 if let Step::Seek(key, _) | Step::SeekForPrev(key, _) = step {
                     stretched(key, times);

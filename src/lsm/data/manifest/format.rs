@@ -136,7 +136,7 @@ impl VersionEdit {
             (2, self.last_seq.map(|seq| seq.0)),
             (3, self.wal_lsn.map(|lsn| lsn.0)),
             (10, self.next_keyspace.map(u64::from)),
-            (13, self.wall.filter(|_| self.clock.is_some())),
+            (13, self.clock.and(self.wall)),
             (13, self.clock),
             (20, self.settled.map(|seq| seq.0)),
         ];

@@ -180,7 +180,10 @@ impl Arena {
 
     fn new_chunk(&self, chunks: &mut Chunks, bytes: usize) -> (u32, NonNull<u8>) {
         assert!(bytes > 0);
-        let used = self.pool.get().filter(|_| bytes == CHUNK_BYTES_MAX).and_then(|pool| pool.take());
+        let used = match self.pool.get() {
+            Some(pool) if bytes == CHUNK_BYTES_MAX => pool.take(),
+            _ => None,
+        };
         let memory = used.map_or_else(|| Memory::new(bytes), Memory::Mapped);
         let chunk = memory.start();
         chunks.all.push(memory);

@@ -211,8 +211,10 @@ impl Uncovered {
             self.ended = true;
             return Ok(());
         }
-        let Some(newer) = self.newer.as_mut().filter(|_| self.passed > PASSED_BY_STEPS) else {
-            return self.inner.next();
+
+        let newer = match &mut self.newer {
+            Some(newer) if self.passed > PASSED_BY_STEPS => newer,
+            _ => return self.inner.next(),
         };
         let stretches = newer.under(own.newest);
         let to = match index_of(stretches, key).map_err(|behind| stretches.get(behind)) {
@@ -236,8 +238,10 @@ impl Uncovered {
             self.ended = true;
             return Ok(());
         }
-        let Some(newer) = self.newer.as_mut().filter(|_| self.passed > PASSED_BY_STEPS) else {
-            return self.inner.prev();
+
+        let newer = match &mut self.newer {
+            Some(newer) if self.passed > PASSED_BY_STEPS => newer,
+            _ => return self.inner.prev(),
         };
         let stretches = newer.under(own.newest);
 
@@ -471,7 +475,8 @@ mod tests {
             readers in prop::collection::vec(0u64..400, 3),
         ) {
             let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
-            let (mut puts, mut deletes) = (Vec::new(), Vec::new());
+            let mut puts = Vec::new();
+            let mut deletes = Vec::new();
             for (at, (number, len, kind)) in operations.iter().enumerate() {
                 let seq = 1 + at as u64;
                 if *kind == 0 {

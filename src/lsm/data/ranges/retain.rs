@@ -33,7 +33,10 @@ impl Fragments {
                 (newest > SeqNum(0) && !is_older).then_some(newest)
             };
             let (begin, end) = set.leaf(leaf);
-            let oldest = stripe(0).filter(|_| !is_bottom(begin, end));
+            let oldest = match stripe(0) {
+                Some(_) if is_bottom(begin, end) => None,
+                oldest => oldest,
+            };
             let seqs: Vec<SeqNum> = (1..readers.len()).rev().filter_map(stripe).chain(oldest).collect();
             if seqs.is_empty() {
                 continue;
@@ -128,7 +131,8 @@ mod tests {
             let kept = as_tombstones(&written);
             for key in universe() {
                 for reader in &held {
-                    let (wanted, found) = (newest(&all, &key, *reader), newest(&kept, &key, *reader));
+                    let wanted = newest(&all, &key, *reader);
+                    let found = newest(&kept, &key, *reader);
                     prop_assert_eq!(found, wanted, "{:?} at {}", key, reader);
                 }
             }

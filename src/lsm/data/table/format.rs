@@ -524,9 +524,10 @@ impl Properties {
                 }
                 PROPERTY_VALUES => {
                     let mut decoder = Decoder::new(field);
-                    values = decode_uses(&mut decoder)
-                        .filter(|_| decoder.is_empty())
-                        .ok_or("a property holds no references")?;
+                    values = match decode_uses(&mut decoder) {
+                        Some(uses) if decoder.is_empty() => uses,
+                        _ => return Err("a property holds no references"),
+                    };
                 }
                 PROPERTY_EXPIRIES => expiries = Some(expiries_of(field).ok_or("a property holds no expiries")?),
                 PROPERTY_HIDDEN => {

@@ -141,7 +141,11 @@ impl<E: Env> Salvage<E> {
 
     fn read(&self, handle: BlockHandle) -> std::result::Result<Vec<u8>, String> {
         let inside = handle.offset.checked_add(handle.bytes).is_some_and(|end| end <= self.file_bytes);
-        let len = usize::try_from(handle.bytes).ok().filter(|_| inside).ok_or("the file ends within this block")?;
+        let len = match usize::try_from(handle.bytes) {
+            Ok(len) if inside => len,
+            _ => return Err("the file ends within this block".to_owned()),
+        };
+
         let mut bytes = vec![0; len];
         match insist(|| self.file.read_exact_at(&mut bytes, handle.offset)) {
             Ok(()) => Ok(bytes),

@@ -336,7 +336,8 @@ fn blocks_that_changed_positions_are_refused() {
     let second = blocks(&table)[2];
     assert_eq!(first.bytes, second.bytes);
     let mut bytes = std::fs::read(&path).unwrap();
-    let (a, b) = (first.offset as usize, second.offset as usize);
+    let a = first.offset as usize;
+    let b = second.offset as usize;
     let moved = bytes[a..b].to_vec();
     bytes.copy_within(b..b + moved.len(), a);
     bytes[b..b + moved.len()].copy_from_slice(&moved);

@@ -146,7 +146,8 @@ proptest! {
             }
         };
         // Newest first, as memtables and tables are.
-        let (mut layers, mut rest) = (Vec::new(), &entries[..]);
+        let mut layers = Vec::new();
+        let mut rest = &entries[..];
         for cut in cuts {
             let (layer, behind) = rest.split_at(cut.min(rest.len()));
             layers.push(layer.to_vec());
@@ -155,12 +156,14 @@ proptest! {
         layers.push(rest.to_vec());
         check(&layers, "as written");
         for layer in (0..layers.len()).rev() {
-            let (below, bottom) = (expiry_in(&layers[layer + 1..], exactly), layer + 1 == layers.len());
+            let below = expiry_in(&layers[layer + 1..], exactly);
+            let bottom = layer + 1 == layers.len();
             layers[layer] = rewritten(&layers[layer..=layer], &readers,layer == 0, bottom, below);
             check(&layers, "flushed");
         }
         let upper = layers.len().min(2);
-        let (below, bottom) = (expiry_in(&layers[upper..], exactly), layers.len() == upper);
+        let below = expiry_in(&layers[upper..], exactly);
+        let bottom = layers.len() == upper;
         let joined = rewritten(&layers[..upper], &readers,true, bottom, below);
         layers.splice(..upper, [joined]);
         check(&layers, "compacted in part");

@@ -525,7 +525,7 @@ impl<E: Env> ScanContext<'_, E> {
         let log_keys = log.as_ref().map(|(chain, _)| chain.key_ids()).unwrap_or_default();
         let seen = Seen { trees: Arc::new(trees), names, at, clock, log_keys };
         let has_ingest = replayed.ingested.is_some();
-        let end = log.zip(durable.file).filter(|_| !replayed.is_unsettled());
+        let end = if replayed.is_unsettled() { None } else { log.zip(durable.file) };
         Ok(((seen, end.map(|((chain, end), manifest)| ScanEnd { manifest, replayed, chain, end })), has_ingest))
     }
 }

@@ -54,7 +54,11 @@ impl SkipHints for OwnHints {
     fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum) {
         let (low, high) = span.clone();
         self.own.passed(span, ReadPoint { seq: self.changes, ..at }, self.changes);
-        let Some(shared) = self.shared.as_ref().filter(|_| !self.has_ranges) else { return };
+        if self.has_ranges {
+            return;
+        }
+        let Some(shared) = &self.shared else { return };
+
         // Later scans come from one of the two ends.
         if let Some(own) = self.first_key(&low, &high).filter(|own| **own > *low) {
             shared.passed((low.clone(), own.to_vec()), at, sees);

@@ -311,7 +311,9 @@ mod tests {
 
         #[test]
         fn a_view_shows_the_writes_of_its_moment(raw in raw(), keep in 0usize..30, steps in steps()) {
-            let (mut writes, engine, mut views) = (WriteSet::default(), Arc::default(), Vec::new());
+            let mut writes = WriteSet::default();
+            let engine = Arc::default();
+            let mut views = Vec::new();
             let mut look = |writes: &WriteSet, len: usize| views.push((writes.view(0).unwrap_or_default(), len));
             for (at, (key, value)) in raw.iter().enumerate() {
                 writes.push(&engine, operation(key, value.as_deref())).unwrap();

@@ -39,7 +39,8 @@ use std::path::{Path, PathBuf};
 ///
 /// ```
 /// # let scratch = tempfile::tempdir()?;
-/// # let (fast, large) = (scratch.path().join("fast"), scratch.path().join("large"));
+/// # let fast = scratch.path().join("fast");
+/// # let large = scratch.path().join("large");
 /// use aidb::{ColdStorage, DB, Options};
 ///
 /// let db = DB::open(&fast, Options { cold: Some(ColdStorage::at(&large)), ..Options::default() })?;

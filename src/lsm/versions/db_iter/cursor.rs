@@ -553,7 +553,7 @@ impl Cursor {
 
     /// Returns the expiry time of the current value, which is the result of a merge. Returns `None` if operands outlive the base.
     pub(in crate::lsm) fn merged_expiry(&self) -> Option<u64> {
-        self.merged_expiry.filter(|_| self.valid)
+        if self.valid { self.merged_expiry } else { None }
     }
 
     /// Buffers key and value of the current entry, which may expire. Returns false if it has expired.
@@ -723,7 +723,7 @@ impl Cursor {
     /// Merges the collected operands, onto the buffered value if `is_base` is set.
     #[cold]
     fn merge_backward(&mut self, is_base: bool) -> Result<()> {
-        let mut base = is_base.then(|| std::mem::take(&mut self.value));
+        let mut base = if is_base { Some(std::mem::take(&mut self.value)) } else { None };
         if std::mem::take(&mut self.is_ref) {
             base = base.map(|reference| self.iter.load(&self.key, &reference)).transpose()?;
         }

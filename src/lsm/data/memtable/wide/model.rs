@@ -99,22 +99,22 @@ const ALL: [Reader; 4] = [get_last, get_largest, walk_forwards, walk_backwards];
 
 #[test]
 fn a_leaf_with_room() {
-    for read in ALL.iter() {
-        check(&["c"], &["b", "a"], *read);
+    for read in ALL {
+        check(&["c"], &["b", "a"], read);
     }
 }
 
 #[test]
 fn the_root_leaf_is_split() {
-    for read in ALL.iter() {
-        check(&["d", "b", "f"], &["c", "e"], *read);
+    for read in ALL {
+        check(&["d", "b", "f"], &["c", "e"], read);
     }
 }
 
 #[test]
 fn the_last_leaf_gets_a_neighbour() {
-    for read in ALL.iter() {
-        check(&["a", "b", "c"], &["d", "e"], *read);
+    for read in ALL {
+        check(&["a", "b", "c"], &["d", "e"], read);
     }
 }
 
@@ -122,8 +122,8 @@ fn the_last_leaf_gets_a_neighbour() {
 fn a_leaf_between_others_is_split() {
     // The leaves are a b | c d e | g h with the same long prefix, which the middle one skips.
     const FILLED: &[&str] = &["prefix/a", "prefix/c", "prefix/g", "prefix/b", "prefix/h", "prefix/d", "prefix/e"];
-    for read in ALL.iter() {
-        check(FILLED, &["prefix/da"], *read);
+    for read in ALL {
+        check(FILLED, &["prefix/da"], read);
     }
 }
 
@@ -146,24 +146,24 @@ fn a_lookup_that_stops_at_the_end_of_a_leaf_misses_entries() {
 fn a_range_with_its_own_prefix_is_split_off() {
     // The left half of the last leaf is replaced by a leaf that skips a prefix, while the target lies in the right half.
     const FILLED: &[&str] = &["k/aaaaaa", "k/bbbbb1", "k/bbbbb2", "k/bbbbb3", "k/bbbbb4"];
-    for read in ALL.iter() {
-        check(FILLED, &["k/bbbbb5", "k/bbbbb35"], *read);
+    for read in ALL {
+        check(FILLED, &["k/bbbbb5", "k/bbbbb35"], read);
     }
 }
 
 #[test]
 fn an_inner_node_is_split() {
     const FILLED: &[&str] = &["c", "g", "k", "o", "a", "e", "i", "m", "q", "b", "d"];
-    for read in ALL.iter() {
-        check(FILLED, &["da", "ca"], *read);
+    for read in ALL {
+        check(FILLED, &["da", "ca"], read);
     }
 }
 
 #[test]
 fn the_last_inner_node_gets_a_neighbour() {
     const FILLED: &[&str] = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
-    for read in ALL.iter() {
-        check(FILLED, &["m"], *read);
+    for read in ALL {
+        check(FILLED, &["m"], read);
     }
 }
 
@@ -187,7 +187,7 @@ fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2
         let first = loom::thread::spawn(move || add(&theirs, keys[0]));
         add(&table, keys[1]);
         first.join().unwrap();
-        for read in ALL.iter() {
+        for read in ALL {
             read(&table, &[before, &keys].concat());
         }
     });

@@ -219,7 +219,7 @@ impl<'t> Writer<'t> {
         if from == to {
             return;
         }
-        for item in items.iter() {
+        for item in &*items {
             self.store.prefetch_entry(item.1);
         }
         for item in items {
@@ -354,11 +354,13 @@ impl<'t> Writer<'t> {
         // SAFETY: this is the only writer.
         let right = unsafe { self.store.new_node(Inner::new(right_skip, right_items, &children[cut + 1..])) };
         let stays = cut == WIDTH && child.left.is_none() && left_skip == inner.skip;
-        let left = (!stays).then(|| {
+        let left = if stays {
+            None
+        } else {
             // SAFETY: as above.
             let left = unsafe { self.store.new_node(Inner::new(left_skip, left_items, &children[..=cut])) };
-            left.address()
-        });
+            Some(left.address())
+        };
         Split { left, separator, right: right.address() }
     }
 }

@@ -57,7 +57,11 @@ impl fmt::Display for VerifyReport {
             0 => write!(f, "sound"),
             count => write!(f, "{count} problems"),
         }?;
-        problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
+
+        for problem in problems {
+            write!(f, "\n  {problem}")?;
+        }
+        Ok(())
     }
 }
 

@@ -57,8 +57,10 @@ impl<'a, E: Env> Dirs<'a, E> {
 
     /// Returns the path of a table, in whichever directory it lies.
     pub(super) fn table(&self, number: u64) -> PathBuf {
-        let cold = self.cold.as_ref().filter(|_| self.is_cold(number));
-        table_path(cold.map_or(self.main, |cold| &cold.dir), number)
+        match &self.cold {
+            Some(cold) if self.is_cold(number) => table_path(&cold.dir, number),
+            _ => table_path(self.main, number),
+        }
     }
 
     /// Chooses the directory of the new table `number`: that of the other tables in its level.

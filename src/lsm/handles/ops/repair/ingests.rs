@@ -88,6 +88,7 @@ impl Told {
             }
             Ok(())
         })?;
-        Ok(Told { whole_from: first.filter(|_| is_whole && gaps.is_empty()), last })
+        let whole_from = if is_whole && gaps.is_empty() { first } else { None };
+        Ok(Told { whole_from, last })
     }
 }

@@ -87,7 +87,9 @@ impl fmt::Display for RepairReport {
             false => f.write_str(", and no entry is lost, as far as known")?,
         }
 
-        self.lost.iter().try_for_each(|lost| write!(f, "\n  {lost}"))?;
+        for lost in &self.lost {
+            write!(f, "\n  {lost}")?;
+        }
         for gap in &self.log_gaps {
             let file = gap.file.display();
             let offset = gap.offset;
@@ -97,7 +99,9 @@ impl fmt::Display for RepairReport {
         for (first, last) in &self.lost_seqs {
             write!(f, "\n  operations of sequence numbers {first} to {last} are in no readable part of the log")?;
         }
-        self.notes.iter().try_for_each(|note| write!(f, "\n  {note}"))?;
+        for note in &self.notes {
+            write!(f, "\n  {note}")?;
+        }
         if self.dry_run {
             return Ok(());
         }
@@ -110,6 +114,9 @@ impl fmt::Display for RepairReport {
         if self.log_records > 0 {
             write!(f, ", {} records of the log read", self.log_records)?;
         }
-        self.moved.iter().try_for_each(|moved| write!(f, "\nmoved to {}", moved.display()))
+        for moved in &self.moved {
+            write!(f, "\nmoved to {}", moved.display())?;
+        }
+        Ok(())
     }
 }

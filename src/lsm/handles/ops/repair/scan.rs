@@ -167,7 +167,9 @@ impl DamageScan {
             _ => look.take_all(env, dirs, options, (&state, &tables), &values, report)?,
         }
 
-        if let (Some(durable), true) = (state.durable, state.exact) {
+        if state.exact
+            && let Some(durable) = state.durable
+        {
             look.log_is_good = look.check_log(env, dir, options, &durable)?;
         }
         if !look.log_is_good {
@@ -286,7 +288,8 @@ impl DamageScan {
 
             let named = named_seq(state, *number);
             let ingested = salvage.properties().and_then(|properties| properties.ingested_after);
-            if let Some(after) = ingested.filter(|_| named.is_none())
+            if named.is_none()
+                && let Some(after) = ingested
                 && !ingests.counts(env, dirs.main, *number, after, report)?
             {
                 continue;

@@ -63,7 +63,7 @@ impl State {
         order.sort_unstable_by_key(|number| (Some(*number) != named, std::cmp::Reverse(*number)));
         // A MANIFEST that is skipped may have been in force, so the next one may not be the newest.
         let mut is_newest = named.is_none_or(|named| manifests.contains(&named));
-        if let Some(missing) = named.filter(|_| !is_newest) {
+        if !is_newest && let Some(missing) = named {
             let what = "the manifest that CURRENT names is missing".to_owned();
             report.lost.push(Lost { file: dir.join(manifest_name(missing)), what, ..Lost::default() });
         }

@@ -66,7 +66,10 @@ pub(super) fn write<E: Env>(
     let log_is_good = look.log_is_good;
 
     // If the MANIFEST is lost, assume that merges were written for the given operator, and that values may expire.
-    let given = options.merge_operator.as_ref().filter(|_| !look.exact).map(|operator| operator.name().to_owned());
+    let given = match &options.merge_operator {
+        Some(operator) if !look.exact => Some(operator.name().to_owned()),
+        _ => None,
+    };
     let clock = look.clock.or((!look.exact || !log_is_good).then_some(Reading::begin(0)));
     let (clock, wall) = clock.map_or((None, None), Reading::fields);
     let mut trees = Vec::new();
@@ -277,7 +280,7 @@ impl<E: Env> Work<'_, E> {
         let mut children: Vec<Box<dyn InternalIterator>> = operations.iter().map(AnyMemtable::iter).collect();
         let mut ranges: Vec<_> = operations.iter().flat_map(AnyMemtable::ranges).collect();
         for table in &tree.tables {
-            let mut number = Some(table.number).filter(|_| table.is_good);
+            let mut number = table.is_good.then_some(table.number);
             if number.is_none() {
                 number = self.salvage_table(keyspace, tree, table)?.map(|info| info.file_no);
                 self.temporary.extend(number);
