@@ -49,7 +49,8 @@ const TASK_BYTES: usize = 8 << 10;
 /// ```no_run
 /// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
 /// let db = db.to_async();
-/// let (first, second) = (db.put("state", "packed"), db.put("state", "shipped"));
+/// let first = db.put("state", "packed");
+/// let second = db.put("state", "shipped");
 /// second.await?;
 /// first.await?;
 /// assert_eq!(db.get("state").await?.unwrap(), b"shipped");

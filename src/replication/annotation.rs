@@ -43,7 +43,7 @@ impl Annotation {
             Annotation::Reached(position) => put_position(out, b"#REACHED", position),
             Annotation::History(history) => {
                 out.extend_from_slice(b"#HISTORY:");
-                for history in history {
+                if let Some(history) = history {
                     put_history(out, history);
                 }
             }

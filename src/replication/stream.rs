@@ -204,7 +204,7 @@ impl<E: Env> Stream<E> {
 
     /// Changes the size of the backlog on disk, if there is one, from the next trim on.
     pub fn resize_disk(&self, bytes_max: u64) {
-        for backlog in &mut self.disk.lock().backlog {
+        if let Some(backlog) = &mut self.disk.lock().backlog {
             backlog.set_bytes_max(bytes_max);
         }
     }

@@ -159,7 +159,7 @@ fn expire(server: &Arc<Server>) {
 
 /// In a cluster, waits until the writes so far are committed. Pending writes take memory, and delay those of clients.
 fn await_majority(server: &Server) {
-    for cluster in &server.cluster {
+    if let Some(cluster) = &server.cluster {
         server.publisher.confirm_blocking(cluster, cluster.leads());
     }
 }

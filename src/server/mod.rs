@@ -423,7 +423,7 @@ impl Server {
         let config = self.config();
         self.scripts.connect(server.clone());
         self.settings.on_change(move |before, next| {
-            for server in &server.upgrade() {
+            if let Some(server) = server.upgrade() {
                 server.adopt_change(before, next);
             }
         });

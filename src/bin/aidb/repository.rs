@@ -121,7 +121,7 @@ pub(crate) fn restore(
         tell(format_args!("aidb: {expired} keys have expired since the backup"));
     }
 
-    for name in &plan.dump {
+    if let Some(name) = plan.dump {
         keys.warn_of_plain(&dir.join(name));
     }
     let is_open = |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");

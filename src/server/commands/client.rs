@@ -116,7 +116,7 @@ fn unblock(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let waits =
         |client: &&Arc<Client>| Some(client.id) == u64::try_from(id).ok() && client.notes(|notes| notes.blocked);
     let client = server.clients.all().iter().find(waits).cloned();
-    for client in &client {
+    if let Some(client) = &client {
         client.call(how);
     }
     state.out.integer(i64::from(client.is_some()));

@@ -62,7 +62,7 @@ impl Settings {
         let before = self.get();
         let next = change(&before)?;
         self.copy(&next);
-        for apply in &self.apply.get() {
+        if let Some(apply) = self.apply.get() {
             apply(&before, &next);
         }
         *self.current.lock() = Arc::new(next);

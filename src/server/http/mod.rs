@@ -171,7 +171,7 @@ async fn documents(server: Arc<Server>) -> Result<Arc<Documents>, &'static str> 
     let made = unblock("figures", move || {
         let mut fields = info::figures(&server);
         let report = server.cluster.as_ref().map(|cluster| cluster.report());
-        for report in &report {
+        if let Some(report) = &report {
             cluster::add_figures(&server, report, &mut fields);
         }
         let metrics = metrics::text(&server, &fields);

@@ -177,7 +177,7 @@ impl FigureList {
     pub(crate) fn lines(&self) -> String {
         let mut text = String::new();
         for figure in self.iter() {
-            write!(text, "{}:{}\r\n", figure.name, figure.value);
+            write!(text, "{}:{}\r\n", figure.name, figure.value).expect("a string takes any text");
         }
         text
     }

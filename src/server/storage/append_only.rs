@@ -251,7 +251,7 @@ impl AppendOnlyLog {
         let log = self.databases.command_log();
         self.note(|work| {
             let Settings { growth, bytes_min, .. } = work.settings;
-            let bytes = log.map_or(0, |log| log.bytes());
+            let bytes = log.as_ref().map_or(0, |log| log.bytes());
             // The rewrite that follows a load may be running.
             let refuses_writes = log.is_some_and(|log| log.is_stopped() || log.is_outdated() && !work.busy);
             let limit = work.bytes_then.max(1).saturating_mul(100 + growth) / 100;

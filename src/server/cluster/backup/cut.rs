@@ -232,8 +232,9 @@ impl Cluster {
         }
 
         move |step| {
-            for queue in queues.iter() {
-                queue.send(step);
+            for queue in &queues {
+                // Ignore the result: the receiving task may have ended.
+                let _ = queue.send(step);
             }
             for node in &released {
                 self.links.ask(*node, FrameKind::Ask, encode_ask(number_of(&id), step, &id));

@@ -143,10 +143,10 @@ impl Cluster {
         metadata: &ClusterMetadata,
         data: &dyn Store,
     ) -> crate::Result<()> {
-        for events in &self.events() {
+        if let Some(events) = self.events() {
             events.settings_changed(&metadata.settings);
         }
-        for users in &metadata.users {
+        if let Some(users) = &metadata.users {
             self.adopt_users(users);
         }
         self.adopt_settings(metadata, before.is_none());

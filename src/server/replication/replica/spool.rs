@@ -80,7 +80,7 @@ impl Spool {
     /// Creates an empty spool. Without a path all bytes stay in memory.
     pub(super) fn new(path: Option<PathBuf>) -> Spool {
         // Ignore the result: a file is there only if an earlier process has left it.
-        for path in &path {
+        if let Some(path) = &path {
             let _ = HostEnv.disk().remove(path);
         }
         let state = State { path, ..State::default() };
