@@ -12,13 +12,12 @@
 
 use super::format::{feature_key, feature_keys, feature_name};
 use super::upkeep::UpkeepOf;
-use super::{Common, Ctx, Databases};
+use super::{Common, Ctx};
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::model::format::Kind;
 use crate::command::store::{Peers, Readers, Store};
 use crate::command::{Failure, Outcome};
-use crate::env::Env;
 use crate::lsm::{unless_full, writes_marks};
 use crate::planted;
 use std::sync::atomic::Ordering;
@@ -63,9 +62,13 @@ impl Feature {
         if self.obstacle(ctx, &readers).is_some() {
             return false;
         }
+        if self.is_covered_by(&readers) {
+            return true;
+        }
+
         // Nobody has asked for this form. So it must not be the first reason to turn a node away, or to misread an unmarked directory.
         let is_unguarded = ctx.store.in_memory().is_none() && !writes_marks(readers.compatible_with);
-        self.is_covered_by(&readers) || readers.peers != Peers::Future && !is_unguarded
+        readers.peers != Peers::Future && !is_unguarded
     }
 
     /// Returns whether the data needs the release of this feature anyway.
@@ -161,25 +164,21 @@ impl Common {
     pub(super) fn readers(&self, store: &dyn Store) -> Readers {
         let mut readers = store.readers();
         readers.compatible_with = readers.compatible_with.or(self.compatible_with.get().copied());
-        if let protocol @ 1.. = self.cluster_version.load(Ordering::Relaxed) {
+
+        let protocol = self.cluster_version.load(Ordering::Relaxed);
+        if protocol > 0 {
             readers.peers = Peers::Speak(protocol);
         }
         readers
     }
 }
 
-impl<E: Env> Databases<E> {
-    /// Marks the directory for the features that the store names. Release 0.1.1 has written the names without a mark.
-    ///
-    /// # Errors
-    /// The data needs a later release than the store is to stay compatible with, or the disk fails.
-    #[doc(hidden)]
-    pub fn mark_features(&self) -> Result<()> {
-        for need in stored_needs(&*self.store, self.upkeep_of)? {
-            unless_full(self.store.require(need))?;
-        }
-        Ok(())
+/// Marks the directory of a store for the features that the store names.
+pub(super) fn mark_stored(store: &dyn Store, upkeep_of: UpkeepOf) -> Result<()> {
+    for need in stored_needs(store, upkeep_of)? {
+        unless_full(store.require(need))?;
     }
+    Ok(())
 }
 
 /// Returns the need that a store key names; `None` if it is no key of a feature.
@@ -188,18 +187,20 @@ impl<E: Env> Databases<E> {
 /// This program lacks the feature.
 pub(in crate::command) fn need_of_key(key: &[u8], upkeep_of: UpkeepOf) -> Result<Option<Need<'static>>> {
     let Some(name) = feature_name(key) else { return Ok(None) };
-    let types = (1..=u8::MAX).filter_map(|number| upkeep_of(Kind::from_u8(number)?).feature);
-    match types.chain(Feature::KNOWN.iter().copied()).find(|feature| feature.name.as_bytes() == name) {
-        Some(feature) => Ok(Some(feature.need())),
-        None => {
-            let name = name.escape_ascii();
-            let version = env!("CARGO_PKG_VERSION");
-            let why = format!(
-                "the data uses features that version {version} lacks: {name}; use the later version that has written it"
-            );
-            Err(Error::new(ErrorKind::InvalidArgument, why))
-        }
+
+    let kinds = (1..=u8::MAX).filter_map(Kind::from_u8);
+    let of_types = kinds.filter_map(|kind| upkeep_of(kind).feature);
+    let mut known = of_types.chain(Feature::KNOWN.iter().copied());
+    if let Some(feature) = known.find(|feature| feature.name.as_bytes() == name) {
+        return Ok(Some(feature.need()));
     }
+
+    let name = name.escape_ascii();
+    let version = env!("CARGO_PKG_VERSION");
+    let why = format!(
+        "the data uses features that version {version} lacks: {name}; use the later version that has written it"
+    );
+    Err(Error::new(ErrorKind::InvalidArgument, why))
 }
 
 /// Lists the needs of the features that a store names.

@@ -19,6 +19,8 @@
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::command::model::format::Zone;
 
+const _: () = assert!(Zone::System as u8 == 0, "each key here begins with that zone");
+
 /// Store key of the layout.
 pub const LAYOUT_KEY: &[u8] = b"\x00layout";
 /// Store key of the upper bound of ids.
@@ -27,6 +29,8 @@ pub const IDS_KEY: &[u8] = b"\x00ids";
 pub(super) const REDIS_8_KEY: &[u8] = b"\x00redis8";
 const COPY_PREFIX: &[u8] = b"\x00copy";
 const FEATURE_PREFIX: &[u8] = b"\x00feature";
+const COUNT_PREFIX: &[u8] = b"\x00count";
+const FUNCTION_PREFIX: &[u8] = b"\x00function";
 const LAYOUT_VERSION: u8 = 2;
 const LAYOUT_VERSION_WITH_DEAD: u8 = 1;
 
@@ -72,19 +76,26 @@ impl Layout {
         let mut decoder = Decoder::new(bytes);
         let version = decoder.u8()?;
         let next_epoch = decoder.u32()?;
-        let mut list = || {
-            let len = decoder.u32()? as usize;
-            let mut bytes = Decoder::new(decoder.take(len.checked_mul(4)?)?);
-            (0..len).map(|_| bytes.u32().filter(|&epoch| epoch < next_epoch)).collect::<Option<Vec<u32>>>()
-        };
-        let epochs = list()?;
+        let epochs = decode_epochs(&mut decoder, next_epoch)?;
+
         match version {
             LAYOUT_VERSION => {}
-            LAYOUT_VERSION_WITH_DEAD => drop(list()?),
+            LAYOUT_VERSION_WITH_DEAD => {
+                // The dead epochs are those that no database has, so the list is not needed.
+                decode_epochs(&mut decoder, next_epoch)?;
+            }
             _ => return None,
         }
         decoder.is_empty().then_some(Layout { next_epoch, epochs })
     }
+}
+
+/// Decodes a counted list of epochs, which must lie below `next_epoch`.
+fn decode_epochs(decoder: &mut Decoder<'_>, next_epoch: u32) -> Option<Vec<u32>> {
+    let len = decoder.u32()? as usize;
+    let bytes = decoder.take(len.checked_mul(size_of::<u32>())?)?;
+    let mut epochs = Decoder::new(bytes);
+    (0..len).map(|_| epochs.u32().filter(|&epoch| epoch < next_epoch)).collect()
 }
 
 /// Encodes the bound of ids.
@@ -97,7 +108,8 @@ pub fn encode_bound(bound: u64) -> Vec<u8> {
 /// Decodes the bound of ids.
 pub fn decode_bound(bytes: &[u8]) -> Option<u64> {
     let mut decoder = Decoder::new(bytes);
-    decoder.u64().filter(|_| decoder.is_empty())
+    let bound = decoder.u64()?;
+    decoder.is_empty().then_some(bound)
 }
 
 /// Returns the store key of one stripe's counters for an epoch.
@@ -107,14 +119,18 @@ pub fn count_key(epoch: u32, stripe: u16) -> Vec<u8> {
 
 /// Returns the first store key of an epoch's counters, and their exclusive end.
 pub fn count_range(epoch: u32) -> (Vec<u8>, Vec<u8>) {
-    let key = |epoch: u32| [&[Zone::System as u8][..], b"count", &epoch.to_be_bytes()].concat();
-    let end = epoch.checked_add(1).map_or_else(|| [&[Zone::System as u8][..], b"counu"].concat(), key);
+    let key = |epoch: u32| [COUNT_PREFIX, &epoch.to_be_bytes()].concat();
+    let end = match epoch.checked_add(1) {
+        Some(next) => key(next),
+        None => b"\x00counu".to_vec(),
+    };
     (key(epoch), end)
 }
 
 /// Returns the stripe in a counter's store key; `None` for the counter without a stripe.
 pub fn stripe_of(count_key: &[u8]) -> Option<u16> {
-    count_key.get(10..).and_then(|stripe| Some(u16::from_be_bytes(*stripe.first_chunk()?)))
+    let stripe = count_key.get(COUNT_PREFIX.len() + size_of::<u32>()..)?;
+    Some(u16::from_be_bytes(*stripe.first_chunk()?))
 }
 
 /// Encodes counters: keys, and keys with an expiry.
@@ -128,8 +144,9 @@ pub fn encode_counts((keys, expires): (i64, i64)) -> Vec<u8> {
 /// Decodes counters.
 pub fn decode_counts(bytes: &[u8]) -> Option<(i64, i64)> {
     let mut decoder = Decoder::new(bytes);
-    let counts = (decoder.u64()? as i64, decoder.u64()? as i64);
-    decoder.is_empty().then_some(counts)
+    let keys = decoder.u64()? as i64;
+    let expires = decoder.u64()? as i64;
+    decoder.is_empty().then_some((keys, expires))
 }
 
 /// Returns the store key that marks the use of a feature.
@@ -151,12 +168,12 @@ const LIBRARY_VERSION: u8 = 1;
 
 /// Returns the store key of a library of functions.
 pub fn function_key(library: &[u8]) -> Vec<u8> {
-    [&[Zone::System as u8][..], b"function", library].concat()
+    [FUNCTION_PREFIX, library].concat()
 }
 
 /// Returns the first store key of the libraries of functions, and their exclusive end.
 pub fn function_keys() -> (Vec<u8>, Vec<u8>) {
-    (function_key(b""), [&[Zone::System as u8][..], b"functioo"].concat())
+    (function_key(b""), b"\x00functioo".to_vec())
 }
 
 /// Encodes a library of functions.

@@ -44,7 +44,7 @@ impl<E: Env> Databases<E> {
     }
 
     pub fn hold<'d>(&'d self, plan: &mut Plan) -> Option<KeyLocks<'d, E>> {
-        Some(self.lock(plan))
+        Some(self.locks.lock(plan))
     }
 
     pub fn hold_long<'d>(&'d self, plan: &mut Plan, mut again: impl FnMut() -> bool) -> Option<KeyLocks<'d, E>> {
@@ -101,7 +101,7 @@ impl<E: Env> Batch<'_, E> {
     }
 
     pub fn serve_after(&mut self, from: usize, took: Duration) {
-        if !self.databases.watchers.is_empty() {
+        if !self.databases.locks.watchers().is_empty() {
             self.context.now_ms += took.as_millis() as u64;
             self.serve(from);
         }

@@ -14,7 +14,8 @@
 //! - Locks are taken in one order: keys, layout, a stripe of counts, ids. A thread holds one batch at a time.
 //! - A key is read only under its lock, and written only under its exclusive lock (asserted).
 //! - The counters of a database match its records. The zones of times list exactly the records that have a time. The elements in the store
-//!   belong to records or to marks of copies ([`Databases::check`]). Only `Batch::commit` updates them, from each key's state before and after the batch.
+//!   belong to records or to marks of copies ([`Databases::check`]). Only `Batch::commit` updates them, from each key's state before and
+//!   after the batch.
 //! - A failed commit changes nothing: counters and layout change only after the store has accepted the write.
 //! - The number of a collection is issued only once the store has a bound above it, so every number is unique.
 //!
@@ -24,7 +25,7 @@
 //! |---|---|
 //! | fairness | `lock_table` |
 //! | isolation, time | `locking` |
-//! | the log | `logged` |
+//! | the log | `logged`, `propagator` |
 //! | undo | `overlay` |
 //! | `maxmemory` | `maxmemory` |
 //! | messages | `publisher` of the server |
@@ -36,6 +37,19 @@
 //! | `replication` | logs, streams and snapshots, at both ends |
 //! | `upkeep` | expiry, eviction, counts, caches and checks |
 //!
+//! **Parts.** Each part owns its state, and `facade` passes the public methods on to it. This file has the steps that concern several
+//! parts.
+//!
+//! | part | owns |
+//! |---|---|
+//! | `LockManager` | the locks of keys and layout; watches and blocked clients |
+//! | `Evictor` | the memory limit, the candidates for eviction, and the uses of keys |
+//! | `Following` | whether there is a master, and the term |
+//! | `Propagator` | the stream to replicas, and the command log |
+//! | `Counts`, `Ids` | the stored numbers of keys; the numbers of collections |
+//! | `NextExpiry`, `Leftovers` | the work that waits for maintenance |
+//! | `CollectionCache` | the companions of collections |
+//!
 //! **In a cluster** each group of slots has its own `Databases` ([`Databases::open_part`]). All of a process share limits, statistics and
 //! scripts in [`Common`]. Keys of other slots are refused. A command that accesses keys it does not name sees only those in the slot of its
 //! named key.
@@ -43,6 +57,7 @@
 //! **Limits:** user keys up to [`USER_KEY_BYTES_MAX`](crate::command::model::format::USER_KEY_BYTES_MAX); one batch writes at most 2 GiB.
 
 mod batch;
+mod facade;
 pub(super) mod features;
 pub mod format;
 mod former_names;
@@ -50,23 +65,26 @@ mod locks;
 mod replication;
 mod upkeep;
 
+pub(in crate::command) use self::replication::follow::selected_database;
 pub use self::replication::follow::{Diverged, FindCommand, Follower};
 pub(in crate::command) use self::replication::functions::{library_name, put_functions};
 pub use self::replication::loading::Loading;
+pub use self::replication::propagator::ReplicaCopy;
 pub use self::replication::snapshot::{DatabaseSnapshot, VisitKeyOf};
-pub use self::replication::stream::ReplicaCopy;
 pub use super::model::failure::EmptyReply;
 pub(super) use super::model::failure::damaged;
 pub use batch::changes::{Called, Change, Class, Message, Notice};
-pub use batch::ctx::{Ctx, Object};
+pub use batch::commit::{Commit, CommitFailure};
+pub use batch::ctx::Ctx;
 pub use batch::elements::Merged;
 pub use batch::keys::VisitKey;
 #[doc(hidden)]
 pub use batch::observed::{Observed, ObservedCommand, ObservedCommit, Occasion};
 pub use batch::overlay::UndoPoint;
 pub(in crate::command) use batch::payload::RecordPayload;
+pub use batch::record_access::Object;
 pub use batch::rights::Rights;
-pub use batch::{Batch, Commit, CommitFailure, Executed};
+pub use batch::{Batch, Executed};
 #[doc(hidden)]
 pub use former_names::find_command;
 pub use locks::blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
@@ -85,13 +103,26 @@ pub(crate) use upkeep::recount::recount_copy;
 pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 
 use self::batch::changed_records::Delta;
+use self::batch::commit::delete_epoch;
+use self::batch::observed::{Observer, show_locked};
 use self::batch::overlay::{BatchOverlay, Refusal};
 use self::format::{LAYOUT_KEY, Layout};
+use self::locks::lock_table::LockTable;
+use self::locks::locking::{LockManager, LockSet, Scope};
+use self::locks::releases::Releases;
+use self::locks::watchers::KeyWatchers;
+use self::replication::following::Following;
+use self::replication::propagator::Propagator;
+use self::upkeep::UpkeepOf;
 use self::upkeep::collection_cache::{CollectionCache, CompanionShare};
+use self::upkeep::counts::{Counts, StoredCounts, read_counts};
 use self::upkeep::ids::Ids;
-use self::upkeep::last_use::LastUses;
+use self::upkeep::leftovers::{Leftovers, has_copy_marks};
+use self::upkeep::maxmemory::Evictor;
+use self::upkeep::next_expiry::NextExpiry;
 use crate::base::release::Release;
 use crate::base::{ErrorKind, Result};
+use crate::command::Failure;
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
@@ -99,20 +130,11 @@ use crate::command::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
 use crate::command::store::{ElementTrees, Position, Store};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
-use crate::persistence::append_only::CommandLog;
-use crate::replication::{Stream, position};
-use locks::lock_table::{self, LockId, LockTable};
-use locks::locking::{LockSet, Scope};
-use locks::releases::Releases;
-use locks::watchers::KeyWatchers;
+use crate::replication::position;
 use std::any::Any;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use upkeep::UpkeepOf;
-use upkeep::counts::{Counts, StoredCounts, read_counts};
-use upkeep::maxmemory::MemoryLimit;
-use upkeep::next_expiry::NextExpiry;
 
 /// Names of the first release.
 #[doc(hidden)]
@@ -139,7 +161,10 @@ pub struct Context {
 impl Context {
     /// Returns the context of the next command in the batch: the same time, and another seed.
     pub fn next(self) -> Context {
-        Context { seed: self.seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f), ..self }
+        // One step of a linear congruential generator.
+        const MULTIPLIER: u64 = 0x5851_f42d_4c95_7f2d;
+        const INCREMENT: u64 = 0x1405_7b7e_f767_814f;
+        Context { seed: self.seed.wrapping_mul(MULTIPLIER).wrapping_add(INCREMENT), ..self }
     }
 }
 
@@ -147,49 +172,23 @@ impl Context {
 pub struct Databases<E: Env> {
     store: Arc<dyn Store>,
     upkeep_of: UpkeepOf,
-    locks: Arc<LockTable<E>>,
-    releases: Releases<E>,
-    counts: Counts<E>,
-    state: RwLock<E, State>,
-    /// The same as in `state`, for callers that only need sizes and may hold other locks.
-    sizes: Mutex<E, Vec<Arc<Db>>>,
-    ids: Ids<E>,
-    due: NextExpiry,
-    watchers: KeyWatchers<E>,
-    companions: CollectionCache<E>,
     is_on_disk: bool,
-    last_uses: Option<LastUses>,
-    memory_limit: MemoryLimit<E>,
-    common: Arc<Common>,
     /// The hash slots that belong here.
     slots: Range<u16>,
-    replication: ReplicationState<E>,
+    /// The databases of the layout, for callers that only need sizes and may hold other locks.
+    sizes: Mutex<E, Vec<Arc<Db>>>,
+
+    locks: LockManager<E>,
+    counts: Counts<E>,
+    ids: Ids<E>,
+    due: NextExpiry,
+    companions: CollectionCache<E>,
+    evictor: Evictor<E>,
+    common: Arc<Common>,
+    following: Following<E>,
+    propagator: Propagator<E>,
     leftovers: Leftovers<E>,
-    observer: OnceLock<batch::observed::Observer<E>>,
-}
-
-/// The master that the databases follow, and the log and the stream that get their commands.
-struct ReplicationState<E: Env> {
-    /// Whether the data follows a master.
-    follows: AtomicBool,
-    /// Counts the changes of that master; see [`Follower`].
-    term: Mutex<E, u64>,
-    /// How often the databases were reopened. It changes under the exclusive lock, and counts towards the term.
-    openings: AtomicU64,
-    /// The commands for replicas. It begins and ends only while no batch runs.
-    stream: Arc<Stream<E>>,
-    /// The log of commands that change data, if any. It changes only while no batch runs.
-    log: RwLock<E, Option<Arc<CommandLog<E>>>>,
-    is_logged: AtomicBool,
-}
-
-/// Data of unfinished loads and copies, which maintenance deletes.
-struct Leftovers<E: Env> {
-    /// The epochs that the store has refused to delete, each with its opening. The flag spares the lock.
-    epochs: Mutex<E, Vec<(u64, u32)>>,
-    has_epochs: AtomicBool,
-    /// Whether the store may have marks of copies that maintenance has not seen.
-    may_have_copy_marks: AtomicBool,
+    observer: OnceLock<Observer<E>>,
 }
 
 /// State shared by all databases of a process.
@@ -238,6 +237,10 @@ impl Common {
         }
     }
 
+    /// Returns whether the disk is nearly full, and the other nodes cannot go on without this one.
+    ///
+    /// The disk is treated as `maxmemory` is under `noeviction`. Commands that may add data are refused, and all others pass, as do expiry
+    /// and the stream of a master. A script that has changed something runs to its end, and so does a transaction that was admitted.
     #[inline]
     fn lacks_space(&self) -> bool {
         let is_nearly_full = self.is_disk_nearly_full.get().is_some_and(|flag| flag.load(Ordering::Relaxed));
@@ -309,9 +312,9 @@ pub struct Stats {
 impl Stats {
     /// Resets the counters, except for `changes`.
     pub fn reset(&self) {
-        for count in
-            [&self.expired_keys, &self.expired_fields, &self.evicted_keys, &self.keyspace_hits, &self.keyspace_misses]
-        {
+        let counts =
+            [&self.expired_keys, &self.expired_fields, &self.evicted_keys, &self.keyspace_hits, &self.keyspace_misses];
+        for count in counts {
             count.store(0, Ordering::Relaxed);
         }
     }
@@ -381,8 +384,11 @@ impl Plan {
         let hashes = if only_reads(spec) { &mut self.locks.read } else { &mut self.locks.written };
         spec.key_positions(args, &mut |at| {
             let hash = self.work.locks.planned.add(args[at]);
-            hashes.extend((hashes.last() != Some(&hash)).then_some(hash));
+            if hashes.last() != Some(&hash) {
+                hashes.push(hash);
+            }
         });
+
         if spec.flags & (EXCLUSIVE | REACHES) != 0 {
             self.locks.raise(if spec.has(EXCLUSIVE) { Scope::Layout } else { Scope::Keys });
         }
@@ -391,7 +397,8 @@ impl Plan {
     /// Adds the exclusive lock of a key.
     #[doc(hidden)]
     pub fn add_key(&mut self, key: &[u8]) {
-        self.locks.written.push(self.work.locks.planned.add(key));
+        let hash = self.work.locks.planned.add(key);
+        self.locks.written.push(hash);
     }
 }
 
@@ -410,42 +417,71 @@ impl<E: Env> Databases<E> {
         common: Arc<Common>,
         slots: Range<u16>,
     ) -> Result<Databases<E>> {
-        let stored = Stored::read(&*store, count, upkeep_of)?;
-        let planted = store.clone();
-        let (low, high) = format::copy_keys();
-        let may_have_copy_marks = AtomicBool::new(store.walk(&low, &high, false)?.key().is_some());
+        let Stored { state, counts } = Stored::read(&*store, count, upkeep_of)?;
+        let has_copy_marks = has_copy_marks(&*store)?;
+        let ids = Ids::open(store.clone())?;
+        let evictor = Evictor::new(store.clone());
+        let companions = CollectionCache::of(&*store, common.companions.clone());
+
+        let table = LockTable::new(slots.len());
+        let releases = Releases::new(slots.len());
+        let counts = Counts::new(counts);
+        let sizes = Mutex::<E, _>::new(state.dbs.clone());
+        let layout = RwLock::<E, _>::new(state);
+        let watchers = KeyWatchers::new(common.clone());
+
         Ok(Databases {
-            ids: Ids::open(&*store)?,
-            is_on_disk: store.in_memory().is_none(),
-            last_uses: store.in_memory().is_none().then(LastUses::default),
-            memory_limit: MemoryLimit::default(),
-            companions: CollectionCache::of(&*store, common.companions.clone()),
-            store,
             upkeep_of,
-            locks: Arc::new(LockTable::new(slots.len())),
-            releases: Releases::new(slots.len()),
-            counts: Counts::new(stored.counts),
-            sizes: Mutex::<E, _>::new(stored.state.dbs.clone()),
-            state: RwLock::<E, _>::new(stored.state),
-            due: NextExpiry::default(),
-            watchers: KeyWatchers::default(),
-            observer: OnceLock::new(),
-            common,
+            is_on_disk: store.in_memory().is_none(),
             slots,
-            replication: ReplicationState {
-                follows: AtomicBool::new(false),
-                term: Mutex::<E, _>::new(0),
-                openings: AtomicU64::new(0),
-                stream: Arc::new(Stream::new(move |name| planted.planted(name))),
-                log: RwLock::<E, _>::new(None),
-                is_logged: AtomicBool::new(false),
-            },
-            leftovers: Leftovers {
-                epochs: Mutex::<E, _>::default(),
-                has_epochs: AtomicBool::new(false),
-                may_have_copy_marks,
-            },
+            sizes,
+            locks: LockManager::new(store.clone(), table, releases, layout, watchers),
+            counts,
+            ids,
+            due: NextExpiry::default(),
+            companions,
+            evictor,
+            common,
+            following: Following::new(store.clone()),
+            propagator: Propagator::new(store.clone()),
+            leftovers: Leftovers::new(has_copy_marks),
+            observer: OnceLock::new(),
+            store,
         })
+    }
+
+    /// Calls `exchange` to replace the content of the store, and reloads all state derived from it. Watched keys count as changed.
+    ///
+    /// In a cluster, a node calls this when it gains or loses a leadership, on a thread that may block. No other thread runs commands
+    /// meanwhile.
+    ///
+    /// Waits until no batch runs. Blocked clients stay blocked.
+    ///
+    /// # Errors
+    /// The store fails, or has data that no version of this program wrote. Run no command before another call succeeds.
+    pub fn reopen(&self, exchange: impl FnOnce()) -> Result<()> {
+        let mut alone = self.locks.lock_exclusive();
+        let state = alone.access.state_mut();
+        self.following.end_opening();
+        exchange();
+
+        let count = state.dbs.len();
+        let Stored { state: fresh, counts } = Stored::read(&*self.store, count, self.upkeep_of)?;
+        self.ids.reload()?;
+        self.counts.replace(counts);
+        for db in 0..count {
+            self.locks.watchers().raise_all(db, &mut |_, _| true);
+        }
+        self.companions.forget();
+
+        // Maintenance has seen nothing of the new content.
+        self.leftovers.note_copy_mark();
+        self.due.sooner(0);
+
+        *self.sizes.lock() = fresh.dbs.clone();
+        *state = fresh;
+        show_locked(self, Occasion::Replacement, state);
+        Ok(())
     }
 
     /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is switched on.
@@ -456,7 +492,7 @@ impl<E: Env> Databases<E> {
 
     /// Acquires the locks of `plan` and starts a batch. Blocks while another batch holds one of them.
     pub fn begin<'d>(&'d self, plan: &'d mut Plan, context: Context) -> Batch<'d, E> {
-        let held = self.lock(plan);
+        let held = self.locks.lock(plan);
         self.begin_with(held, plan, context)
     }
 
@@ -465,47 +501,81 @@ impl<E: Env> Databases<E> {
         Batch::begin(self, held, plan, context)
     }
 
-    /// Attaches data for the commands of the layer above, which get it from [`Ctx::attached`]. Only the first call has an effect.
-    pub fn attach(&self, attached: Arc<dyn Any + Send + Sync>) {
-        let _ = self.common.attached.set(attached);
+    /// Starts to watch `key`: a change raises `watch`.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn watch(
+        &self,
+        plan: &mut Plan,
+        context: Context,
+        db: usize,
+        key: &[u8],
+        watch: &Arc<WatchFlag>,
+    ) -> Result<WatchedKey> {
+        plan.clear();
+        plan.add_key(key);
+        self.begin(plan, context).watch(db, key, watch)
     }
 
-    /// Sets the function that measures the space for further data, on the disk or in memory. Only the first call has an effect.
+    /// Shows the current state of one key in database `db`, under its lock. Changes by `visit` are dropped.
+    ///
+    /// # Errors
+    /// The store or `visit` fails.
+    pub fn look(
+        &self,
+        plan: &mut Plan,
+        context: Context,
+        db: usize,
+        key: &[u8],
+        visit: &mut VisitKeyOf<'_>,
+    ) -> Result<()> {
+        plan.clear();
+        plan.add_key(key);
+        let mut batch = self.begin(plan, context);
+        batch.begin_command();
+        visit(&mut batch.ctx(db), key).map_err(Failure::into_error)
+    }
+
+    /// Visits the keys of a hash slot in database `db`, until `visit` breaks off.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn walk_slot(
+        &self,
+        context: Context,
+        db: usize,
+        slot: u16,
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), Failure> {
+        let mut plan = Plan::new();
+        let mut batch = self.begin(&mut plan, context);
+        batch.begin_command();
+        batch.ctx(db).walk_slot(slot, visit)
+    }
+
+    /// Returns why commands that write are refused.
+    fn refusal(&self) -> Refusal {
+        if self.following.has_master() { Refusal::Follows } else { self.common.refusal() }
+    }
+
+    #[inline(always)]
+    fn observer(&self) -> Option<Observer<E>> {
+        if E::HAS_PLANTED_BUGS { self.observer.get().copied() } else { None }
+    }
+
+    /// Passes an event to the observer, if there is one.
     #[doc(hidden)]
-    pub fn measure_free_bytes(&self, measure: impl Fn() -> u64 + Send + Sync + 'static) {
-        let _ = self.common.free_bytes.set(Box::new(measure));
+    #[inline(always)]
+    pub fn observe<'a>(&self, event: impl FnOnce() -> Observed<'a>) {
+        if let Some(observer) = self.observer() {
+            observer(self, event());
+        }
     }
 
-    /// Returns the limits for small collections. They can be read and changed at any time.
-    pub fn limits(&self) -> &Limits {
-        &self.common.limits
-    }
-
-    /// Returns the settings for data of Redis modules. They can be read and changed at any time.
-    #[doc(hidden)]
-    pub fn module_settings(&self) -> &ModuleSettings {
-        &self.common.module_settings
-    }
-
-    /// Sets whether [`Plan::changes`] includes new and missed keys.
-    pub fn record_all_events(&self, all: bool) {
-        self.common.records_all_events.store(all, Ordering::Relaxed);
-    }
-
-    /// Sets whether clients get keyspace events. If not, [`Plan::changes`] may leave out repeated changes of a key by one script.
-    #[doc(hidden)]
-    pub fn set_has_events(&self, has_events: bool) {
-        self.common.has_no_events.store(!has_events, Ordering::Relaxed);
-    }
-
-    /// Keeps expired keys in the store until `until_ms`: reads do not remove them.
-    pub fn pause_expiry(&self, until_ms: u64) {
-        self.common.expiry_paused_until_ms.store(until_ms, Ordering::Relaxed);
-    }
-
-    /// Returns the lock of a key.
-    fn lock_of(&self, key: &[u8]) -> LockId {
-        lock_table::lock_of(records::key_hash(key))
+    #[inline(always)]
+    fn reached(&self, mark: &'static str) {
+        self.observe(|| Observed::Reached(mark));
     }
 
     /// Returns the store.
@@ -513,7 +583,7 @@ impl<E: Env> Databases<E> {
         &*self.store
     }
 
-    /// Returns the trees of the store, if batches change elements [in place](in_place).
+    /// Returns the trees of the store, if batches change elements [in place](batch::in_place).
     fn element_trees(&self) -> Option<ElementTrees<'_>> {
         if self.is_on_disk { None } else { self.store.in_memory()?.element_trees() }
     }
@@ -540,12 +610,14 @@ impl<E: Env> Databases<E> {
 
     /// Starts to read the record of `key` in database `db`, as [`Store::prefetch`] does. It takes no lock of a key.
     pub fn prefetch(&self, db: usize, key: &[u8]) -> bool {
-        self.record_key(db, key).is_none_or(|raw| self.store.prefetch(&raw))
+        let Some(raw) = self.record_key(db, key) else { return true };
+        self.store.prefetch(&raw)
     }
 
     /// Returns the store key of a record, as far as a caller without locks can know it.
     fn record_key(&self, db: usize, key: &[u8]) -> Option<Vec<u8>> {
-        let (epoch, mut raw) = (self.sizes.lock().get(db)?.epoch, Vec::new());
+        let epoch = self.sizes.lock().get(db)?.epoch;
+        let mut raw = Vec::new();
         records::put_record_key(&mut raw, epoch, records::position(key, records::key_hash(key)), key);
         Some(raw)
     }
@@ -558,19 +630,23 @@ impl<E: Env> Databases<E> {
         key: &[u8],
         complete: impl Fn(&mut Vec<u8>, u64),
     ) -> bool {
-        let Some(raw) = self.record_key(db, key) else { return true };
-        self.store.prefetch(&raw)
-            && self.peek_element_prefix(&raw).is_none_or(|(prefix, size)| {
-                let mut raw = prefix.to_vec();
-                complete(&mut raw, size);
-                self.store.prefetch(&raw)
-            })
+        let Some(record_key) = self.record_key(db, key) else { return true };
+        if !self.store.prefetch(&record_key) {
+            return false;
+        }
+
+        let Some((prefix, size)) = self.peek_element_prefix(&record_key) else { return true };
+        let mut element_key = prefix.to_vec();
+        complete(&mut element_key, size);
+        self.store.prefetch(&element_key)
     }
 
     /// Returns the prefix of a record's elements and its size, as a hint.
     fn peek_element_prefix(&self, raw: &[u8]) -> Option<([u8; records::ELEMENT_PREFIX_BYTES], u64)> {
-        let (id, size) = records::Header::decode(&self.store.peek(raw).ok()??)?.split?;
-        Some((records::element_prefix(records::epoch_of(raw)?, id), size))
+        let Ok(Some(record)) = self.store.peek(raw) else { return None };
+        let (id, size) = records::Header::decode(&record)?.split?;
+        let epoch = records::epoch_of(raw)?;
+        Some((records::element_prefix(epoch, id), size))
     }
 
     /// Waits until everything up to `position` is durable.
@@ -579,7 +655,7 @@ impl<E: Env> Databases<E> {
     /// The device failed. Data written since the last success may be lost.
     pub fn sync_to(&self, position: Position) -> Result<()> {
         self.store.sync_to(position)?;
-        self.sync_log()
+        self.propagator.log().sync()
     }
 
     /// Makes everything committed so far durable.
@@ -587,12 +663,33 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// As [`sync_to`](Self::sync_to).
     pub fn sync(&self) -> Result<()> {
-        let written = self.stream().written();
-        self.stream().sync_disk();
+        // Read the offset first: these syncs need not cover later writes.
+        let stream = self.propagator.stream();
+        let written = stream.written();
+
+        stream.sync_disk();
         self.store.sync()?;
-        self.sync_log()?;
-        self.stream().note_synced(written);
+        self.propagator.log().sync()?;
+        stream.note_synced(written);
         Ok(())
+    }
+
+    /// Tests whether writes succeed, with one that changes nothing. Returns false without a test while another thread needs the databases
+    /// exclusively.
+    ///
+    /// # Errors
+    /// Writes fail.
+    pub fn try_write(&self) -> Result<bool> {
+        if let Some(log) = self.propagator.log().get() {
+            log.try_append()?;
+            return Ok(true);
+        }
+
+        let Some(state) = self.locks.try_layout() else { return Ok(false) };
+        let mut writes = WriteBatch::new();
+        writes.put(LAYOUT_KEY, state.layout().encode());
+        self.store.write(&mut writes)?;
+        Ok(true)
     }
 }
 
@@ -607,6 +704,7 @@ impl Stored {
     fn read(store: &dyn Store, count: usize, upkeep_of: UpkeepOf) -> Result<Stored> {
         let stored = store.get(LAYOUT_KEY)?;
         if stored.is_some() {
+            // Refuse data with unknown features, before any key is read or changed.
             features::stored_needs(store, upkeep_of)?;
         }
 
@@ -621,7 +719,7 @@ impl Stored {
 
         let mut writes = WriteBatch::new();
         for epoch in strange_epochs(store, &layout)? {
-            batch::delete_epoch(&mut writes, epoch);
+            delete_epoch(&mut writes, epoch);
         }
 
         let encoded = layout.encode();
@@ -640,7 +738,8 @@ impl Stored {
         let mut dbs = Vec::with_capacity(layout.epochs.len());
         let mut counts = Vec::new();
         for &epoch in &layout.epochs {
-            dbs.push(Arc::new(Db::new(epoch, read_counts(store, epoch, &mut counts)?)));
+            let sum = read_counts(store, epoch, &mut counts)?;
+            dbs.push(Arc::new(Db::new(epoch, sum)));
         }
         Ok(Stored { state: State { dbs, next_epoch: layout.next_epoch }, counts })
     }
@@ -651,14 +750,17 @@ impl Stored {
 fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
     let mut strange = Vec::new();
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {
-        let (low, high) = (vec![zone as u8], vec![zone as u8 + 1]);
+        let low = vec![zone as u8];
+        let high = vec![zone as u8 + 1];
         let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
             let epoch = records::epoch_of(key).ok_or_else(|| damaged("unknown store key"))?;
-            let known = epoch == position::EPOCH || layout.epochs.contains(&epoch);
-            if !known && !strange.contains(&epoch) {
+            let is_known = epoch == position::EPOCH || layout.epochs.contains(&epoch);
+            if !is_known && !strange.contains(&epoch) {
                 strange.push(epoch);
             }
+
+            // One key of each epoch is enough.
             let (_, next) = records::epoch_range(zone, epoch);
             walk.seek(&next)?;
         }

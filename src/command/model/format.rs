@@ -226,7 +226,19 @@ pub fn key_hash(key: &[u8]) -> u64 {
 /// Returns the position of a key: its slot and hash as one number, which orders the keys.
 #[inline]
 pub fn position(key: &[u8], key_hash: u64) -> u64 {
-    u64::from(slot(key)) << 32 | key_hash >> 32
+    first_position(slot(key)) | key_hash >> 32
+}
+
+/// Returns the position at which the keys of a slot begin.
+#[inline]
+pub(in crate::command) fn first_position(slot: u16) -> u64 {
+    u64::from(slot) << 32
+}
+
+/// Returns the slot of a position.
+#[inline]
+pub(in crate::command) fn slot_of_position(position: u64) -> u16 {
+    (position >> 32) as u16
 }
 
 /// Begins a store key of `zone` and `epoch`.
@@ -411,7 +423,7 @@ mod tests {
             let kind = Kind::from_u8(kind).expect("in range");
             let texts = matches!(kind, Kind::String | Kind::Set);
             let encoding = [Encoding::ByValue, Encoding::Raw, Encoding::Text][usize::from(encoding) % (2 + usize::from(texts))];
-            let fields = times[1].filter(|_| kind == Kind::Hash);
+            let fields = if kind == Kind::Hash { times[1] } else { None };
             let header = Header { encoding, expiry: times[0], fields, split, ..Header::new(kind) }.with_payload_offset();
             let mut out = Vec::new();
             header.encode(&mut out);

@@ -8,7 +8,7 @@
 
 use super::dump;
 use crate::base::Result;
-use crate::command::db::{Context, Databases, Executed, Plan, put_functions};
+use crate::command::db::{Context, Databases, Executed, Plan, put_functions, selected_database};
 use crate::command::model::propagation;
 use crate::command::registry::{Registered, Registry};
 use crate::command::{COMMANDS, CommandFn, Failure};
@@ -133,7 +133,8 @@ impl<E: Env> Replay for Replayer<'_, E> {
 
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String> {
         if args[0].eq_ignore_ascii_case(b"select") {
-            return self.databases.selected(args).map(|db| self.db = db);
+            self.db = selected_database(args, self.databases.count())?;
+            return Ok(());
         }
         self.has_data = true;
         if args[0].eq_ignore_ascii_case(b"function") {

@@ -7,9 +7,7 @@
 #[inline]
 pub(in crate::command::db) fn changes(name: &str, args: &[&[u8]], reply: &[u8]) -> u64 {
     // Most commands change one thing, so check that first.
-    if args.len() <= 3
-        && !matches!(reply, [b'*' | b'~' | b'%', ..] | [b':', b'2'..=b'9', ..] | [b':', _, b'0'..=b'9', ..])
-    {
+    if args.len() <= 3 && !may_count_several(reply) {
         return 1;
     }
 
@@ -32,6 +30,12 @@ pub(in crate::command::db) fn changes(name: &str, args: &[&[u8]], reply: &[u8]) 
     count.max(1)
 }
 
+/// Returns whether a reply is an aggregate, or an integer other than 0 and 1.
+#[inline]
+fn may_count_several(reply: &[u8]) -> bool {
+    matches!(reply, [b'*' | b'~' | b'%', ..] | [b':', b'2'..=b'9', ..] | [b':', _, b'0'..=b'9', ..])
+}
+
 /// Returns the number of options before the first score.
 fn options(words: &[&[u8]]) -> u64 {
     let known =
@@ -41,13 +45,9 @@ fn options(words: &[&[u8]]) -> u64 {
 
 /// Returns the number in the first line of a reply: an integer, or the length of an array.
 fn number(reply: &[u8]) -> u64 {
-    let digits = reply.iter().skip(1).take_while(|byte| byte.is_ascii_digit());
-    match reply.first() {
-        Some(b':' | b'*' | b'~') => {
-            digits.fold(0u64, |sum, digit| sum.saturating_mul(10).saturating_add(u64::from(digit - b'0')))
-        }
-        _ => 1,
-    }
+    let [b':' | b'*' | b'~', rest @ ..] = reply else { return 1 };
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit());
+    digits.fold(0u64, |sum, digit| sum.saturating_mul(10).saturating_add(u64::from(digit - b'0')))
 }
 
 #[cfg(test)]

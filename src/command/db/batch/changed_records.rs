@@ -15,6 +15,9 @@ const POOL_MAX: usize = 64;
 const POOL_BYTES_MAX: usize = 4096;
 /// A batch larger than this frees its memory.
 const KEEP_BYTES_MAX: usize = 1 << 20;
+/// The same for its index, by the number of entries.
+const KEEP_INDEX_MAX: usize = KEEP_BYTES_MAX / 64;
+/// Ends a chain of entries with the same hash.
 const NONE: u32 = u32::MAX;
 
 /// The state of a key in the batch.
@@ -30,7 +33,10 @@ pub(in crate::command::db) enum KeyState {
 
 impl KeyState {
     pub(in crate::command::db) fn bytes(&self) -> usize {
-        size_of::<KeyState>() + if let KeyState::Present { record, .. } = self { record.capacity() } else { 0 }
+        match self {
+            KeyState::Present { record, .. } => size_of::<KeyState>() + record.capacity(),
+            KeyState::Unchanged | KeyState::Absent => size_of::<KeyState>(),
+        }
     }
 }
 
@@ -77,11 +83,16 @@ impl TouchedKey {
         }
     }
 
-    fn delta(&self) -> (i64, i64) {
-        let counts = |header: Option<Header>| header.map_or((0, 0), |header| (1, i64::from(header.expiry.is_some())));
-        let before = counts(self.before);
-        let now = counts(self.header());
-        (now.0 - before.0, now.1 - before.1)
+    /// Returns how the batch changes the counters for this key.
+    fn delta(&self) -> Delta {
+        let before = self.before;
+        let now = self.header();
+        let expires = |header: Option<Header>| header.is_some_and(|header| header.expiry.is_some());
+        Delta {
+            epoch: self.epoch,
+            keys: i64::from(now.is_some()) - i64::from(before.is_some()),
+            expires: i64::from(expires(now)) - i64::from(expires(before)),
+        }
     }
 }
 
@@ -94,6 +105,10 @@ pub(in crate::command::db) struct Delta {
 }
 
 impl Delta {
+    pub(super) fn is_zero(self) -> bool {
+        self.keys == 0 && self.expires == 0
+    }
+
     /// Adds it to the sum of its epoch. Returns that sum.
     pub(in crate::command::db) fn add_to(self, sums: &mut Vec<Delta>) -> Delta {
         let Some(sum) = sums.iter_mut().find(|sum| sum.epoch == self.epoch) else {
@@ -128,7 +143,8 @@ impl ChangedRecords {
         while let Some(entry) = self.entries.pop() {
             self.recycle(entry.now);
         }
-        if self.keys.capacity() > KEEP_BYTES_MAX || self.index.capacity() > KEEP_BYTES_MAX / 64 {
+
+        if self.keys.capacity() > KEEP_BYTES_MAX || self.index.capacity() > KEEP_INDEX_MAX {
             *self = ChangedRecords::default();
         }
         if !self.index.is_empty() {
@@ -146,11 +162,13 @@ impl ChangedRecords {
 
     /// Lists the changed keys from a store key on, in store order, with their new headers.
     pub(super) fn listed_from(&mut self, from: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, Option<Header>)> {
+        // Entries are only appended, so the map lacks just the latest ones.
         for (at, entry) in self.entries.iter().enumerate().skip(self.ordered.len()) {
             let mut raw = Vec::new();
             put_record_key(&mut raw, entry.epoch, entry.position, entry.key(&self.keys));
             self.ordered.insert(raw, at);
         }
+
         let entries = self.ordered.range(from..).map(|(raw, at)| (raw, &self.entries[*at]));
         entries
             .filter(|(_, entry)| !matches!(entry.now, KeyState::Unchanged))
@@ -196,6 +214,8 @@ impl ChangedRecords {
             now: KeyState::Unchanged,
         };
         self.entries.push(entry);
+
+        // The index begins with the first entry that is too many for a linear search.
         if at == LINEAR_MAX {
             for at in 0..=at {
                 self.index_entry(at);
@@ -213,16 +233,26 @@ impl ChangedRecords {
         }
     }
 
+    /// Sets the state of an entry. Returns the former one.
     pub(in crate::command::db) fn replace(&mut self, at: usize, now: KeyState) -> KeyState {
         let entry = &mut self.entries[at];
         let before = entry.delta();
         let old = std::mem::replace(&mut entry.now, now);
         let after = entry.delta();
+
         if before != after {
-            Delta { epoch: entry.epoch, keys: after.0 - before.0, expires: after.1 - before.1 }
-                .add_to(&mut self.deltas);
+            let change =
+                Delta { epoch: entry.epoch, keys: after.keys - before.keys, expires: after.expires - before.expires };
+            change.add_to(&mut self.deltas);
         }
         old
+    }
+
+    /// Returns whether the sum of `deltas` is that of the entries.
+    pub(super) fn deltas_match(&self) -> bool {
+        let add = |(keys, expires): (i64, i64), delta: Delta| (keys + delta.keys, expires + delta.expires);
+        let of_entries = self.entries.iter().map(TouchedKey::delta).fold((0, 0), add);
+        of_entries == self.deltas.iter().copied().fold((0, 0), add)
     }
 
     /// Returns an empty buffer for a record.
@@ -230,6 +260,7 @@ impl ChangedRecords {
         self.pool.pop().unwrap_or_default()
     }
 
+    /// Keeps the buffer of a state that is no longer needed.
     pub(super) fn recycle(&mut self, now: KeyState) {
         if let KeyState::Present { mut record, .. } = now
             && record.capacity() <= POOL_BYTES_MAX

@@ -143,10 +143,11 @@ impl Changes {
 
     /// Drops the repeated changes from number `from` on, if nobody gets their events.
     pub(in crate::command::db) fn compact(&mut self, from: usize) {
-        let Some(start) = self.noted[from..].iter().map(|noted| noted.key.start).min().filter(|_| self.may_merge)
-        else {
+        if !self.may_merge {
             return;
-        };
+        }
+        let Some(start) = self.noted[from..].iter().map(|noted| noted.key.start).min() else { return };
+
         let keys = self.keys.split_off(start);
         let mut seen = BTreeSet::new();
         for Noted { db, class, event, modifies, key } in self.noted.split_off(from) {
@@ -173,11 +174,16 @@ impl Changes {
 
     /// Lists changes and messages in the order of their commands.
     pub(super) fn notices(&self) -> impl Iterator<Item = Notice<'_>> {
+        debug_assert_eq!(self.messages.len(), self.message_places.len());
         let mut changes = self.iter().enumerate().peekable();
         let mut messages = self.messages.iter().zip(&self.message_places).peekable();
         std::iter::from_fn(move || {
-            let change = changes.next_if(|(at, _)| messages.peek().is_none_or(|(_, place)| at < place));
-            change.map(|(_, change)| Notice::Change(change)).or_else(|| Some(Notice::Message(messages.next()?.0)))
+            let next_place = messages.peek().map_or(usize::MAX, |(_, place)| **place);
+            if let Some((_, change)) = changes.next_if(|(at, _)| *at < next_place) {
+                return Some(Notice::Change(change));
+            }
+            let (message, _) = messages.next()?;
+            Some(Notice::Message(message))
         })
     }
 
@@ -199,14 +205,19 @@ impl Changes {
     pub(super) fn note_new(&mut self, db: usize, key: &[u8]) {
         let mut at = self.noted.len();
         self.note(db, key, Class::New, "new", false);
+
         for earlier in (self.call_start..at).rev() {
-            let Change { db: other, key: name, class, event, .. } = self.show(&self.noted[earlier]);
-            if other == db && name == key {
-                if matches!(class, Class::Expired | Class::Missed) || event == "del" {
-                    break;
-                }
-                at = earlier;
+            let change = self.show(&self.noted[earlier]);
+            if change.db != db || change.key != key {
+                continue;
             }
+
+            // The key was absent after such an event, so it is new only later.
+            let leaves_absent = matches!(change.class, Class::Expired | Class::Missed) || change.event == "del";
+            if leaves_absent {
+                break;
+            }
+            at = earlier;
         }
         self.noted[at..].rotate_right(1);
     }

@@ -2,14 +2,13 @@
 //!
 //! A collection on disk may be larger than the memory. A command that returns all of it, or builds another one from it, would get the process
 //! killed, and then each replica. Such a command counts the elements that it reads, and fails at the limit. Commands that only pass over
-//! elements count nothing. The values that a command keeps for its undo count too. A replica has no limit: it has to apply what its master has executed.
+//! elements count nothing. The values that a command keeps for its undo count too. A replica has no limit: it has to apply what its master
+//! has executed.
 
 use crate::base::{Error, Result};
 use crate::command::Failure;
-use crate::command::db::{Ctx, Databases};
-use crate::env::Env;
+use crate::command::db::Ctx;
 use std::cell::Cell;
-use std::sync::atomic::Ordering;
 
 /// The memory of an element besides its bytes.
 const ELEMENT_BYTES: u64 = 16;
@@ -81,7 +80,10 @@ impl Collected {
 
     /// Returns the size of its reply at which one call of a scan ends, whatever its `COUNT` is.
     pub(in crate::command) fn scan_bytes_max(&self) -> usize {
-        usize::try_from(self.bytes_max / SCAN_SHARE).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX)
+        match self.bytes_max / SCAN_SHARE {
+            0 => usize::MAX,
+            bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
+        }
     }
 
     /// Returns the reply to a command that has failed.
@@ -135,18 +137,14 @@ impl Ctx<'_> {
             "zunion",
             "zunionstore",
         ];
-
         const FAMILIES: [&str; 5] = ["georadius", "geosearch", "zrange", "zremrange", "zrevrange"];
-        let collected = &self.work.collected;
-        let command = self.command;
-        let is_of_family = || FAMILIES.iter().any(|family| command.starts_with(family));
-        collected.bytes_max != 0 && (collected.is_asked || ALL.contains(&command) || is_of_family())
-    }
-}
 
-impl<E: Env> Databases<E> {
-    /// Sets how much memory one command may take for elements, in bytes; 0 for any amount.
-    pub fn set_collected_bytes_max(&self, bytes_max: u64) {
-        self.common.collected_bytes_max.store(bytes_max, Ordering::Relaxed);
+        let collected = &self.work.collected;
+        if collected.bytes_max == 0 {
+            return false;
+        }
+        collected.is_asked
+            || ALL.contains(&self.command)
+            || FAMILIES.iter().any(|family| self.command.starts_with(family))
     }
 }

@@ -72,13 +72,22 @@ impl Elements {
 
     /// Reverts every change since `mark`.
     pub(in crate::command::db) fn undo_to(&mut self, mark: usize) {
-        for step in self.undo.drain(mark.min(self.undo.len())..).rev() {
+        let kept = mark.min(self.undo.len());
+        for step in self.undo.drain(kept..).rev() {
             self.undo_bytes -= step.value_bytes();
             match step {
-                Undo::Entry(key, Some(old)) => drop(self.entries.insert(key, old)),
-                Undo::Entry(key, None) => drop(self.entries.remove(&*key)),
-                Undo::RangeAdded(from) => drop(self.ranges.remove(&from)),
-                Undo::RangeRemoved(from, to) => drop(self.ranges.insert(from, to)),
+                Undo::Entry(key, Some(old)) => {
+                    self.entries.insert(key, old);
+                }
+                Undo::Entry(key, None) => {
+                    self.entries.remove(&*key);
+                }
+                Undo::RangeAdded(from) => {
+                    self.ranges.remove(&from);
+                }
+                Undo::RangeRemoved(from, to) => {
+                    self.ranges.insert(from, to);
+                }
             }
         }
     }
@@ -97,8 +106,11 @@ impl Elements {
     pub(in crate::command::db) fn compact(&mut self, mark: usize) {
         let mut seen = BTreeSet::new();
         for step in self.undo.split_off(mark) {
-            let is_repeated = matches!(&step, Undo::Entry(key, _) if !seen.insert(key.clone()));
-            if !is_repeated {
+            let is_needed = match &step {
+                Undo::Entry(key, _) => seen.insert(key.clone()),
+                Undo::RangeAdded(_) | Undo::RangeRemoved(..) => true,
+            };
+            if is_needed {
                 self.undo.push(step);
             }
         }
@@ -122,7 +134,8 @@ impl Elements {
         }
         match self.entries.get(key) {
             Some(new) => Some(new.as_deref()),
-            None => self.range_of(key).map(|_| None),
+            None if self.range_of(key).is_some() => Some(None),
+            None => None,
         }
     }
 
@@ -144,14 +157,17 @@ impl Elements {
         if from >= to {
             return;
         }
+
+        // A range hides only the store, so drop the earlier changes within it.
         while let Some((key, _)) = self.entries.range::<[u8], _>(between(from, to)).next() {
             let key = key.clone();
             let old = self.entries.remove(&*key);
             self.save(Undo::Entry(key, old));
         }
 
-        let (mut from, mut to) = (from.to_vec(), to.to_vec());
         // Merge ranges that overlap or touch.
+        let mut from = from.to_vec();
+        let mut to = to.to_vec();
         while let Some((low, high)) =
             self.ranges.range::<[u8], _>((Bound::Unbounded, Bound::Included(&to[..]))).next_back()
             && high[..] >= from[..]
@@ -162,6 +178,7 @@ impl Elements {
             to = to.max(high.clone());
             self.undo.push(Undo::RangeRemoved(low, high));
         }
+
         self.undo.push(Undo::RangeAdded(from.clone()));
         self.ranges.insert(from, to);
     }
@@ -169,12 +186,15 @@ impl Elements {
     /// Adds every change to a store write.
     pub(super) fn write_to(&self, writes: &mut WriteBatch) {
         self.write_ranges_to(writes);
+
         // Growing step by step would copy long values several times. The extra eighth is for lengths and records.
         let bytes: usize = self.entries.iter().map(|(key, new)| key.len() + new.as_ref().map_or(0, Vec::len)).sum();
         writes.reserve(bytes + bytes / 8);
+
         for (key, new) in &self.entries {
             match new {
                 Some(value) => writes.put(&**key, value),
+                // The range deletes it already.
                 None if self.range_of(key).is_some() => {}
                 None => writes.delete(&**key),
             }
@@ -183,6 +203,10 @@ impl Elements {
 
     /// Adds only the deleted ranges.
     pub(super) fn write_ranges_to(&self, writes: &mut WriteBatch) {
+        debug_assert!(
+            self.ranges.values().zip(self.ranges.keys().skip(1)).all(|(end, next_start)| end < next_start),
+            "ranges neither overlap nor touch"
+        );
         for (from, to) in &self.ranges {
             writes.delete_range(&from[..]..&to[..]);
         }
@@ -252,8 +276,8 @@ impl<'e> Merged<'e> {
             Last::Stored => self.stored.next()?,
             Last::Changed => self.changed.advance(self.backward),
         }
-
         self.last = Last::None;
+
         loop {
             self.skip_deleted()?;
             let changed = self.changed.current;
@@ -270,11 +294,13 @@ impl<'e> Merged<'e> {
                 let key = self.stored.key().expect("compared above");
                 let value = self.stored.value()?;
                 if let Some(collected) = self.collected {
-                    collected.add(key.len() + if self.counts_values { value.len() } else { 0 })?;
+                    let value_bytes = if self.counts_values { value.len() } else { 0 };
+                    collected.add(key.len() + value_bytes)?;
                 }
                 return Ok(Some((key, value)));
             }
 
+            // The change hides the stored element.
             if order == Ordering::Equal {
                 self.stored.next()?;
             }
@@ -312,10 +338,13 @@ impl<'e> Merged<'e> {
         while let Some(key) = self.stored.key()
             && let Some((from, to)) = self.elements.range_of(key)
         {
-            match self.backward {
-                false => self.stored.seek(to)?,
-                true if key == from => self.stored.next()?,
-                true => self.stored.seek(from)?,
+            if !self.backward {
+                self.stored.seek(to)?;
+            } else if key == from {
+                // A seek backward stops at the first key of the range, which is deleted too.
+                self.stored.next()?;
+            } else {
+                self.stored.seek(from)?;
             }
         }
         Ok(())
@@ -361,61 +390,64 @@ mod tests {
     }
 
     proptest! {
-           #[test]
-           fn reads_walks_undo_and_commit_agree_with_a_map(stored in prop::collection::btree_map(0u8..40, any::<u8>(), 0..30), steps in prop::collection::vec(step(), 0..40)) {
-               let store = MemoryStore::<crate::env::StdEnv>::new();
-               let mut writes = WriteBatch::new();
-               stored.iter().for_each(|(key, value)| writes.put([*key], [*value]));
-               store.write(&mut writes).expect("memory works");
-               let (mut elements, mut model) = (Elements::default(), stored);
-               let mut kept = model.clone();
-               let mut marked = (elements.mark(), model.clone());
-               for step in steps {
-                   match step {
-                       Step::Put(key, value) => {
-                           elements.set(&[key], Some(vec![value]));
-                           model.insert(key, value);
-                       }
-                       Step::Delete(key) => {
-                           elements.set(&[key], None);
-                           model.remove(&key);
-                       }
-                       Step::DeleteRange(from, to) => {
-                           elements.delete_range(&[from], &[to]);
-                           model.retain(|key, _| *key < from || *key >= to);
-                       }
-                       Step::Keep => {
-                           elements.begin_command();
-                           kept = model.clone();
-                           marked = (elements.mark(), model.clone());
-                       }
-                       Step::Undo => {
-                           elements.compact(0);
-    elements.undo_to(0);
-                           model = kept.clone();
-                           marked = (elements.mark(), model.clone());
-                       }
-                       Step::Mark => marked = (elements.mark(), model.clone()),
-                       Step::UndoToMark => {
-                           elements.undo_to(marked.0);
-                           model = marked.1.clone();
-                       }
-                   }
-                   for key in 0..40u8 {
-                       let stored = store.get(&[key]).expect("memory works");
-                       let found = elements.get(&[key]).unwrap_or(stored.as_deref()).map(|value| value[0]);
-                       prop_assert_eq!(found, model.get(&key).copied());
-                   }
-                   let mut expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
-                   prop_assert_eq!(collect(&elements, &store, false), expected.clone());
-                   expected.reverse();
-                   prop_assert_eq!(collect(&elements, &store, true), expected);
-               }
-               elements.write_to(&mut writes);
-               store.write(&mut writes).expect("memory works");
-               let nothing = Elements::default();
-               let expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
-               prop_assert_eq!(collect(&nothing, &store, false), expected);
-           }
-       }
+        #[test]
+        fn reads_walks_undo_and_commit_agree_with_a_map(stored in prop::collection::btree_map(0u8..40, any::<u8>(), 0..30), steps in prop::collection::vec(step(), 0..40)) {
+            let store = MemoryStore::<crate::env::StdEnv>::new();
+            let mut writes = WriteBatch::new();
+            for (key, value) in &stored {
+                writes.put([*key], [*value]);
+            }
+            store.write(&mut writes).expect("memory works");
+            let mut elements = Elements::default();
+            let mut model = stored;
+            let mut kept = model.clone();
+            let mut marked = (elements.mark(), model.clone());
+            for step in steps {
+                match step {
+                    Step::Put(key, value) => {
+                        elements.set(&[key], Some(vec![value]));
+                        model.insert(key, value);
+                    }
+                    Step::Delete(key) => {
+                        elements.set(&[key], None);
+                        model.remove(&key);
+                    }
+                    Step::DeleteRange(from, to) => {
+                        elements.delete_range(&[from], &[to]);
+                        model.retain(|key, _| *key < from || *key >= to);
+                    }
+                    Step::Keep => {
+                        elements.begin_command();
+                        kept = model.clone();
+                        marked = (elements.mark(), model.clone());
+                    }
+                    Step::Undo => {
+                        elements.compact(0);
+                        elements.undo_to(0);
+                        model = kept.clone();
+                        marked = (elements.mark(), model.clone());
+                    }
+                    Step::Mark => marked = (elements.mark(), model.clone()),
+                    Step::UndoToMark => {
+                        elements.undo_to(marked.0);
+                        model = marked.1.clone();
+                    }
+                }
+                for key in 0..40u8 {
+                    let stored = store.get(&[key]).expect("memory works");
+                    let found = elements.get(&[key]).unwrap_or(stored.as_deref()).map(|value| value[0]);
+                    prop_assert_eq!(found, model.get(&key).copied());
+                }
+                let mut expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
+                prop_assert_eq!(collect(&elements, &store, false), expected.clone());
+                expected.reverse();
+                prop_assert_eq!(collect(&elements, &store, true), expected);
+            }
+            elements.write_to(&mut writes);
+            store.write(&mut writes).expect("memory works");
+            let nothing = Elements::default();
+            let expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
+            prop_assert_eq!(collect(&nothing, &store, false), expected);
+        }
+    }
 }

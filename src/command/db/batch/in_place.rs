@@ -62,8 +62,10 @@ impl InPlace {
 
     /// Keeps only the state of each element before change number `from`.
     pub(in crate::command::db) fn compact(&mut self, trees: Option<ElementTrees<'_>>, from: usize) {
-        let (Some(trees), mut counts) = (trees, BTreeMap::<LogId, usize>::new()) else { return };
+        let Some(trees) = trees else { return };
+
         let steps = self.steps.split_off(from);
+        let mut counts = BTreeMap::<LogId, usize>::new();
         for step in &steps {
             *counts.entry(step.log).or_default() += 1;
         }
@@ -90,10 +92,13 @@ impl InPlace {
         edit: Edit<'_>,
     ) -> Option<Value> {
         let (log, old) = trees.0.change(&self.logs, key, edit);
-        let replaced = old.as_ref().map_or(0, |old| key.len() + old.len());
         let is_first_of_log = !self.logs.contains(&log);
-        self.logs.extend(is_first_of_log.then_some(log));
+        if is_first_of_log {
+            self.logs.push(log);
+        }
         self.steps.push(Step { log, grown: self.grown, is_first_of_log });
+
+        let replaced = old.as_ref().map_or(0, |old| key.len() + old.len());
         let added = match edit {
             Edit::Set(value) => key.len() + value.len(),
             Edit::SetBits { at, .. } => replaced.max(key.len() + at + 1),
@@ -108,10 +113,13 @@ impl InPlace {
     #[inline]
     pub(in crate::command::db) fn undo_to(&mut self, trees: Option<ElementTrees<'_>>, len: usize) {
         while self.steps.len() > len
-            && let Some((step, trees)) = self.steps.pop().zip(trees)
+            && let Some(step) = self.steps.pop()
+            && let Some(trees) = trees
         {
             trees.0.revert_last(step.log);
-            self.logs.truncate(self.logs.len() - usize::from(step.is_first_of_log));
+            if step.is_first_of_log {
+                self.logs.pop();
+            }
             self.grown = step.grown;
         }
     }
@@ -127,10 +135,13 @@ impl InPlace {
     /// Writes to the store, and makes the changes final with that.
     #[inline]
     pub(in crate::command::db) fn commit(&self, store: &dyn Store, writes: &mut WriteBatch) -> Result<Position> {
-        match self.logs.first().and_then(|_| store.in_memory()?.element_trees()) {
-            Some(trees) => trees.0.commit(writes, &self.logs),
-            None => store.write(writes),
+        if !self.logs.is_empty()
+            && let Some(memory) = store.in_memory()
+            && let Some(trees) = memory.element_trees()
+        {
+            return trees.0.commit(writes, &self.logs);
         }
+        store.write(writes)
     }
 
     /// Forgets the changes, which must be written.
@@ -162,10 +173,11 @@ impl Ctx<'_> {
     ) -> Option<Vec<u8>> {
         self.read_tree(from, |tree| {
             if skipped == 0 {
-                return tree
-                    .nearest(if backward { to } else { from }, backward)
-                    .filter(|key| (from..to).contains(&&key[..]));
+                let start = if backward { to } else { from };
+                let nearest = tree.nearest(start, backward)?;
+                return (from..to).contains(&&nearest[..]).then_some(nearest);
             }
+
             let mut ranks = tree.rank(from)..tree.rank(to);
             let skipped = usize::try_from(skipped).ok()?;
             let rank = if backward { ranks.nth_back(skipped) } else { ranks.nth(skipped) };
@@ -175,15 +187,16 @@ impl Ctx<'_> {
 
     /// Prepares the lookups of a few elements of one collection, if they are in memory.
     pub(in crate::command) fn warm_elements(&self, keys: &[impl AsRef<[u8]>]) {
-        if let (Some(trees), [first, _, ..]) = (self.trees, keys) {
-            trees.0.read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));
-        }
+        let Some(trees) = self.trees else { return };
+        let [first, _, ..] = keys else { return };
+        trees.0.read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));
     }
 
     /// Reads a tree, also in a snapshot.
     fn read_tree<R>(&self, key: &[u8], read: impl Fn(&Tree) -> Option<R>) -> Option<R> {
+        let trees = self.store.in_memory()?.element_trees()?;
         let mut found = None;
-        self.store.in_memory()?.element_trees()?.0.read(key, &mut |tree| found = read(tree));
+        trees.0.read(key, &mut |tree| found = read(tree));
         found
     }
 }

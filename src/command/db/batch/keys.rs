@@ -1,48 +1,33 @@
 //! Iterates over the keys of a database for `SCAN` and `KEYS`. It merges the store with the batch.
 
-use super::ctx::records_from;
 use crate::command::Failure;
-use crate::command::db::damaged;
-use crate::command::db::{Context, Ctx, Databases, Plan};
-use crate::command::model::format::{self, Header, POSITION_END};
-use crate::env::Env;
+use crate::command::db::{Ctx, damaged};
+use crate::command::model::format::{self, Header, POSITION_END, Zone};
 use std::ops::ControlFlow;
 
 /// Visits one key: position, user key, header.
 pub type VisitKey<'v> = dyn FnMut(u64, &[u8], &Header) -> ControlFlow<()> + 'v;
 
-impl<E: Env> Databases<E> {
-    /// Visits the keys of a hash slot in database `db`, until `visit` breaks off.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn walk_slot(
-        &self,
-        context: Context,
-        db: usize,
+impl Ctx<'_> {
+    /// Visits the keys of a hash slot, until `visit` breaks off.
+    pub(in crate::command::db) fn walk_slot(
+        &mut self,
         slot: u16,
         visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
-        let mut plan = Plan::new();
-        let mut batch = self.begin(&mut plan, context);
-        batch.begin_command();
-        let slot = u64::from(slot);
-        batch.ctx(db).walk_keys(slot << 32, &mut |position, key, _| {
-            if position >> 32 == slot { visit(key) } else { ControlFlow::Break(()) }
+        self.walk_keys(format::first_position(slot), &mut |position, key, _| {
+            if format::slot_of_position(position) == slot { visit(key) } else { ControlFlow::Break(()) }
         })
     }
-}
 
-impl Ctx<'_> {
     /// Visits the keys from position `from` on, in the order of position and name, until `visit` breaks off.
     ///
     /// # Errors
     /// The store fails; earlier keys were visited.
     pub fn walk_keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
         let now_ms = self.now_ms;
-        self.walk_records(from, None, &mut |position, key, header| match header.expired(now_ms) {
-            true => ControlFlow::Continue(()),
-            false => visit(position, key, header),
+        self.walk_records(from, None, &mut |position, key, header| {
+            if header.expired(now_ms) { ControlFlow::Continue(()) } else { visit(position, key, header) }
         })
     }
 
@@ -51,9 +36,12 @@ impl Ctx<'_> {
         if from >= POSITION_END {
             return Ok(None);
         }
+
         let (low, high) = records_from(self.epoch, from);
-        let last = self.horizon(&low, &high, count)?.and_then(|raw| Some(format::parse_record_key(&raw)?.0));
-        Ok(last.map(|position| position + 1).filter(|end| *end < POSITION_END))
+        let Some(horizon) = self.horizon(&low, &high, count)? else { return Ok(None) };
+        let Some((last, _)) = format::parse_record_key(&horizon) else { return Ok(None) };
+        let end = last + 1;
+        Ok((end < POSITION_END).then_some(end))
     }
 
     /// As [`walk_keys`](Self::walk_keys), for the positions below `end`, and with expired keys.
@@ -66,10 +54,12 @@ impl Ctx<'_> {
         if from >= POSITION_END {
             return Ok(());
         }
+
         let mut show = |raw: &[u8], header: &Header| {
             let (position, key) = format::parse_record_key(raw).ok_or_else(|| damaged("unknown key of a record"))?;
-            Ok::<_, Failure>(visit(position, key, header).is_break())
+            Ok::<_, Failure>(visit(position, key, header))
         };
+
         let (low, high) = records_from(self.epoch, from);
         let high = end.map_or(high, |end| records_from(self.epoch, end).0);
         let mut changed = self.work.records.listed_from(low.clone()).take_while(|(raw, _)| *raw < high).peekable();
@@ -83,22 +73,32 @@ impl Ctx<'_> {
                 (Some(_), None) => false,
             };
 
-            let stop = if changed_first {
+            let flow = if changed_first {
                 let (key, header) = changed.next().expect("peeked");
+                // The change hides the stored record.
                 if stored.key() == Some(&key[..]) {
                     stored.next()?;
                 }
-                header.map_or(Ok(false), |header| show(&key, &header))?
+                let Some(header) = header else { continue };
+                show(&key, &header)?
             } else {
                 let raw = stored.key().expect("compared above");
                 let header = Header::decode(stored.value()?).ok_or_else(|| damaged("unknown kind of record"))?;
-                let stop = show(raw, &header)?;
+                let flow = show(raw, &header)?;
                 stored.next()?;
-                stop
+                flow
             };
-            if stop {
+            if flow.is_break() {
                 return Ok(());
             }
         }
     }
+}
+
+/// Returns the first store key of the records of `epoch` from `position` on, and the exclusive end of all of them.
+fn records_from(epoch: u32, position: u64) -> (Vec<u8>, Vec<u8>) {
+    let mut low = Vec::with_capacity(16);
+    format::put_prefix(&mut low, Zone::Record, epoch);
+    format::put_position(&mut low, position);
+    (low, format::epoch_range(Zone::Record, epoch).1)
 }

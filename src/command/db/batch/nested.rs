@@ -20,6 +20,28 @@ impl Ctx<'_> {
     /// # Errors
     /// The errors of the command, whose changes are undone. After [`Failure::Unlocked`], the running command must return the same failure.
     pub fn call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+        self.admit_call(spec)?;
+
+        let reply_start = out.len();
+        let mark = self.work.mark();
+        let Err(failure) = self.run_called(run, spec, args, out) else { return Ok(()) };
+
+        out.truncate(reply_start);
+        let block_options = std::mem::take(&mut self.work.output.block_options);
+        let keeps_changes = block_options.keeps && matches!(failure, Failure::Empty(_));
+        if !keeps_changes {
+            self.undo_to(mark);
+        }
+
+        // A called command never blocks. It replies that it has found nothing.
+        let Failure::Empty(empty) = failure else { return Err(failure) };
+        empty.reply(out);
+        Ok(())
+    }
+
+    /// Checks that the running command may call another one, and takes the locks of all keys if that needs them.
+    #[inline]
+    fn admit_call(&mut self, spec: &Spec) -> Outcome {
         if spec.flags & WHOLE != 0 && self.slots != (0..SLOTS) {
             return Err(Failure::ALL_SLOTS);
         }
@@ -27,7 +49,10 @@ impl Ctx<'_> {
             self.work.locks.lacked.raise(Scope::Layout);
             return Err(Failure::Unlocked);
         }
-        if spec.has(WHOLE) && self.locks.as_mut().is_some_and(|locks| !locks.reach_all(&mut self.work.locks.lacked)) {
+        if spec.has(WHOLE)
+            && let Some(locks) = &mut self.locks
+            && !locks.reach_all(&mut self.work.locks.lacked)
+        {
             return Err(Failure::Unlocked);
         }
 
@@ -35,12 +60,15 @@ impl Ctx<'_> {
         if self.is_full && spec.has(DENYOOM) && !self.work.changed {
             return Err(Failure::OUT_OF_MEMORY);
         }
+        Ok(())
+    }
 
-        let start = out.len();
-        let mark = self.work.mark();
-        let outer = (self.command, self.reading, self.no_touch);
-        self.command = spec.name;
-        self.reading = spec.has(READONLY);
+    /// Runs a called command under its own name and flags, and then restores those of the caller.
+    #[inline]
+    fn run_called(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+        let outer_command = std::mem::replace(&mut self.command, spec.name);
+        let outer_reading = std::mem::replace(&mut self.reading, spec.has(READONLY));
+        let outer_no_touch = self.no_touch;
         self.is_called = true;
 
         // The arguments of another call may have had the same addresses.
@@ -49,22 +77,12 @@ impl Ctx<'_> {
         let result = self.run(run, spec, args, out);
         self.work.output.reads.note(spec, args);
         self.work.memo = Memo::default();
-        (self.command, self.reading, self.no_touch) = outer;
+
+        self.command = outer_command;
+        self.reading = outer_reading;
+        self.no_touch = outer_no_touch;
         self.is_called = false;
-        result.or_else(|failure| {
-            out.truncate(start);
-            let block_options = std::mem::take(&mut self.work.output.block_options);
-            if !(block_options.keeps && matches!(failure, Failure::Empty(_))) {
-                self.undo_to(mark);
-            }
-            match failure {
-                Failure::Empty(empty) => {
-                    empty.reply(out);
-                    Ok(())
-                }
-                failure => Err(failure),
-            }
-        })
+        result
     }
 
     /// Returns the current position within the running command.
@@ -76,16 +94,19 @@ impl Ctx<'_> {
     pub fn undo_to(&mut self, mark: UndoPoint) {
         let db = self.db;
         let Lasting { expired, missed } = self.work.undo_to(self.trees, mark);
+
         // An expiry time or a swap of databases may be undone too, so judge each key again.
         for at in expired {
             let entry = &self.work.records.entries[at];
             let home = (0..self.db_count()).find(|db| epoch_of(self.state, self.work, *db) == entry.epoch);
-            if let Some(home) = home.filter(|_| entry.header().is_some_and(|header| header.expired(self.now_ms))) {
+            let has_expired = entry.header().is_some_and(|header| header.expired(self.now_ms));
+            if has_expired && let Some(home) = home {
                 let key = entry.key(&self.work.records.keys).to_vec();
                 self.select(home);
                 self.remove_expired(at, &key);
             }
         }
+
         self.work.output.changes.restore(missed);
         self.select(db);
     }

@@ -107,61 +107,45 @@ impl<'a> ObservedCommit<'a> {
     }
 }
 
-#[doc(hidden)]
-impl<E: Env> Databases<E> {
-    /// Sets the observer, unless there is one.
-    pub fn set_observer(&self, observer: Observer<E>) {
-        self.observer.get_or_init(|| observer);
+/// Shows the content to the observer, once no batch runs.
+pub(in crate::command::db) fn show<E: Env>(databases: &Databases<E>, occasion: Occasion) {
+    if databases.observer().is_none() {
+        return;
     }
+    let alone = databases.locks.lock_exclusive();
+    let _term = databases.following.lock_term();
+    show_locked(databases, occasion, alone.access.state());
+}
 
-    #[inline(always)]
-    fn observer(&self) -> Option<Observer<E>> {
-        if E::HAS_PLANTED_BUGS { self.observer.get().copied() } else { None }
-    }
-
-    #[inline(always)]
-    pub fn observe<'a>(&self, event: impl FnOnce() -> Observed<'a>) {
-        if let Some(observer) = self.observer() {
-            observer(self, event());
-        }
-    }
-
-    #[inline(always)]
-    pub(in crate::command::db) fn reached(&self, mark: &'static str) {
-        self.observe(|| Observed::Reached(mark));
-    }
-
-    /// Shows the content to the observer, once no batch runs.
-    pub fn show(&self, occasion: Occasion) {
-        if self.observer().is_some() {
-            let alone = self.lock_exclusive();
-            let _term = self.replication.term.lock();
-            self.show_locked(occasion, alone.access.state());
-        }
-    }
-
-    pub(in crate::command::db) fn show_locked(&self, occasion: Occasion, state: &State) {
+/// As [`show`], for a caller that has the exclusive lock of `state`.
+pub(in crate::command::db) fn show_locked<E: Env>(databases: &Databases<E>, occasion: Occasion, state: &State) {
+    let snapshot = || {
         // The store of a group is empty while its node does not lead.
-        let snapshot = || self.store.get(LAYOUT_KEY)?.map_or(Err(Error::not_leader()), |_| self.snapshot_of(state, 0));
-        self.observe(|| Observed::Shown(occasion, &snapshot));
-    }
-
-    /// Shows commands on libraries of functions as a batch, around their `write`.
-    pub(in crate::command::db) fn observe_aside<T>(
-        &self,
-        commands: &[Vec<&[u8]>],
-        write: impl FnOnce() -> Result<T>,
-    ) -> Result<T> {
-        let Some(observer) = self.observer() else { return write() };
-        observer(self, Observed::Began);
-        for args in commands {
-            observer(self, Observed::Ran(ObservedCommand::aside(args)));
+        if databases.store.get(LAYOUT_KEY)?.is_none() {
+            return Err(Error::not_leader());
         }
-        observer(self, Observed::Committing(ObservedCommit::of(&Plan::new(), 0)));
-        let written = write();
-        observer(self, if written.is_ok() { Observed::Committed { has_written: true } } else { Observed::Refused });
-        written
+        DatabaseSnapshot::take(databases, state, 0)
+    };
+    databases.observe(|| Observed::Shown(occasion, &snapshot));
+}
+
+/// Shows commands on libraries of functions as a batch, around their `write`.
+pub(in crate::command::db) fn observe_aside<E: Env, T>(
+    databases: &Databases<E>,
+    commands: &[Vec<&[u8]>],
+    write: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let Some(observer) = databases.observer() else { return write() };
+    observer(databases, Observed::Began);
+    for args in commands {
+        observer(databases, Observed::Ran(ObservedCommand::aside(args)));
     }
+    observer(databases, Observed::Committing(ObservedCommit::of(&Plan::new(), 0)));
+
+    let written = write();
+    let end = if written.is_ok() { Observed::Committed { has_written: true } } else { Observed::Refused };
+    observer(databases, end);
+    written
 }
 
 impl<E: Env> Batch<'_, E> {

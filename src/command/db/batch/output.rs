@@ -40,11 +40,14 @@ impl BatchOutput {
         self.changes.clear();
         self.replies.clear();
         self.called.clear();
-        (self.tally, self.exchanged) = Default::default();
+        self.tally = Tally::default();
+        self.exchanged = false;
     }
 
     pub(in crate::command::db) fn begin_command(&mut self) {
-        (self.block_options, self.retry_ms, self.line) = Default::default();
+        self.block_options = BlockOptions::default();
+        self.retry_ms = None;
+        self.line = None;
         self.changes.begin_call();
     }
 }

@@ -166,7 +166,11 @@ impl BatchOverlay {
         self.locks.lacked.clear();
         self.locks.planned.rewind();
         self.undo.states.shrink_to(KEPT_STATES_MAX);
-        (self.layout, self.changed, self.ran, self.undo.compacted_in_batch) = Default::default();
+
+        self.undo.compacted_in_batch = 0;
+        self.layout = None;
+        self.changed = false;
+        self.ran = CommandsRun::None;
         if !self.writes.is_empty() {
             self.writes = WriteBatch::default();
         }
@@ -179,8 +183,9 @@ impl BatchOverlay {
         self.output.begin_command();
         self.companions.begin_command();
         self.logged.begin_command();
-        while let Some((_, now)) = self.undo.states.pop() {
-            self.records.recycle(now);
+
+        while let Some((_, saved)) = self.undo.states.pop() {
+            self.records.recycle(saved);
         }
         self.undo.bytes = 0;
         self.undo.compacted_in_command = 0;
@@ -195,7 +200,7 @@ impl BatchOverlay {
     /// Drops the saved states of repeated changes, before a command begins.
     #[inline]
     pub(super) fn compact_batch(&mut self, trees: Option<ElementTrees<'_>>) {
-        if self.in_place.undo_bytes() > 2 * self.undo.compacted_in_batch + COMPACTED_BYTES_MIN {
+        if has_doubled(self.in_place.undo_bytes(), self.undo.compacted_in_batch) {
             self.in_place.compact(trees, 0);
             self.undo.compacted_in_batch = self.in_place.undo_bytes();
         }
@@ -203,21 +208,25 @@ impl BatchOverlay {
 
     /// Drops the saved states of repeated changes by the running command. Only marks at its start stay valid.
     pub(super) fn compact_command(&mut self, trees: Option<ElementTrees<'_>>) {
-        let bytes = |work: &Self| {
-            work.undo.bytes + work.elements.undo_bytes() + work.in_place.undo_bytes() + work.output.changes.bytes()
-        };
-        if bytes(self) <= 2 * self.undo.compacted_in_command + COMPACTED_BYTES_MIN {
+        if !has_doubled(self.undo_bytes(), self.undo.compacted_in_command) {
             return;
         }
 
+        // The first saved state of an entry is that before the command.
         let mut seen = Set::default();
         self.undo.states.retain(|(at, _)| seen.insert(*at));
         self.undo.bytes = self.undo.states.iter().map(|(_, state)| state.bytes()).sum();
+
         self.elements.compact(0);
         self.companions.compact();
         self.in_place.compact(trees, self.undo.command_start.in_place);
         self.output.changes.compact(self.undo.command_start.changes);
-        self.undo.compacted_in_command = bytes(self);
+        self.undo.compacted_in_command = self.undo_bytes();
+    }
+
+    /// Returns the memory for an undo, or more.
+    fn undo_bytes(&self) -> usize {
+        self.undo.bytes + self.elements.undo_bytes() + self.in_place.undo_bytes() + self.output.changes.bytes()
     }
 
     /// Drops the saved values of elements that have changed repeatedly since the latest mark. All marks stay valid.
@@ -225,8 +234,8 @@ impl BatchOverlay {
     pub(super) fn compact_call(&mut self, trees: Option<ElementTrees<'_>>) {
         let saved = self.saved_bytes();
         let steps = self.elements.mark() + self.in_place.len();
-        if saved <= 2 * self.undo.saved_in_call.get() + COMPACTED_BYTES_MIN || saved < steps * COMPACTED_VALUE_BYTES_MIN
-        {
+        let are_values_small = saved < steps * COMPACTED_VALUE_BYTES_MIN;
+        if !has_doubled(saved, self.undo.saved_in_call.get()) || are_values_small {
             return;
         }
 
@@ -266,6 +275,7 @@ impl BatchOverlay {
         self.companions.undo_to(mark.companions);
         self.logged.undo_to(mark.logged);
         self.layout = mark.layout;
+
         while self.undo.states.len() > mark.undo
             && let Some((at, now)) = self.undo.states.pop()
         {
@@ -286,4 +296,10 @@ impl BatchOverlay {
         self.undo.states.push((at as u32, old));
         self.changed = true;
     }
+}
+
+/// Returns whether the memory for an undo has grown enough since the last compaction to be worth another one.
+#[inline]
+fn has_doubled(bytes: usize, compacted_bytes: usize) -> bool {
+    bytes > 2 * compacted_bytes + COMPACTED_BYTES_MIN
 }

@@ -3,9 +3,8 @@
 //! Reads of scripts count as well. The list is complete before the batch releases its locks. If the caller records it by then, no change is
 //! missed.
 
-use crate::command::db::batch::Batch;
-use crate::command::db::{Plan, Spec};
-use crate::command::registry::{REACHES, READONLY};
+use crate::command::db::{Batch, Plan};
+use crate::command::registry::{REACHES, READONLY, Spec};
 use crate::env::Env;
 
 /// Collects keys on request; see the module.

@@ -2,8 +2,8 @@
 //!
 //! A blocking command runs like any other. If it finds nothing, its client joins the queues of its keys before the locks are released, as a
 //! [`BlockedClient`] with the command. A batch that changes one of the keys runs the commands of its waiters, first come, first served, right
-//! after the command that made the change, until each [line](super::waiters) finds nothing. The client gets the reply once the batch is in the store. If the store refuses the batch, the
-//! client gets that error.
+//! after the command that made the change, until each [line](super::waiters) finds nothing. The client gets the reply once the batch is in
+//! the store. If the store refuses the batch, the client gets that error.
 //!
 //! A waiter may be in queues under several locks. Its own lock ensures that only one batch serves it. That lock is taken after the key
 //! locks, one at a time, while the command runs.
@@ -93,6 +93,7 @@ pub struct BlockedClient<E: Env> {
     retry_ms: Option<u64>,
     rights: Option<Arc<dyn Rights>>,
     deliver: ReplyCallback,
+    /// False once the client was served or has left.
     waits: Mutex<E, bool>,
     is_outdated: AtomicBool,
 }
@@ -107,7 +108,8 @@ impl<E: Env> BlockedClient<E> {
     /// Lists the keys of a read that was served, if its batch has changed one of them afterwards.
     #[doc(hidden)]
     pub fn outdated_keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.keys.iter().filter(|_| self.is_outdated.load(Ordering::Relaxed)).map(|at| &self.args[*at][..])
+        let keys: &[usize] = if self.is_outdated.load(Ordering::Relaxed) { &self.keys } else { &[] };
+        keys.iter().map(|at| &self.args[*at][..])
     }
 
     /// Returns the hashes of the further keys that are locked to serve this client.
@@ -117,8 +119,9 @@ impl<E: Env> BlockedClient<E> {
 
     /// Returns false if the client has lost the right to its request, or was killed. The layer above then ends the wait.
     fn is_permitted(&self) -> bool {
-        let args = || self.args.iter().map(Vec::as_slice).collect::<Vec<_>>();
-        self.rights.as_ref().is_none_or(|rights| rights.permits(self.spec, &args()))
+        let Some(rights) = &self.rights else { return true };
+        let args: Vec<&[u8]> = self.args.iter().map(Vec::as_slice).collect();
+        rights.permits(self.spec, &args)
     }
 
     /// Returns the request as if `key` were its only key.
@@ -141,32 +144,34 @@ impl<E: Env> BlockedClient<E> {
         if let Some(count) = self.spec.keys.count_at() {
             args[count] = b"1";
         }
-        let at = self.keys.iter().position(|&at| self.args[at] == key).unwrap_or_default();
-        args.push(&self.args[self.keys[at]]);
+        let own = self.keys.iter().copied().find(|&at| self.args[at] == key).unwrap_or(first);
+        args.push(&self.args[own]);
         args.extend(all.skip(last + 1));
         args
     }
-}
 
-impl<E: Env> Databases<E> {
-    /// Returns the number of keys in this process that clients are blocked on, and of those whose removal would end a wait.
-    #[doc(hidden)]
-    pub fn awaited_keys(&self) -> [u64; 2] {
-        self.common.awaited_keys.each_ref().map(|count| count.load(Ordering::Relaxed))
-    }
-
-    /// Removes a waiter from its queues. Returns false if it has been served: its reply has arrived, or will soon.
-    pub fn leave(&self, waiter: &Arc<BlockedClient<E>>) -> bool {
-        let mut waits = waiter.waits.lock();
+    /// Ends the wait, and leaves the queues of the keys. Returns false if the client has been served.
+    pub(in crate::command::db) fn leave(self: &Arc<Self>, databases: &Databases<E>) -> bool {
+        // From here on no batch serves the client, although it is still in the queues.
+        let mut waits = self.waits.lock();
         let waited = std::mem::take(&mut *waits);
-        self.observe(|| Observed::Left { waiter: Arc::as_ptr(waiter).addr() });
-        planted!(self, "cmd_leaver_served" => *waits = true);
+        databases.observe(|| Observed::Left { waiter: Arc::as_ptr(self).addr() });
+        planted!(databases, "cmd_leaver_served" => *waits = true);
         drop(waits);
-        for &at in &waiter.keys {
-            self.change_watchers(waiter.db, &waiter.args[at], &mut |key| key.waiters.remove(waiter));
+
+        for &at in &self.keys {
+            databases.locks.watchers().change_waiters(self.db, &self.args[at], &mut |waiters| waiters.remove(self));
         }
         waited
     }
+}
+
+/// A client that a batch has served. It gets its reply at the commit.
+pub(in crate::command::db) struct ServedClient<E: Env> {
+    waiter: Arc<BlockedClient<E>>,
+    reply: Vec<u8>,
+    /// The number of changes in the batch when the reply was made.
+    changes_seen: usize,
 }
 
 /// The next client of each line, by its number.
@@ -199,9 +204,12 @@ impl<E: Env> Batch<'_, E> {
         empty: EmptyReply,
         rights: Option<Arc<dyn Rights>>,
     ) -> Arc<BlockedClient<E>> {
+        let watchers = self.databases.locks.watchers();
         let mut keys = Vec::new();
-        let mut targets = Vec::new();
         request.spec.key_positions(request.args, &mut |at| keys.push(at));
+
+        // A client that waits only for its first key writes to the others.
+        let mut targets = Vec::new();
         if empty.first_key {
             targets = keys.drain(1..).map(|at| key_hash(request.args[at])).collect();
         }
@@ -212,7 +220,7 @@ impl<E: Env> Batch<'_, E> {
             args[at] = arg;
         }
 
-        let number = self.databases.watchers.next_arrival();
+        let number = watchers.next_arrival();
         planted!(self.databases, "cmd_waiter_jumps_queue" => let number = u64::MAX - 1 - number);
         let line = self.line.take().unwrap_or(WaitingLine::Alone(number));
         let waiter = Arc::new(BlockedClient {
@@ -239,29 +247,34 @@ impl<E: Env> Batch<'_, E> {
         });
         for (number, &at) in waiter.keys.iter().enumerate() {
             planted!(self.databases, "cmd_waiter_lost" => if number > 0 { break });
-            self.databases.change_watchers(waiter.db, &waiter.args[at], &mut |key| key.waiters.add(&waiter));
+            watchers.change_waiters(waiter.db, &waiter.args[at], &mut |waiters| waiters.add(&waiter));
         }
         waiter
     }
 
     /// Serves the clients blocked on keys that changed from change number `from` on.
     pub fn serve(&mut self, from: usize) {
-        if self.databases.watchers.is_empty() {
+        if self.databases.locks.watchers().is_empty() {
             return;
         }
+
         let mut at = from;
         let mut served_at = ServedAt::new();
         planted!(self.databases, "cmd_served_wake_nobody" => {
-            (from..self.changes()).for_each(|at| _ = self.serve_change(at, &mut served_at));
+            for at in from..self.changes() {
+                self.serve_change(at, &mut served_at);
+            }
             at = self.changes();
         });
+        // A served client adds changes of its own, which may serve further clients.
         while self.serve_change(at, &mut served_at) {
             at += 1;
         }
 
+        // A flush or a swap may change any key, and no single change reports that.
         if self.plan.work.layout.is_some() {
             for db in 0..self.ctx(0).db_count() {
-                for key in self.databases.watchers.awaited(db) {
+                for key in self.databases.locks.watchers().awaited(db) {
                     self.serve_key(db, &key, self.heads(db, &key));
                 }
             }
@@ -294,7 +307,7 @@ impl<E: Env> Batch<'_, E> {
     /// Returns the first client of each line at a key.
     fn heads(&self, db: usize, key: &[u8]) -> Heads<E> {
         let mut heads = Heads::new();
-        self.databases.watchers.visit_waiters(self.databases.lock_of(key), db, key, &mut |waiters| {
+        self.databases.locks.watchers().visit_waiters(db, key, &mut |waiters| {
             heads.extend(waiters.heads().map(|head| (head.place.number, head.clone())));
         });
         heads
@@ -308,11 +321,13 @@ impl<E: Env> Batch<'_, E> {
                 continue;
             }
 
-            self.databases.change_watchers(db, key, &mut |known| {
+            self.databases.locks.watchers().change_waiters(db, key, &mut |waiters| {
                 if attempt == Attempt::Over {
-                    known.waiters.remove(&waiter);
+                    waiters.remove(&waiter);
                 }
-                heads.extend(known.waiters.next_in_line(waiter.place).map(|next| (next.place.number, next.clone())));
+                if let Some(next) = waiters.next_in_line(waiter.place) {
+                    heads.insert(next.place.number, next.clone());
+                }
             });
         }
     }
@@ -353,23 +368,27 @@ impl<E: Env> Batch<'_, E> {
             Observed::Ran(ObservedCommand { waiter: id, ..self.ran(db, &args, out.bytes(), out.protocol) })
         });
         drop(waits);
+
         self.databases.reached("cmd.waiter_served");
-        self.served.push((waiter.clone(), out.bytes().to_vec(), self.changes()));
+        let served = ServedClient { waiter: waiter.clone(), reply: out.bytes().to_vec(), changes_seen: self.changes() };
+        self.served.push(served);
         Attempt::Over
     }
 
     /// Sends the replies of the served clients, or the refusal of the store.
     pub(in crate::command::db) fn deliver(&mut self, refusal: Option<&str>) {
-        for (waiter, reply, seen) in self.served.drain(..) {
+        for ServedClient { waiter, reply, changes_seen } in self.served.drain(..) {
             let has_read = |key: &[u8]| waiter.keys.iter().any(|at| waiter.args[*at] == key);
-            let mut later = (seen..).map_while(|at| self.plan.work.output.changes.get(at));
+            let mut later = (changes_seen..).map_while(|at| self.plan.work.output.changes.get(at));
             let is_outdated = waiter.spec.has(READONLY)
                 && (self.plan.exchanged() || later.any(|change| change.modifies && has_read(change.key)));
             waiter.is_outdated.store(is_outdated, Ordering::Relaxed);
-            (waiter.deliver)(match refusal {
+
+            let result = match refusal {
                 None => Ok(reply),
                 Some(text) => Err(text.to_owned()),
-            });
+            };
+            (waiter.deliver)(result);
         }
     }
 }

@@ -22,6 +22,7 @@
 //! Source: the lock manager of Calvin (Thomson et al. 2012, 3.2).
 
 use crate::base::prefetch::prefetch;
+use crate::command::model::format::key_hash;
 use crate::command::model::slot::SLOTS;
 use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
@@ -41,6 +42,7 @@ const LINES_MAX: usize = 8192;
 const LINES_MIN: usize = 256;
 /// The lower bits of a word count the readers of its lock. A writer sets all of them.
 const WRITER: u64 = 0x7fff;
+/// Marks a word that has one of its locks in the map.
 const CROWDED: u64 = 0x8000;
 /// The upper bits of a word name the lock of its holders.
 const LOCK_SHIFT: u32 = 16;
@@ -51,6 +53,12 @@ const PATIENCE: Duration = Duration::from_millis(100);
 #[inline]
 pub(in crate::command::db) fn lock_of(key_hash: u64) -> LockId {
     (key_hash >> LOCK_SHIFT).max(WHOLE + 1)
+}
+
+/// Returns the lock of a key.
+#[inline]
+pub(in crate::command::db) fn lock_of_key(key: &[u8]) -> LockId {
+    lock_of(key_hash(key))
 }
 
 /// A lock and its mode. Claims sort by lock, the exclusive one first.
@@ -89,7 +97,8 @@ impl Claim {
         if word & WRITER == 0 {
             return Some(self.lock() << LOCK_SHIFT | word & CROWDED | self.weight());
         }
-        (holds(word, self.lock()) && self.fits(word & WRITER)).then(|| word + self.weight())
+        let may_join = holds(word, self.lock()) && self.fits(word & WRITER);
+        if may_join { Some(word + self.weight()) } else { None }
     }
 
     /// Returns whether a word has holders of the same lock that exclude this claim.
@@ -146,6 +155,14 @@ impl<E: Env> Queue<E> {
         let is_woken = |request: &Request<E>| request.missing == 0 && matches!(request.waiter, Waiter::Task(_));
         self.requests.iter().find(|(_, request)| is_woken(request)).map(|(id, _)| *id)
     }
+
+    /// Removes a request from the queue of one lock. Returns false if it does not wait there.
+    fn stop_waiting(&mut self, id: RequestId, claim: Claim) -> bool {
+        let Some(mapped) = self.by_lock.get_mut(&claim.lock()) else { return false };
+        let Ok(at) = mapped.waiting.binary_search(&(id, claim)) else { return false };
+        mapped.waiting.remove(at);
+        true
+    }
 }
 
 /// See the module. A list of claims names each lock once.
@@ -157,12 +174,10 @@ pub(in crate::command::db) struct LockTable<E: Env> {
 impl<E: Env> LockTable<E> {
     /// Creates the locks for the keys of so many hash slots.
     pub(in crate::command::db) fn new(slots: usize) -> LockTable<E> {
+        let line_count = (LINES_MAX * slots / usize::from(SLOTS)).max(LINES_MIN);
         let line = |_| const { Line([const { AtomicU64::new(0) }; WORDS_PER_LINE]) };
         let queue = Queue { requests: BTreeMap::new(), by_lock: BTreeMap::new(), last: RequestId::default() };
-        LockTable {
-            lines: (0..(LINES_MAX * slots / usize::from(SLOTS)).max(LINES_MIN)).map(line).collect(),
-            queue: Mutex::<E, _>::new(queue),
-        }
+        LockTable { lines: (0..line_count).map(line).collect(), queue: Mutex::<E, _>::new(queue) }
     }
 
     /// Returns the number of a lock's word. It grows with the name, so the locks of a word are neighbours in the map.
@@ -171,8 +186,11 @@ impl<E: Env> LockTable<E> {
         if lock == WHOLE {
             return 0;
         }
+
+        // Scale the upper 32 bits of the name to the words after the first line.
         let count = ((self.lines.len() - 1) * WORDS_PER_LINE) as u64;
-        WORDS_PER_LINE + (((lock >> 16) * count) >> 32) as usize
+        let upper_bits = lock >> 16;
+        WORDS_PER_LINE + ((upper_bits * count) >> 32) as usize
     }
 
     #[inline]
@@ -198,8 +216,13 @@ impl<E: Env> LockTable<E> {
         if claim.is_excluded_by(word) {
             return false;
         }
-        let admits = |mapped: &MappedLock| mapped.waiting.is_empty() && claim.fits(mapped.holders);
-        word & CROWDED == 0 || self.queue.lock().by_lock.get(&claim.lock()).is_none_or(admits)
+        if word & CROWDED == 0 {
+            return true;
+        }
+
+        let queue = self.queue.lock();
+        let Some(mapped) = queue.by_lock.get(&claim.lock()) else { return true };
+        mapped.waiting.is_empty() && claim.fits(mapped.holders)
     }
 
     /// Takes all locks or none, without waiting.
@@ -208,11 +231,17 @@ impl<E: Env> LockTable<E> {
         let mut queue = None;
         for (taken, &claim) in claims.iter().enumerate() {
             let Err(word) = self.take_in_word(claim) else { continue };
-            if claim.is_excluded_by(word) || !self.take_in_map(queue.get_or_insert_with(|| self.queue.lock()), claim) {
-                drop(queue);
-                self.release(&claims[..taken]);
-                return false;
+            if !claim.is_excluded_by(word) {
+                let queue = queue.get_or_insert_with(|| self.queue.lock());
+                if self.take_in_map(queue, claim) {
+                    continue;
+                }
             }
+
+            // The release may need the mutex itself.
+            drop(queue);
+            self.release(&claims[..taken]);
+            return false;
         }
         true
     }
@@ -244,6 +273,7 @@ impl<E: Env> LockTable<E> {
             match self.update(claim.lock(), |word| claim.added_to(word)) {
                 Ok(_) => return true,
                 Err(word) if holds(word, claim.lock()) => return false,
+                // Another lock has the word, so the holders go into the map.
                 Err(_) => {}
             }
         }
@@ -257,7 +287,8 @@ impl<E: Env> LockTable<E> {
 
     /// Makes the caller's shared lock exclusive, if it has no other reader.
     pub(super) fn try_upgrade(&self, lock: LockId) -> bool {
-        match self.update(lock, |word| (holds(word, lock) && word & WRITER == 1).then_some(word | WRITER)) {
+        let has_one_reader = |word| holds(word, lock) && word & WRITER == 1;
+        match self.update(lock, |word| has_one_reader(word).then_some(word | WRITER)) {
             Ok(_) => return true,
             Err(word) if holds(word, lock) => return false,
             Err(_) => {}
@@ -294,6 +325,7 @@ impl<E: Env> LockTable<E> {
     #[cold]
     fn leave_map(&self, queue: &mut Queue<E>, claim: Claim) {
         let mapped = queue.by_lock.get_mut(&claim.lock()).expect("a holder is in the word or in the map");
+        debug_assert!(mapped.holders >= claim.weight(), "the holders of a lock are all in its word, or all in the map");
         mapped.holders -= claim.weight();
         self.grant(queue, claim.lock());
     }
@@ -303,23 +335,28 @@ impl<E: Env> LockTable<E> {
         let granted = Arc::<Condvar<E>>::default();
         let mut queue = self.queue.lock();
         let id = self.push(&mut queue, claims.to_vec(), Waiter::Thread(granted.clone()));
+
         let mut woken = None;
         while queue.requests[&id].missing > 0 {
-            if !granted.wait_for(&mut queue, PATIENCE) {
+            let has_timed_out = granted.wait_for(&mut queue, PATIENCE);
+            if !has_timed_out {
                 continue;
             }
+
+            // A task that has not run for a whole period may be waiting for this very thread.
             if woken.is_some_and(|task| queue.requests.contains_key(&task)) {
                 while let Some(task) = queue.woken_task() {
                     self.remove(&mut queue, task);
                 }
             }
-
             woken = queue.woken_task();
+
             if !MutexGuard::<E, _>::unlocked(&mut queue, &mut *keeps_waiting) {
                 self.remove(&mut queue, id);
                 return false;
             }
         }
+
         queue.requests.remove(&id);
         true
     }
@@ -345,6 +382,7 @@ impl<E: Env> LockTable<E> {
         let mut queue = self.queue.lock();
         if queue.requests.get(&id)?.missing > 0 {
             self.remove(&mut queue, id);
+            return None;
         }
         queue.requests.remove(&id).map(|request| request.claims)
     }
@@ -358,6 +396,7 @@ impl<E: Env> LockTable<E> {
     fn push(&self, queue: &mut Queue<E>, claims: Vec<Claim>, waiter: Waiter<E>) -> RequestId {
         queue.last.0 += 1;
         let id = queue.last;
+
         let mut missing = 0;
         for &claim in &claims {
             if self.take_in_word(claim).is_ok() {
@@ -367,19 +406,22 @@ impl<E: Env> LockTable<E> {
             if mapped.waiting.is_empty() && self.add_holder(mapped, claim) {
                 self.grant(queue, claim.lock());
             } else {
+                debug_assert!(mapped.waiting.back().is_none_or(|(last, _)| *last <= id), "all queues have one order");
                 mapped.waiting.push_back((id, claim));
                 missing += 1;
             }
         }
+
         queue.requests.insert(id, Request { claims, missing, waiter });
         id
     }
 
+    /// Ends a request: it leaves the queues in which it waits, and releases the locks that it has got.
     fn remove(&self, queue: &mut Queue<E>, id: RequestId) {
-        for claim in queue.requests.remove(&id).map(|request| request.claims).unwrap_or_default() {
-            let waiting = queue.by_lock.get_mut(&claim.lock()).map(|mapped| &mut mapped.waiting);
-            let waited = waiting.and_then(|waiting| waiting.remove(waiting.binary_search(&(id, claim)).ok()?));
-            if waited.is_some() || self.leave_word(claim).is_ok() {
+        let Some(request) = queue.requests.remove(&id) else { return };
+        for claim in request.claims {
+            let has_left = queue.stop_waiting(id, claim) || self.leave_word(claim).is_ok();
+            if has_left {
                 self.grant(queue, claim.lock());
             } else {
                 self.leave_map(queue, claim);
@@ -396,10 +438,13 @@ impl<E: Env> LockTable<E> {
                 return;
             }
             mapped.waiting.pop_front();
+
             let request = queue.requests.get_mut(&id).expect("a request leaves all its queues");
             request.missing -= 1;
+            if request.missing > 0 {
+                continue;
+            }
             match &request.waiter {
-                _ if request.missing > 0 => {}
                 Waiter::Thread(granted) => granted.notify_one(),
                 Waiter::Task(waker) => waker.wake_by_ref(),
             }
@@ -411,7 +456,9 @@ impl<E: Env> LockTable<E> {
 
         queue.by_lock.remove(&lock);
         let neighbours = [queue.by_lock.range(..lock).next_back(), queue.by_lock.range(lock..).next()];
-        if neighbours.into_iter().flatten().all(|(other, _)| self.word_number(*other) != self.word_number(lock)) {
+        let shares_word = |other: LockId| self.word_number(other) == self.word_number(lock);
+        let is_crowded = neighbours.into_iter().flatten().any(|(other, _)| shares_word(*other));
+        if !is_crowded {
             self.word(lock).fetch_and(!CROWDED, Ordering::AcqRel);
         }
     }
@@ -434,13 +481,15 @@ mod tests {
         fn a_request_waits_exactly_for_earlier_ones_that_exclude_it(
             steps in prop::collection::vec((prop::collection::btree_map(0..5_u64, any::<bool>(), 1..4), 0..12_usize), 1..40),
         ) {
-            let (table, mut open) = (LockTable::<StdEnv>::new(1), Vec::<(Option<RequestId>, Vec<Claim>)>::new());
+            let table = LockTable::<StdEnv>::new(1);
+            let mut open = Vec::<(Option<RequestId>, Vec<Claim>)>::new();
             let end = |(id, claims): (Option<RequestId>, Vec<Claim>)| {
                 table.release(&id.map_or(claims, |id| table.pick_up(id).unwrap_or_default()));
             };
             for (modes, ending) in steps {
                 let claims: Vec<_> = modes.into_iter().map(|(lock, is_shared)| Claim::new(lock, is_shared)).collect();
-                open.push(((!table.try_acquire(&claims)).then(|| table.enqueue(claims.clone(), Waker::noop())), claims));
+                let id = if table.try_acquire(&claims) { None } else { Some(table.enqueue(claims.clone(), Waker::noop())) };
+                open.push((id, claims));
                 if ending < open.len() {
                     end(open.remove(ending));
                 }
@@ -449,7 +498,9 @@ mod tests {
                     prop_assert_eq!(waits, open[..at].iter().any(|(_, earlier)| conflict(earlier, claims)));
                 }
             }
-            open.into_iter().for_each(end);
+            for request in open {
+                end(request);
+            }
             prop_assert!((0..5).all(|lock| table.word(lock).load(Ordering::Relaxed) & (CROWDED | WRITER) == 0));
             prop_assert!(table.queue.lock().by_lock.is_empty());
         }

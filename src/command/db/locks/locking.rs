@@ -1,10 +1,10 @@
-//! [`KeyLocks`]: the locks of a batch, from its [`Plan`] to its commit.
+//! [`LockManager`]: gives each batch its [`KeyLocks`], which it holds from its [`Plan`] to its commit.
 //!
-//! A thread waits for them in [`Databases::begin`], and a task with a [`Ticket`]. Both stand in the one queue of the
+//! A thread waits for them in [`LockManager::lock`], and a task with a [`Ticket`]. Both stand in the one queue of the
 //! [table](super::lock_table). A running command may need more: a key that it did not name, all keys, or a shared lock for itself. It tries
 //! to get them ([`Reach`]). If that fails, it is undone, and queues again with a [wider](Plan::widen) plan.
 //!
-//! A pipeline waits only for the locks of its first request, and then [adds](Databases::try_extend) the following ones while their keys are
+//! A pipeline waits only for the locks of its first request, and then [adds](KeyLocks::try_extend) the following ones while their keys are
 //! free. So it holds no key of an earlier or later request while it waits.
 //!
 //! **Invariants**
@@ -15,12 +15,14 @@
 //! - With the exclusive lock of a key, a batch holds those that it needs to serve the clients blocked on that key.
 //! - Only the holder of all keys locks the layout exclusively, so it waits for no batch there.
 
-use super::lock_table::{Claim, LockId, LockTable, RequestId, WHOLE, lock_of};
-use super::releases::Listener;
-use crate::command::db::{Batch, Databases, Plan, State, only_reads};
+use super::lock_table::{Claim, LockId, LockTable, RequestId, WHOLE, lock_of, lock_of_key};
+use super::releases::{Listener, Releases};
+use super::watchers::KeyWatchers;
+use crate::command::db::{Batch, Plan, State, only_reads};
 use crate::command::model::format::key_hash;
 use crate::command::registry::{EXCLUSIVE, REACHES, Spec};
-use crate::env::Env;
+use crate::command::store::Store;
+use crate::env::{Env, RwLock};
 use crate::planted;
 use lock_api::{RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeSet;
@@ -82,9 +84,12 @@ impl LockSet {
     /// Lists the claims in order.
     #[inline]
     fn claims<E: Env>(&self, table: &LockTable<E>) -> Claims {
+        if self.scope >= Scope::All {
+            return Claims::Listed(vec![Claim::exclusive(WHOLE)]);
+        }
+
         let one_key = |hash, is_shared| Claims::OneKey([Claim::new(WHOLE, true), Claim::new(lock_of(hash), is_shared)]);
         match (&self.written[..], &self.read[..]) {
-            _ if self.scope >= Scope::All => Claims::Listed(vec![Claim::exclusive(WHOLE)]),
             (&[hash], []) => one_key(hash, false),
             ([], &[hash]) => one_key(hash, self.scope == Scope::SharedReads),
             _ => Claims::Listed(self.sorted_claims(table)),
@@ -96,9 +101,12 @@ impl LockSet {
         claims.push(Claim::new(WHOLE, true));
         claims.extend(self.written.iter().map(|hash| Claim::exclusive(lock_of(*hash))));
         claims.extend(self.read.iter().map(|hash| Claim::new(lock_of(*hash), self.scope == Scope::SharedReads)));
+
         for claim in &claims {
             table.prefetch(claim.lock());
         }
+
+        // The exclusive claim of a lock sorts first, so it is the one that stays.
         claims.sort_unstable();
         claims.dedup_by_key(|claim| claim.lock());
         claims
@@ -160,9 +168,40 @@ pub struct KeyLocks<'d, E: Env> {
     pub(in crate::command::db) keys: HeldKeys<'d, E>,
 }
 
+impl<E: Env> KeyLocks<'_, E> {
+    /// Tries to add the locks of a further request to those of `plan`, before their batch begins.
+    pub(in crate::command::db) fn try_extend(&mut self, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
+        if spec.has(EXCLUSIVE) && plan.locks.scope < Scope::Layout {
+            return false;
+        }
+
+        if spec.has(REACHES) && plan.locks.scope == Scope::SharedReads {
+            // A script may write every key that its batch holds.
+            if !self.keys.upgrade(&mut LockSet::default()) {
+                return false;
+            }
+            plan.locks.raise(Scope::Keys);
+        }
+
+        let mut hashes = Vec::new();
+        spec.key_positions(args, &mut |at| hashes.push(key_hash(args[at])));
+        let is_shared = plan.locks.scope == Scope::SharedReads && only_reads(spec);
+        if !is_shared {
+            return self.keys.try_add_keys(&mut hashes, 0);
+        }
+
+        for hash in hashes {
+            if !self.keys.try_share(lock_of(hash)) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
 /// Holds locks of the table until it is dropped.
 pub(in crate::command::db) struct HeldKeys<'d, E: Env> {
-    databases: &'d Databases<E>,
+    manager: &'d LockManager<E>,
     /// The planned locks.
     claims: Claims,
     /// The exclusive locks that were added since.
@@ -177,14 +216,18 @@ impl<E: Env> Drop for HeldKeys<'_, E> {
         if !self.reached.is_empty() {
             self.claims.list_mut().extend(self.reached.iter().copied().map(Claim::exclusive));
         }
-        self.databases.releases.note(&self.claims);
-        self.databases.locks.release(&self.claims);
+
+        // List the locks first, so that a script that gets one of them finds it listed.
+        self.manager.releases.note(&self.claims);
+        self.manager.table.release(&self.claims);
     }
 }
 
 impl<'d, E: Env> HeldKeys<'d, E> {
-    fn new(databases: &'d Databases<E>, claims: Claims) -> Self {
-        HeldKeys { databases, claims, reached: BTreeSet::new(), listener: None }
+    fn new(manager: &'d LockManager<E>, claims: Claims) -> Self {
+        debug_assert_eq!(claims[0].lock(), WHOLE, "each batch claims the lock of all keys first");
+        debug_assert!(claims.is_sorted(), "claims are found by binary search");
+        HeldKeys { manager, claims, reached: BTreeSet::new(), listener: None }
     }
 
     fn has_all(&self) -> bool {
@@ -196,9 +239,12 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     }
 
     fn covers(&self, wanted: Claim) -> bool {
-        self.has_all()
-            || self.find(wanted.lock()).is_some_and(|at| self.claims[at] <= wanted)
-            || self.reached.contains(&wanted.lock())
+        if self.has_all() {
+            return true;
+        }
+        // An exclusive claim sorts before the shared one of its lock, and includes it.
+        let is_claimed = self.find(wanted.lock()).is_some_and(|at| self.claims[at] <= wanted);
+        is_claimed || self.reached.contains(&wanted.lock())
     }
 
     /// Returns a number that concurrent batches seldom share.
@@ -206,14 +252,21 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         self.claims[self.claims.len() - 1].lock() as u32
     }
 
-    /// Tries to take one lock exclusively.
+    /// Tries to take one lock exclusively. It also fails if another batch has used the lock since this one read the clock.
     fn try_add(&mut self, lock: LockId) -> bool {
-        let table = &self.databases.locks;
-        match self.find(lock) {
-            Some(at) if table.try_upgrade(lock) => self.claims.list_mut()[at] = Claim::exclusive(lock),
-            None if table.try_acquire(&[Claim::exclusive(lock)]) => _ = self.reached.insert(lock),
-            _ => return false,
+        let table = &self.manager.table;
+        if let Some(at) = self.find(lock) {
+            if !table.try_upgrade(lock) {
+                return false;
+            }
+            self.claims.list_mut()[at] = Claim::exclusive(lock);
+        } else {
+            if !table.try_acquire(&[Claim::exclusive(lock)]) {
+                return false;
+            }
+            self.reached.insert(lock);
         }
+
         self.listener.as_mut().is_none_or(|listener| listener.is_unused(lock))
     }
 
@@ -224,7 +277,7 @@ impl<'d, E: Env> HeldKeys<'d, E> {
             return true;
         }
 
-        let is_taken = self.databases.locks.try_acquire(&[claim]);
+        let is_taken = self.manager.table.try_acquire(&[claim]);
         if is_taken {
             let at = self.claims.partition_point(|other| *other < claim);
             self.claims.list_mut().insert(at, claim);
@@ -235,7 +288,8 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     /// Tries to lock the keys with the `hashes` from index `from` on. It appends the keys that their blocked clients write.
     fn try_add_keys(&mut self, hashes: &mut Vec<u64>, mut from: usize) -> bool {
         let mut added = Vec::new();
-        while let Some(lock) = hashes.get(from).map(|hash| lock_of(*hash)) {
+        while let Some(&hash) = hashes.get(from) {
+            let lock = lock_of(hash);
             from += 1;
             if self.covers(Claim::exclusive(lock)) {
                 continue;
@@ -244,11 +298,11 @@ impl<'d, E: Env> HeldKeys<'d, E> {
             if !self.try_add(lock) {
                 // The batch could not serve the clients that are blocked on these keys.
                 added.retain(|claim: &Claim| self.reached.remove(&claim.lock()));
-                self.databases.locks.release(&added);
+                self.manager.table.release(&added);
                 return false;
             }
 
-            self.databases.watchers.put_targets(lock, hashes);
+            self.manager.watchers.put_targets(lock, hashes);
             if from < hashes.len() {
                 added.push(Claim::exclusive(lock));
             }
@@ -259,11 +313,12 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     /// Tries to lock the keys that the clients blocked on its own keys write, and appends them to `hashes`.
     #[inline]
     fn try_add_targets(&mut self, hashes: &mut Vec<u64>) -> bool {
-        let watchers = &self.databases.watchers;
+        let watchers = &self.manager.watchers;
         let from = hashes.len();
         if watchers.is_empty() {
             return true;
         }
+
         for claim in self.claims.iter().filter(|claim| !claim.is_shared()) {
             watchers.put_targets(claim.lock(), hashes);
         }
@@ -295,20 +350,26 @@ impl<E: Env> Reach for HeldKeys<'_, E> {
     }
 
     fn reach_all(&mut self, lacked: &mut LockSet) -> bool {
-        planted!(self.databases, "cmd_listing_unlocked" => return true);
+        planted!(self.manager, "cmd_listing_unlocked" => return true);
         lacked.raise(Scope::All);
         self.has_all() || self.try_add(WHOLE)
     }
 
     fn upgrade(&mut self, lacked: &mut LockSet) -> bool {
-        (1..self.claims.len()).all(|at| !self.claims[at].is_shared() || self.try_add(self.claims[at].lock()))
-            && self.try_add_targets(&mut lacked.written)
+        // The first claim is that of all keys, which stays shared.
+        for at in 1..self.claims.len() {
+            let claim = self.claims[at];
+            if claim.is_shared() && !self.try_add(claim.lock()) {
+                return false;
+            }
+        }
+        self.try_add_targets(&mut lacked.written)
     }
 }
 
 /// The place of a task in the queue for locks. It joins the queue when it is first polled, and completes when its turn has come.
 ///
-/// The task must then [`redeem`](Databases::redeem) or drop it before it waits for anything else.
+/// The task must then [`redeem`](crate::command::Databases::redeem) or drop it before it waits for anything else.
 #[doc(hidden)]
 pub struct Ticket<E: Env> {
     table: Arc<LockTable<E>>,
@@ -321,17 +382,15 @@ impl<E: Env> Future for Ticket<E> {
 
     fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
         let Ticket { table, locks, request } = self.get_mut();
-        table.poll(
-            *request.get_or_insert_with(|| table.enqueue(locks.claims(table).to_vec(), task.waker())),
-            task.waker(),
-        )
+        let id = *request.get_or_insert_with(|| table.enqueue(locks.claims(table).to_vec(), task.waker()));
+        table.poll(id, task.waker())
     }
 }
 
 impl<E: Env> Drop for Ticket<E> {
     fn drop(&mut self) {
-        for request in &self.request {
-            self.table.cancel(*request);
+        if let Some(request) = self.request {
+            self.table.cancel(request);
         }
     }
 }
@@ -342,50 +401,80 @@ impl<E: Env> fmt::Debug for Ticket<E> {
     }
 }
 
-impl<E: Env> Databases<E> {
+/// The locks of the keys and of the layout, and the clients that wait for keys; see the module.
+pub(in crate::command::db) struct LockManager<E: Env> {
+    /// Knows the planted bugs.
+    store: Arc<dyn Store>,
+    table: Arc<LockTable<E>>,
+    releases: Releases<E>,
+    layout: RwLock<E, State>,
+    /// The blocked clients among them decide which further locks a batch needs.
+    watchers: KeyWatchers<E>,
+}
+
+impl<E: Env> LockManager<E> {
+    pub(in crate::command::db) fn new(
+        store: Arc<dyn Store>,
+        table: LockTable<E>,
+        releases: Releases<E>,
+        layout: RwLock<E, State>,
+        watchers: KeyWatchers<E>,
+    ) -> LockManager<E> {
+        LockManager { store, table: Arc::new(table), releases, layout, watchers }
+    }
+
+    #[inline(always)]
+    fn planted(&self, name: &'static str) -> bool {
+        E::HAS_PLANTED_BUGS && self.store.planted(name)
+    }
+
+    #[inline]
+    pub(in crate::command::db) fn watchers(&self) -> &KeyWatchers<E> {
+        &self.watchers
+    }
+
+    /// Shares the lock of the layout, without any key. While it is held, no database changes its epoch or is reopened.
+    pub(in crate::command::db) fn layout(&self) -> RwLockReadGuard<'_, E::RawRwLock, State> {
+        self.layout.read()
+    }
+
+    /// As [`layout`](Self::layout), without waiting.
+    pub(in crate::command::db) fn try_layout(&self) -> Option<RwLockReadGuard<'_, E::RawRwLock, State>> {
+        self.layout.try_read()
+    }
+
+    /// Returns whether nobody holds or awaits the lock of a key at this moment.
+    pub(in crate::command::db) fn is_free(&self, key: &[u8]) -> bool {
+        self.table.is_free(Claim::exclusive(lock_of_key(key)))
+    }
+
+    /// Returns whether a batch holds or awaits the lock of all keys at this moment.
+    pub(in crate::command::db) fn is_all_locked(&self) -> bool {
+        !self.table.is_free(Claim::new(WHOLE, true))
+    }
+
     /// Acquires the locks of `plan` if all of them are free, and nobody waits for one.
-    pub fn try_hold<'d>(&'d self, plan: &mut Plan) -> Option<KeyLocks<'d, E>> {
-        let claims = plan.locks.claims(&self.locks);
-        let keys = self.locks.try_acquire(&claims).then(|| HeldKeys::new(self, claims))?;
-        self.complete(keys, &mut plan.locks)
+    pub(in crate::command::db) fn try_hold(&self, plan: &mut Plan) -> Option<KeyLocks<'_, E>> {
+        let claims = plan.locks.claims(&self.table);
+        if !self.table.try_acquire(&claims) {
+            return None;
+        }
+        self.complete(HeldKeys::new(self, claims), &mut plan.locks)
     }
 
-    /// Tries to add the locks of a further request to those of `plan`, before their batch begins. If it returns true, the batch may execute
-    /// that request. A later wait with `plan` does not include its keys.
-    #[doc(hidden)]
-    pub fn try_extend(&self, held: &mut KeyLocks<'_, E>, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
-        if spec.has(EXCLUSIVE) && plan.locks.scope < Scope::Layout {
-            return false;
-        }
-        if spec.has(REACHES) && plan.locks.scope == Scope::SharedReads {
-            // A script may write every key that its batch holds.
-            if !held.keys.upgrade(&mut LockSet::default()) {
-                return false;
-            }
-            plan.locks.raise(Scope::Keys);
-        }
-
-        let mut hashes = Vec::new();
-        spec.key_positions(args, &mut |at| hashes.push(key_hash(args[at])));
-        if plan.locks.scope == Scope::SharedReads && only_reads(spec) {
-            hashes.iter().all(|hash| held.keys.try_share(lock_of(*hash)))
-        } else {
-            held.keys.try_add_keys(&mut hashes, 0)
-        }
-    }
-
-    /// Blocks until it has the locks of `plan`. Ten times a second it asks `keeps_waiting`, and otherwise returns `None`.
-    #[doc(hidden)]
-    pub fn hold_while<'d>(
-        &'d self,
+    /// Blocks until it has the locks of `plan`, or `keeps_waiting` returns false.
+    pub(in crate::command::db) fn hold_while(
+        &self,
         plan: &mut Plan,
         keeps_waiting: &mut dyn FnMut() -> bool,
-    ) -> Option<KeyLocks<'d, E>> {
+    ) -> Option<KeyLocks<'_, E>> {
         loop {
-            let claims = plan.locks.claims(&self.locks);
-            if !self.locks.try_acquire(&claims) && !self.locks.acquire(&claims, keeps_waiting) {
+            let claims = plan.locks.claims(&self.table);
+            let is_acquired = self.table.try_acquire(&claims) || self.table.acquire(&claims, keeps_waiting);
+            if !is_acquired {
                 return None;
             }
+
             if let Some(held) = self.complete(HeldKeys::new(self, claims), &mut plan.locks) {
                 return Some(held);
             }
@@ -393,18 +482,8 @@ impl<E: Env> Databases<E> {
     }
 
     /// Blocks until it has the locks of `plan`.
-    pub(in crate::command::db) fn lock<'d>(&'d self, plan: &mut Plan) -> KeyLocks<'d, E> {
+    pub(in crate::command::db) fn lock(&self, plan: &mut Plan) -> KeyLocks<'_, E> {
         self.hold_while(plan, &mut || true).expect("it never gives up")
-    }
-
-    /// Returns whether nobody holds or awaits the lock of a key at this moment.
-    pub(in crate::command::db) fn is_free(&self, key: &[u8]) -> bool {
-        self.locks.is_free(Claim::exclusive(self.lock_of(key)))
-    }
-
-    /// Returns whether a batch holds or awaits the lock of all keys at this moment.
-    pub(in crate::command::db) fn is_all_locked(&self) -> bool {
-        !self.locks.is_free(Claim::new(WHOLE, true))
     }
 
     /// Blocks until it has all keys and the layout.
@@ -415,32 +494,37 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns a ticket for the locks of `plan`, and clears the plan.
-    #[doc(hidden)]
-    pub fn ticket(&self, plan: &mut Plan) -> Ticket<E> {
+    pub(in crate::command::db) fn ticket(&self, plan: &mut Plan) -> Ticket<E> {
         let locks = std::mem::take(&mut plan.locks);
         plan.clear();
-        Ticket { table: self.locks.clone(), locks, request: None }
+        Ticket { table: self.table.clone(), locks, request: None }
     }
 
-    /// As [`try_hold`](Self::try_hold), for a task whose turn has come. It has planned its requests again, and `plan` gets back the locks
-    /// that earlier attempts have added.
-    #[doc(hidden)]
-    pub fn redeem<'d>(&'d self, mut ticket: Ticket<E>, plan: &mut Plan) -> Option<KeyLocks<'d, E>> {
+    /// As [`try_hold`](Self::try_hold), for a task whose turn has come.
+    pub(in crate::command::db) fn redeem(&self, mut ticket: Ticket<E>, plan: &mut Plan) -> Option<KeyLocks<'_, E>> {
+        // The task has planned its requests again, so the plan lacks the locks that earlier attempts have added.
         plan.locks.raise(ticket.locks.scope);
         plan.locks.attempts = ticket.locks.attempts;
         if ticket.locks.written != plan.locks.written {
             plan.locks.written.append(&mut ticket.locks.written);
         }
 
-        let is_valid = Arc::ptr_eq(&ticket.table, &self.locks);
+        // A ticket of another table keeps its request, so dropping it cancels that.
+        let is_valid = Arc::ptr_eq(&ticket.table, &self.table);
         planted!(self, "cmd_lock_jumps_queue" => let is_valid = false);
-        let granted = ticket.request.take_if(|_| is_valid).and_then(|request| self.locks.pick_up(request));
+        let request = if is_valid { ticket.request.take() } else { None };
+        let granted = request.and_then(|request| self.table.pick_up(request));
         drop(ticket);
-        let is_enough = |keys: &HeldKeys<'_, E>| plan.locks.claims(&self.locks).iter().all(|claim| keys.covers(*claim));
-        match granted.map(|claims| HeldKeys::new(self, Claims::Listed(claims))).filter(is_enough) {
-            Some(keys) => self.complete(keys, &mut plan.locks),
-            None => self.try_hold(plan),
+
+        if let Some(claims) = granted {
+            let keys = HeldKeys::new(self, Claims::Listed(claims));
+            let is_enough = plan.locks.claims(&self.table).iter().all(|claim| keys.covers(*claim));
+            if is_enough {
+                return self.complete(keys, &mut plan.locks);
+            }
+            drop(keys);
         }
+        self.try_hold(plan)
     }
 
     /// Adds the locks for blocked clients, and that of the layout. If one is taken, `locks` has it for the next attempt.
@@ -449,9 +533,12 @@ impl<E: Env> Databases<E> {
         if !keys.try_add_targets(&mut locks.written) {
             return None;
         }
-        let access = match locks.scope {
-            Scope::Layout => Access::Exclusive(self.state.write()),
-            _ => Access::Shared(self.state.read()),
+
+        let access = if locks.scope == Scope::Layout {
+            assert!(keys.has_all(), "only the holder of all keys locks the layout exclusively");
+            Access::Exclusive(self.layout.write())
+        } else {
+            Access::Shared(self.layout.read())
         };
         Some(KeyLocks { access, keys })
     }
@@ -463,9 +550,11 @@ impl<E: Env> Batch<'_, E> {
     #[doc(hidden)]
     #[inline]
     pub fn read_clock(&mut self, may_reach: bool, now_us: &dyn Fn() -> u64) {
+        // Listen first, so that the listener knows every release after the reading of the clock.
         if may_reach {
-            self.locks.keys.listener = Some(self.databases.releases.listen());
+            self.locks.keys.listener = Some(self.databases.locks.releases.listen());
         }
+
         let now_us = now_us();
         self.context.now_ms = now_us / 1000;
         self.micros = (now_us % 1000) as u16;

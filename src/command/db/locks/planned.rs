@@ -7,6 +7,7 @@
 //! **Invariant:** the plan has the lock of each of these keys. The list may lack keys, and commands then hash those themselves.
 
 use crate::command::db::batch::changed_records::Key;
+use crate::command::db::batch::element_access::ELEMENT_KEY_CAPACITY;
 use crate::command::db::{Batch, records};
 use crate::env::Env;
 use std::ops::Range;
@@ -49,15 +50,19 @@ impl PlannedKeys {
 
     #[inline]
     fn is_at(&self, at: usize, key: &[u8]) -> bool {
-        self.keys.get(at).is_some_and(|planned| self.bytes[planned.raw.clone()][records::RECORD_PREFIX_BYTES..] == *key)
+        let Some(planned) = self.keys.get(at) else { return false };
+        self.bytes[planned.raw.clone()][records::RECORD_PREFIX_BYTES..] == *key
     }
 
     /// Adds a key. Returns its hash.
     #[inline]
     pub(in crate::command::db) fn add(&mut self, key: &[u8]) -> u64 {
-        if self.is_at(self.keys.len().wrapping_sub(1), key) {
-            return self.keys[self.keys.len() - 1].hash;
+        if let Some(last) = self.keys.len().checked_sub(1)
+            && self.is_at(last, key)
+        {
+            return self.keys[last].hash;
         }
+
         let hash = records::key_hash(key);
         let start = self.bytes.len();
         if self.keys.len() < KEYS_MAX && key.len() <= KEY_BYTES_MAX {
@@ -71,7 +76,10 @@ impl PlannedKeys {
     /// Finds a key, if it is the one found last or follows closely.
     #[inline]
     pub(in crate::command::db) fn find<'k>(&mut self, bytes: &'k [u8]) -> Option<Key<'k>> {
-        self.found = [1, 0, 2].into_iter().map(|step| self.found + step).find(|at| self.is_at(*at, bytes))?;
+        // The next key is the most likely one.
+        let candidates = [self.found + 1, self.found, self.found + 2];
+        self.found = candidates.into_iter().find(|at| self.is_at(*at, bytes))?;
+
         let Planned { hash, position, .. } = self.keys[self.found];
         Some(Key { bytes, hash, position })
     }
@@ -88,15 +96,16 @@ impl<E: Env> Batch<'_, E> {
     ) {
         let databases = self.databases;
         let ctx = self.ctx(db);
-        let mut raw = Vec::new();
         if !ctx.is_in_place() {
             return;
         }
 
+        let mut raw = Vec::new();
         records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
         let Some((prefix, _)) = databases.peek_element_prefix(&raw) else { return };
+
         let keys = elements.take(TOGETHER).map(|element| {
-            let mut raw = Vec::with_capacity(64);
+            let mut raw = Vec::with_capacity(ELEMENT_KEY_CAPACITY);
             raw.extend_from_slice(&prefix);
             complete(&mut raw, element);
             raw
@@ -110,12 +119,14 @@ impl<E: Env> Batch<'_, E> {
         if self.plan.work.locks.planned.keys.len() < KEYS_MIN {
             return;
         }
+
         let epoch = self.ctx(db).epoch;
         let PlannedKeys { keys, bytes, .. } = &mut self.plan.work.locks.planned;
         for keys in keys.chunks(TOGETHER) {
             for key in keys {
                 records::set_epoch(&mut bytes[key.raw.clone()], epoch);
             }
+
             let mut raw: [&[u8]; TOGETHER] = [&[]; TOGETHER];
             for (raw, key) in raw.iter_mut().zip(keys) {
                 *raw = &bytes[key.raw.clone()];

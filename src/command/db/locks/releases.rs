@@ -67,6 +67,7 @@ pub(super) struct Listener<'r, E: Env> {
     /// The number of the first listed lock that `used` lacks.
     next: u64,
     used: Set<LockId>,
+    /// Whether it has fallen behind the list, and so takes every lock for used.
     has_missed: bool,
 }
 
@@ -79,16 +80,18 @@ impl<E: Env> Listener<'_, E> {
         !self.has_missed && !self.used.contains(&lock)
     }
 
+    /// Reads the locks that were listed since the last call.
     fn catch_up(&mut self) {
         let latest = self.releases.latest.lock();
         let end = self.releases.end.load(Ordering::SeqCst);
         let unread = usize::try_from(end - self.next).unwrap_or(usize::MAX);
         self.next = end;
 
-        match latest.len().checked_sub(unread) {
-            Some(first) if self.used.len() <= self.releases.locks_max => self.used.extend(latest.range(first..)),
-            _ => self.has_missed = true,
+        if unread > latest.len() || self.used.len() > self.releases.locks_max {
+            self.has_missed = true;
+            return;
         }
+        self.used.extend(latest.range(latest.len() - unread..));
     }
 }
 

@@ -7,6 +7,7 @@
 use super::blocked::BlockedClient;
 use crate::env::Env;
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 /// The clients that wait for the same data of a key; see the module.
@@ -57,9 +58,11 @@ impl<E: Env> Waiters<E> {
 
     /// Adds a client, unless it is there: a request may name a key twice.
     pub(super) fn add(&mut self, waiter: &Arc<BlockedClient<E>>) {
-        if self.by_place.insert(waiter.place, waiter.clone()).is_some() {
+        let was_there = self.by_place.insert(waiter.place, waiter.clone()).is_some();
+        if was_there {
             return;
         }
+
         self.failing += usize::from(waiter.fails);
         for target in waiter.targets() {
             *self.targets.entry(*target).or_default() += 1;
@@ -68,9 +71,11 @@ impl<E: Env> Waiters<E> {
 
     /// Removes a client, if it is there.
     pub(super) fn remove(&mut self, waiter: &BlockedClient<E>) {
-        if self.by_place.remove(&waiter.place).is_none() {
+        let was_there = self.by_place.remove(&waiter.place).is_some();
+        if !was_there {
             return;
         }
+
         self.failing -= usize::from(waiter.fails);
         for target in waiter.targets() {
             let count = self.targets.get_mut(target).expect("it was counted");
@@ -83,8 +88,10 @@ impl<E: Env> Waiters<E> {
 
     /// Lists the first client of each line.
     pub(super) fn heads(&self) -> impl Iterator<Item = &Arc<BlockedClient<E>>> {
-        std::iter::successors(self.by_place.values().next(), |head| {
-            self.after(WaiterPlace { number: u64::MAX, ..head.place })
+        let first = self.by_place.values().next();
+        std::iter::successors(first, |head| {
+            let end_of_line = WaiterPlace { number: u64::MAX, ..head.place };
+            self.after(end_of_line)
         })
     }
 
@@ -94,7 +101,6 @@ impl<E: Env> Waiters<E> {
     }
 
     fn after(&self, place: WaiterPlace) -> Option<&Arc<BlockedClient<E>>> {
-        use std::ops::Bound::{Excluded, Unbounded};
         self.by_place.range((Excluded(place), Unbounded)).next().map(|(_, waiter)| waiter)
     }
 }

@@ -2,18 +2,18 @@
 //!
 //! Watched and awaited keys are listed by their lock, in shards. Counters let batches skip the shards that are empty. After
 //! its write is in the store, a batch raises the watches of the changed keys. It serves blocked clients as part of itself
-//! ([`waiting`](super::blocked)), so no other client sees the element in between.
+//! ([`blocked`](super::blocked)), so no other client sees the element in between.
 //!
 //! **Invariants:** a watch or a wait begins under the lock of its key. It ends without that lock, so no slow script delays a timeout. A
 //! raised watch stays raised. A blocked client is in the queue of each of its keys until it is served or leaves.
 
-use super::lock_table::LockId;
+use super::lock_table::{LockId, lock_of_key};
 use super::waiters::Waiters;
 use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::observed::Observed;
-use crate::command::db::{Context, Databases, Plan};
+use crate::command::db::{Class, Common};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::planted;
 use std::collections::BTreeMap;
@@ -49,12 +49,20 @@ pub struct WatchedKey {
     pub expiry: Option<u64>,
 }
 
-pub(super) struct Interested<E: Env> {
+/// The watch of one client on one key.
+#[derive(Clone)]
+struct KeyWatch {
+    flag: Arc<WatchFlag>,
+    /// Whether the key existed when the watch began.
+    existed: bool,
+}
+
+/// The clients that watch one key, or are blocked on it.
+struct Interested<E: Env> {
     db: usize,
     key: Vec<u8>,
-    /// Each watch, and whether the key existed when the watch began.
-    watches: Vec<(Arc<WatchFlag>, bool)>,
-    pub(super) waiters: Waiters<E>,
+    watches: Vec<KeyWatch>,
+    waiters: Waiters<E>,
 }
 
 impl<E: Env> Interested<E> {
@@ -80,34 +88,20 @@ pub(in crate::command::db) struct KeyWatchers<E: Env> {
     len: AtomicUsize,
     /// The number of clients that were ever blocked.
     arrivals: AtomicU64,
-}
-
-impl<E: Env> Default for KeyWatchers<E> {
-    fn default() -> Self {
-        let shard = |_| Shard { by_lock: Mutex::<E, _>::default(), len: AtomicUsize::new(0) };
-        KeyWatchers { shards: (0..SHARDS).map(shard).collect(), len: AtomicUsize::new(0), arrivals: AtomicU64::new(0) }
-    }
+    /// Counts the awaited keys of all groups.
+    common: Arc<Common>,
 }
 
 impl<E: Env> KeyWatchers<E> {
+    pub(in crate::command::db) fn new(common: Arc<Common>) -> KeyWatchers<E> {
+        let shard = |_| Shard { by_lock: Mutex::<E, _>::default(), len: AtomicUsize::new(0) };
+        let shards = (0..SHARDS).map(shard).collect();
+        KeyWatchers { shards, len: AtomicUsize::new(0), arrivals: AtomicU64::new(0), common }
+    }
+
     #[inline]
     pub(in crate::command::db) fn is_empty(&self) -> bool {
         self.len.load(Ordering::Acquire) == 0
-    }
-
-    /// Visits the keys of a lock, which the caller holds.
-    fn visit(&self, lock: LockId, visit: &mut dyn FnMut(&Interested<E>)) {
-        let shard = &self.shards[lock as usize % SHARDS];
-        if shard.len.load(Ordering::Acquire) > 0 {
-            shard.by_lock.lock().get(&lock).into_iter().flatten().for_each(visit);
-        }
-    }
-
-    /// Visits the keys of database `db`. The caller holds all locks.
-    fn visit_all(&self, db: usize, visit: &mut dyn FnMut(&Interested<E>)) {
-        for shard in self.shards.iter().filter(|shard| shard.len.load(Ordering::Acquire) > 0) {
-            shard.by_lock.lock().values().flatten().filter(|known| known.db == db).for_each(&mut *visit);
-        }
     }
 
     /// Returns the number of a client that blocks now.
@@ -116,33 +110,51 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Visits the clients that are blocked on a key, if it is watched or awaited.
-    pub(super) fn visit_waiters(&self, lock: LockId, db: usize, key: &[u8], visit: &mut dyn FnMut(&Waiters<E>)) {
-        self.visit(lock, &mut |known| {
+    pub(super) fn visit_waiters(&self, db: usize, key: &[u8], visit: &mut dyn FnMut(&Waiters<E>)) {
+        self.visit(lock_of_key(key), &mut |known| {
             if known.is(db, key) {
                 visit(&known.waiters);
             }
         });
     }
 
+    /// Changes the clients that are blocked on a key.
+    pub(super) fn change_waiters(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Waiters<E>)) {
+        self.change(db, key, &mut |known| change(&mut known.waiters));
+    }
+
+    /// Ends the watches of one client.
+    pub(in crate::command::db) fn unwatch(&self, keys: &[WatchedKey], flag: &Arc<WatchFlag>) {
+        for WatchedKey { db, key, .. } in keys {
+            self.change(*db, key, &mut |known| known.watches.retain(|watch| !Arc::ptr_eq(&watch.flag, flag)));
+        }
+    }
+
     /// Raises the watches of a changed key. An expiry affects only the watches that began while the key existed.
-    pub(in crate::command::db) fn raise(&self, lock: LockId, db: usize, key: &[u8], expired: bool) {
-        self.visit(lock, &mut |known| {
-            let raised = known.watches.iter().filter(|(_, existed)| known.is(db, key) && (*existed || !expired));
-            for (watch, _) in raised {
-                watch.raise();
+    pub(in crate::command::db) fn raise(&self, db: usize, key: &[u8], expired: bool) {
+        self.visit(lock_of_key(key), &mut |known| {
+            if !known.is(db, key) {
+                return;
+            }
+            for watch in &known.watches {
+                if watch.existed || !expired {
+                    watch.flag.raise();
+                }
             }
         });
     }
 
     /// Raises the watches of all keys in database `db` for which `changed` returns true. It gets whether the key existed, and its name.
     pub(in crate::command::db) fn raise_all(&self, db: usize, changed: &mut dyn FnMut(bool, &[u8]) -> bool) {
+        // `changed` may read the store, so call it outside of the locks of the shards.
         let mut watches = Vec::new();
         self.visit_all(db, &mut |known| {
             watches.extend(known.watches.iter().map(|watch| (known.key.clone(), watch.clone())))
         });
-        for (key, (watch, existed)) in watches {
-            if !watch.is_raised() && changed(existed, &key) {
-                watch.raise();
+
+        for (key, watch) in watches {
+            if !watch.flag.is_raised() && changed(watch.existed, &key) {
+                watch.flag.raise();
             }
         }
     }
@@ -162,72 +174,88 @@ impl<E: Env> KeyWatchers<E> {
         });
         keys
     }
-}
 
-impl<E: Env> Databases<E> {
+    fn shard(&self, lock: LockId) -> &Shard<E> {
+        &self.shards[lock as usize % SHARDS]
+    }
+
+    /// Visits the keys of a lock, which the caller holds.
+    fn visit(&self, lock: LockId, visit: &mut dyn FnMut(&Interested<E>)) {
+        let shard = self.shard(lock);
+        if shard.len.load(Ordering::Acquire) == 0 {
+            return;
+        }
+
+        let by_lock = shard.by_lock.lock();
+        let Some(keys) = by_lock.get(&lock) else { return };
+        for known in keys {
+            visit(known);
+        }
+    }
+
+    /// Visits the keys of database `db`. The caller holds all locks.
+    fn visit_all(&self, db: usize, visit: &mut dyn FnMut(&Interested<E>)) {
+        for shard in &self.shards {
+            if shard.len.load(Ordering::Acquire) == 0 {
+                continue;
+            }
+
+            let by_lock = shard.by_lock.lock();
+            for known in by_lock.values().flatten() {
+                if known.db == db {
+                    visit(known);
+                }
+            }
+        }
+    }
+
     /// Changes the watches and waiters of a key, and updates the counts of such keys.
-    pub(super) fn change_watchers(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Interested<E>)) {
-        let lock = self.lock_of(key);
-        let shard = &self.watchers.shards[lock as usize % SHARDS];
-        let lens = [&shard.len, &self.watchers.len];
+    fn change(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Interested<E>)) {
+        let lock = lock_of_key(key);
+        let shard = self.shard(lock);
         let mut by_lock = shard.by_lock.lock();
         let keys = by_lock.entry(lock).or_default();
-        let at = keys.iter().position(|known| known.is(db, key)).unwrap_or_else(|| {
-            for len in lens.iter() {
-                len.fetch_add(1, Ordering::AcqRel);
-            }
-            keys.push(Interested { db, key: key.to_vec(), watches: Vec::new(), waiters: Waiters::default() });
-            keys.len() - 1
-        });
-        let awaited = keys[at].awaited();
-        change(&mut keys[at]);
-        for ((count, was), is) in self.common.awaited_keys.iter().zip(awaited).zip(keys[at].awaited()) {
-            match (was, is) {
-                (false, true) => _ = count.fetch_add(1, Ordering::Relaxed),
-                (true, false) => _ = count.fetch_sub(1, Ordering::Relaxed),
-                _ => {}
-            }
-        }
 
-        if keys[at].watches.is_empty() && keys[at].waiters.is_empty() {
-            for len in lens.iter() {
-                len.fetch_sub(1, Ordering::AcqRel);
+        let at = match keys.iter().position(|known| known.is(db, key)) {
+            Some(at) => at,
+            None => {
+                shard.len.fetch_add(1, Ordering::AcqRel);
+                self.len.fetch_add(1, Ordering::AcqRel);
+                keys.push(Interested { db, key: key.to_vec(), watches: Vec::new(), waiters: Waiters::default() });
+                keys.len() - 1
             }
+        };
+
+        let known = &mut keys[at];
+        let before = known.awaited();
+        change(known);
+        self.count_awaited(before, known.awaited());
+
+        if known.watches.is_empty() && known.waiters.is_empty() {
+            shard.len.fetch_sub(1, Ordering::AcqRel);
+            self.len.fetch_sub(1, Ordering::AcqRel);
             keys.swap_remove(at);
         }
-
         if keys.is_empty() {
             by_lock.remove(&lock);
         }
     }
 
-    /// Starts to watch `key`: a change raises `watch`.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn watch(
-        &self,
-        plan: &mut Plan,
-        context: Context,
-        db: usize,
-        key: &[u8],
-        watch: &Arc<WatchFlag>,
-    ) -> Result<WatchedKey> {
-        plan.clear();
-        plan.add_key(key);
-        self.begin(plan, context).watch(db, key, watch)
-    }
-
-    /// Ends a watch.
-    pub fn unwatch(&self, keys: &[WatchedKey], watch: &Arc<WatchFlag>) {
-        for WatchedKey { db, key, .. } in keys {
-            self.change_watchers(*db, key, &mut |key| key.watches.retain(|(other, _)| !Arc::ptr_eq(other, watch)));
+    /// Updates the counts of the process for a key whose [state](Interested::awaited) has changed.
+    fn count_awaited(&self, before: [bool; 2], after: [bool; 2]) {
+        for (at, count) in self.common.awaited_keys.iter().enumerate() {
+            if after[at] && !before[at] {
+                count.fetch_add(1, Ordering::Relaxed);
+            } else if before[at] && !after[at] {
+                count.fetch_sub(1, Ordering::Relaxed);
+            }
         }
     }
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// As [`Databases::watch`], for a planned key. Watching removes no expired key, so the caller drops the batch.
+    /// As [`Databases::watch`](crate::command::Databases::watch), for a planned key. Watching removes no expired key, so the caller drops
+    /// the batch.
     #[doc(hidden)]
     pub fn watch(&mut self, db: usize, key: &[u8], watch: &Arc<WatchFlag>) -> Result<WatchedKey> {
         self.begin_command();
@@ -236,7 +264,10 @@ impl<E: Env> Batch<'_, E> {
             Err(Failure::Store(error)) => return Err(error),
             Err(_) => None,
         };
-        self.databases.change_watchers(db, key, &mut |key| key.watches.push((watch.clone(), header.is_some())));
+
+        let existed = header.is_some();
+        let watchers = self.databases.locks.watchers();
+        watchers.change(db, key, &mut |known| known.watches.push(KeyWatch { flag: watch.clone(), existed }));
         self.databases.observe(|| Observed::Watched { db, key, now_ms: self.context.now_ms });
         Ok(WatchedKey { db, key: key.to_vec(), expiry: header.and_then(|header| header.expiry) })
     }
@@ -246,6 +277,7 @@ impl<E: Env> Batch<'_, E> {
         let now_ms = self.context.now_ms;
         let has_expired = keys.iter().any(|key| key.expiry.is_some_and(|expiry| expiry <= now_ms));
         planted!(self.databases, "cmd_watch_ignores_expiry" => let has_expired = false);
+
         let is_changed = has_expired || watch.is_raised();
         if is_changed {
             self.databases.observe(|| Observed::Aborted { now_ms });
@@ -257,14 +289,15 @@ impl<E: Env> Batch<'_, E> {
     /// Releases the locks, and raises the watches a moment later. Only a planted bug does that.
     pub(in crate::command::db) fn raise_watches_unlocked(self) {
         let changes = self.plan.changes().filter(|change| change.modifies);
-        let keys: Vec<_> = changes
-            .map(|change| (change.db, change.key.to_vec(), change.class == crate::command::db::Class::Expired))
-            .collect();
+        let keys: Vec<_> =
+            changes.map(|change| (change.db, change.key.to_vec(), change.class == Class::Expired)).collect();
         let databases = self.databases;
         drop(self);
+
+        // A batch has no environment that could sleep, so wait on a condition that nobody signals.
         Condvar::<E>::default().wait_for(&mut Mutex::<E, _>::new(()).lock(), Duration::from_millis(1));
         for (db, key, expired) in &keys {
-            databases.watchers.raise(databases.lock_of(key), *db, key, *expired);
+            databases.locks.watchers().raise(*db, key, *expired);
         }
     }
 }

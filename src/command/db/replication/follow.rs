@@ -3,39 +3,30 @@
 //! One thread passes each command of the stream to [`take`](Follower::take), and writes the collected ones with
 //! [`commit`](Follower::commit), between two commands and never within a transaction. Readers therefore see whole transactions.
 //!
-//! **While databases follow a master** ([`Databases::follow`]), only these batches change them. Other commands that write are refused, and
-//! reads do not remove expired keys. Maintenance and eviction rest. The master removes such keys, and its stream says so.
-//!
 //! **Time.** Commands run at a time before every expiry, so a key exists until the master deletes it. Expiry times relative to now, which
 //! old masters send, count from the arrival of the command.
 //!
 //! **Invariants**
 //! - The data has exactly the commands before its position, also after a crash: one write has both.
 //! - The position never passes a command that has failed: such a batch is dropped whole.
-//! - Each change of the master begins a new *term*, and so does each change of the leader of a group in a cluster. Batches and snapshots of
-//!   an earlier term are dropped. The lock of the term is taken after all others, and held during the write.
+//! - A batch is written only during the [term](super::following) in which its commands came.
 
 use super::functions::put_functions;
-use super::stream::put_records;
 use crate::base::{Error, Result};
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::observed::{Observed, ObservedCommand};
-use crate::command::db::batch::overlay::Refusal;
 use crate::command::db::{Context, Databases, Executed, Plan};
 use crate::command::model::number::parse_integer;
 use crate::command::model::propagation;
 use crate::command::registry::Spec;
-use crate::command::store::Store;
 use crate::command::{CommandFn, Failure};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;
-use crate::replication::position::{HISTORY_KEY, ORDER_KEY, POSITION_KEY, decode_order, encode_order};
-use crate::replication::{History, ReplicationId, StreamPosition};
+use crate::replication::StreamPosition;
 use crate::resp::{Encoder, Protocol};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 
 /// A time before every expiry.
 const NEVER: Context = Context { now_ms: 0, seed: 0 };
@@ -68,6 +59,14 @@ struct Request {
     spec: &'static Spec,
     /// Its arguments, by their number in `ends`.
     args: Range<usize>,
+}
+
+/// The outcome of running the commands of a batch.
+enum BatchRun {
+    Complete,
+    /// The batch has to be repeated with more locks.
+    LacksLocks,
+    Diverged(Diverged),
 }
 
 /// Applies commands of a master; see the module.
@@ -153,7 +152,7 @@ impl<'d, E: Env> Follower<'d, E> {
         if is("multi") || is("exec") {
             self.is_in_transaction = is("multi");
         } else if is("select") {
-            self.db = self.databases.selected(args)?;
+            self.db = selected_database(args, self.databases.count())?;
         } else if is("function") {
             put_functions(&mut self.functions, args)?;
             self.function_requests.push(args.iter().map(|arg| arg.to_vec()).collect());
@@ -166,6 +165,8 @@ impl<'d, E: Env> Follower<'d, E> {
     fn take_data(&mut self, args: &[&[u8]]) -> Result<bool, String> {
         let Some((mut run, mut spec)) = (self.find)(args) else { return Ok(false) };
         let start = self.ends.len();
+
+        // The batch runs at a time before every expiry, so a relative time has to become an absolute one now.
         match propagation::request(spec.name, args, self.env.wall().millis()) {
             Some(lasting) => {
                 let lasting: Vec<&[u8]> = lasting.iter().map(|arg| &arg[..]).collect();
@@ -175,6 +176,7 @@ impl<'d, E: Env> Follower<'d, E> {
             }
             None => self.keep(args),
         }
+
         self.requests.push(Request { db: self.db, run, spec, args: start..self.ends.len() });
         Ok(true)
     }
@@ -192,46 +194,63 @@ impl<'d, E: Env> Follower<'d, E> {
     /// # Errors
     /// The store fails, and nothing was applied.
     pub fn commit(&mut self, offset: u64, notify: &mut dyn FnMut(&Plan)) -> Result<Option<Vec<Diverged>>> {
+        let databases = self.databases;
+        let position = StreamPosition { offset, database: self.db as u32 };
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         let args: Vec<&[u8]> = starts.zip(&self.ends).map(|(start, end)| &self.bytes[start..*end]).collect();
-        let position = StreamPosition { offset, database: self.db as u32 };
+
         // New keys count as used now.
-        self.databases.begin_uses(self.env.wall().millis());
+        databases.begin_uses(self.env.wall().millis());
         self.plan.clear();
         for request in &self.requests {
             self.plan.add(request.spec, &args[request.args.clone()]);
         }
 
         loop {
-            let mut batch = self.databases.begin(&mut self.plan, NEVER);
+            let mut batch = databases.begin(&mut self.plan, NEVER);
             batch.follow(position);
-            if let Some(diverged) = run_all(&mut batch, &self.requests, &args, &mut self.replies)? {
-                if !diverged.is_empty() {
-                    return Ok((self.databases.term() == self.term).then_some(diverged));
+            match run_all(&mut batch, &self.requests, &args, &mut self.replies)? {
+                BatchRun::Complete => {}
+                BatchRun::LacksLocks => {
+                    drop(batch);
+                    self.plan.widen();
+                    continue;
                 }
-                batch.put_functions(&self.functions, &self.function_requests);
-                let changes = self.databases.replication.term.lock();
-                if self.databases.term_after(*changes) != self.term {
-                    return Ok(None);
+                BatchRun::Diverged(diverged) => {
+                    // After the term the data may be that of another master, so the failure means nothing.
+                    let is_current = databases.following.term() == self.term;
+                    return Ok(if is_current { Some(vec![diverged]) } else { None });
                 }
-
-                let stream = self.databases.stream();
-                let databases = self.databases;
-                let mut turn = stream.turn();
-                let relayed = stream.is_on().then(|| turn.pass_on(&self.relayed, position.database));
-                assert!(relayed.is_none_or(|relayed| relayed == position), "replicas get the bytes of the master");
-                let committed =
-                    batch.commit_and_notify(|plan| notify(plan)).map_err(|failure| failure.error().clone())?;
-                if committed.position.is_none() {
-                    databases.write_position(position)?;
-                }
-                turn.commit();
-                break;
             }
-            drop(batch);
-            self.plan.widen();
+            batch.put_functions(&self.functions, &self.function_requests);
+
+            let current = databases.following.lock_term();
+            if current.term() != self.term {
+                return Ok(None);
+            }
+
+            let stream = databases.propagator.stream();
+            let mut turn = stream.turn();
+            if stream.is_on() {
+                let relayed = turn.pass_on(&self.relayed, position.database);
+                assert!(relayed == position, "replicas get the bytes of the master");
+            }
+
+            let committed = batch.commit_and_notify(|plan| notify(plan)).map_err(|failure| failure.error().clone())?;
+            if committed.position.is_none() {
+                // A batch without changes writes nothing, but the position has moved.
+                databases.propagator.write_position(position)?;
+            }
+            turn.commit();
+            break;
         }
 
+        self.clear();
+        Ok(Some(Vec::new()))
+    }
+
+    /// Forgets the commands of a batch that was written.
+    fn clear(&mut self) {
         self.requests.clear();
         self.ends.clear();
         self.bytes.clear();
@@ -240,11 +259,10 @@ impl<'d, E: Env> Follower<'d, E> {
         self.function_requests.clear();
         self.relayed.clear();
         self.relayed.shrink_to(BYTES_KEPT);
-        Ok(Some(Vec::new()))
     }
 }
 
-/// Runs the commands of a batch, up to one that fails. Returns that one, or `None` if the batch lacks locks.
+/// Runs the commands of a batch, up to one that fails.
 ///
 /// # Errors
 /// The store has failed under a command. The data does not differ for that, so the batch has to be repeated.
@@ -253,35 +271,43 @@ fn run_all<E: Env>(
     requests: &[Request],
     args: &[&[u8]],
     replies: &mut Encoder,
-) -> Result<Option<Vec<Diverged>>> {
+) -> Result<BatchRun> {
     for request in requests {
         replies.clear(BYTES_KEPT);
-        let changes = batch.changes();
-        let errors = replies.errors();
+        let changes_before = batch.changes();
+        let errors_before = replies.errors();
+
         let args = &args[request.args.clone()];
-        if batch.execute(request.db, request.run, request.spec, args, replies) == Executed::Unlocked {
-            return Ok(None);
+        let executed = batch.execute(request.db, request.run, request.spec, args, replies);
+        if executed == Executed::Unlocked {
+            return Ok(BatchRun::LacksLocks);
         }
 
-        if replies.errors() > errors {
+        if replies.errors() > errors_before {
             let error = String::from_utf8_lossy(replies.bytes()).trim_start_matches('-').trim_end().to_owned();
             if let Some(cause) = Failure::store_cause(&error) {
                 return Err(Error::io("read", Path::new("database"), std::io::Error::other(cause.to_owned())));
             }
-            return Ok(Some(vec![Diverged { command: request.spec.name, error }]));
+            return Ok(BatchRun::Diverged(Diverged { command: request.spec.name, error }));
         }
-        batch.serve(changes);
+
+        batch.serve(changes_before);
     }
-    Ok(Some(Vec::new()))
+    Ok(BatchRun::Complete)
 }
 
-fn stream_history(store: &dyn Store) -> Result<Option<History>> {
-    Ok(store.get(HISTORY_KEY)?.and_then(|bytes| History::decode(&bytes)))
-}
+/// Returns the database that a `SELECT` of a master or a log names, if it is among the `count` databases here.
+pub(in crate::command) fn selected_database(args: &[&[u8]], count: usize) -> Result<usize, String> {
+    let wanted = args.get(1).copied().unwrap_or_default();
+    if let Some(number) = parse_integer(wanted)
+        && let Ok(db) = usize::try_from(number)
+        && db < count
+    {
+        return Ok(db);
+    }
 
-pub(super) fn stream_state(store: &dyn Store) -> Result<Option<(StreamPosition, History)>> {
-    let position = store.get(POSITION_KEY)?.and_then(|bytes| StreamPosition::decode(&bytes));
-    Ok(position.zip(stream_history(store)?))
+    let wanted = String::from_utf8_lossy(wanted);
+    Err(format!("database {wanted} is selected, and there are {count}; the setting databases makes more"))
 }
 
 impl<E: Env> Batch<'_, E> {
@@ -289,175 +315,22 @@ impl<E: Env> Batch<'_, E> {
     fn follow(&mut self, position: StreamPosition) {
         self.stream_position = Some(position);
         self.plan.work.logged.relayed = Some(position);
-        self.plan.work.logged.on = self.databases.replication.is_logged.load(Ordering::Relaxed);
+        self.plan.work.logged.on = self.databases.propagator.log().is_on();
         self.admit_logged();
     }
 
     /// Adds changes of the libraries of functions.
     fn put_functions(&mut self, functions: &WriteBatch, requests: &[Vec<Vec<u8>>]) {
-        if !functions.is_empty() {
-            for request in requests {
-                let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
-                self.plan.work.logged.push(0, &args);
-                self.databases.observe(|| Observed::Ran(ObservedCommand::aside(&args)));
-            }
-            self.plan.work.writes.append(functions);
-            self.plan.work.changed = true;
-        }
-    }
-}
-
-impl<E: Env> Databases<E> {
-    /// Lets the databases follow a master from now on, or none. Returns the number of the term that begins. Batches that have begun before
-    /// still end as they began: see [`await_batches`](Self::await_batches).
-    ///
-    /// Without a master the stream goes on as that of these databases, under the new `id`.
-    ///
-    /// # Errors
-    /// The store fails, and nothing has changed.
-    pub fn follow(&self, master: Option<(String, u16)>, id: ReplicationId) -> Result<u64> {
-        let mut changes = self.replication.term.lock();
-        let follows = master.is_some();
-        match master {
-            Some(_) => {
-                let turn = self.stream().turn();
-                let history = self.stream_history()?.unwrap_or_else(|| History::new(id));
-                self.write_records(&turn, Some(&History { master, ..history }), None)?;
-            }
-            // Commands that write are still refused, so no write is under way.
-            None if self.stream_state()?.is_some() => self.take_over_stream(id)?,
-            None => self.write_records(&self.stream().turn(), None, None)?,
+        if functions.is_empty() {
+            return;
         }
 
-        self.replication.follows.store(follows, Ordering::Release);
-        *changes += 1;
-        Ok(self.term_after(*changes))
-    }
-
-    /// As [`follow`](Self::follow) for a group of a cluster, which has no stream of its own. Orders have growing numbers, and the data keeps
-    /// the last one. So a later leader that has not learned of an order yet cannot take it back.
-    ///
-    /// Returns the term in which the group is under order `number` now; `None` if `term` is over, or the group has obeyed a later order. A new
-    /// term begins only if the master changes.
-    ///
-    /// # Errors
-    /// The store fails, and nothing has changed.
-    pub fn obey(&self, term: u64, number: u64, master: Option<&(String, u16)>) -> Result<Option<u64>> {
-        let _opening = self.state.read();
-        let mut changes = self.replication.term.lock();
-        let is_current = self.term_after(*changes) == term;
-        let obeyed = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
-        if !is_current || obeyed >= number {
-            return Ok((is_current && obeyed == number).then_some(term));
+        for request in requests {
+            let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+            self.plan.work.logged.push(0, &args);
+            self.databases.observe(|| Observed::Ran(ObservedCommand::aside(&args)));
         }
-
-        let before = self.stream_history()?;
-        let is_other = before.as_ref().and_then(|history| history.master.as_ref()) != master;
-        // The id does not count until a copy gives the data a position.
-        let before = before.unwrap_or(History::new(ReplicationId([0; 20])));
-        let history = master.map(|master| History { master: Some(master.clone()), ..before });
-        let mut writes = WriteBatch::new();
-        writes.put(ORDER_KEY, encode_order(number));
-        put_records(&mut writes, history.as_ref(), None);
-        self.store.write(&mut writes)?;
-        self.replication.follows.store(master.is_some(), Ordering::Release);
-        *changes += u64::from(is_other);
-        Ok(Some(term + u64::from(is_other)))
-    }
-
-    /// Ends the term of a group whose leader changes. The caller holds the exclusive lock.
-    pub(super) fn end_following(&self) {
-        self.replication.openings.fetch_add(1, Ordering::AcqRel);
-        self.replication.follows.store(false, Ordering::Release);
-    }
-
-    /// Lets a group follow the master that its data names, if there is one. A new leader calls it before it serves clients.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn resume_following(&self) -> Result<()> {
-        let follows = self.stream_history()?.is_some_and(|history| history.master.is_some());
-        self.replication.follows.store(follows, Ordering::Release);
-        Ok(())
-    }
-
-    /// Returns how often the databases were reopened.
-    #[doc(hidden)]
-    pub fn openings(&self) -> u64 {
-        self.replication.openings.load(Ordering::Acquire)
-    }
-
-    /// Returns the term after this many changes of the master. The caller holds their lock.
-    pub(super) fn term_after(&self, changes: u64) -> u64 {
-        changes + self.openings()
-    }
-
-    /// Begins a new term with the same master, unless `term` is over. Batches and snapshots of earlier links are dropped from now on.
-    pub fn next_term(&self, term: u64) -> Option<u64> {
-        let mut changes = self.replication.term.lock();
-        (self.term_after(*changes) == term).then(|| {
-            *changes += 1;
-            term + 1
-        })
-    }
-
-    /// Returns whether the databases follow a master.
-    #[inline]
-    pub fn follows(&self) -> bool {
-        self.replication.follows.load(Ordering::Acquire)
-    }
-
-    /// Returns why commands that write are refused.
-    pub(in crate::command::db) fn refusal(&self) -> Refusal {
-        if self.follows() { Refusal::Follows } else { self.common.refusal() }
-    }
-
-    /// Returns the database that a `SELECT` of a master or a log names.
-    pub(in crate::command) fn selected(&self, args: &[&[u8]]) -> Result<usize, String> {
-        let number = args.get(1).and_then(|number| usize::try_from(parse_integer(number)?).ok());
-        let count = self.count();
-        number.filter(|number| *number < count).ok_or_else(|| {
-            let wanted = args.get(1).map(|number| String::from_utf8_lossy(number)).unwrap_or_default();
-            format!("database {wanted} is selected, and there are {count}; the setting databases makes more")
-        })
-    }
-
-    /// Waits until all batches have ended that began before this call.
-    pub fn await_batches(&self) {
-        drop(self.lock_exclusive());
-    }
-
-    /// Returns the position of the data in a stream, and the history of that stream; `None` if the data belongs to none.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn stream_state(&self) -> Result<Option<(StreamPosition, History)>> {
-        stream_state(&*self.store)
-    }
-
-    /// Returns the history of the stream that the databases follow, with the master.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn stream_history(&self) -> Result<Option<History>> {
-        stream_history(&*self.store)
-    }
-
-    /// Returns the current term, which is over once the databases follow another master, or are reopened.
-    pub fn term(&self) -> u64 {
-        self.term_after(*self.replication.term.lock())
-    }
-
-    /// Changes the history of the stream, unless `term` is over.
-    ///
-    /// # Errors
-    /// The store fails, and nothing has changed.
-    pub fn set_stream_history(&self, term: u64, history: &History) -> Result<()> {
-        let _opening = self.state.read();
-        let changes = self.replication.term.lock();
-        if self.term_after(*changes) != term {
-            return Ok(());
-        }
-        self.write_records(&self.stream().turn(), Some(history), None)
+        self.plan.work.writes.append(functions);
+        self.plan.work.changed = true;
     }
 }

@@ -9,31 +9,24 @@ use crate::persistence::rdb;
 /// # Errors
 /// The request is malformed, or no library can be read from it.
 pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]]) -> Result<(), String> {
-    let put = |writes: &mut WriteBatch, code: &[u8]| {
-        let name = library_name(code).ok_or("a library of functions without a name")?;
-        writes.put(function_key(name), encode_library(code));
-        Ok::<_, String>(())
-    };
-    let forget = |writes: &mut WriteBatch| {
-        let (low, high) = function_keys();
-        writes.delete_range(low..high);
-    };
     let subcommand = args.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+    let operands = args.get(2..).unwrap_or_default();
 
-    match (subcommand.as_slice(), args.get(2..).unwrap_or_default()) {
-        (b"load", [.., code]) => put(writes, code)?,
+    match (subcommand.as_slice(), operands) {
+        (b"load", [.., code]) => put_library(writes, code)?,
         (b"delete", [name]) => writes.delete(function_key(name)),
-        (b"flush", _) => forget(writes),
+        (b"flush", _) => delete_libraries(writes),
         (b"restore", [payload, policy @ ..]) => {
             if !rdb::is_whole(payload) {
                 return Err("a damaged payload of functions".to_owned());
             }
             if policy.first().is_some_and(|policy| policy.eq_ignore_ascii_case(b"flush")) {
-                forget(writes);
+                delete_libraries(writes);
             }
+
             let libraries = rdb::read_libraries(payload).map_err(|error| error.to_string())?;
             for code in &libraries {
-                put(writes, code)?;
+                put_library(writes, code)?;
             }
         }
         (other, _) => return Err(format!("unknown command 'FUNCTION {}'", String::from_utf8_lossy(other))),
@@ -41,8 +34,20 @@ pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]])
     Ok(())
 }
 
+fn put_library(writes: &mut WriteBatch, code: &[u8]) -> Result<(), String> {
+    let name = library_name(code).ok_or("a library of functions without a name")?;
+    writes.put(function_key(name), encode_library(code));
+    Ok(())
+}
+
+fn delete_libraries(writes: &mut WriteBatch) {
+    let (low, high) = function_keys();
+    writes.delete_range(low..high);
+}
+
 /// Returns the name in the first line of a library: `#!lua name=..`.
 pub(in crate::command) fn library_name(code: &[u8]) -> Option<&[u8]> {
     let line = code.strip_prefix(b"#!")?.split(|&byte| byte == b'\n').next()?;
-    line.split(|&byte| byte == b' ').find_map(|word| word.strip_prefix(b"name=")).filter(|name| !name.is_empty())
+    let name = line.split(|&byte| byte == b' ').find_map(|word| word.strip_prefix(b"name="))?;
+    if name.is_empty() { None } else { Some(name) }
 }

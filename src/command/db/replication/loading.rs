@@ -10,14 +10,16 @@
 //! When a group of a cluster gets another leader, its databases are [reopened](Databases::reopen), and may issue the same epochs again. A
 //! load writes nothing from then on.
 
-use super::stream::put_records;
-use crate::base::{Error, ErrorKind, Result};
+use super::stream_records::put_records;
+use crate::base::{Error, Result};
 use crate::command::db::batch::changed_records::Delta;
+use crate::command::db::batch::commit::collect;
 use crate::command::db::batch::observed::Observed;
 use crate::command::db::batch::overlay::{BatchOverlay, Refusal};
 use crate::command::db::format::REDIS_8_KEY;
 use crate::command::db::locks::locking::Scope;
-use crate::command::db::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State, batch};
+use crate::command::db::upkeep::leftovers::write_in_opening;
+use crate::command::db::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State};
 use crate::command::model::eviction::Uses;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
@@ -25,7 +27,6 @@ use crate::planted;
 use crate::replication::{Annotation, History, ReplicationId, StreamPosition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Databases that are being loaded; see the module.
 pub struct Loading<'d, E: Env> {
@@ -51,33 +52,34 @@ pub struct Loading<'d, E: Env> {
     finished: bool,
 }
 
-impl<E: Env> Databases<E> {
+impl<'d, E: Env> Loading<'d, E> {
     /// Starts to load databases, as many as there are.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn begin_loading(&self, context: Context) -> Result<Loading<'_, E>> {
-        self.begin_uses(context.now_ms);
-        let mut alone = self.lock_exclusive();
+    pub(in crate::command::db) fn begin(databases: &'d Databases<E>, context: Context) -> Result<Loading<'d, E>> {
+        databases.begin_uses(context.now_ms);
+
+        let mut alone = databases.locks.lock_exclusive();
         let state = alone.access.state_mut();
         let count = u32::try_from(state.dbs.len()).expect("databases are far fewer");
         let first = state.next_epoch;
         let next_epoch =
             first.checked_add(count).ok_or_else(|| Error::invalid_argument("the store has had too many databases"))?;
+
+        // Record the epochs as taken before any key is written to them.
         let mut writes = WriteBatch::new();
         writes.put(LAYOUT_KEY, Layout { next_epoch, ..state.layout() }.encode());
-        self.store.write(&mut writes)?;
+        databases.store.write(&mut writes)?;
         state.next_epoch = next_epoch;
-        let opening = self.openings();
+        let opening = databases.following.openings();
         drop(alone);
+
         let dbs = (first..next_epoch).map(|epoch| Arc::new(Db::new(epoch, (0, 0)))).collect();
         Ok(Loading {
-            databases: self,
+            databases,
             state: State { dbs, next_epoch },
             work: BatchOverlay::default(),
             libraries: BTreeMap::new(),
             context,
-            uses: self.saved_uses(context.now_ms),
+            uses: databases.evictor.saved_uses(context.now_ms),
             counts: Vec::new(),
             due: u64::MAX,
             stream: None,
@@ -87,9 +89,7 @@ impl<E: Env> Databases<E> {
             finished: false,
         })
     }
-}
 
-impl<E: Env> Loading<'_, E> {
     /// Returns the number of databases.
     pub fn count(&self) -> usize {
         self.state.dbs.len()
@@ -148,7 +148,7 @@ impl<E: Env> Loading<'_, E> {
     /// # Errors
     /// The store fails, and the load has failed.
     pub fn write(&mut self) -> Result<()> {
-        let collected = batch::collect(self.databases, &mut self.work);
+        let collected = collect(self.databases, &mut self.work);
         if self.work.in_place.len() > 0 {
             self.work.in_place.commit(&*self.databases.store, &mut self.work.writes)?;
         } else if !self.work.writes.is_empty() {
@@ -156,11 +156,11 @@ impl<E: Env> Loading<'_, E> {
         }
 
         self.due = self.due.min(collected.due);
-        for delta in self.work.records.deltas.iter() {
+        for delta in &self.work.records.deltas {
             delta.add_to(&mut self.counts);
         }
 
-        self.databases.apply_touches(&mut self.work);
+        self.databases.evictor.uses().apply_touches(&mut self.work);
         self.databases.companions.give_back(&mut self.work.companions);
         self.work.reset();
         Ok(())
@@ -184,27 +184,32 @@ impl<E: Env> Loading<'_, E> {
     /// The store fails, and nothing has changed.
     pub fn finish_if(mut self, still: &dyn Fn() -> bool) -> Result<bool> {
         self.write()?;
+
+        let databases = self.databases;
         let mut plan = Plan::new();
         plan.locks.raise(Scope::Layout);
-        let mut batch = self.databases.begin(&mut plan, self.context);
-        let changes = self.databases.replication.term.lock();
-        let is_over = self.stream.as_ref().is_some_and(|(term, ..)| *term != self.databases.term_after(*changes));
-        if !still() || is_over || self.opening != self.databases.openings() {
-            self.databases.reached("cmd.load_overtaken");
+        let mut batch = databases.begin(&mut plan, self.context);
+        let current = databases.following.lock_term();
+
+        let is_term_over = self.stream.as_ref().is_some_and(|(term, ..)| *term != current.term());
+        if !still() || is_term_over || self.opening != databases.following.openings() {
+            databases.reached("cmd.load_overtaken");
             return Ok(false);
         }
 
         batch.plan.work.refusal = Refusal::None;
         // The loaded file lacks expired keys, and the command log has to lack them too, so log their removal.
-        let is_logged = self.databases.command_log().is_some();
-        planted!(self.databases, "cmdlog_load_unlogged" => let is_logged = false);
+        let log = databases.propagator.log();
+        let is_logged = log.get().is_some();
+        planted!(databases, "cmdlog_load_unlogged" => let is_logged = false);
         if is_logged {
-            self.databases.remove_all_due(&mut batch)?;
+            batch.remove_all_due()?;
         }
 
         let epochs = self.state.dbs.iter().map(|db| db.epoch).collect();
         batch.exchange(epochs, std::mem::take(&mut self.counts), &self.libraries);
-        let suspended = self.databases.suspend_stream();
+
+        let suspended = databases.propagator.suspend();
         let loaded = self.stream.take().map(|(_, position, history)| (position, history));
         if self.is_from_redis_8
             && let Some((_, history)) = &loaded
@@ -212,82 +217,52 @@ impl<E: Env> Loading<'_, E> {
             batch.plan.work.writes.put(REDIS_8_KEY, history.id.0);
         }
 
-        let leads = !self.databases.follows() && (loaded.is_some() || suspended.was_on());
-        let stream = if leads { Some(self.databases.next_stream(loaded, self.new_stream_id())) } else { loaded };
+        // A master goes on under a new id, since its replicas have other data. A replica takes the stream that came with the data.
+        let follows = databases.following.has_master();
+        let leads = !follows && (loaded.is_some() || suspended.was_on());
+        let stream = if leads { Some(databases.propagator.next_stream(loaded, self.new_stream_id())) } else { loaded };
         let (position, history) = stream.unzip();
         put_records(&mut batch.plan.work.writes, history.as_ref(), position);
-        let is_annotated = history.is_some() || self.databases.follows();
-        let outdates_log = self.differs || history.is_some() && self.databases.follows();
-        planted!(self.databases, "repl_log_outlives_copy" => let is_annotated = false);
-        planted!(self.databases, "repl_log_outlives_copy" => let outdates_log = self.differs);
-        self.databases.observe(|| Observed::Replacing { may_differ: self.differs || self.databases.follows() });
+
+        let is_annotated = history.is_some() || follows;
+        let is_copy_of_master = history.is_some() && follows;
+        let outdates_log = self.differs || is_copy_of_master;
+        planted!(databases, "repl_log_outlives_copy" => let is_annotated = false);
+        planted!(databases, "repl_log_outlives_copy" => let outdates_log = self.differs);
+
+        databases.observe(|| Observed::Replacing { may_differ: self.differs || follows });
         let committed = batch.commit_and_notify(|_| {
-            self.databases.reached("cmd.data_replaced");
+            databases.reached("cmd.data_replaced");
             if is_annotated {
-                self.databases.log_annotations([Annotation::Replaced]);
+                log.annotate([Annotation::Replaced]);
             }
-            self.databases.command_log().filter(|_| outdates_log).inspect(|log| log.outdate());
+            if let Some(log) = log.get()
+                && outdates_log
+            {
+                log.outdate();
+            }
+
             // Clients write as soon as the locks are free, and replicas have to get that.
-            if let Some((position, history)) = position.zip(history).filter(|_| leads) {
-                self.databases.begin_stream(position, history);
+            if leads && let Some((position, history)) = position.zip(history) {
+                databases.propagator.begin_stream(position, history);
             }
         });
         suspended.end(committed.is_ok());
-        drop(changes);
+        drop(current);
         committed.map_err(|failure| failure.error().clone())?;
+
         self.finished = true;
-        self.databases.due.sooner(self.due);
+        databases.due.sooner(self.due);
         Ok(true)
-    }
-}
-
-/// Writes data of a load, unless the databases were reopened since it began.
-fn write_in_opening<E: Env>(databases: &Databases<E>, opening: u64, writes: &mut WriteBatch) -> Result<()> {
-    let _opening = databases.state.read();
-    if databases.openings() != opening {
-        return Err(Error::not_leader());
-    }
-    databases.store.write(writes).map(drop)
-}
-
-/// Deletes the data of an unfinished load. A later opening has done so already.
-fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl Iterator<Item = u32>) -> Result<()> {
-    let mut writes = WriteBatch::new();
-    for epoch in epochs {
-        batch::delete_epoch(&mut writes, epoch);
-    }
-    match write_in_opening(databases, opening, &mut writes) {
-        Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(()),
-        written => written,
-    }
-}
-
-impl<E: Env> Databases<E> {
-    /// Tries again to delete the data of unfinished loads. A failure was logged when the load ended.
-    pub(in crate::command::db) fn delete_leftovers(&self) {
-        if !self.leftovers.has_epochs.swap(false, Ordering::AcqRel) {
-            return;
-        }
-        let leftovers = self.leftovers.epochs.lock().clone();
-        for leftover @ (opening, epoch) in leftovers {
-            if delete_epochs(self, opening, std::iter::once(epoch)).is_err() {
-                return self.leftovers.has_epochs.store(true, Ordering::Release);
-            }
-            self.leftovers.epochs.lock().retain(|other| *other != leftover);
-        }
     }
 }
 
 impl<E: Env> Drop for Loading<'_, E> {
     fn drop(&mut self) {
         self.work.in_place.undo_to(self.databases.element_trees(), 0);
-        let epochs = || self.state.dbs.iter().map(|db| db.epoch);
-        if !self.finished
-            && let Err(error) = delete_epochs(self.databases, self.opening, epochs())
-        {
-            self.databases.leftovers.epochs.lock().extend(epochs().map(|epoch| (self.opening, epoch)));
-            self.databases.leftovers.has_epochs.store(true, Ordering::Release);
-            tracing::warn!("the data of an unfinished load is deleted later: {error}");
+        if !self.finished {
+            let epochs = self.state.dbs.iter().map(|db| db.epoch);
+            self.databases.leftovers.discard_load(self.databases, self.opening, epochs);
         }
     }
 }

@@ -11,23 +11,17 @@
 //!
 //! Without a log and a stream, nothing is recorded here, and each command only checks a flag.
 
-use crate::base::Result;
 use crate::command::db::batch::change_count::changes;
 use crate::command::db::batch::overlay::{CommandsRun, Refusal};
-use crate::command::db::format::LAYOUT_KEY;
-use crate::command::db::{Batch, Ctx, DatabaseSnapshot, Databases};
-use crate::command::registry::{Spec, WRITE};
+use crate::command::db::{Batch, Ctx};
+use crate::command::registry::{DENYOOM, Spec, WRITE};
 use crate::command::{CommandFn, Failure, Outcome};
 use crate::env::Env;
-use crate::lsm::WriteBatch;
+use crate::persistence::append_only::LoggedCommand;
 use crate::persistence::append_only::format::put_command;
-use crate::persistence::append_only::{CommandLog, LoggedCommand};
-use crate::planted;
-use crate::replication::{Annotation, StreamCommand, StreamPosition};
+use crate::replication::{StreamCommand, StreamPosition};
 use crate::resp::Encoder;
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 #[derive(Debug)]
 struct Command {
@@ -77,7 +71,9 @@ impl Logged {
     }
 
     pub(in crate::command::db) fn begin_command(&mut self) {
-        self.group += u32::from(!self.is_transaction);
+        if !self.is_transaction {
+            self.group += 1;
+        }
     }
 
     /// Returns the current position, for [`undo_to`](Self::undo_to).
@@ -88,7 +84,8 @@ impl Logged {
     /// Drops all but the first `kept` entries.
     pub(in crate::command::db) fn undo_to(&mut self, kept: usize) {
         self.commands.truncate(kept);
-        self.bytes.truncate(self.commands.last().map_or(0, |command| command.bytes.end));
+        let end = self.commands.last().map_or(0, |command| command.bytes.end);
+        self.bytes.truncate(end);
     }
 
     pub(in crate::command::db) fn push<A: AsRef<[u8]>>(&mut self, db: usize, args: &[A]) {
@@ -112,7 +109,7 @@ impl Logged {
     }
 
     /// Lists the commands for the log.
-    fn entries(&self) -> impl Iterator<Item = LoggedCommand<'_>> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = LoggedCommand<'_>> {
         self.commands.iter().map(|command| (command.db, &self.bytes[command.bytes.clone()]))
     }
 }
@@ -161,23 +158,29 @@ impl Ctx<'_> {
         args: &[&[u8]],
         out: &mut Encoder,
     ) -> Outcome {
-        self.work.ran = self.work.ran.max(if spec.has(WRITE) { CommandsRun::Write } else { CommandsRun::OnlyReads });
+        let writes = spec.has(WRITE);
+        let ran = if writes { CommandsRun::Write } else { CommandsRun::OnlyReads };
+        self.work.ran = self.work.ran.max(ran);
         if self.work.refusal != Refusal::None
-            && spec.has(WRITE)
+            && writes
             && let Some(failure) = self.refusal_of(spec)
         {
             return Err(failure);
         }
 
-        let start = out.len();
-        let counted = self.work.output.tally.changed;
+        // Both flags may be set by an earlier command, or by the script that calls this one. Clear them to see what this command does.
         let outer_changed = std::mem::replace(&mut self.work.changed, false);
         let outer_replaced = std::mem::replace(&mut self.work.logged.replaced, false);
-        self.work.collected.begin(spec.has(WRITE));
+        let reply_start = out.len();
+        let counted_before = self.work.output.tally.changed;
+
+        self.work.collected.begin(writes);
         let result = run(self, args, out).map_err(|failure| self.work.collected.explain(spec.name, failure));
+
+        // The commands that a script calls have counted its changes already.
         let changed = self.work.changed;
-        if changed && result.is_ok() && self.work.output.tally.changed == counted {
-            self.work.output.tally.changed += changes(spec.name, args, &out.bytes()[start..]);
+        if changed && result.is_ok() && self.work.output.tally.changed == counted_before {
+            self.work.output.tally.changed += changes(spec.name, args, &out.bytes()[reply_start..]);
         }
 
         self.work.changed |= outer_changed;
@@ -199,7 +202,7 @@ impl Ctx<'_> {
             Refusal::LacksSpace => true,
             refusal => return refusal.failure(),
         };
-        (lacks_space && spec.has(crate::command::registry::DENYOOM)).then_some(Failure::LACKS_SPACE)
+        (lacks_space && spec.has(DENYOOM)).then_some(Failure::LACKS_SPACE)
     }
 
     /// Logs a command as it arrived, if it has changed something and has not replaced its entry.
@@ -223,134 +226,5 @@ impl<E: Env> Batch<'_, E> {
     /// Makes the commands of this batch one transaction, which replicas show at once.
     pub fn begin_transaction(&mut self) {
         self.plan.work.logged.is_transaction = true;
-    }
-}
-
-impl<E: Env> Databases<E> {
-    /// Returns the command log, if there is one.
-    pub fn command_log(&self) -> Option<Arc<CommandLog<E>>> {
-        if self.replication.is_logged.load(Ordering::Relaxed) { self.replication.log.read().clone() } else { None }
-    }
-
-    /// Logs a command that has changed data outside of the databases. Repeating it must have the same effect.
-    ///
-    /// # Errors
-    /// The device failed or is full.
-    pub fn log_aside(&self, args: &[&[u8]]) -> Result<()> {
-        self.log_batch(&Logged::aside(&[args]), None)
-    }
-
-    /// Appends the commands of a batch to the command log, if there is one. `position` is that of the stream behind them.
-    ///
-    /// The caller holds the locks of the batch and its turn in the stream, so that the log has the order of both. It writes to the store
-    /// afterwards, since the log may refuse a write, and a store in memory never does.
-    pub(super) fn log_batch(&self, logged: &Logged, position: Option<StreamPosition>) -> Result<()> {
-        if !self.replication.is_logged.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let Some(log) = &*self.replication.log.read() else { return Ok(()) };
-        planted!(log, "repl_place_unlogged" => if position.is_some() && logged.is_empty() { return Ok(()) });
-        match position {
-            None => log.append(logged.entries()),
-            Some(position) if logged.is_empty() => log.append_annotations(|out| Annotation::Reached(position).put(out)),
-            Some(position) => log.append_behind(|out| Annotation::Place(position).put(out), logged.entries()),
-        }
-    }
-
-    /// Adds annotations to the command log, if there is one. If the disk refuses them, they go in front of the next append.
-    pub(super) fn log_annotations(&self, annotations: impl IntoIterator<Item = Annotation>) {
-        let Some(log) = self.command_log() else { return };
-        log.defer_annotations(|out| {
-            for annotation in annotations {
-                annotation.put(out);
-            }
-        });
-        // Ignore the result: without the annotations the log has an earlier state of the stream, which fits its commands.
-        let _ = log.append_annotations(|_| ());
-    }
-
-    /// Makes commands that write fail, or allows them again.
-    pub fn refuse_writes(&self, refuses: bool) {
-        self.common.refuses_writes.store(refuses, Ordering::Relaxed);
-    }
-
-    /// Makes commands that write fail while too few replicas would get their data.
-    pub fn set_lacks_replicas(&self, lacks: bool) {
-        self.common.lacks_replicas.store(lacks, Ordering::Relaxed);
-    }
-
-    /// Returns whether commands that write fail because of too few replicas.
-    pub fn lacks_replicas(&self) -> bool {
-        self.common.lacks_replicas.load(Ordering::Relaxed)
-    }
-
-    /// Returns the error that a command gets now if it writes.
-    #[doc(hidden)]
-    pub fn write_refusal(&self) -> Option<Failure> {
-        self.refusal().failure()
-    }
-
-    /// Syncs the command log.
-    pub(in crate::command::db) fn sync_log(&self) -> Result<()> {
-        // Sync outside of the lock, which batches need.
-        self.command_log().map_or(Ok(()), |log| log.sync())
-    }
-
-    /// Tests whether writes succeed, with one that changes nothing. Returns false without a test while another thread needs the databases
-    /// exclusively.
-    ///
-    /// # Errors
-    /// Writes fail.
-    pub fn try_write(&self) -> Result<bool> {
-        if let Some(log) = self.command_log() {
-            return log.try_append().map(|()| true);
-        }
-        let Some(state) = self.state.try_read() else { return Ok(false) };
-        let mut writes = WriteBatch::new();
-        writes.put(LAYOUT_KEY, state.layout().encode());
-        self.store.write(&mut writes).map(|_| true)
-    }
-
-    /// Replaces the command log while no batch runs, so that the store and the log match.
-    pub fn change_log<R>(&self, change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R) -> R {
-        let _alone = self.lock_exclusive();
-        self.change_log_alone(change)
-    }
-
-    /// As [`change_log`](Self::change_log), and takes a snapshot at the moment of the change. The commands behind it begin with the
-    /// position of the snapshot in a stream.
-    ///
-    /// # Errors
-    /// The store or `change` fails.
-    pub fn freeze_with_log<R>(
-        &self,
-        now_ms: u64,
-        change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> Result<R>,
-    ) -> Result<(R, DatabaseSnapshot)> {
-        let alone = self.lock_exclusive();
-        // Bytes without data move the position during a turn alone.
-        let _turn = self.stream().turn();
-        let snapshot = self.snapshot_of(alone.access.state(), now_ms)?;
-        let history = self.stream_history()?;
-        let position = self.stream_state()?.map(|(position, _)| position);
-        let changed = self.change_log_alone(change)?;
-        self.reached("cmd.log_switched");
-
-        if let Some(log) = self.command_log().filter(|_| history.is_some()) {
-            let annotations = [Annotation::History(history)].into_iter().chain(position.map(Annotation::Reached));
-            log.defer_annotations(|out| {
-                for annotation in annotations {
-                    annotation.put(out);
-                }
-            });
-        }
-        Ok((changed, snapshot))
-    }
-
-    fn change_log_alone<R>(&self, change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R) -> R {
-        let mut log = self.replication.log.write();
-        let changed = change(&mut log);
-        self.replication.is_logged.store(log.is_some(), Ordering::Relaxed);
-        changed
     }
 }

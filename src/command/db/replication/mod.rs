@@ -1,10 +1,21 @@
 //! Copies of the databases: the log and the stream of their changes, snapshots of all keys, and loading both.
+//!
+//! | type | owns |
+//! |---|---|
+//! | [`Following`](following::Following) | whether the databases follow a master, and the term |
+//! | [`Propagator`](propagator::Propagator) | the stream to replicas; it writes each batch to stream, log and store |
+//! | [`CurrentLog`](current_log::CurrentLog) | the command log, if there is one |
+//! | [`Follower`](follow::Follower) | the commands of a master that wait for their batch |
+//! | [`Loading`](loading::Loading) | new databases beside the current ones |
+//! | [`DatabaseSnapshot`](snapshot::DatabaseSnapshot) | a snapshot of all keys |
 
+pub(super) mod current_log;
 pub(super) mod follow;
+pub(super) mod following;
 pub(super) mod functions;
 pub(super) mod loading;
 pub(super) mod logged;
-pub(super) mod reopen;
+pub(super) mod propagator;
 pub(super) mod snapshot;
 mod source;
-pub(super) mod stream;
+pub(super) mod stream_records;

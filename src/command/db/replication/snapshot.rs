@@ -3,25 +3,28 @@
 //! It holds no lock. Each key gets its own [`Ctx`], so typed handles read it as commands do. Changes, such as the removal of expired
 //! fields, are dropped with the next key.
 
-use super::follow::stream_state;
+use super::stream_records::stream_state;
 use crate::base::Result;
 use crate::base::release::Release;
-use crate::command::db::batch::ctx::BatchServices;
+use crate::command::Outcome;
 use crate::command::db::batch::overlay::BatchOverlay;
+use crate::command::db::batch::services::BatchServices;
 use crate::command::db::format::{LAYOUT_KEY, Layout, decode_library, function_keys};
 use crate::command::db::upkeep::collection_cache::Companion;
 use crate::command::db::upkeep::last_use::LastUses;
-use crate::command::db::{Context, Ctx, Databases, Db, Plan, State, damaged, read_counts, records};
+use crate::command::db::{Context, Ctx, Databases, Db, State, damaged, read_counts, records};
 use crate::command::model::eviction::Uses;
 use crate::command::model::format::Zone;
 use crate::command::model::limits::Limits;
 use crate::command::store::{EngineSlice, Readers, Store};
-use crate::command::{Failure, Outcome};
 use crate::env::Env;
 use crate::replication::{History, StreamPosition};
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The first number for collections that a reader creates for itself: half of those that the 48 bits in an id allow.
+const FIRST_UNWRITTEN_NUMBER: u64 = 1 << 47;
 
 /// A snapshot of all databases; see the module.
 pub struct DatabaseSnapshot {
@@ -36,11 +39,14 @@ pub struct DatabaseSnapshot {
 pub type VisitKeyOf<'v> = dyn FnMut(&mut Ctx<'_>, &[u8]) -> Outcome + 'v;
 
 /// Issues numbers for data that is never written.
-struct Unwritten(AtomicU64, Limits);
+struct Unwritten {
+    next_number: AtomicU64,
+    limits: Limits,
+}
 
 impl BatchServices for Unwritten {
     fn new_number(&self) -> Result<u64> {
-        Ok(self.0.fetch_add(1, Ordering::Relaxed))
+        Ok(self.next_number.fetch_add(1, Ordering::Relaxed))
     }
 
     fn take_companion(&self, _: u64) -> Option<Box<dyn Companion>> {
@@ -52,7 +58,7 @@ impl BatchServices for Unwritten {
     }
 
     fn limits(&self) -> &Limits {
-        &self.1
+        &self.limits
     }
 
     fn last_uses(&self) -> Option<&LastUses> {
@@ -65,54 +71,36 @@ impl BatchServices for Unwritten {
     }
 }
 
-impl<E: Env> Databases<E> {
-    /// Takes a snapshot, without the keys and fields that have expired at `now_ms`. Data of a replication stream keeps them: master and
-    /// replicas have a key until the stream removes it.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub fn freeze(&self, now_ms: u64) -> Result<DatabaseSnapshot> {
-        // Under this lock, no database changes its epoch.
-        self.snapshot_of(&self.state.read(), now_ms)
-    }
+impl DatabaseSnapshot {
+    /// Takes a snapshot of `databases`. The caller holds the lock of their layout, `state`.
+    pub(in crate::command::db) fn take<E: Env>(
+        databases: &Databases<E>,
+        state: &State,
+        now_ms: u64,
+    ) -> Result<DatabaseSnapshot> {
+        let uses = databases.evictor.saved_uses(now_ms);
 
-    /// Shows the current state of one key in database `db`, under its lock. Changes by `visit` are dropped.
-    ///
-    /// # Errors
-    /// The store or `visit` fails.
-    pub fn look(
-        &self,
-        plan: &mut Plan,
-        context: Context,
-        db: usize,
-        key: &[u8],
-        visit: &mut VisitKeyOf<'_>,
-    ) -> Result<()> {
-        plan.clear();
-        plan.add_key(key);
-        let mut batch = self.begin(plan, context);
-        batch.begin_command();
-        visit(&mut batch.ctx(db), key).map_err(Failure::into_error)
-    }
+        // Master and replicas have a key until the stream removes it, so such a snapshot is read at a time before every expiry.
+        let keeps_expired = databases.propagator.stream().is_on() || databases.following.has_master();
+        let now_ms = if keeps_expired { 0 } else { now_ms };
 
-    pub(in crate::command::db) fn snapshot_of(&self, state: &State, now_ms: u64) -> Result<DatabaseSnapshot> {
-        let uses = self.saved_uses(now_ms);
-        let now_ms = if self.stream().is_on() || self.follows() { 0 } else { now_ms };
-        let store = self.store.freeze()?;
+        let store = databases.store.freeze()?;
         let dbs = state.dbs.iter().map(|db| Arc::new(Db::new(db.epoch, db.counts()))).collect();
         Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: state.next_epoch }, now_ms, uses })
     }
-}
 
-impl DatabaseSnapshot {
     /// Reads the databases of a store whose features were checked.
     pub(in crate::command) fn read(store: Arc<dyn Store>, now_ms: u64) -> Result<DatabaseSnapshot> {
         let layout = match store.get(LAYOUT_KEY)? {
             Some(bytes) => Layout::decode(&bytes).ok_or_else(|| damaged("unknown layout of databases"))?,
             None => Layout { next_epoch: 1, epochs: vec![0] },
         };
-        let db = |epoch: &u32| Ok(Arc::new(Db::new(*epoch, read_counts(&*store, *epoch, &mut Vec::new())?)));
-        let dbs = layout.epochs.iter().map(db).collect::<Result<_>>()?;
+
+        let mut dbs = Vec::new();
+        for &epoch in &layout.epochs {
+            let counts = read_counts(&*store, epoch, &mut Vec::new())?;
+            dbs.push(Arc::new(Db::new(epoch, counts)));
+        }
         Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: layout.next_epoch }, now_ms, uses: None })
     }
 
@@ -157,7 +145,8 @@ impl DatabaseSnapshot {
         let mut walk = self.store.walk(&low, &high, false)?;
         let mut texts = Vec::new();
         while walk.key().is_some() {
-            texts.push(decode_library(walk.value()?).ok_or_else(|| damaged("unknown library of functions"))?.to_vec());
+            let text = decode_library(walk.value()?).ok_or_else(|| damaged("unknown library of functions"))?;
+            texts.push(text.to_vec());
             walk.next()?;
         }
         Ok(texts)
@@ -171,9 +160,10 @@ impl DatabaseSnapshot {
 
     fn look_with(&self, work: &mut BatchOverlay, db: usize, key: &[u8], visit: &mut VisitKeyOf<'_>) -> Outcome {
         work.reset();
-        let shared = Unwritten(AtomicU64::new(1 << 47), Limits::default());
-        let mut ctx =
-            Ctx::unlocked(&*self.store, &shared, &self.state, work, Context { now_ms: self.now_ms, seed: 0 }, db);
+
+        let services = Unwritten { next_number: AtomicU64::new(FIRST_UNWRITTEN_NUMBER), limits: Limits::default() };
+        let context = Context { now_ms: self.now_ms, seed: 0 };
+        let mut ctx = Ctx::unlocked(&*self.store, &services, &self.state, work, context, db);
         ctx.command = "save";
         ctx.uses = self.uses;
         visit(&mut ctx, key)

@@ -6,11 +6,10 @@
 //! **Invariant:** replay deletes an emptied document only if a snapshot of the same log or stream names Redis 8 or later as its writer.
 //! A stream with a new id may come from another program, so the mark of the former id does not count for it.
 
+use super::stream_records::stream_history;
 use crate::command::Failure;
 use crate::command::db::format::REDIS_8_KEY;
 use crate::command::db::{Ctx, Plan};
-use crate::replication::History;
-use crate::replication::position::HISTORY_KEY;
 
 impl Plan {
     /// Declares that the commands of all further batches come from a log of Redis 8 or later.
@@ -26,8 +25,9 @@ impl Ctx<'_> {
         if self.work.replays_redis_8 {
             return Ok(true);
         }
+
         let Some(marked) = self.store.get(REDIS_8_KEY)? else { return Ok(false) };
-        let history = self.store.get(HISTORY_KEY)?.and_then(|bytes| History::decode(&bytes));
+        let history = stream_history(self.store)?;
         Ok(history.is_some_and(|history| history.id.0[..] == marked[..]))
     }
 

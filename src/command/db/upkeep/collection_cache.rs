@@ -32,15 +32,19 @@ pub(in crate::command) trait Companion: Any + Debug + Send + Sync {
 /// The memory of the companions of all groups of a process.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct CompanionShare {
-    pub(in crate::command::db) held_bytes: AtomicUsize,
+    held_bytes: AtomicUsize,
     /// 0 for no limit.
-    pub(in crate::command::db) bytes_max: AtomicUsize,
+    bytes_max: AtomicUsize,
 }
 
 impl CompanionShare {
+    pub(in crate::command::db) fn held_bytes(&self) -> usize {
+        self.held_bytes.load(Ordering::Relaxed)
+    }
+
     fn is_exceeded(&self) -> bool {
         let bytes_max = self.bytes_max.load(Ordering::Relaxed);
-        bytes_max > 0 && self.held_bytes.load(Ordering::Relaxed) > bytes_max
+        bytes_max > 0 && self.held_bytes() > bytes_max
     }
 }
 
@@ -121,6 +125,7 @@ impl Idle {
         self.bytes += companion.bytes();
         self.order.insert(self.clock, id);
         self.companions.insert(id, (self.clock, companion));
+        debug_assert_eq!(self.order.len(), self.companions.len(), "each companion has one place in the order");
         former
     }
 
@@ -138,6 +143,7 @@ impl Idle {
         gone
     }
 
+    /// Brings the share up to date with the memory of this cache.
     fn report(&mut self, share: &CompanionShare) {
         let bytes = self.bytes + self.companions.len() * ENTRY_BYTES;
         if bytes != self.reported_bytes {
@@ -178,8 +184,9 @@ impl<E: Env> CollectionCache<E> {
         self.share.held_bytes.fetch_sub(gone.reported_bytes, Ordering::Relaxed);
     }
 
-    /// Evicts companions while all groups together have too many.
-    pub(in crate::command::db) fn trim(&self) {
+    /// Sets the limit for all groups together, and evicts companions of this one while that is exceeded.
+    pub(in crate::command::db) fn limit_share(&self, bytes_max: Option<usize>) {
+        self.share.bytes_max.store(bytes_max.unwrap_or(0), Ordering::Relaxed);
         if self.share.is_exceeded() {
             let gone = self.idle.lock().evict(self.bytes_max, &self.share);
             drop(gone);
@@ -190,10 +197,13 @@ impl<E: Env> CollectionCache<E> {
     pub(in crate::command::db) fn give_back(&self, taken: &mut Taken) {
         for (id, companion) in taken.companions.drain() {
             let mut idle = self.idle.lock();
-            let gone = (idle.put(id, companion), idle.evict(self.bytes_max, &self.share));
+            let replaced = idle.put(id, companion);
+            let evicted = idle.evict(self.bytes_max, &self.share);
             drop(idle);
+
             // Freeing a large companion takes time, so do it outside of the lock.
-            drop(gone);
+            drop(replaced);
+            drop(evicted);
         }
     }
 }
@@ -252,7 +262,7 @@ mod tests {
     fn the_caches_of_all_groups_keep_one_limit() {
         let share = Arc::new(CompanionShare::default());
         let caches = [(); 3].map(|()| CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), share.clone()));
-        let held_bytes = || share.held_bytes.load(Ordering::Relaxed);
+        let held_bytes = || share.held_bytes();
         let mut taken = Taken::default();
         for id in 0..30 {
             taken.keep(id, of_pages(2), true);
@@ -260,9 +270,8 @@ mod tests {
         }
 
         let limit = held_bytes() / 2;
-        share.bytes_max.store(limit, Ordering::Relaxed);
         for cache in &caches {
-            cache.trim();
+            cache.limit_share(Some(limit));
         }
 
         assert!((limit / 2..=limit).contains(&held_bytes()), "{} of {limit} bytes", held_bytes());

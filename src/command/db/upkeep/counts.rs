@@ -15,6 +15,7 @@ use crate::lsm::WriteBatch;
 /// The stripes that the format allows. Those beyond the used ones keep their stored values.
 const STRIPES_MAX: u16 = 4096;
 const STRIPES_USED: usize = 256;
+const _: () = assert!(STRIPES_USED <= STRIPES_MAX as usize);
 
 /// The stored counts of all epochs, each with its stripe.
 pub(in crate::command::db) type StoredCounts = Vec<(u16, Delta)>;
@@ -30,8 +31,10 @@ pub(in crate::command::db) struct Stripe<'c, E: Env> {
 
 fn by_stripe(stored: StoredCounts) -> Vec<Vec<Delta>> {
     let mut stripes = vec![Vec::new(); STRIPES_USED];
-    for (number, count) in stored.into_iter().filter(|(number, _)| usize::from(*number) < STRIPES_USED) {
-        stripes[usize::from(number)].push(count);
+    for (number, count) in stored {
+        if let Some(stripe) = stripes.get_mut(usize::from(number)) {
+            stripe.push(count);
+        }
     }
     stripes
 }
@@ -48,12 +51,15 @@ impl<E: Env> Counts<E> {
         }
     }
 
-    /// Takes the first free stripe from `hint` on.
+    /// Takes the first free stripe from `hint` on. If none is free, it waits for that of `hint`.
     pub(in crate::command::db) fn take(&self, hint: u32) -> Stripe<'_, E> {
         let first = hint as usize % STRIPES_USED;
-        let free = (first..STRIPES_USED).chain(0..first).find_map(|number| Some((number, self.0[number].try_lock()?)));
-        let (number, counts) = free.unwrap_or_else(|| (first, self.0[first].lock()));
-        Stripe { number: number as u16, counts }
+        for number in (first..STRIPES_USED).chain(0..first) {
+            if let Some(counts) = self.0[number].try_lock() {
+                return Stripe { number: number as u16, counts };
+            }
+        }
+        Stripe { number: first as u16, counts: self.0[first].lock() }
     }
 }
 
@@ -71,7 +77,10 @@ impl<E: Env> Stripe<'_, E> {
             let sum = delta.add_to(&mut after);
             writes.put(format::count_key(delta.epoch, self.number), format::encode_counts((sum.keys, sum.expires)));
         }
-        write(writes).inspect(|_| *self.counts = after)
+
+        let position = write(writes)?;
+        *self.counts = after;
+        Ok(position)
     }
 }
 
@@ -89,7 +98,8 @@ pub(in crate::command::db) fn read_counts(
 ) -> Result<(u64, u64)> {
     let (low, high) = format::count_range(epoch);
     let mut walk = store.walk(&low, &high, false)?;
-    let mut sum = (0, 0);
+    let mut all_keys = 0;
+    let mut all_expires = 0;
     while let Some(key) = walk.key() {
         let (keys, expires) = format::decode_counts(walk.value()?).ok_or_else(|| damaged("unknown key counters"))?;
         if let Some(stripe) = format::stripe_of(key) {
@@ -98,11 +108,13 @@ pub(in crate::command::db) fn read_counts(
             }
             stored.push((stripe, Delta { epoch, keys, expires }));
         }
-        sum = (sum.0 + keys, sum.1 + expires);
+
+        all_keys += keys;
+        all_expires += expires;
         walk.next()?;
     }
 
-    match (u64::try_from(sum.0), u64::try_from(sum.1)) {
+    match (u64::try_from(all_keys), u64::try_from(all_expires)) {
         (Ok(keys), Ok(expires)) if expires <= keys => Ok((keys, expires)),
         _ => Err(damaged("key counters below zero")),
     }

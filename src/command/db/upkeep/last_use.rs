@@ -48,8 +48,10 @@ impl LastUses {
 
     /// Returns the seconds since the last use of a key, or at most since the first use of any key.
     pub(super) fn idle_seconds(&self, hash: u64, now_ms: u64) -> u32 {
-        let last = self.last[hash as usize % SLOTS].load(Ordering::Relaxed).max(self.first.load(Ordering::Relaxed));
-        ((now_ms / 1000) as u32).saturating_sub(last)
+        let now = (now_ms / 1000) as u32;
+        let last = self.last[hash as usize % SLOTS].load(Ordering::Relaxed);
+        let first = self.first.load(Ordering::Relaxed);
+        now.saturating_sub(last.max(first))
     }
 }
 

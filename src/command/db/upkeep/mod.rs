@@ -1,15 +1,18 @@
-//! [`Upkeep`]: the work on a value that the databases leave to its type.
+//! The work beside commands: expiry, eviction, counts, ids, caches and checks.
+//!
+//! [`Upkeep`] is the part of that work that the databases leave to the type of a value.
 
 pub(super) mod check;
 pub(super) mod collection_cache;
 pub(super) mod counts;
 pub(super) mod ids;
 pub(super) mod last_use;
+pub(super) mod leftovers;
 pub(super) mod maintain;
 pub(super) mod maxmemory;
 pub(super) mod next_expiry;
 pub(super) mod recount;
-mod resources;
+pub(super) mod uses;
 
 use super::features::Feature;
 use super::{Companion, Ctx, RecordPayload};
@@ -82,7 +85,8 @@ impl StoredValue<'_> {
 
     /// Visits the store key and the value of each element.
     pub(in crate::command) fn visit_elements(&self, mut visit: impl FnMut(&[u8], &[u8])) -> Result<()> {
-        let Some((low, high)) = self.header.split.map(|(id, _)| element_range(self.epoch, id)) else { return Ok(()) };
+        let Some((id, _)) = self.header.split else { return Ok(()) };
+        let (low, high) = element_range(self.epoch, id);
         let mut walk = self.store.walk(&low, &high, false)?;
         while let Some(raw) = walk.key() {
             visit(raw, walk.value()?);
@@ -94,7 +98,13 @@ impl StoredValue<'_> {
     /// Checks that the record counts the elements of part 1.
     pub(in crate::command) fn check_count(&self, report: &mut Report<'_>) -> Result<()> {
         let mut count = 0;
-        self.visit_elements(|raw, _| count += u64::from(raw.get(ELEMENT_PREFIX_BYTES) == Some(&1)))?;
+        self.visit_elements(|raw, _| {
+            let part = raw.get(ELEMENT_PREFIX_BYTES);
+            if part == Some(&1) {
+                count += 1;
+            }
+        })?;
+
         if self.header.split.is_some_and(|(_, size)| size != count) {
             report(format!("{count} elements of {:?}", self.header));
         }

@@ -24,7 +24,7 @@ impl NextExpiry {
     }
 
     /// Returns whether something may have expired at `now_ms`.
-    pub(super) fn has_come(&self, now_ms: u64) -> bool {
+    pub(in crate::command::db) fn has_come(&self, now_ms: u64) -> bool {
         self.0.load(Ordering::Acquire) <= now_ms
     }
 

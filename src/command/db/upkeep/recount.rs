@@ -2,6 +2,7 @@
 
 use crate::base::Result;
 use crate::command::db::format::{LAYOUT_KEY, Layout, count_key, count_range, encode_counts};
+use crate::command::db::replication::stream_records::stream_history;
 use crate::command::db::{read_counts, records};
 use crate::command::model::format::{Header, Zone};
 use crate::command::store::Store;
@@ -23,15 +24,19 @@ pub fn recount(store: &dyn Store, has_lost: bool, id: ReplicationId) -> Result<u
     for epoch in layout.epochs {
         let (keys, expires) = count_records(store, epoch)?;
         all_keys += keys;
-        if read_counts(store, epoch, &mut Vec::new()).ok() != Some((keys, expires)) {
+
+        // Counts that cannot be read are replaced too.
+        let stored = read_counts(store, epoch, &mut Vec::new()).ok();
+        if stored != Some((keys, expires)) {
             let (low, high) = count_range(epoch);
             writes.delete_range(low..high);
             writes.put(count_key(epoch, 0), encode_counts((keys as i64, expires as i64)));
         }
     }
 
-    if (has_lost || !writes.is_empty())
-        && let Some(history) = store.get(HISTORY_KEY)?.and_then(|bytes| History::decode(&bytes))
+    let had_wrong_counts = !writes.is_empty();
+    if (has_lost || had_wrong_counts)
+        && let Some(history) = stream_history(store)?
     {
         writes.put(HISTORY_KEY, History { master: history.master, ..History::new(id) }.encode());
     }
@@ -56,8 +61,9 @@ fn count_records(store: &dyn Store, epoch: u32) -> Result<(u64, u64)> {
     let mut keys = 0;
     let mut expires = 0;
     while walk.key().is_some() {
+        let header = Header::decode(walk.value()?);
         keys += 1;
-        expires += u64::from(Header::decode(walk.value()?).is_some_and(|header| header.expiry.is_some()));
+        expires += u64::from(header.is_some_and(|header| header.expiry.is_some()));
         walk.next()?;
     }
     Ok((keys, expires))

@@ -1,0 +1,107 @@
+//! [`BatchServices`]: the parts of the databases that a running command uses, without their type of environment.
+//!
+//! The code of commands is compiled once for all environments. A reader of a snapshot has services of its own.
+
+use crate::base::Result;
+use crate::command::db::upkeep::last_use::LastUses;
+use crate::command::db::{Companion, Databases, Upkeep};
+use crate::command::model::format::Kind;
+use crate::command::model::limits::Limits;
+use crate::command::model::module_settings::ModuleSettings;
+use crate::command::store::Readers;
+use crate::env::Env;
+use std::any::Any;
+use std::sync::atomic::Ordering;
+
+/// Services that batches share, besides the store.
+pub(in crate::command::db) trait BatchServices: Sync {
+    /// Returns a new number for a collection.
+    fn new_number(&self) -> Result<u64>;
+    /// Takes the companion of a collection. The caller holds the key's lock.
+    fn take_companion(&self, id: u64) -> Option<Box<dyn Companion>>;
+    /// Returns the data attached by the layer above.
+    fn attached(&self) -> Option<&(dyn Any + Send + Sync)>;
+    /// Returns the limits for small collections.
+    fn limits(&self) -> &Limits;
+    /// Returns the settings for data of Redis modules. A reader of a snapshot needs none of them.
+    fn module_settings(&self) -> &ModuleSettings {
+        static USUAL: ModuleSettings = ModuleSettings::new();
+        &USUAL
+    }
+    /// Returns the table of last uses, if the store does not keep them.
+    fn last_uses(&self) -> Option<&LastUses>;
+    /// Returns the functions of a type. A reader of a snapshot needs none of them.
+    fn upkeep(&self, _kind: Kind) -> &'static Upkeep {
+        &Upkeep::PLAIN
+    }
+    /// Returns the programs that have to read new data.
+    fn readers(&self) -> Readers {
+        Readers::default()
+    }
+    /// Returns the space for further data.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+    /// Returns whether a large copy is written ahead of its batch.
+    fn copies_in_parts(&self) -> bool {
+        false
+    }
+    /// Returns whether expired keys stay in the store at this time.
+    fn is_expiry_paused(&self, _now_ms: u64) -> bool {
+        false
+    }
+    /// Records that the store may have the mark of a copy.
+    fn note_copy_mark(&self) {}
+}
+
+impl<E: Env> BatchServices for Databases<E> {
+    fn new_number(&self) -> Result<u64> {
+        self.ids.issue()
+    }
+
+    fn take_companion(&self, id: u64) -> Option<Box<dyn Companion>> {
+        self.companions.take(id)
+    }
+
+    fn attached(&self) -> Option<&(dyn Any + Send + Sync)> {
+        self.common.attached.get().map(|attached| &**attached)
+    }
+
+    fn limits(&self) -> &Limits {
+        &self.common.limits
+    }
+
+    fn module_settings(&self) -> &ModuleSettings {
+        &self.common.module_settings
+    }
+
+    fn last_uses(&self) -> Option<&LastUses> {
+        self.evictor.uses().on_disk()
+    }
+
+    fn upkeep(&self, kind: Kind) -> &'static Upkeep {
+        (self.upkeep_of)(kind)
+    }
+
+    fn readers(&self) -> Readers {
+        self.common.readers(&*self.store)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        let free = self.common.free_bytes.get().map_or(u64::MAX, |measure| measure());
+        free.min(self.evictor.limit().unwrap_or(u64::MAX))
+    }
+
+    fn copies_in_parts(&self) -> bool {
+        // Only the databases of a cluster are reopened.
+        self.store.persistent() && self.following.openings() == 0
+    }
+
+    fn is_expiry_paused(&self, now_ms: u64) -> bool {
+        now_ms < self.common.expiry_paused_until_ms.load(Ordering::Relaxed)
+    }
+
+    fn note_copy_mark(&self) {
+        self.leftovers.note_copy_mark();
+    }
+}

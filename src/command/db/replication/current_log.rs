@@ -1,0 +1,91 @@
+//! [`CurrentLog`]: the command log that the databases append to, if there is one.
+//!
+//! **Invariant:** the log is replaced only while no batch runs, so that the store and the log match.
+
+use super::logged::Logged;
+use crate::base::Result;
+use crate::command::db::locks::locking::{Access, KeyLocks};
+use crate::env::{Env, RwLock};
+use crate::persistence::append_only::CommandLog;
+use crate::planted;
+use crate::replication::{Annotation, StreamPosition};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// See the module.
+pub(in crate::command::db) struct CurrentLog<E: Env> {
+    log: RwLock<E, Option<Arc<CommandLog<E>>>>,
+    /// Whether there is a log. Without one, a batch needs no lock here.
+    is_on: AtomicBool,
+}
+
+impl<E: Env> CurrentLog<E> {
+    pub(super) fn none() -> CurrentLog<E> {
+        CurrentLog { log: RwLock::<E, _>::new(None), is_on: AtomicBool::new(false) }
+    }
+
+    #[inline]
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Returns the log, if there is one.
+    pub(in crate::command::db) fn get(&self) -> Option<Arc<CommandLog<E>>> {
+        if self.is_on() { self.log.read().clone() } else { None }
+    }
+
+    /// Replaces the log, under the exclusive lock of the databases.
+    pub(in crate::command::db) fn change<R>(
+        &self,
+        alone: &KeyLocks<'_, E>,
+        change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R,
+    ) -> R {
+        assert!(matches!(alone.access, Access::Exclusive(_)), "the log is replaced only while no batch runs");
+        let mut log = self.log.write();
+        let changed = change(&mut log);
+        self.is_on.store(log.is_some(), Ordering::Relaxed);
+        changed
+    }
+
+    /// Appends the commands of a batch, if there is a log. `position` is that of the stream after them.
+    ///
+    /// The caller holds the locks of the batch and its turn in the stream, so that the log has the order of both. It writes to the store
+    /// afterwards, since the log may refuse a write, and a store in memory never does.
+    pub(in crate::command::db) fn append(&self, logged: &Logged, position: Option<StreamPosition>) -> Result<()> {
+        if !self.is_on() {
+            return Ok(());
+        }
+
+        let Some(log) = &*self.log.read() else { return Ok(()) };
+        planted!(log, "repl_place_unlogged" => if position.is_some() && logged.is_empty() { return Ok(()) });
+        match position {
+            None => log.append(logged.entries()),
+            Some(position) if logged.is_empty() => log.append_annotations(|out| Annotation::Reached(position).put(out)),
+            Some(position) => log.append_behind(|out| Annotation::Place(position).put(out), logged.entries()),
+        }
+    }
+
+    /// Appends annotations, if there is a log. If the disk refuses them, they go in front of the next append.
+    pub(super) fn annotate(&self, annotations: impl IntoIterator<Item = Annotation>) {
+        let Some(log) = self.get() else { return };
+        defer_annotations(&log, annotations);
+        // Ignore the result: without the annotations the log has an earlier state of the stream, which fits its commands.
+        let _ = log.append_annotations(|_| ());
+    }
+
+    /// Syncs the log, if there is one.
+    pub(in crate::command::db) fn sync(&self) -> Result<()> {
+        // Sync outside of the lock, which batches need.
+        let Some(log) = self.get() else { return Ok(()) };
+        log.sync()
+    }
+}
+
+/// Puts annotations in front of the next append to `log`.
+pub(super) fn defer_annotations<E: Env>(log: &CommandLog<E>, annotations: impl IntoIterator<Item = Annotation>) {
+    log.defer_annotations(|out| {
+        for annotation in annotations {
+            annotation.put(out);
+        }
+    });
+}

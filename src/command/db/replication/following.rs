@@ -1,0 +1,187 @@
+//! [`Following`]: whether the databases follow a master, and in which term.
+//!
+//! **While databases follow a master,** only the batches of a [`Follower`](super::follow::Follower) change them. Other commands that write
+//! are refused, and reads do not remove expired keys. Maintenance and eviction rest. The master removes such keys, and its stream says so.
+//!
+//! **Invariants**
+//! - Each change of the master begins a new *term*, and so does each change of the leader of a group in a cluster. Batches and snapshots of
+//!   an earlier term are dropped.
+//! - The lock of the term is taken after those of keys and layout, and held during the write.
+
+use super::propagator::Propagator;
+use super::stream_records::{put_records, stream_history, stream_state};
+use crate::base::Result;
+use crate::command::db::locks::locking::LockManager;
+use crate::command::store::Store;
+use crate::env::{Env, Mutex, MutexGuard};
+use crate::lsm::WriteBatch;
+use crate::replication::position::{ORDER_KEY, decode_order, encode_order};
+use crate::replication::{History, ReplicationId};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// The databases as a replica; see the module.
+pub(in crate::command::db) struct Following<E: Env> {
+    store: Arc<dyn Store>,
+    has_master: AtomicBool,
+    /// Counts the changes of the master, and of the link to it. Its mutex is the lock of the term.
+    changes: Mutex<E, u64>,
+    /// How often the databases were reopened. It changes under the exclusive lock, and counts towards the term.
+    openings: AtomicU64,
+}
+
+/// Holds the lock of the term, so that the master does not change.
+pub(in crate::command::db) struct TermLock<'f, E: Env> {
+    following: &'f Following<E>,
+    changes: MutexGuard<'f, E, u64>,
+}
+
+impl<E: Env> TermLock<'_, E> {
+    /// Returns the current term.
+    pub(super) fn term(&self) -> u64 {
+        *self.changes + self.following.openings()
+    }
+
+    fn begin_next(&mut self) {
+        *self.changes += 1;
+    }
+}
+
+impl<E: Env> Following<E> {
+    pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Following<E> {
+        Following {
+            store,
+            has_master: AtomicBool::new(false),
+            changes: Mutex::<E, _>::new(0),
+            openings: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns whether the databases follow a master.
+    #[inline]
+    pub(in crate::command::db) fn has_master(&self) -> bool {
+        self.has_master.load(Ordering::Acquire)
+    }
+
+    /// Returns how often the databases were reopened.
+    pub(in crate::command::db) fn openings(&self) -> u64 {
+        self.openings.load(Ordering::Acquire)
+    }
+
+    pub(in crate::command::db) fn lock_term(&self) -> TermLock<'_, E> {
+        TermLock { following: self, changes: self.changes.lock() }
+    }
+
+    /// Returns the current term.
+    pub(in crate::command::db) fn term(&self) -> u64 {
+        self.lock_term().term()
+    }
+
+    /// Begins a new term with the same master, unless `term` is over.
+    pub(in crate::command::db) fn next_term(&self, term: u64) -> Option<u64> {
+        let mut current = self.lock_term();
+        if current.term() != term {
+            return None;
+        }
+        current.begin_next();
+        Some(term + 1)
+    }
+
+    /// Follows a master from now on, or none. Returns the term that begins. Without a master the stream goes on under the new `id`.
+    pub(in crate::command::db) fn follow(
+        &self,
+        propagator: &Propagator<E>,
+        master: Option<(String, u16)>,
+        id: ReplicationId,
+    ) -> Result<u64> {
+        let mut current = self.lock_term();
+        let has_master = master.is_some();
+
+        if has_master {
+            let turn = propagator.stream().turn();
+            let history = stream_history(&*self.store)?.unwrap_or_else(|| History::new(id));
+            propagator.write_records(&turn, Some(&History { master, ..history }), None)?;
+        } else if stream_state(&*self.store)?.is_some() {
+            // Commands that write are still refused, so no write is under way.
+            propagator.take_over(id)?;
+        } else {
+            let turn = propagator.stream().turn();
+            propagator.write_records(&turn, None, None)?;
+        }
+
+        self.has_master.store(has_master, Ordering::Release);
+        current.begin_next();
+        Ok(current.term())
+    }
+
+    /// As [`follow`](Self::follow) for a group of a cluster, by the order with this `number`. Returns the term under that order; `None` if
+    /// `term` is over, or the group has obeyed a later order.
+    pub(in crate::command::db) fn obey(
+        &self,
+        locks: &LockManager<E>,
+        term: u64,
+        number: u64,
+        master: Option<&(String, u16)>,
+    ) -> Result<Option<u64>> {
+        // The term also ends when the databases are reopened, which this lock prevents.
+        let _layout = locks.layout();
+        let mut current = self.lock_term();
+        let is_current = current.term() == term;
+        let obeyed = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
+        if !is_current || obeyed > number {
+            return Ok(None);
+        }
+        if obeyed == number {
+            return Ok(Some(term));
+        }
+
+        let before = stream_history(&*self.store)?;
+        let is_other_master = before.as_ref().and_then(|history| history.master.as_ref()) != master;
+        // The id does not count until a copy gives the data a position.
+        let before = before.unwrap_or(History::new(ReplicationId([0; 20])));
+        let history = master.map(|master| History { master: Some(master.clone()), ..before });
+
+        let mut writes = WriteBatch::new();
+        writes.put(ORDER_KEY, encode_order(number));
+        put_records(&mut writes, history.as_ref(), None);
+        self.store.write(&mut writes)?;
+
+        self.has_master.store(master.is_some(), Ordering::Release);
+        if !is_other_master {
+            return Ok(Some(term));
+        }
+        current.begin_next();
+        Ok(Some(term + 1))
+    }
+
+    /// Changes the history of the stream, unless `term` is over.
+    pub(in crate::command::db) fn set_history(
+        &self,
+        locks: &LockManager<E>,
+        propagator: &Propagator<E>,
+        term: u64,
+        history: &History,
+    ) -> Result<()> {
+        let _layout = locks.layout();
+        let current = self.lock_term();
+        if current.term() != term {
+            return Ok(());
+        }
+
+        let turn = propagator.stream().turn();
+        propagator.write_records(&turn, Some(history), None)
+    }
+
+    /// Ends the term of a group whose leader changes. The caller holds the exclusive lock.
+    pub(in crate::command::db) fn end_opening(&self) {
+        self.openings.fetch_add(1, Ordering::AcqRel);
+        self.has_master.store(false, Ordering::Release);
+    }
+
+    /// Follows the master that the data names, if there is one.
+    pub(in crate::command::db) fn resume(&self) -> Result<()> {
+        let has_master = stream_history(&*self.store)?.is_some_and(|history| history.master.is_some());
+        self.has_master.store(has_master, Ordering::Release);
+        Ok(())
+    }
+}

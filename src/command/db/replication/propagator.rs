@@ -1,0 +1,404 @@
+//! [`Propagator`]: writes changes to the store, to the command log, and to the [`Stream`] that replicas copy, in one order.
+//!
+//! The stream begins with the first replica ([`Propagator::lead`]). From then on each write takes a turn in it, after all other locks, and
+//! the store gets data and position in one write. Without a stream a write only checks a flag.
+//!
+//! While the databases follow a master, their stream has the same bytes as the master's ([`Propagator::relay`]).
+//!
+//! Bytes without data, such as `PING`, take a turn and write the position too. So the data always knows how far replicas may have read.
+//!
+//! The command log of data in memory gets each change of position and history as an [`Annotation`], during the same turn.
+
+use super::current_log::{CurrentLog, defer_annotations};
+use super::following::Following;
+use super::logged::Logged;
+use super::stream_records::{has_stream, put_records, stream_history, stream_state};
+use crate::base::{Error, Result};
+use crate::command::db::batch::in_place::InPlace;
+use crate::command::db::batch::observed::observe_aside;
+use crate::command::db::locks::locking::LockManager;
+use crate::command::db::{DatabaseSnapshot, Databases};
+use crate::command::store::{Position, Store};
+use crate::env::Env;
+use crate::lsm::WriteBatch;
+use crate::persistence::append_only::CommandLog;
+use crate::persistence::append_only::format::put_command;
+use crate::planted;
+use crate::replication::position::POSITION_KEY;
+use crate::replication::{Annotation, History, Reader, ReplicationId, Stream, StreamPosition, Turn};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The offset at which a new stream begins. 0 would mean that an id has no end.
+const FIRST_OFFSET: u64 = 1;
+
+/// The databases as a source of changes; see the module.
+pub(in crate::command::db) struct Propagator<E: Env> {
+    store: Arc<dyn Store>,
+    /// The commands for replicas. It begins and ends only while no batch runs.
+    stream: Arc<Stream<E>>,
+    log: CurrentLog<E>,
+}
+
+/// A snapshot of the data for a replica; see [`Databases::copy_for_replica`].
+pub struct ReplicaCopy<E: Env> {
+    /// The data.
+    pub moment: DatabaseSnapshot,
+    /// The id of the stream.
+    pub id: ReplicationId,
+    /// The position of the data.
+    pub position: StreamPosition,
+    /// Reads the stream behind the data.
+    pub reader: Reader<E>,
+}
+
+/// A stream that rests while all data is being replaced.
+#[must_use = "replicas wait for it"]
+pub(super) struct SuspendedStream<'p, E: Env> {
+    propagator: &'p Propagator<E>,
+    /// The stream, if there was one. Nothing else is written meanwhile.
+    state: Option<(Turn<'p, E>, History, StreamPosition)>,
+}
+
+impl<E: Env> SuspendedStream<'_, E> {
+    /// Returns whether there was a stream.
+    pub(super) fn was_on(&self) -> bool {
+        self.state.is_some()
+    }
+
+    /// Goes on with the stream, unless the data `is_replaced`.
+    pub(super) fn end(self, is_replaced: bool) {
+        let Some((_turn, history, position)) = self.state else { return };
+        if !is_replaced {
+            self.propagator.begin_stream(position, history);
+        }
+    }
+}
+
+impl<E: Env> Propagator<E> {
+    /// Creates one without a stream and without a log.
+    pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Propagator<E> {
+        let bugs = store.clone();
+        let stream = Arc::new(Stream::new(move |name| bugs.planted(name)));
+        Propagator { store, stream, log: CurrentLog::none() }
+    }
+
+    #[inline(always)]
+    fn planted(&self, name: &'static str) -> bool {
+        E::HAS_PLANTED_BUGS && self.store.planted(name)
+    }
+
+    #[inline]
+    pub(in crate::command::db) fn stream(&self) -> &Arc<Stream<E>> {
+        &self.stream
+    }
+
+    #[inline]
+    pub(in crate::command::db) fn log(&self) -> &CurrentLog<E> {
+        &self.log
+    }
+
+    /// Returns whether batches have to collect their commands, for the log or the stream.
+    #[inline]
+    pub(in crate::command::db) fn wants_commands(&self) -> bool {
+        self.log.is_on() || self.stream.is_on()
+    }
+
+    // --- writes -------------------------------------------------------------------------------------------------------
+
+    /// Writes a batch, and adds its commands to the stream and the command log, if there are any. If the stream gets them, it calls
+    /// `on_stored` once the store has the write.
+    ///
+    /// # Errors
+    /// The store refused the write, and replicas do not see its commands.
+    pub(in crate::command::db) fn write(
+        &self,
+        writes: &mut WriteBatch,
+        in_place: &InPlace,
+        logged: &Logged,
+        on_stored: impl FnOnce(),
+    ) -> Result<Position> {
+        // The log comes before the store, so it must not get a batch that no store accepts.
+        if logged.on {
+            writes.accepted()?;
+        }
+
+        // A batch of the master has its turn already, and its bytes are in the stream.
+        let needs_turn = self.stream.is_on() && !logged.is_empty() && logged.relayed.is_none();
+        if !needs_turn {
+            self.log.append(logged, logged.relayed)?;
+            return in_place.commit(&*self.store, writes);
+        }
+
+        let mut turn = self.stream.turn();
+        let position = turn.append(logged.stream_commands());
+        self.log.append(logged, Some(position))?;
+        writes.put(POSITION_KEY, position.encode());
+
+        // The turn ends once the order is fixed, so that the next writer need not wait for the memtable.
+        let mut turn = Some(turn);
+        let mut end_turn = || {
+            if let Some(turn) = turn.take() {
+                turn.commit();
+            }
+        };
+        let written = match self.store.in_memory() {
+            Some(_) => in_place.commit(&*self.store, writes)?,
+            None => self.store.write_in_order(writes, &mut end_turn)?,
+        };
+        on_stored();
+        end_turn();
+        Ok(written)
+    }
+
+    /// Writes data outside of the databases, and logs the commands that have the same effect.
+    pub(in crate::command::db) fn write_aside(
+        &self,
+        databases: &Databases<E>,
+        writes: &mut WriteBatch,
+        commands: &[Vec<&[u8]>],
+    ) -> Result<()> {
+        // A load that replaces all data holds this lock, and sees the count of changes.
+        let _term = databases.following.lock_term();
+        // Take a turn in any case: a stream that begins now copies data with this write, or has its commands.
+        let mut turn = self.stream.turn();
+        if databases.following.has_master() {
+            return Err(Error::read_only());
+        }
+
+        let logged = Logged::aside(commands);
+        let position = if self.stream.is_on() { Some(turn.append_bytes(logged.bytes())) } else { None };
+        if let Some(position) = position {
+            writes.put(POSITION_KEY, position.encode());
+        }
+
+        observe_aside(databases, commands, || {
+            self.log.append(&logged, position)?;
+            self.store.write(writes)
+        })?;
+        turn.commit();
+
+        planted!(self, "server_functions_uncounted" => return Ok(()));
+        databases.stats().changes.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Passes a command to replicas that changes no data. Without a stream of its own it does nothing.
+    pub(in crate::command::db) fn propagate<A: AsRef<[u8]>>(
+        &self,
+        following: &Following<E>,
+        command: &[A],
+    ) -> Result<()> {
+        if !self.has_own_stream(following) {
+            return Ok(());
+        }
+        let mut bytes = Vec::new();
+        put_command(&mut bytes, command);
+
+        // The stream may have ended, or a master may have been set, during the wait for the turn.
+        let mut turn = self.stream.turn();
+        if !self.has_own_stream(following) {
+            return Ok(());
+        }
+
+        let position = turn.append_bytes(&bytes);
+        self.write_position(position)?;
+        turn.commit();
+        Ok(())
+    }
+
+    /// Writes only the position, for bytes of the stream that change no data.
+    pub(super) fn write_position(&self, position: StreamPosition) -> Result<()> {
+        self.log.append(&Logged::default(), Some(position))?;
+
+        let mut writes = WriteBatch::new();
+        writes.put(POSITION_KEY, position.encode());
+        self.store.write(&mut writes)?;
+        Ok(())
+    }
+
+    /// Writes the history, and the position if one is given. Without a history it deletes both.
+    pub(in crate::command::db) fn write_records(
+        &self,
+        _turn: &Turn<'_, E>,
+        history: Option<&History>,
+        position: Option<StreamPosition>,
+    ) -> Result<()> {
+        let mut writes = WriteBatch::new();
+        put_records(&mut writes, history, position);
+
+        // The log comes first, as for a batch: a store in memory never refuses a write.
+        self.log.annotate(annotations_of(history.cloned(), position));
+        self.store.write(&mut writes)?;
+        Ok(())
+    }
+
+    // --- the beginning and the end of the stream ----------------------------------------------------------------------
+
+    /// Begins the stream under a new `id`, unless it is on or the databases follow a master.
+    pub(in crate::command::db) fn lead(
+        &self,
+        locks: &LockManager<E>,
+        following: &Following<E>,
+        id: ReplicationId,
+    ) -> Result<()> {
+        if self.stream.is_on() {
+            return Ok(());
+        }
+
+        // Batches collect their commands from the beginning, so none may be under way.
+        let _alone = locks.lock_exclusive();
+        if self.stream.is_on() || following.has_master() {
+            return Ok(());
+        }
+        self.take_over(id)
+    }
+
+    /// Passes the stream of the master on to other replicas, from the position of the data.
+    pub(in crate::command::db) fn relay(&self) -> Result<()> {
+        let _turn = self.turn_to_read();
+        if let Some((position, history)) = stream_state(&*self.store)? {
+            self.begin_stream(position, history);
+        }
+        Ok(())
+    }
+
+    /// Ends the stream, unless it is that of a master.
+    pub(in crate::command::db) fn end_stream(&self, locks: &LockManager<E>, following: &Following<E>) -> Result<()> {
+        let _alone = locks.lock_exclusive();
+        let turn = self.stream.turn();
+        if !self.has_own_stream(following) {
+            return Ok(());
+        }
+
+        self.write_records(&turn, None, None)?;
+        self.stream.end();
+        self.stream.prepare(0, None);
+        Ok(())
+    }
+
+    /// Suspends the stream for a write that replaces all data. The caller has exclusive access.
+    pub(super) fn suspend(&self) -> SuspendedStream<'_, E> {
+        let turn = self.stream.turn();
+        let was_on = self.stream.is_on();
+        let (history, position) = turn.state();
+
+        // The backlog on disk belongs to the old data. If the store cannot tell whether that had a stream, clear it too.
+        self.stream.end();
+        if was_on || has_stream(&*self.store).unwrap_or(true) {
+            self.stream.prepare(0, None);
+        }
+
+        // Without a stream the turn ends here.
+        let state = was_on.then_some((turn, history, position));
+        SuspendedStream { propagator: self, state }
+    }
+
+    /// Makes the stream that the data belongs to its own, under a new `id`. Replicas that have no more than this data may continue under
+    /// their old id. The caller makes sure that no write without a turn is under way.
+    ///
+    /// # Errors
+    /// The store fails, and nothing has changed.
+    pub(super) fn take_over(&self, id: ReplicationId) -> Result<()> {
+        let turn = self.turn_to_read();
+        let known = stream_state(&*self.store)?.filter(|(position, _)| position.offset > 0);
+        match &known {
+            Some((position, history)) => self.stream.prepare(position.offset, Some(history)),
+            None => self.stream.prepare(FIRST_OFFSET, None),
+        }
+
+        let (position, history) = self.next_stream(known, id);
+        self.write_records(&turn, Some(&history), Some(position))?;
+        self.stream.begin(history, position);
+        Ok(())
+    }
+
+    /// Returns the state of a master's stream under a new `id`. The data may have a position in an earlier one.
+    pub(super) fn next_stream(
+        &self,
+        known: Option<(StreamPosition, History)>,
+        id: ReplicationId,
+    ) -> (StreamPosition, History) {
+        let Some((position, mut history)) = known.filter(|(position, _)| position.offset > 0) else {
+            return (StreamPosition { offset: FIRST_OFFSET, database: 0 }, History::new(id));
+        };
+
+        planted!(self, "repl_id_kept" => return (position, History { master: None, ..history }));
+        history.succeed(id, position.offset);
+        (position, History { master: None, ..history })
+    }
+
+    /// Begins the stream at the position of the data. No write may be under way.
+    pub(super) fn begin_stream(&self, position: StreamPosition, history: History) {
+        self.stream.prepare(position.offset, Some(&history));
+        self.stream.begin(history, position);
+    }
+
+    /// Returns whether there is a stream that does not come from a master.
+    fn has_own_stream(&self, following: &Following<E>) -> bool {
+        self.stream.is_on() && !following.has_master()
+    }
+
+    // --- snapshots at a position --------------------------------------------------------------------------------------
+
+    /// Takes a snapshot for a replica, with the expired keys.
+    pub(in crate::command::db) fn copy_for_replica(&self, databases: &Databases<E>) -> Result<ReplicaCopy<E>> {
+        let state = databases.locks.layout();
+        planted!(self, "repl_copy_beside_place" => {
+            let early = DatabaseSnapshot::take(databases, &state, 0)?;
+            return self.copy_in_turn(|| Ok(early));
+        });
+        self.copy_in_turn(|| DatabaseSnapshot::take(databases, &state, 0))
+    }
+
+    /// Calls `snapshot` while no writer has the stream, and adds the position.
+    fn copy_in_turn(&self, snapshot: impl FnOnce() -> Result<DatabaseSnapshot>) -> Result<ReplicaCopy<E>> {
+        let turn = self.turn_to_read();
+        if !self.stream.is_on() {
+            return Err(Error::closed());
+        }
+
+        let snapshot = snapshot()?;
+        let (history, position) = turn.state();
+        Ok(ReplicaCopy { moment: snapshot, id: history.id, position, reader: turn.reader(&self.stream) })
+    }
+
+    /// Replaces the command log, and takes a snapshot at the moment of the change.
+    pub(in crate::command::db) fn freeze_with_log<R>(
+        &self,
+        databases: &Databases<E>,
+        now_ms: u64,
+        change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> Result<R>,
+    ) -> Result<(R, DatabaseSnapshot)> {
+        let alone = databases.locks.lock_exclusive();
+        // Bytes without data move the position during a turn alone.
+        let _turn = self.stream.turn();
+        let snapshot = DatabaseSnapshot::take(databases, alone.access.state(), now_ms)?;
+        let history = stream_history(&*self.store)?;
+        let position = stream_state(&*self.store)?.map(|(position, _)| position);
+
+        let changed = self.log.change(&alone, change)?;
+        databases.reached("cmd.log_switched");
+
+        // The commands after the snapshot begin with its position in the stream.
+        if let Some(log) = self.log.get()
+            && history.is_some()
+        {
+            defer_annotations(&log, annotations_of(history, position));
+        }
+        Ok((changed, snapshot))
+    }
+
+    /// Takes a turn in which the store shows the writes of all earlier turns.
+    fn turn_to_read(&self) -> Turn<'_, E> {
+        let turn = self.stream.turn();
+        planted!(self, "repl_copy_before_insert" => return turn);
+        self.store.await_ordered();
+        turn
+    }
+}
+
+/// Lists the annotations that give a command log a history, and a position if there is one.
+fn annotations_of(history: Option<History>, position: Option<StreamPosition>) -> impl Iterator<Item = Annotation> {
+    std::iter::once(Annotation::History(history)).chain(position.map(Annotation::Reached))
+}

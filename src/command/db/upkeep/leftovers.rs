@@ -1,0 +1,163 @@
+//! [`Leftovers`]: the data of unfinished [loads](crate::command::db::Loading) and [copies](crate::command::db::batch::large_copy), which
+//! maintenance deletes.
+//!
+//! **Invariant:** the data of a load is written or deleted only during the opening in which the load began. Databases that were reopened
+//! may issue its epochs again.
+
+use crate::base::{Error, ErrorKind, Result};
+use crate::command::db::batch::commit::delete_epoch;
+use crate::command::db::format::{copy_keys, parse_copy_key};
+use crate::command::db::{Databases, Plan, damaged, records};
+use crate::command::store::Store;
+use crate::env::{Env, Mutex};
+use crate::lsm::WriteBatch;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// An epoch of an unfinished load.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct LeftEpoch {
+    opening: u64,
+    epoch: u32,
+}
+
+/// See the module.
+pub(in crate::command::db) struct Leftovers<E: Env> {
+    /// The epochs that the store has refused to delete. The flag spares the lock.
+    epochs: Mutex<E, Vec<LeftEpoch>>,
+    has_epochs: AtomicBool,
+    /// Whether the store may have marks of copies that maintenance has not seen.
+    may_have_copy_marks: AtomicBool,
+}
+
+impl<E: Env> Leftovers<E> {
+    pub(in crate::command::db) fn new(has_copy_marks: bool) -> Leftovers<E> {
+        Leftovers {
+            epochs: Mutex::<E, _>::default(),
+            has_epochs: AtomicBool::new(false),
+            may_have_copy_marks: AtomicBool::new(has_copy_marks),
+        }
+    }
+
+    /// Deletes the data of an unfinished load: now, or by maintenance if the store refuses that.
+    pub(in crate::command::db) fn discard_load(
+        &self,
+        databases: &Databases<E>,
+        opening: u64,
+        epochs: impl Iterator<Item = u32> + Clone,
+    ) {
+        if let Err(error) = delete_epochs(databases, opening, epochs.clone()) {
+            self.epochs.lock().extend(epochs.map(|epoch| LeftEpoch { opening, epoch }));
+            self.has_epochs.store(true, Ordering::Release);
+            tracing::warn!("the data of an unfinished load is deleted later: {error}");
+        }
+    }
+
+    /// Returns whether an epoch of this opening waits for its deletion.
+    pub(super) fn has_epoch(&self, opening: u64, epoch: u32) -> bool {
+        self.epochs.lock().contains(&LeftEpoch { opening, epoch })
+    }
+
+    /// Tries again to delete the data of unfinished loads. A failure was logged when the load ended.
+    pub(super) fn delete_loads(&self, databases: &Databases<E>) {
+        let has_epochs = self.has_epochs.swap(false, Ordering::AcqRel);
+        if !has_epochs {
+            return;
+        }
+
+        let epochs = self.epochs.lock().clone();
+        for left in epochs {
+            if delete_epochs(databases, left.opening, std::iter::once(left.epoch)).is_err() {
+                self.has_epochs.store(true, Ordering::Release);
+                return;
+            }
+            self.epochs.lock().retain(|other| *other != left);
+        }
+    }
+
+    /// Records that the store may have the mark of a copy.
+    pub(in crate::command::db) fn note_copy_mark(&self) {
+        self.may_have_copy_marks.store(true, Ordering::Release);
+    }
+
+    /// Deletes the elements of copies that no batch has completed. After a failure the next call tries again.
+    pub(super) fn delete_copies(&self, databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
+        let may_have_marks = self.may_have_copy_marks.swap(false, Ordering::AcqRel);
+        if !may_have_marks {
+            return Ok(());
+        }
+
+        let deleted = delete_marked_copies(databases, plan);
+        if deleted.is_err() {
+            self.note_copy_mark();
+        }
+        deleted
+    }
+}
+
+/// Writes data of a load, unless the databases were reopened since it began.
+pub(in crate::command::db) fn write_in_opening<E: Env>(
+    databases: &Databases<E>,
+    opening: u64,
+    writes: &mut WriteBatch,
+) -> Result<()> {
+    let _layout = databases.locks.layout();
+    if databases.following.openings() != opening {
+        return Err(Error::not_leader());
+    }
+    databases.store.write(writes)?;
+    Ok(())
+}
+
+/// Deletes the data of an unfinished load. A later opening has done so already.
+fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl Iterator<Item = u32>) -> Result<()> {
+    let mut writes = WriteBatch::new();
+    for epoch in epochs {
+        delete_epoch(&mut writes, epoch);
+    }
+
+    match write_in_opening(databases, opening, &mut writes) {
+        Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(()),
+        written => written,
+    }
+}
+
+/// Returns whether a store has the mark of any copy.
+pub(in crate::command::db) fn has_copy_marks(store: &dyn Store) -> Result<bool> {
+    let (low, high) = copy_keys();
+    let walk = store.walk(&low, &high, false)?;
+    Ok(walk.key().is_some())
+}
+
+/// Lists the marks of copies, each with the key that it is for.
+pub(super) fn copy_marks(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let (low, high) = copy_keys();
+    let mut marks = Vec::new();
+    let mut walk = store.walk(&low, &high, false)?;
+    while let Some(mark) = walk.key() {
+        marks.push((mark.to_vec(), walk.value()?.to_vec()));
+        walk.next()?;
+    }
+    Ok(marks)
+}
+
+/// Deletes each mark that no running copy owns, together with its elements.
+fn delete_marked_copies<E: Env>(databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
+    let store = &*databases.store;
+    for (mark, key) in copy_marks(store)? {
+        // A running copy holds the lock of its key, and its commit deletes the mark.
+        plan.clear();
+        plan.add_key(&key);
+        let _locked = databases.locks.lock(plan);
+        if store.get(&mark)?.is_none() {
+            continue;
+        }
+
+        let (epoch, id) = parse_copy_key(&mark).ok_or_else(|| damaged("unknown mark of a copy"))?;
+        let (low, high) = records::element_range(epoch, id);
+        let mut writes = WriteBatch::new();
+        writes.delete_range(low..high);
+        writes.delete(&mark);
+        store.write(&mut writes)?;
+    }
+    Ok(())
+}

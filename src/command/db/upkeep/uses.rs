@@ -1,0 +1,190 @@
+//! [`UseTracker`]: records the uses of keys, for eviction and for `OBJECT`.
+//!
+//! In memory each record has a *touch*: the time of its last use, or the frequency of its uses under an LFU policy. On disk a
+//! [table](super::last_use) has approximate times instead, and no frequency.
+
+use super::last_use::LastUses;
+use crate::command::Failure;
+use crate::command::db::batch::overlay::BatchOverlay;
+use crate::command::db::{Ctx, records};
+use crate::command::model::eviction::{By, Frequency, MaxMemory, Uses};
+use crate::command::store::Store;
+use crate::persistence::value::KeyUse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Marks an LFU policy in the number that packs its settings. Below it lie 31 bits of the log factor, and 32 of the decay time.
+const BY_FREQUENCY: u64 = 1 << 63;
+const LOG_FACTOR_SHIFT: u32 = 32;
+const LOG_FACTOR_MAX: u32 = i32::MAX as u32;
+
+/// See the module.
+pub(in crate::command::db) struct UseTracker {
+    store: Arc<dyn Store>,
+    /// The last uses of keys on disk; `None` in memory.
+    on_disk: Option<LastUses>,
+    /// The packed settings of an LFU policy, which every read needs; 0 for other policies.
+    frequency: AtomicU64,
+    /// The time of the touch that new keys get.
+    latest_seconds: AtomicU64,
+}
+
+impl UseTracker {
+    pub(super) fn new(store: Arc<dyn Store>) -> UseTracker {
+        let on_disk = if store.in_memory().is_none() { Some(LastUses::default()) } else { None };
+        UseTracker { store, on_disk, frequency: AtomicU64::new(0), latest_seconds: AtomicU64::new(0) }
+    }
+
+    /// Selects the kind of touch that the policy needs.
+    pub(super) fn configure(&self, settings: &MaxMemory) {
+        let is_by_frequency = settings.policy.by == By::Frequency;
+        if let Some(last_uses) = &self.on_disk {
+            last_uses.set_wants_frequency(is_by_frequency);
+            return;
+        }
+
+        let packed = if is_by_frequency { pack(settings.frequency) } else { 0 };
+        self.frequency.store(packed, Ordering::Relaxed);
+    }
+
+    /// Returns the table of last uses, if the store keeps no touches.
+    pub(in crate::command::db) fn on_disk(&self) -> Option<&LastUses> {
+        self.on_disk.as_ref()
+    }
+
+    /// Returns how a use at `now_ms` updates touches, if the store has them. Time 0 means that a log is loading, which uses no keys.
+    #[inline]
+    pub(in crate::command::db) fn at(&self, now_ms: u64) -> Option<Uses> {
+        if self.on_disk.is_some() || now_ms == 0 {
+            return None;
+        }
+        let frequency = unpack(self.frequency.load(Ordering::Relaxed));
+        Some(Uses::new(now_ms, frequency))
+    }
+
+    /// As [`at`](Self::at). Snapshots and loads without a time go by that of the last write or maintenance.
+    pub(super) fn at_or_latest(&self, now_ms: u64) -> Option<Uses> {
+        let latest_ms = self.latest_seconds.load(Ordering::Relaxed) * 1000;
+        self.at(now_ms.max(latest_ms))
+    }
+
+    /// Makes `now_ms` the last use of keys created from here on.
+    #[inline]
+    pub(in crate::command::db) fn begin(&self, now_ms: u64) {
+        let Some(uses) = self.at(now_ms) else { return };
+        let Some(memory) = self.store.in_memory() else { return };
+        memory.begin_touch(uses.first());
+
+        let now_seconds = now_ms / 1000;
+        if self.latest_seconds.load(Ordering::Relaxed) != now_seconds {
+            self.latest_seconds.store(now_seconds, Ordering::Relaxed);
+        }
+    }
+
+    /// Gives the written records of a batch the touches that its commands have set.
+    pub(in crate::command::db) fn apply_touches(&self, work: &mut BatchOverlay) {
+        for (raw, touch) in work.records.touches.drain(..) {
+            // A lost touch does no harm, and in memory this cannot fail.
+            let _ = self.store.get_touched(&raw, &|_| touch);
+        }
+    }
+}
+
+fn pack(frequency: Frequency) -> u64 {
+    let log_factor = u64::from(frequency.log_factor.min(LOG_FACTOR_MAX));
+    BY_FREQUENCY | log_factor << LOG_FACTOR_SHIFT | u64::from(frequency.decay_minutes)
+}
+
+#[inline]
+fn unpack(packed: u64) -> Option<Frequency> {
+    if packed == 0 {
+        return None;
+    }
+    let log_factor = ((packed ^ BY_FREQUENCY) >> LOG_FACTOR_SHIFT) as u32;
+    Some(Frequency { log_factor, decay_minutes: packed as u32 })
+}
+
+impl Ctx<'_> {
+    /// Keeps the last use of keys unchanged while the running command reads them.
+    pub fn no_touch(&mut self) {
+        self.no_touch = true;
+    }
+
+    /// Counts reads of the running command as uses, although its client leaves no trace.
+    pub fn uses_keys(&mut self) {
+        self.no_touch = false;
+    }
+
+    /// Returns the store key of a key's record.
+    fn record_key(&mut self, key: &[u8]) -> Result<Vec<u8>, Failure> {
+        let key = self.key(key)?;
+        let mut raw = Vec::new();
+        records::put_record_key(&mut raw, self.epoch, key.position, key.bytes);
+        Ok(raw)
+    }
+
+    /// Returns the touch of a key; `None` if the key is not in the store, or the store keeps none.
+    pub(super) fn touch(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
+        let raw = self.record_key(key)?;
+        Ok(self.store.in_memory().and_then(|memory| memory.touch_of(&raw)))
+    }
+
+    /// Sets the idle time or the frequency of a key that the running command writes. It has no effect if the policy tracks the other one.
+    ///
+    /// # Errors
+    /// The key is locked.
+    pub fn set_use(&mut self, key: &[u8], idle_seconds: Option<u32>, frequency: Option<u8>) -> Result<(), Failure> {
+        let Some(uses) = self.uses else { return Ok(()) };
+        let touch = match (idle_seconds, frequency) {
+            (Some(idle), _) => uses.idle(idle),
+            (None, Some(frequency)) => uses.used(frequency),
+            (None, None) => None,
+        };
+
+        if let Some(touch) = touch {
+            let raw = self.record_key(key)?;
+            self.work.records.touches.push((raw, touch));
+        }
+        Ok(())
+    }
+
+    /// Returns the use of a key for an RDB file, if the policy evicts by it.
+    pub(in crate::command) fn saved_use(&mut self, key: &[u8]) -> Result<KeyUse, Failure> {
+        if self.uses.is_none() {
+            return Ok(KeyUse::default());
+        }
+        let idle_seconds = self.idle_seconds(key)?;
+        let frequency = self.use_frequency(key)?.map(|count| count as u8);
+        Ok(KeyUse { idle_seconds, frequency })
+    }
+
+    /// Returns whether an LFU policy is selected, but the store does not track the frequency of uses.
+    pub fn lacks_frequency(&self) -> bool {
+        self.shared.last_uses().is_some_and(LastUses::wants_frequency)
+    }
+
+    /// Returns the seconds since the last use of a key; `None` if the policy tracks its frequency.
+    ///
+    /// # Errors
+    /// The key is locked.
+    pub fn idle_seconds(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
+        let touch = self.touch(key)?;
+        if let Some(uses) = self.uses {
+            return Ok(uses.idle_seconds(touch.unwrap_or(uses.first())));
+        }
+
+        // The lookup of the touch has left the hash of the key in the memo.
+        let Some(last_uses) = self.shared.last_uses() else { return Ok(Some(0)) };
+        Ok(Some(last_uses.idle_seconds(self.work.memo.hash, self.now_ms)))
+    }
+
+    /// Returns the frequency of a key's uses, if the policy tracks it.
+    ///
+    /// # Errors
+    /// The key is locked.
+    pub fn use_frequency(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
+        let touch = self.touch(key)?;
+        let Some(uses) = self.uses else { return Ok(None) };
+        Ok(uses.frequency(touch.unwrap_or(uses.first())))
+    }
+}
