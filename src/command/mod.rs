@@ -59,26 +59,38 @@ type Command = registry::Command<CommandFn>;
 
 /// Every data command, family by family.
 pub const COMMANDS: &[&[Command]] = &{
-    const fn part(at: usize) -> &'static [&'static [Command]] {
-        match at {
-            0 => keyspace::COMMANDS,
-            1 => &[dump::COMMANDS],
-            _ if at - 2 < types::ALL.len() => types::ALL[at - 2].commands,
-            _ => &[],
-        }
-    }
+    let mut all: [&[Command]; family_count()] = [&[]; _];
+    let mut filled = append(&mut all, 0, keyspace::COMMANDS);
+    filled = append(&mut all, filled, &[dump::COMMANDS]);
 
-    const fn count(from: usize) -> usize {
-        if part(from).is_empty() { 0 } else { part(from).len() + count(from + 1) }
-    }
-    let mut all: [&[Command]; count(0)] = [&[]; _];
     let mut at = 0;
-    while !part(at).is_empty() {
-        all.split_at_mut(count(0) - count(at)).1.split_at_mut(part(at).len()).0.copy_from_slice(part(at));
+    while at < types::ALL.len() {
+        filled = append(&mut all, filled, types::ALL[at].commands);
         at += 1;
     }
+
+    assert!(filled == all.len());
     all
 };
+
+/// Counts the families of commands: those on keys of any type, that of `DUMP`, and those of each type.
+const fn family_count() -> usize {
+    let mut count = keyspace::COMMANDS.len() + 1;
+    let mut at = 0;
+    while at < types::ALL.len() {
+        count += types::ALL[at].commands.len();
+        at += 1;
+    }
+    count
+}
+
+/// Copies `families` into `all`, after the first `filled` ones. Returns how many are filled then.
+const fn append(all: &mut [&'static [Command]], filled: usize, families: &[&'static [Command]]) -> usize {
+    let (_, rest) = all.split_at_mut(filled);
+    let (room, _) = rest.split_at_mut(families.len());
+    room.copy_from_slice(families);
+    filled + families.len()
+}
 
 /// Finds a command among [`COMMANDS`]: see [`db::FindCommand`].
 pub fn find_command(args: &[&[u8]]) -> Option<(CommandFn, &'static Spec)> {

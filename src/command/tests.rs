@@ -510,7 +510,9 @@ impl Client {
         match step {
             Step::Batch(requests) => return self.batch(requests),
             Step::Sleep(millis) => self.context.now_ms += millis,
-            Step::Maintain(limit) => _ = self.remove_expired(*limit),
+            Step::Maintain(limit) => {
+                self.remove_expired(*limit);
+            }
         }
         Vec::new()
     }
@@ -533,7 +535,8 @@ proptest! {
     #[test]
     fn stores_agree(steps in prop::collection::vec(step(), 1..40)) {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (mut a, mut b) = (memory(), engine(&dir));
+        let mut a = memory();
+        let mut b = engine(&dir);
         for step in &steps {
             prop_assert_eq!(a.step(step), b.step(step), "{:?}", step);
             a.check();
@@ -545,7 +548,8 @@ proptest! {
 
     #[test]
     fn a_batch_is_its_commands_one_by_one(steps in prop::collection::vec(step(), 1..40)) {
-        let (mut together, mut apart) = (memory(), memory());
+        let mut together = memory();
+        let mut apart = memory();
         for step in &steps {
             let expected = together.step(step);
             let found = match step {

@@ -227,8 +227,8 @@ fn object_refcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
     const SHARED_INTEGERS: i64 = 10_000;
     const SHARED_REFERENCES: i64 = i32::MAX as i64;
     object(ctx, args[2], out, |object, out| {
-        let number = parse_integer(object.payload()).filter(|_| encoding(object) == "int");
-        let shared = number.is_some_and(|number| (0..SHARED_INTEGERS).contains(&number));
+        let is_small = parse_integer(object.payload()).is_some_and(|number| (0..SHARED_INTEGERS).contains(&number));
+        let shared = is_small && encoding(object) == "int";
         out.integer(if shared && object.header().encoding == Encoding::ByValue { SHARED_REFERENCES } else { 1 });
     })
 }

@@ -95,9 +95,13 @@ fn keys(args: &[&[u8]], stores: bool, found: OnKey<'_>) {
     if args.len() > 1 {
         found(1, "RO access");
     }
+    if !stores {
+        return;
+    }
+
     let mut at = 2;
     let mut target = None;
-    while let Some(name) = args.get(at).filter(|_| stores) {
+    while let Some(name) = args.get(at) {
         let skipped = match name.to_ascii_lowercase().as_slice() {
             b"limit" => 2,
             b"by" | b"get" => 1,

@@ -75,8 +75,11 @@ fn without_waiting<'a>(name: &str, args: &[&'a [u8]]) -> Option<Words<'a>> {
 
 fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
     let time = |when: When, text: &[u8]| {
-        let relative = matches!(when, When::InSeconds | When::InMillis);
-        let at = relative.then(|| when.resolve(parse_integer(text)?, now_ms)).flatten()?;
+        let is_relative = matches!(when, When::InSeconds | When::InMillis);
+        if !is_relative {
+            return None;
+        }
+        let at = when.resolve(parse_integer(text)?, now_ms)?;
         Some(Cow::Owned(at.to_string().into_bytes()))
     };
     let (when, becomes) = match name {

@@ -268,7 +268,12 @@ mod tests {
             admit(&cache, number, 100);
         }
         for round in 0..600 {
-            (0..50).chain((0..51).map(|at| 5000 + round * 51 + at)).for_each(read);
+            for hot in 0..50 {
+                read(hot);
+            }
+            for at in 0..51 {
+                read(5000 + round * 51 + at);
+            }
             assert!(cache.held_bytes() < BYTES_MAX + BYTES_MAX / 16);
         }
         assert!(misses.get() < 50 * 3 * ADMITTED_ONE_IN, "{} misses of hot records", misses.get());

@@ -99,9 +99,13 @@ impl<E: Env> EngineStore<E> {
             self.lend(cache);
         }
         let written = commit(std::mem::replace(writes, next));
-        let outdated = self.cache.as_ref().filter(|_| written.is_err());
-        planted!(self.engine.env(), "cmd_refused_record_cached" => let outdated = outdated.filter(|_| false));
-        outdated.into_iter().for_each(RecordCache::clear);
+
+        // The cache has got the records already, so it is wrong after a refusal.
+        let is_outdated = written.is_err();
+        planted!(self.engine.env(), "cmd_refused_record_cached" => let is_outdated = false);
+        if is_outdated && let Some(cache) = &self.cache {
+            cache.clear();
+        }
         Ok(Position(written?.lsn.0))
     }
 
@@ -137,7 +141,7 @@ impl<E: Env> Store for EngineStore<E> {
     }
 
     fn warm(&self, keys: &[&[u8]]) {
-        for cache in &self.cache {
+        if let Some(cache) = &self.cache {
             cache.warm(keys);
         }
         self.engine.warm(keys.iter().copied());

@@ -139,8 +139,9 @@ impl<E: Env> MemoryStore<E> {
             *link = std::mem::replace(&mut firsts[*link], at);
         }
 
-        let gate = touched.has_several().then(|| self.gate.read());
-        planted!(self, "cmd_shards_without_gate" => let gate = gate.filter(|_| false));
+        let gate = if touched.has_several() { Some(self.gate.read()) } else { None };
+        planted!(self, "cmd_shards_without_gate" => let gate = { drop(gate); None });
+
         let mut garbage = Garbage::default();
         let touch = self.touch.load(Ordering::Relaxed);
         let mut before = 0;

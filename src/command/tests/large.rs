@@ -19,7 +19,12 @@ fn fill(client: &mut Client, request: &str) {
 
 fn count_elements(client: &Client) -> usize {
     let mut walk = client.databases.store().walk(&[Zone::Element as u8], &[Zone::Expiry as u8], false).unwrap();
-    std::iter::from_fn(|| walk.key().is_some().then(|| walk.next().unwrap())).count()
+    let mut count = 0;
+    while walk.key().is_some() {
+        walk.next().unwrap();
+        count += 1;
+    }
+    count
 }
 
 fn maintain(client: &Client) {

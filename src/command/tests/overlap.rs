@@ -144,7 +144,10 @@ fn an_undo_keeps_each_changed_value_once() {
         client.databases.set_has_events(false);
         let calls = " SETBIT_whole_7_1 SETBIT_pieces_7_1 SETBIT_whole_7_0 SETBIT_pieces_7_0 SETBIT_pieces_9_1";
         let mut script = session(format!("CALL{} FAIL", calls.repeat(400)).leak());
-        let peak = allocation_counter::measure(|| _ = script.begin(&client).unwrap().commit().unwrap()).bytes_max;
+        let run = || {
+            script.begin(&client).unwrap().commit().unwrap();
+        };
+        let peak = allocation_counter::measure(run).bytes_max;
         assert!(peak < 1 << 20, "{peak} bytes");
         assert_eq!(["whole", "pieces"].map(|key| client.run(&["BITCOUNT", key])), [":4\n", ":4\n"]);
         assert!(client.databases.check().unwrap().is_empty());

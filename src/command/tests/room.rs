@@ -86,7 +86,8 @@ proptest! {
         let mut limited = Limited::new(policy, 60_000);
         for request in requests {
             let reply = limited.run(&write_request(request));
-            let (held, counted) = (limited.store.held_bytes(), limited.store.counted_bytes());
+            let held = limited.store.held_bytes();
+            let counted = limited.store.counted_bytes();
             prop_assert_eq!(held, counted, "memory counted is the sum over what is stored");
             let refused = reply.contains("OOM command not allowed when used memory > 'maxmemory'.");
             // If no key may be evicted, the last command may fill the memory beyond the limit.

@@ -165,7 +165,8 @@ proptest! {
 
     #[test]
     fn hashes_and_sets_are_maps(batches in prop::collection::vec(prop::collection::vec(act(), 1..4), 1..12)) {
-        let (mut client, mut model) = (memory(), Model::default());
+        let mut client = memory();
+        let mut model = Model::default();
         for batch in &batches {
             model.pass(client.context.now_ms);
             let requests: Vec<_> = batch.iter().map(Act::request).collect();

@@ -138,7 +138,8 @@ proptest! {
     #[test]
     fn sorted_sets_match_a_model(batches in prop::collection::vec((prop::collection::vec(act(), 1..6), (-30i32..30, -30i32..30), 0u16..300), 1..25)) {
         // Sets are ranked in the first store, and as on disk in the second.
-        let (mut clients, mut model) = ([memory(), Client::new(TestStore::as_on_disk(""))], Model::default());
+        let mut clients = [memory(), Client::new(TestStore::as_on_disk(""))];
+        let mut model = Model::default();
         for (acts, bounds, member) in batches {
             let (requests, expected): (Vec<Vec<String>>, Vec<String>) = acts.iter().map(|act| apply(&mut model, act)).unzip();
             for client in &mut clients {

@@ -73,9 +73,13 @@ impl Shard {
         let Operation { key, value, .. } = *operation;
         match (operation.kind, is_record(key)) {
             (ValueKind::Put, true) => self.records.insert(key, value, touch),
-            (ValueKind::Put, false) => drop(self.others.insert(key, value)),
+            (ValueKind::Put, false) => {
+                self.others.insert(key, value);
+            }
             (ValueKind::Delete, true) => self.records.remove(key),
-            (ValueKind::Delete, false) => drop(self.others.remove(key)),
+            (ValueKind::Delete, false) => {
+                self.others.remove(key);
+            }
             (ValueKind::RangeDelete, _) => {
                 self.records.remove_range(key, end_of(operation), &mut garbage.records);
                 self.others.remove_range(key, end_of(operation), &mut garbage.others);

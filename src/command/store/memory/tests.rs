@@ -83,7 +83,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(50, 200) as u32))]
     #[test]
     fn matches_btreemap(batches in vec(vec(op(), 1..30), 1..6), later in vec(op(), 1..10), ranges in vec((key(), key(), key()), 8)) {
-        let (store, mut model) = (MemoryStore::<StdEnv>::new(), Model::new());
+        let store = MemoryStore::<StdEnv>::new();
+        let mut model = Model::new();
         for batch in batches {
             apply_both(&store, &mut model, batch);
         }

@@ -63,8 +63,12 @@ impl Log {
         for Step { key_at, before } in self.steps[first..].iter().rev() {
             let key = &self.keys[*key_at..end];
             match before {
-                Before::Value(Some(old)) => drop(tree.insert(key, old)),
-                Before::Value(None) => drop(tree.remove(key)),
+                Before::Value(Some(old)) => {
+                    tree.insert(key, old);
+                }
+                Before::Value(None) => {
+                    tree.remove(key);
+                }
                 Before::Range(removed) => tree.restore(removed),
             }
             end = *key_at;

@@ -184,7 +184,7 @@ impl TreeWalk {
 impl Walk for TreeWalk {
     #[inline]
     fn key(&self) -> Option<&[u8]> {
-        self.cursor.key().filter(|_| self.is_within)
+        if self.is_within { self.cursor.key() } else { None }
     }
 
     #[inline]

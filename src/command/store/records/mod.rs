@@ -307,7 +307,9 @@ impl RecordTable {
         self.bytes -= root.held_bytes();
         root.change(path.below, BITS, change);
         match root.len() {
-            0 => drop(roots.remove(at)),
+            0 => {
+                roots.remove(at);
+            }
             _ => self.bytes += root.held_bytes(),
         }
     }

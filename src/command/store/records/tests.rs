@@ -64,7 +64,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(50, 1000) as u32))]
     #[test]
     fn matches_btreemap(seed: u64, steps in vec(step(), 0..400), sought in vec(key(), 3)) {
-        let (mut table, mut model, mut clones) = (RecordTable::new(seed), Model::new(), Vec::new());
+        let mut table = RecordTable::new(seed);
+        let mut model = Model::new();
+        let mut clones = Vec::new();
         for (touch, step) in (0u32..).zip(steps) {
             let (keys, len) = match step {
                 Step::Put(key, len) => (vec![key], Some(len)),
@@ -90,9 +92,13 @@ proptest! {
             }
         }
         compare(&table, &model, &sought);
-        model.keys().for_each(|key| table.remove(key));
+        for key in model.keys() {
+            table.remove(key);
+        }
         prop_assert_eq!((table.held_bytes(), table.roots.len()), (0, 0));
-        clones.iter().for_each(|(table, model)| compare(table, model, &sought));
+        for (table, model) in &clones {
+            compare(table, model, &sought);
+        }
     }
 }
 

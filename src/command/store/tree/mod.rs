@@ -178,7 +178,10 @@ impl Tree {
         let mut nodes: Vec<_> = removed.nodes.iter().collect();
         while let Some(node) = nodes.pop() {
             nodes.extend(node.children.iter().map(|child| &child.node));
-            for index in (0..node.page.len()).filter(|_| node.is_leaf()) {
+            if !node.is_leaf() {
+                continue;
+            }
+            for index in 0..node.page.len() {
                 self.insert(&node.page.key(index), node.page.value(index));
             }
         }

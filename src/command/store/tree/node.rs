@@ -145,9 +145,14 @@ impl Node {
         }
 
         let is_full = old.is_none() && page.len() > KEYS_MAX || page.packed_bytes() > LEAF_BYTES_MAX;
+        if !is_full {
+            return None;
+        }
+
         // Uneven splits may leave a leaf overfull, so they must not follow each other without end.
         let must_halve = page.packed_bytes() > 2 * LEAF_BYTES_MAX;
-        is_full.then(|| page.split_off(if must_halve { page.middle() } else { page.best_split(LEAF_COST_BYTES) }))
+        let at = if must_halve { page.middle() } else { page.best_split(LEAF_COST_BYTES) };
+        Some(page.split_off(at))
     }
 
     /// Removes `key`. Returns its value, if it existed.

@@ -463,11 +463,15 @@ mod tests {
         #[test]
         fn a_search_finds_the_same_wherever_it_begins(heads in proptest::collection::btree_set(prop_oneof![any::<u64>(), 0u64..40], 0..100), outer: (u64, u64), probe: u64) {
             let mut page = Page::default();
-            heads.iter().enumerate().for_each(|(index, head)| page.insert(index, &head.to_be_bytes(), b""));
+            for (index, head) in heads.iter().enumerate() {
+                page.insert(index, &head.to_be_bytes(), b"");
+            }
             let found = |page: &Page, key: u64| page.position(&key.to_be_bytes());
             for outer in [page.outer_heads, outer, (0, 0), (0, u64::MAX), (u64::MAX, 0)] {
                 page.outer_heads = outer;
-                heads.iter().enumerate().for_each(|(index, head)| assert_eq!(found(&page, *head), Ok(index)));
+                for (index, head) in heads.iter().enumerate() {
+                    assert_eq!(found(&page, *head), Ok(index));
+                }
                 if !heads.contains(&probe) {
                     prop_assert_eq!(found(&page, probe), Err(heads.range(..probe).count()));
                 }

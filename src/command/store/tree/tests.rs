@@ -125,7 +125,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
     fn matches_btreemap_and_clones_never_change(steps in vec(step(), 1..40), probes in vec(key(), 20)) {
-        let (mut tree, mut model, mut frozen) = (Tree::default(), Model::new(), Vec::new());
+        let mut tree = Tree::default();
+        let mut model = Model::new();
+        let mut frozen = Vec::new();
         for step in steps {
             apply(&mut tree, &mut model, &mut frozen, step);
             tree.root.check(b"", None);
@@ -143,7 +145,9 @@ proptest! {
             prop_assert_eq!(cursor.key(), model.range(..probe).next_back().map(|(key, _)| &key[..]));
         }
         assert_same(&tree, &model);
-        frozen.iter().for_each(|(tree, model)| assert_same(tree, model));
+        for (tree, model) in &frozen {
+            assert_same(tree, model);
+        }
     }
 }
 

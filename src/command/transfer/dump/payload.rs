@@ -45,7 +45,7 @@ impl Receiver for Payload {
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
-        for body in &mut self.body {
+        if let Some(body) = &mut self.body {
             body.piece(&mut self.out, piece);
         }
         Ok(())
@@ -141,7 +141,8 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
 
     let is_gone = expiry.is_some_and(|expiry| expiry <= ctx.now_ms);
-    if !take(ctx, key, payload, expiry.filter(|_| !is_gone))? {
+    let expiry = if is_gone { None } else { expiry };
+    if !take(ctx, key, payload, expiry)? {
         return Err(BAD_DATA);
     }
 

@@ -46,7 +46,7 @@ impl<E: Env> Receiver for Writer<'_, E> {
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
-        for body in &mut self.body {
+        if let Some(body) = &mut self.body {
             body.piece(&mut self.saver.out, piece);
         }
         self.saver.spill()

@@ -198,7 +198,10 @@ impl<'d, E: Env> Router<'d, E> {
             let number = args.get(1).and_then(|number| u32::try_from(parse_integer(number)?).ok());
             self.database = number.ok_or("malformed command 'select'")?;
         } else if is("publish") || is("spublish") || is("function") {
-            let group = args.get(1).filter(|_| is("spublish")).map_or(0, |channel| self.group_of(channel));
+            let group = match args.get(1) {
+                Some(channel) if is("spublish") => self.group_of(channel),
+                _ => 0,
+            };
             return if self.follower(group).is_some() { other(args) } else { Ok(()) };
         } else {
             return match (self.find)(args) {

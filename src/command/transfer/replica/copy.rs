@@ -85,9 +85,10 @@ pub fn load_copy<E: Env>(
     if let Some(libraries) = received.shared_libraries()
         && targets.iter().any(|target| target.group == 0 && target.databases.term() == target.term)
     {
-        let flushed = share(&[b"FUNCTION", b"FLUSH"]);
-        let shared = flushed.and_then(|()| libraries.iter().try_for_each(|code| share(&[b"FUNCTION", b"LOAD", code])));
-        shared.map_err(Error::invalid_argument)?;
+        share(&[b"FUNCTION", b"FLUSH"]).map_err(Error::invalid_argument)?;
+        for code in libraries {
+            share(&[b"FUNCTION", b"LOAD", code]).map_err(Error::invalid_argument)?;
+        }
     }
 
     for target in std::mem::take(targets) {

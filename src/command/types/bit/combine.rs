@@ -15,7 +15,9 @@ macro_rules! bytewise {
     ($combine:expr) => {
         |found, part| {
             let combine: fn(u8, u8) -> u8 = $combine;
-            found.iter_mut().zip(part).for_each(|(byte, other)| *byte = combine(*byte, *other));
+            for (byte, other) in found.iter_mut().zip(part) {
+                *byte = combine(*byte, *other);
+            }
         }
     };
 }

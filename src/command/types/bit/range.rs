@@ -106,7 +106,8 @@ fn count_ones(bytes: &[u8]) -> i64 {
         for lane in 0..LANES {
             let word = |at: usize| get_u64(block, 8 * (at * LANES + lane)).unwrap_or(0);
             let [a, b, c, d] = [0, 2, 4, 6].map(|at| add(&mut ones[lane], word(at), word(at + 1)));
-            let (low, high) = (add(&mut twos[lane], a, b), add(&mut twos[lane], c, d));
+            let low = add(&mut twos[lane], a, b);
+            let high = add(&mut twos[lane], c, d);
             eights[lane] += u64::from(add(&mut fours[lane], low, high).count_ones());
         }
     }
@@ -133,7 +134,9 @@ pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
     let mut count = 0;
     // If both bounds lie before the beginning, and the first is behind the last, the range is empty.
     let is_backward = bounds.start < 0 && bounds.end.is_some_and(|end| end < bounds.start);
-    if let Some(body) = Body::open(ctx, args[1])?.filter(|_| !is_backward) {
+    if let Some(body) = Body::open(ctx, args[1])?
+        && !is_backward
+    {
         let range = bounds.of(body.len());
         if range.start < range.end {
             visit(ctx, &body, &range, 0, &mut |_, bytes| {

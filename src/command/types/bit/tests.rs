@@ -52,7 +52,8 @@ proptest! {
 
     #[test]
     fn bits_agree_with_a_list(steps in prop::collection::vec(step(), 1..30)) {
-        let (mut client, mut model) = (Counted::new(), Model::default());
+        let mut client = Counted::new();
+        let mut model = Model::default();
         for step in steps {
             let (request, expected) = match step {
                 Step::Set(at, on) => (format!("SETBIT k {at} {}", u8::from(on)), i64::from(model.set(at, on))),
@@ -72,7 +73,9 @@ proptest! {
                     (format!("BITCOUNT k {from} {to} BIT"), count as i64)
                 }
                 Step::Find(on, from, to) => {
-                    let (len, from, to) = (model.0.len() as i64 / 8, from / 8, to.map(|to| to / 8));
+                    let len = model.0.len() as i64 / 8;
+                    let from = from / 8;
+                    let to = to.map(|to| to / 8);
                     let position = |at: i64| if at < 0 { (len + at).max(0) } else { at };
                     let end = to.map_or(i64::MAX, |to| position(to) * 8 + 7);
                     let range: Vec<_> = model.between(position(from) * 8, end).collect();

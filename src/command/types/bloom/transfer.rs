@@ -5,6 +5,7 @@
 
 use super::filter::BloomFilter;
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, SCALING};
+use crate::base::Error;
 use crate::command::types::transfer::{Emit, GATHERED_BYTES_MAX, Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::Field::{self, Double, Integer};
@@ -18,7 +19,13 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     let chain = &filter.chain;
     // A payload holds the zeros too.
     ctx.collected().add(if ctx.command == "dump" { chain.bytes() as usize } else { 0 })?;
-    let mut put = |fields: &[Field<'_>]| fields.iter().try_for_each(|field| to.field(*field));
+
+    let mut put = |fields: &[Field<'_>]| -> Result<(), Error> {
+        for field in fields {
+            to.field(*field)?;
+        }
+        Ok(())
+    };
     put(&[Field::Begin(ID)])?;
     put(&[chain.items(), chain.layers.len() as u64, chain.options.into(), chain.expansion.into()].map(Integer))?;
 

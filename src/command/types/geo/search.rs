@@ -185,7 +185,7 @@ impl<'a> Query<'a> {
     fn run(&self, zset: &mut Zset<'_, '_>) -> Result<Vec<Found>, Failure> {
         let (Some(middle), Some(shape)) = (self.middle, self.shape) else { return Ok(Vec::new()) };
         let area = Area { middle, shape };
-        let enough = self.count.filter(|_| self.any);
+        let enough = if self.any { self.count } else { None };
         let is_enough = |found: &Vec<Found>| enough.is_some_and(|enough| found.len() as u64 >= enough);
         let mut found = Vec::new();
         for cell in area.cells() {

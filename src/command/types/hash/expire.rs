@@ -115,7 +115,11 @@ pub(super) fn save_expiry(
     changed: &[&[u8]],
 ) -> Outcome {
     ctx.propagate_nothing();
-    let Some(hash) = hash.filter(|_| !changed.is_empty()) else { return Ok(()) };
+    let Some(hash) = hash else { return Ok(()) };
+    if changed.is_empty() {
+        return Ok(());
+    }
+
     if at.is_some_and(|at| at <= ctx.now_ms) {
         ctx.notify(key, Class::Hash, "hdel");
         ctx.propagate_as(&words(b"HDEL", key, changed.iter().copied()));

@@ -19,9 +19,13 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
         }
         return Ok(());
     };
-    let Some(hash) = Hash::open(ctx, args[1])?.filter(|_| count != 0) else {
-        out.array(0);
-        return Ok(());
+
+    let hash = match Hash::open(ctx, args[1])? {
+        Some(hash) if count != 0 => hash,
+        _ => {
+            out.array(0);
+            return Ok(());
+        }
     };
 
     // With values, RESP3 returns pairs, and RESP2 one flat list.

@@ -134,7 +134,9 @@ mod tests {
         #[test]
         fn registers_leave_their_neighbours_alone(values in prop::collection::vec(0u8..64, 64)) {
             let mut registers = vec![0xff; 48];
-            values.iter().enumerate().for_each(|(number, value)| set_register(&mut registers, number, *value));
+            for (number, value) in values.iter().enumerate() {
+                set_register(&mut registers, number, *value);
+            }
             prop_assert_eq!((0..64).map(|number| register(&registers, number)).collect::<Vec<_>>(), values);
         }
     }

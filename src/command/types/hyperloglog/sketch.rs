@@ -53,7 +53,9 @@ impl Sketch {
 
     /// Returns the cached estimate, unless it is out of date.
     pub(super) fn count(&self) -> Option<u64> {
-        get_u64(&self.bytes, COUNT_AT).filter(|_| self.bytes[HEADER_BYTES - 1] & OLD == 0)
+        let count = get_u64(&self.bytes, COUNT_AT)?;
+        let is_current = self.bytes[HEADER_BYTES - 1] & OLD == 0;
+        is_current.then_some(count)
     }
 
     pub(super) fn keep_count(&mut self, count: u64) {
@@ -188,7 +190,9 @@ impl Sketch {
             let Some(run) = RegisterRun::decode(&self.bytes[at..]) else { break };
             let next = RegisterRun::decode(&self.bytes[at + run.bytes..]);
             match next.and_then(|next| run.join(next)) {
-                Some(joined) => drop(self.bytes.splice(at..at + 2, [joined])),
+                Some(joined) => {
+                    self.bytes.splice(at..at + 2, [joined]);
+                }
                 None => at += run.bytes,
             }
         }

@@ -326,7 +326,10 @@ impl<'d, 'c> Document<'d, 'c> {
         }
 
         let stop = self.pass(node.at, Goal::Commas(count))?;
-        stop.is_at_goal.then(|| self.entry(stop.at, node.depth, is_member)).transpose()
+        if !stop.is_at_goal {
+            return Ok(None);
+        }
+        self.entry(stop.at, node.depth, is_member).map(Some)
     }
 
     /// Returns the value at an index of an array.

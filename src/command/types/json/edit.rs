@@ -137,7 +137,9 @@ fn compute(
     let results = edit(ctx, args[1], path, &[], &|document, node| {
         let Some(old) = Number::of(document.first_token(node)?) else { return Ok(Edited::OtherType) };
         let mut token = Vec::new();
-        if let (Number::Integer(integer), Some(operand)) = (old, operand.to_i64()) {
+        if let Number::Integer(integer) = old
+            && let Some(operand) = operand.to_i64()
+        {
             // A signed integer stays signed.
             let max = if old.to_i64().is_some() { i64::MAX.into() } else { u64::MAX.into() };
             let new = of_integers(integer, operand.into()).filter(|new| (i64::MIN.into()..=max).contains(new));
@@ -231,7 +233,9 @@ fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], index: Option<i64>, texts: &[&[u8]]
         let from_start = if index < 0 { index + len as i64 } else { index };
         match usize::try_from(from_start) {
             Ok(at) if at < len => document.insert_before(item(document, array, at)?, &entries)?,
-            Ok(at) if at == len => _ = document.append(array, &entries)?,
+            Ok(at) if at == len => {
+                document.append(array, &entries)?;
+            }
             _ => return Err(Failure::Text("ERR index out of bounds")),
         }
         Ok(Edited::Integer(len + values.len()))

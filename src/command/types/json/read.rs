@@ -328,7 +328,9 @@ fn count_entries(text: &[u8]) -> Vec<usize> {
     let mut open: Vec<usize> = Vec::new();
     for token in token::all(text) {
         match (token[0], open.last()) {
-            (b']' | b'}', _) => _ = open.pop(),
+            (b']' | b'}', _) => {
+                open.pop();
+            }
             (b',', _) | (_, None) => {}
             (_, Some(&container)) => counts[container] += 1,
         }

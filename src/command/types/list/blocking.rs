@@ -54,7 +54,8 @@ fn pop(ctx: &mut Ctx<'_>, end: End, args: &[&[u8]], out: &mut Encoder) -> Outcom
 }
 
 fn blmove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (from, to) = (end(args[3])?, end(args[4])?);
+    let from = end(args[3])?;
+    let to = end(args[4])?;
     transfer_or_wait(ctx, (args[1], from), (args[2], to), args[5], out)
 }
 

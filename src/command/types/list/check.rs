@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 /// Reports the broken invariants of a value, and of its companion.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     value.check_count(report)?;
-    if let Some(ends) = value.companion::<OpenEnds>().filter(|_| value.header.split.is_some()) {
+    if let Some(ends) = value.companion::<OpenEnds>()
+        && value.header.split.is_some()
+    {
         check_ends(value, ends, report)?;
     }
     check_with(LIMITS, value, report)
@@ -65,7 +67,9 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
             locations.push(location);
             weight += entry_bytes(stored);
         }
-        (_, Some((stretch, count))) => drop(counts.insert(stretch, count)),
+        (_, Some((stretch, count))) => {
+            counts.insert(stretch, count);
+        }
         _ => report(format!("an unknown element of a list: {raw:?}")),
     })?;
 

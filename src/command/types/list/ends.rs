@@ -113,7 +113,8 @@ pub(super) fn take(
 }
 
 fn lmove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (from, to) = (end(args[3])?, end(args[4])?);
+    let from = end(args[3])?;
+    let to = end(args[4])?;
     if !transfer(ctx, (args[1], from), (args[2], to), out)? {
         out.null();
     }

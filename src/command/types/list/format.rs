@@ -114,7 +114,7 @@ pub fn encode_count(count: u64) -> Vec<u8> {
 }
 
 pub(super) fn decode_count(value: &[u8]) -> Option<u64> {
-    get_u32(value, 0).filter(|_| value.len() == 4).map(u64::from)
+    if value.len() == size_of::<u32>() { get_u32(value, 0).map(u64::from) } else { None }
 }
 
 /// The payload of a split list's record.

@@ -83,7 +83,9 @@ impl<'k> List<'k> {
         if self.len() == 0 {
             // A split list has deleted its elements already.
             match &self.form {
-                Form::Packed(_, packed) if packed.is_detached() => _ = ctx.remove(self.key)?,
+                Form::Packed(_, packed) if packed.is_detached() => {
+                    ctx.remove(self.key)?;
+                }
                 _ => ctx.remove_record(self.key)?,
             }
             ctx.notify(self.key, Class::Generic, "del");
@@ -124,7 +126,12 @@ impl<'k> List<'k> {
                 } else {
                     items.drain(..index as usize);
                 }
-                let _ = items.into_iter().try_for_each(each);
+
+                for item in items {
+                    if each(item).is_break() {
+                        break;
+                    }
+                }
                 Ok(())
             }
         }
@@ -142,7 +149,9 @@ impl<'k> List<'k> {
         from: End,
         each: &mut dyn FnMut(&[u8]),
     ) -> Outcome {
-        if let (Form::Split(span), 1) = (&self.form, count) {
+        if count == 1
+            && let Form::Split(span) = &self.form
+        {
             each(&span.get(ctx, index)?.1);
             return Ok(());
         }
@@ -179,10 +188,18 @@ impl<'k> List<'k> {
         let (from, to) = (outside as usize, (outside + count) as usize);
 
         if ends.end(end).items().len() >= to {
-            let known = ends.end(end).items();
+            let wanted = ends.end(end).items().take(to).skip(from);
             match end {
-                End::Left => known.take(to).skip(from).for_each(each),
-                End::Right => known.take(to).skip(from).rev().for_each(each),
+                End::Left => {
+                    for item in wanted {
+                        each(item);
+                    }
+                }
+                End::Right => {
+                    for item in wanted.rev() {
+                        each(item);
+                    }
+                }
             }
         } else if outside > 0 {
             self.range(ctx, index, count, End::Left, each)?;
@@ -265,7 +282,11 @@ impl<'k> List<'k> {
             OpenEnds::change(ctx, span.id, |ends| {
                 let known = ends.end(end).items();
                 is_known = known.len() as u64 >= count;
-                known.take(if is_known { count as usize } else { 0 }).for_each(&mut each);
+                if is_known {
+                    for item in known.take(count as usize) {
+                        each(item);
+                    }
+                }
             });
         }
 

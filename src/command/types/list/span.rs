@@ -158,7 +158,9 @@ impl Span {
                 let even = next.stored.is_none() && next.passed == 0;
                 self.delete(ctx, &low, &high, even.then_some(self.first), count)?;
                 let stretch = next.location.position / self.limits.stretch;
-                if let Some(stored) = next.stored.filter(|_| next.offset > 0) {
+                if let Some(stored) = next.stored
+                    && next.offset > 0
+                {
                     self.put_count(ctx, stretch, stored - next.offset);
                 }
                 self.forget_counts(ctx, self.first / self.limits.stretch, stretch, next.passed)?;
@@ -187,7 +189,8 @@ impl Span {
     pub(super) fn clear(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let low = self.key(ctx, ElementPosition::at(self.first));
         let high = self.key_behind(ctx, ElementPosition::last(self.last));
-        self.delete(ctx, &low, &high, Some(self.first).filter(|_| self.uneven == 0), self.len)?;
+        let is_even = self.uneven == 0;
+        self.delete(ctx, &low, &high, is_even.then_some(self.first), self.len)?;
         let stretches = (self.first / self.limits.stretch, self.last / self.limits.stretch + 1);
         self.forget_counts(ctx, stretches.0, stretches.1, self.uneven)?;
         self.first = self.last + 1;

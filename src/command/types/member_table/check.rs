@@ -97,7 +97,9 @@ impl Seen {
                 }
             } else {
                 match format::parse_time(rest) {
-                    Some((time, sort_key)) => drop(listed.insert((time, sort_key.to_vec()))),
+                    Some((time, sort_key)) => {
+                        listed.insert((time, sort_key.to_vec()));
+                    }
                     None => report(format!("unknown element {raw:?}")),
                 }
             }

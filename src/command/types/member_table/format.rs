@@ -155,7 +155,7 @@ pub fn encode_removed(removed: u32) -> [u8; 4] {
 
 /// Decodes the payload of a split table's record.
 pub fn decode_removed(payload: &[u8]) -> Option<u32> {
-    get_u32(payload, 0).filter(|_| payload.len() == 4)
+    if payload.len() == size_of::<u32>() { get_u32(payload, 0) } else { None }
 }
 
 #[cfg(test)]

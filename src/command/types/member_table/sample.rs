@@ -130,8 +130,12 @@ impl Table<'_> {
         popped: &mut Found,
     ) -> Outcome {
         if self.is_large_for(count)? {
-            return (0..count).try_for_each(|_| self.pop(ctx, chances, popped));
+            for _ in 0..count {
+                self.pop(ctx, chances, popped)?;
+            }
+            return Ok(());
         }
+
         self.draw_distinct(ctx, chances, count, &mut |member, _| popped.push(member))?;
         for member in popped.iter() {
             self.remove_known(ctx, member)?;

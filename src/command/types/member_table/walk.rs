@@ -69,7 +69,11 @@ impl Table<'_> {
                 entries.push(entry?);
             }
             entries.sort_by_cached_key(|entry| parse_integer(entry.member));
-            let _ = entries.into_iter().try_for_each(show);
+            for entry in entries {
+                if show(entry).is_break() {
+                    break;
+                }
+            }
             return Ok(());
         }
 
@@ -108,7 +112,8 @@ impl Table<'_> {
 
 /// Returns the range of the members with hashes from `from` to below `end`.
 fn member_keys(ctx: &Ctx<'_>, id: u64, from: u32, end: Option<u32>) -> (Vec<u8>, Vec<u8>) {
-    let (mut low, mut high) = (ctx.element_key(id), ctx.element_key(id));
+    let mut low = ctx.element_key(id);
+    let mut high = ctx.element_key(id);
     format::put_hash_key(&mut low, from);
     match end {
         Some(end) => format::put_hash_key(&mut high, end),

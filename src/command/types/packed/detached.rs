@@ -62,7 +62,7 @@ fn read(
     payload: DetachedPayload<'_>,
     front: &[u8],
 ) -> Result<(RecordPayload, Option<Value>), Failure> {
-    let older = payload.has_older.then(|| read_part(ctx, id, DetachedPart::OlderPatches)).transpose()?;
+    let older = if payload.has_older { Some(read_part(ctx, id, DetachedPart::OlderPatches)?) } else { None };
     let base = read_part(ctx, id, DetachedPart::Base)?;
 
     let items = match (&older, payload.recent) {

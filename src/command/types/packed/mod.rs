@@ -77,7 +77,9 @@ fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Resul
         if wanted.is_some_and(|wanted| member.last() == wanted.last() && member == wanted) {
             return Ok(Ok(at));
         }
-        (0..further).try_for_each(|_| take_item(&mut rest).map(drop)).ok_or_else(cut_short)?;
+        for _ in 0..further {
+            take_item(&mut rest).ok_or_else(cut_short)?;
+        }
         count += 1;
     }
     Ok(Err(count))
@@ -139,8 +141,16 @@ impl<'a> Iterator for Items<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        (!self.rest.is_empty())
-            .then(|| take_item(&mut self.rest).ok_or_else(cut_short).inspect_err(|_| self.rest = &[]))
+        if self.rest.is_empty() {
+            return None;
+        }
+
+        let Some(item) = take_item(&mut self.rest) else {
+            // The error is the last item.
+            self.rest = &[];
+            return Some(Err(cut_short()));
+        };
+        Some(Ok(item))
     }
 }
 

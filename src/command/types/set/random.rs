@@ -62,13 +62,17 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
         [count] => Some(negatable(count)?),
         _ => return Err(Failure::SYNTAX),
     };
-    let Some(set) = Set::open(ctx, args[1])?.filter(|_| count != Some(0)) else {
-        if count.is_some() {
-            out.array(0)
-        } else {
-            out.null()
+
+    let set = match Set::open(ctx, args[1])? {
+        Some(set) if count != Some(0) => set,
+        _ => {
+            if count.is_some() {
+                out.array(0)
+            } else {
+                out.null()
+            }
+            return Ok(());
         }
-        return Ok(());
     };
 
     let mut chances = Chances::new(ctx);

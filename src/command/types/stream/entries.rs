@@ -99,8 +99,11 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
 
     trim.validate(ctx, false)?;
-    let new_id = new_id.filter(|_| !rest.is_empty() && rest.len().is_multiple_of(2));
-    let new_id = new_id.ok_or(Failure::Text("ERR wrong number of arguments for 'xadd' command"))?;
+    let has_pairs = !rest.is_empty() && rest.len().is_multiple_of(2);
+    let new_id = match new_id {
+        Some(new_id) if has_pairs => new_id,
+        _ => return Err(Failure::Text("ERR wrong number of arguments for 'xadd' command")),
+    };
     if matches!(new_id, NewId::Given(Id::MIN)) {
         return Err(Failure::Text("ERR The ID specified in XADD must be greater than 0-0"));
     }

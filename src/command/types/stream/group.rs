@@ -177,9 +177,9 @@ impl<'g> Group<'g> {
             for id in &ids {
                 ctx.delete_element(&self.keys.pending(&self.head, *id));
             }
-            let (low, high) = (Id::MIN, Id::MAX);
-            let low = self.keys.owned(&self.head, consumer.number, low);
-            ctx.delete_elements(&low, &behind(self.keys.owned(&self.head, consumer.number, high)));
+            let low = self.keys.owned(&self.head, consumer.number, Id::MIN);
+            let high = behind(self.keys.owned(&self.head, consumer.number, Id::MAX));
+            ctx.delete_elements(&low, &high);
             self.note_removed(consumer.pending);
         }
 
@@ -406,7 +406,8 @@ pub(super) fn walk_groups(ctx: &Ctx<'_>, stream: &Stream<'_>, each: &mut dyn FnM
 pub(in crate::command) fn group_bytes(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<u64, Failure> {
     /// The usual size of an element. A pending entry has two: one for its group, and one for its consumer.
     const ELEMENT_BYTES: u64 = 60;
-    let (Some(stream), mut elements) = (Stream::open(ctx, key)?, 0) else { return Ok(0) };
+    let Some(stream) = Stream::open(ctx, key)? else { return Ok(0) };
+    let mut elements = 0;
     walk_groups(ctx, &stream, &mut |group| {
         elements += 1 + group.head.consumers + 2 * group.head.pending;
         Ok(())

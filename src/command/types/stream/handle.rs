@@ -290,8 +290,12 @@ impl<'k> Stream<'k> {
         if group.last < head.first && head.deleted < head.first {
             return Some(self.len as i64);
         }
-        let read = group.read.filter(|_| !self.has_holes_from(group.last)).or_else(|| self.added_up_to(group.last));
-        read.map(|read| head.added as i64 - read as i64)
+
+        let read = match group.read {
+            Some(read) if !self.has_holes_from(group.last) => read,
+            _ => self.added_up_to(group.last)?,
+        };
+        Some(head.added as i64 - read as i64)
     }
 
     /// Returns how many entries were ever added up to `id`, if the counts in the record determine it.

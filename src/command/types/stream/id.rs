@@ -61,7 +61,8 @@ impl Id {
         if text.len() > TEXT_BYTES_MAX {
             return Err(INVALID);
         }
-        let number = |text: &[u8]| parse_cursor(text).filter(|_| !text.is_empty()).ok_or(INVALID);
+
+        let number = |text: &[u8]| if text.is_empty() { Err(INVALID) } else { parse_cursor(text).ok_or(INVALID) };
         match text.iter().position(|&byte| byte == b'-') {
             Some(hyphen) => Ok(Id { ms: number(&text[..hyphen])?, seq: number(&text[hyphen + 1..])? }),
             None => Ok(Id { ms: number(text)?, seq }),

@@ -48,10 +48,14 @@ fn keys(args: &[&[u8]], found: OnKey<'_>) {
             b"group" => 3,
             b"noack" => 1,
             b"streams" => {
-                let streams = args.len() - at - 1;
-                return (at + 1..)
-                    .take(if streams.is_multiple_of(2) { streams / 2 } else { 0 })
-                    .for_each(|at| found(at, "RO access"));
+                let first = at + 1;
+                let words = args.len() - first;
+                if words.is_multiple_of(2) {
+                    for key_at in first..first + words / 2 {
+                        found(key_at, "RO access");
+                    }
+                }
+                return;
             }
             _ => return,
         };
@@ -263,7 +267,11 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if replies.finish() {
         return Ok(());
     }
-    if let Some(min_idle) = asked.min_idle.filter(|_| asked.timeout_ms.is_some() && !ctx.is_served()) {
+
+    if let Some(min_idle) = asked.min_idle
+        && asked.timeout_ms.is_some()
+        && !ctx.is_served()
+    {
         let millis = until_idle(ctx, asked.keys, group, min_idle)?;
         ctx.retry_after(millis.max(RETRY_MS_MIN));
     }
@@ -308,7 +316,9 @@ impl GroupReader<'_> {
         let claimed = self.asked.min_idle.map_or(Ok(0), |min_idle| self.claim_idle(ctx, min_idle, count, out))?;
         let mut ids = Vec::new();
         let mut outcome = Ok(());
-        if let Some(from) = self.group.head.last.next().filter(|_| claimed < count) {
+        if let Some(from) = self.group.head.last.next()
+            && claimed < count
+        {
             self.stream.walk(ctx, (from, Id::MAX), false, &mut |id, value| {
                 outcome = match self.asked.min_idle {
                     Some(_) => reply_claimed(out, id, value, 0, 0),

@@ -129,8 +129,10 @@ fn parse<'r, 'a>(mut rest: Arguments<'r, 'a>) -> Result<(References, &'r [&'a [u
         if word.eq_ignore_ascii_case(b"ids") {
             let count = at_least(rest.value()?, 1, "ERR Number of IDs must be a positive integer")?;
             ids = Some(rest.take(count).ok_or(MISCOUNTED)?);
+        } else if references.is_none() {
+            references = Some(References::parse(word).ok_or(Failure::SYNTAX)?);
         } else {
-            references = Some(References::parse(word).filter(|_| references.is_none()).ok_or(Failure::SYNTAX)?);
+            return Err(Failure::SYNTAX);
         }
     }
     Ok((references.unwrap_or(References::Keep), ids.ok_or(Failure::Text("ERR IDS option is required"))?))
@@ -171,12 +173,16 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
                 out.integer(STILL_REFERRED_TO);
                 continue;
             }
-            References::Delete => _ = groups.acknowledge(ctx, None, id)?,
+            References::Delete => {
+                groups.acknowledge(ctx, None, id)?;
+            }
             _ => {}
         }
 
         let existed = stream.delete(ctx, &[id])? > 0;
-        removed.extend(existed.then_some(id));
+        if existed {
+            removed.push(id);
+        }
         out.integer(if existed || group.is_some() { REMOVED } else { NOT_FOUND });
     }
 

@@ -141,7 +141,8 @@ impl Model {
 
     fn compare(&self, client: &mut Counted) {
         let entry = |id: &u64| {
-            let (id, value) = (format!("{id}-0"), id.to_string());
+            let value = id.to_string();
+            let id = format!("{id}-0");
             format!("*2\r\n${}\r\n{id}\r\n*2\r\n$1\r\nf\r\n${}\r\n{value}\r\n", id.len(), value.len())
         };
         let count = format!("*{}\r\n", self.entries.len());
@@ -195,7 +196,8 @@ proptest! {
 
     #[test]
     fn streams_and_groups_agree_with_a_model(steps in prop::collection::vec(step(), 1..40)) {
-        let (mut client, mut model) = (Counted::new(), Model::default());
+        let mut client = Counted::new();
+        let mut model = Model::default();
         client.words("XGROUP CREATE s g 0 MKSTREAM");
         for step in &steps {
             model.act(&mut client, step);

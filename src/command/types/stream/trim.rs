@@ -61,7 +61,9 @@ impl Trim {
     /// The value is not a number or an id, or both ways of trimming were given.
     pub(super) fn option<'r, 'a>(&mut self, args: &'r [&'a [u8]]) -> Result<Option<&'r [&'a [u8]]>, Failure> {
         let [name, rest @ ..] = args else { return Ok(None) };
-        if let Some(references) = References::parse(name).filter(|_| self.references.is_none()) {
+        if self.references.is_none()
+            && let Some(references) = References::parse(name)
+        {
             self.references = Some(references);
             return Ok(Some(rest));
         }

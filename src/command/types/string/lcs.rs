@@ -125,7 +125,8 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             Err(_) => Err(Failure::Text("ERR The specified keys must contain string values")),
         }
     };
-    let (a, b) = (read(args[1])?, read(args[2])?);
+    let a = read(args[1])?;
+    let b = read(args[2])?;
     let options = Options::parse(&args[3..])?;
     let table = Table::new(&a, &b)?;
     let len = i64::from(table.at(a.len(), b.len()));

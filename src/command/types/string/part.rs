@@ -87,7 +87,8 @@ fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// `GETRANGE` and `SUBSTR`.
 fn getrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (start, end) = (integer(args[2])?, integer(args[3])?);
+    let start = integer(args[2])?;
+    let end = integer(args[3])?;
     let Some(object) = ctx.get(args[1])? else {
         out.bulk(b"");
         return Ok(());

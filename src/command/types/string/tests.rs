@@ -84,7 +84,9 @@ proptest! {
                     let end = (to + 1).min(model.len());
                     prop_assert_eq!(reply, bulk(model.get(*from..end).unwrap_or_default()));
                 }
-                Step::Expire => drop(client.run(&[b"EXPIRE", b"k", b"1000"])),
+                Step::Expire => {
+                    client.run(&[b"EXPIRE", b"k", b"1000"]);
+                }
                 Step::Rename => {
                     client.run(&[b"RENAME", b"k", b"other"]);
                     client.run(&[b"RENAME", b"other", b"k"]);

@@ -127,8 +127,9 @@ impl<'a> Options<'a> {
                 options.keep_ttl = true;
             } else if !set && is("persist") && options.expiry.is_none() {
                 options.persist = true;
-            } else if let [operand, tail @ ..] = rest
-                && let Some(comparison) = Comparison::parse(name, operand).filter(|_| set)
+            } else if set
+                && let [operand, tail @ ..] = rest
+                && let Some(comparison) = Comparison::parse(name, operand)
             {
                 let other = options.comparison.is_some_and(|earlier| !earlier.is_like(comparison));
                 if options.only_absent || options.only_present || other {
@@ -299,8 +300,9 @@ fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     out.array(args.len() - 1);
     for key in &args[1..] {
         match reply_value(ctx, key, out) {
+            Ok(_) => {}
             Err(Failure::Text(_)) => out.null(),
-            replied => drop(replied?),
+            Err(failure) => return Err(failure),
         }
     }
     Ok(())

@@ -219,7 +219,8 @@ fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part,
     }
 
     let mut first_of = |from: u64, wanted: &dyn Fn(&[u8]) -> bool| {
-        let (mut low, mut high) = (from, zset.len());
+        let mut low = from;
+        let mut high = zset.len();
         if high <= SEARCHED_MIN {
             let mut rank = from;
             zset.visit_ranks(from, high - from, false, &mut |_, member| {

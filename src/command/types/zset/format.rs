@@ -250,7 +250,7 @@ pub fn split_payload(next_page: u32) -> Vec<u8> {
 
 /// Reads the payload of a split set's record.
 pub fn parse_split_payload(payload: &[u8]) -> Option<u32> {
-    get_u32(payload, 0).filter(|_| payload.len() == 4)
+    if payload.len() == size_of::<u32>() { get_u32(payload, 0) } else { None }
 }
 
 /// The part of a set that an element belongs to.

@@ -190,7 +190,8 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Returns up to `count` entries from one end, the outermost first.
     pub(super) fn outermost(&mut self, count: u64, from_end: bool) -> Result<Vec<ScoredMember>, Failure> {
-        if let (Body::Ranked(ranked, _), 1) = (&self.body, count)
+        if count == 1
+            && let Body::Ranked(ranked, _) = &self.body
             && let Some(found) = ranked.outermost(self.ctx, from_end)
         {
             return Ok(vec![found]);

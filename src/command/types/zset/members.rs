@@ -18,7 +18,8 @@ pub(super) fn put(ctx: &mut Ctx<'_>, keys: &Keys, score: f64, name: &[u8]) {
 
 /// Visits members from the hash `from` on, for one call of a scan. Returns the next cursor.
 pub(super) fn scan(ctx: &Ctx<'_>, keys: &Keys, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
-    let (low, high) = (keys.members_from(from, 0), keys.members_end());
+    let low = keys.members_from(from, 0);
+    let high = keys.members_end();
     let end = ctx.horizon(&low, &high, count)?.and_then(|key| format::member_hash(&key)?.checked_add(1));
     let mut walk = ctx.elements(&low, &end.map_or(high, |end| keys.members_from(end, 0)), false)?;
     while let Some((key, value)) = walk.next()? {

@@ -153,7 +153,11 @@ impl Packed {
             }
         }
 
-        let _ = reversed.into_iter().rev().skip(skip).take(limit).try_for_each(|(score, name)| visit(score, name));
+        for (score, name) in reversed.into_iter().rev().skip(skip).take(limit) {
+            if visit(score, name).is_break() {
+                break;
+            }
+        }
         Ok(())
     }
 }

@@ -209,8 +209,10 @@ impl Pages {
 
             let next = if span.backward {
                 directory.previous(at).filter(|&before| directory.get(before).0 > span.low)
+            } else if end < span.high {
+                directory.next(at)
             } else {
-                directory.next(at).filter(|_| end < span.high)
+                None
             };
             match next {
                 Some(next) => at = next,

@@ -36,13 +36,17 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
     let (count, with_scores) = draw_count(&args[2..], b"withscores")?;
     ctx.will_collect(count.map_or(1, i64::unsigned_abs));
     let mut chances = Chances::new(ctx);
-    let Some(mut zset) = Zset::open(ctx, args[1])?.filter(|_| count != Some(0)) else {
-        if count.is_some() {
-            out.array(0)
-        } else {
-            out.null()
+
+    let mut zset = match Zset::open(ctx, args[1])? {
+        Some(zset) if count != Some(0) => zset,
+        _ => {
+            if count.is_some() {
+                out.array(0)
+            } else {
+                out.null()
+            }
+            return Ok(());
         }
-        return Ok(());
     };
 
     let len = zset.len();

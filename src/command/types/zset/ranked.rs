@@ -56,7 +56,7 @@ impl Ranked {
 
     /// Sets the score of a member; `old` is its current score, if it exists.
     pub(super) fn set(&self, ctx: &mut Ctx<'_>, name: &[u8], old: Option<f64>, score: f64) {
-        planted!(ctx, "cmd_old_score_kept" => let old = old.filter(|_| false));
+        planted!(ctx, "cmd_old_score_kept" => let old = None);
         if let Some(old) = old {
             ctx.delete_element(&self.keys.scored_entry(RANKED_PAGE, old, name));
         }
@@ -68,7 +68,10 @@ impl Ranked {
     pub(super) fn outermost(&self, ctx: &Ctx<'_>, from_end: bool) -> Option<ScoredMember> {
         let key =
             ctx.nth_element(&self.keys.entry(RANKED_PAGE, FIRST), &self.keys.entry(RANKED_PAGE, LAST), from_end, 0)?;
-        let (_, score, name) = format::parse_entry(&key, &[]).filter(|_| !is_in_run(&key))?;
+        let (_, score, name) = format::parse_entry(&key, &[])?;
+        if is_in_run(&key) {
+            return None;
+        }
         Some((score, name.to_vec()))
     }
 
@@ -79,7 +82,8 @@ impl Ranked {
             && entries.len() >= RANGE_MIN
             && !is_in_run(&first.1)
             && !is_in_run(&last.1)
-            && let (from, to) = (key_of(first), [key_of(last), vec![0]].concat())
+            && let from = key_of(first)
+            && let to = [key_of(last), vec![0]].concat()
             && ctx.count_elements(&from, &to) == Some(entries.len() as u64)
         {
             ctx.delete_elements(&from, &to);
