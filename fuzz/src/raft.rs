@@ -92,7 +92,7 @@ pub fn node(input: &[u8]) {
         let mut bytes = Vec::new();
         put_message(&mut bytes, GROUP, message);
         node.receive(&bytes);
-        node.aside().and_then(|()| node.round(0)).and_then(|_| node.round(0)).is_ok()
+        node.background_round().and_then(|()| node.round(0)).and_then(|_| node.round(0)).is_ok()
     };
     // The other initial members are as new as this one.
     env.advance(TICK.as_nanos() as u64);

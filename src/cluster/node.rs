@@ -162,8 +162,9 @@ impl<E: Env> Node<E> {
     /// Returns the term in which this node serves the databases of a group; none also during a transfer of the leadership.
     pub fn lead(&self, group: usize) -> Option<LeaderTerm> {
         let id = GroupId::at(group);
-        let lead = self.raft.lead(id).filter(|lead| lead.0 == self.groups[group].served.load(Ordering::Acquire));
-        lead.filter(|_| !self.raft.is_transferring(id))
+        let lead = self.raft.lead(id)?;
+        let is_served = lead.0 == self.groups[group].served.load(Ordering::Acquire);
+        (is_served && !self.raft.is_transferring(id)).then_some(lead)
     }
 
     /// As [`lead`](Self::lead). No transfer ends that leadership until the pin is dropped, so keep it until the work is confirmed.
@@ -187,7 +188,8 @@ impl<E: Env> Node<E> {
     /// Returns the leader of a group, if it is known here; none while this node transfers the leadership.
     pub fn leader(&self, group: usize) -> Option<NodeId> {
         let id = GroupId::at(group);
-        self.raft.leader(id).filter(|_| !self.raft.is_transferring(id))
+        let leader = self.raft.leader(id)?;
+        if self.raft.is_transferring(id) { None } else { Some(leader) }
     }
 
     /// Returns the latest term of a group known here.
@@ -301,11 +303,13 @@ impl<E: Env> Node<E> {
         }
 
         served.store(UNREAD, Ordering::Release);
-        let begin = || store.begin(Some(lead).filter(|lead| lead.0 != 0));
+        let leads = lead.0 != 0;
+        let begin = || store.begin(leads.then_some(lead));
         let begun = match databases {
-            Some(databases) => databases
-                .reopen(begin)
-                .and_then(|()| self.prepare.get().filter(|_| lead.0 != 0).map_or(Ok(()), |prepare| prepare(databases))),
+            Some(databases) => databases.reopen(begin).and_then(|()| match self.prepare.get() {
+                Some(prepare) if leads => prepare(databases),
+                _ => Ok(()),
+            }),
             None => {
                 begin();
                 Ok(())
@@ -343,7 +347,7 @@ impl<E: Env> Node<E> {
                 Ok(())
             })?;
         }
-        self.spawn("aikv-raft-aside", "keeps the log short", |node| node.raft.run_aside())?;
+        self.spawn("aikv-raft-aside", "keeps the log short", |node| node.raft.run_background())?;
         self.spawn("aikv-lead", "reads the databases", move |node| node.run_follow(&databases, &*changed))
     }
 

@@ -1,6 +1,6 @@
 //! [`bootstrap()`]: creates the log of the node that has the data with which a cluster begins.
 //!
-//! Such a log begins behind an entry that stands for the data. Its index is drawn, so that two nodes with different data never take them for
+//! Such a log begins after an entry that stands for the data. Its index is drawn, so that two nodes with different data never take them for
 //! the same: see [`RecoveringReplica`](super::recovering::RecoveringReplica). No log has what precedes that entry, so all other nodes get a
 //! snapshot.
 
@@ -28,13 +28,14 @@ pub fn first_entry<E: Env>(env: &E) -> EntryId {
 pub fn bootstrap<E: Env>(
     env: &E,
     dir: &Path,
-    member: NodeConfig,
+    config: NodeConfig,
     groups: usize,
     keys: Option<KeyRing>,
     first: EntryId,
 ) -> Result<()> {
-    let replica = ReplicaId::new(member.number, 0);
-    let log_config = LogConfig { replica, joins: false, groups, later: 0, workers: 1, bytes_max: member.log_bytes };
+    let replica = ReplicaId::new(config.number, 0);
+    let log_config = LogConfig { replica, joins: false, groups, later: 0, workers: 1, bytes_max: config.log_bytes };
+
     let (log, _) = NodeLog::open_with(env, dir, log_config, keys, Some(first))?;
     log.close()
 }

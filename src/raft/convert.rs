@@ -85,8 +85,10 @@ const KINDS: [(MessageKind, MessageType); 10] = [
 ];
 
 pub(super) fn message_to_proto(message: Message) -> proto::Message {
+    let (_, msg_type) = KINDS.iter().find(|(kind, _)| *kind == message.kind).expect("snapshots are fetched elsewhere");
+
     let mut out = proto::Message::default();
-    out.set_msg_type(KINDS.iter().find(|(kind, _)| *kind == message.kind).expect("snapshots are fetched elsewhere").1);
+    out.set_msg_type(*msg_type);
     out.from = message.from.0;
     out.to = message.to.0;
     out.term = message.term;
@@ -103,7 +105,11 @@ pub(super) fn message_to_proto(message: Message) -> proto::Message {
 }
 
 pub(super) fn message_from_proto(mut message: proto::Message) -> Message {
-    let kind = KINDS.iter().find(|(_, known)| *known == message.msg_type);
+    let Some((kind, _)) = KINDS.iter().find(|(_, known)| *known == message.msg_type) else {
+        unreachable!("{:?} is sent to nobody", message.msg_type);
+    };
+
+    // An offer carries only the last entry of its snapshot.
     if message.msg_type == MessageType::MsgSnapshot {
         let proto::SnapshotMetadata { index, term, .. } = *message.get_snapshot().get_metadata();
         message.index = index;
@@ -111,7 +117,7 @@ pub(super) fn message_from_proto(mut message: proto::Message) -> Message {
     }
 
     Message {
-        kind: kind.unwrap_or_else(|| unreachable!("{:?} is sent to nobody", message.msg_type)).0,
+        kind: *kind,
         from: NodeId(message.from),
         to: NodeId(message.to),
         term: message.term,

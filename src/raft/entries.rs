@@ -18,6 +18,9 @@ use std::collections::VecDeque;
 pub(super) const RECENT_BYTES_MAX: usize = if cfg!(test) { 256 } else { 64 << 20 };
 /// The limit until the state machine has named one. An open reads the whole log.
 const FIRST_RECENT_BYTES_MAX: usize = 1 << 20;
+/// After a truncation, the index keeps memory for this many times its entries, and counts at least [`CAPACITY_ENTRIES_MIN`] of them.
+const CAPACITY_FACTOR: usize = 4;
+const CAPACITY_ENTRIES_MIN: usize = 1024;
 
 /// The position of an entry on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +55,14 @@ pub(super) struct EntryIndex {
 
 impl EntryIndex {
     pub(super) fn new(base: EntryId) -> EntryIndex {
-        let (locations, recent, changes) = Default::default();
-        let recent_bytes_max = RECENT_BYTES_MAX.min(FIRST_RECENT_BYTES_MAX);
-        EntryIndex { base, locations, recent, recent_bytes: 0, recent_bytes_max, changes }
+        EntryIndex {
+            base,
+            locations: VecDeque::new(),
+            recent: VecDeque::new(),
+            recent_bytes: 0,
+            recent_bytes_max: RECENT_BYTES_MAX.min(FIRST_RECENT_BYTES_MAX),
+            changes: VecDeque::new(),
+        }
     }
 
     /// Returns its approximate memory in bytes.
@@ -82,15 +90,16 @@ impl EntryIndex {
 
     /// Returns the term at `index`, if it is known.
     pub(super) fn term(&self, index: u64) -> Option<u64> {
-        match index.checked_sub(self.base.index)? {
-            0 => Some(self.base.term),
-            number => self.locations.get(usize::try_from(number - 1).ok()?).map(|location| location.term),
+        if index == self.base.index {
+            return Some(self.base.term);
         }
+        self.location(index).map(|location| location.term)
     }
 
     /// Returns the position of the entry at `index`.
     pub(super) fn location(&self, index: u64) -> Option<EntryLocation> {
-        self.locations.get(usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?).copied()
+        let at = index.checked_sub(self.base.index)?.checked_sub(1)?;
+        self.locations.get(usize::try_from(at).ok()?).copied()
     }
 
     /// Returns the data of the entry at `index`, if it is in memory.
@@ -100,7 +109,7 @@ impl EntryIndex {
         self.recent.get(at).cloned()
     }
 
-    /// Returns the index of the first entry behind `index` that changes the members.
+    /// Returns the index of the first entry after `index` that changes the members.
     pub(super) fn next_change(&self, index: u64) -> Option<u64> {
         self.changes.iter().copied().find(|change| *change > index)
     }
@@ -108,25 +117,36 @@ impl EntryIndex {
     /// Truncates the log from `index` on, where a leader has replaced the entries.
     pub(super) fn truncate_from(&mut self, index: u64) {
         assert!(index > self.base.index, "the base is committed");
+
         let kept = (index - self.base.index - 1) as usize;
         while self.locations.len() > kept {
             self.locations.pop_back();
-            let data = self.recent.pop_back();
-            self.recent_bytes -= data.map_or(0, |data| data.len());
+            if let Some(data) = self.recent.pop_back() {
+                self.recent_bytes -= data.len();
+            }
         }
         self.changes.retain(|change| *change < index);
     }
 
+    /// Makes `base` the entry before the first one. The later entries stay only if the log has `base`: otherwise they follow another entry.
+    pub(super) fn move_base(&mut self, base: EntryId) {
+        if self.term(base.index) == Some(base.term) {
+            self.compact(base.index);
+        } else {
+            *self = EntryIndex::new(base);
+        }
+    }
+
     /// Drops the entries up to `index`, which becomes the base.
-    pub(super) fn compact(&mut self, index: u64) {
+    fn compact(&mut self, index: u64) {
         let term = self.term(index).expect("the new base is an entry");
         let count = (index - self.base.index) as usize;
         self.locations.drain(..count);
         // The log of a lagging node may have been long.
-        self.locations.shrink_to(4 * self.locations.len().max(1024));
+        self.locations.shrink_to(CAPACITY_FACTOR * self.locations.len().max(CAPACITY_ENTRIES_MIN));
+
         while self.recent.len() > self.locations.len() {
-            let oldest = self.recent.pop_front();
-            self.recent_bytes -= oldest.map_or(0, |data| data.len());
+            self.evict_oldest();
         }
         self.changes.retain(|change| *change > index);
         self.base = EntryId { index, term };
@@ -136,20 +156,29 @@ impl EntryIndex {
     pub(super) fn push(&mut self, entry: &Entry, frame: Lsn, start: usize) {
         let last = self.last();
         assert!(entry.mark.index == last.index + 1 && entry.mark.term >= last.term, "{:?} behind {last:?}", entry.mark);
-        let [start, bytes] = [start, entry.data.len()].map(|len| u32::try_from(len).expect("a frame below 4 GiB"));
+
+        let start = u32::try_from(start).expect("a frame below 4 GiB");
+        let bytes = u32::try_from(entry.data.len()).expect("a frame below 4 GiB");
         self.locations.push_back(EntryLocation { term: entry.mark.term, frame, start, bytes });
         if is_change(&entry.data) {
             self.changes.push_back(entry.mark.index);
         }
+
         self.recent_bytes += entry.data.len();
         self.recent.push_back(entry.data.clone());
         self.trim_recent();
+        debug_assert!(self.recent.len() <= self.locations.len(), "memory has only entries of the log");
     }
 
     fn trim_recent(&mut self) {
         while self.recent_bytes > self.recent_bytes_max && self.recent.len() > 1 {
-            let oldest = self.recent.pop_front();
-            self.recent_bytes -= oldest.map_or(0, |data| data.len());
+            self.evict_oldest();
+        }
+    }
+
+    fn evict_oldest(&mut self) {
+        if let Some(data) = self.recent.pop_front() {
+            self.recent_bytes -= data.len();
         }
     }
 }

@@ -16,7 +16,7 @@
 //! |---|---|
 //! | 8 | number of the replica: that of its node in the low 16 bits, the count of the node's earlier replicas above |
 //! | 4 | generation of its data, from 1 |
-//! | 4 | 1 while the replica is a newcomer, else 0 |
+//! | 4 | 1 while the replica is recovering, else 0 |
 //! | 8, 8, 8 | term, vote (0 for none), commit index |
 //! | 8, 8 | index and term of the base: entries up to there are gone, and all are if it lies behind the last or another term stands there |
 //!
@@ -142,6 +142,7 @@ pub fn put_entries(out: &mut Vec<u8>, group: GroupId, term_before: u64, entries:
     put_u64(out, term_before);
     put_u64(out, first);
     put_u32(out, u32::try_from(entries.len()).expect("entries of one round"));
+
     let mut offsets = Vec::with_capacity(entries.len());
     for (index, entry) in (first..).zip(entries) {
         assert_eq!(entry.mark.index, index, "entries follow each other");
@@ -167,6 +168,7 @@ pub(super) fn take_entry(from: &mut Decoder<'_>) -> Option<(u64, Range<usize>)> 
     let len = from.u32()? as usize;
     let start = from.position();
     let data = from.take(len)?;
+
     let is_known = match kind {
         DATA => !is_change(data),
         MEMBERS => MemberChange::decode(data).is_some(),
@@ -197,32 +199,44 @@ fn take_record(from: &mut Decoder<'_>) -> Option<(GroupId, Record)> {
     }
 
     let record = match kind {
-        STATE => {
-            let replica = from.u64()?;
-            let generation = Generation(from.u32()?);
-            let is_new = from.u32()?;
-            let hard = HardState { term: from.u64()?, vote: from.u64()?, commit: from.u64()? };
-            let base = EntryId { index: from.u64()?, term: from.u64()? };
-            if generation < Generation::FIRST || is_new > 1 {
-                return None;
-            }
-            Record::State(State { replica, life: generation, is_new: is_new == 1, hard, base })
-        }
-        ENTRIES => {
-            let term = from.u64()?;
-            let first = from.u64()?;
-            let count = from.u32()? as usize;
-            if count == 0 || count > from.rest().len() / ENTRY_HEAD_BYTES {
-                return None;
-            }
-            // Readers count up to the index after the next entry.
-            first.checked_add(count as u64 + 1)?;
-            let entries = (0..count).map(|_| take_entry(from)).collect::<Option<Vec<_>>>()?;
-            Record::Entries { before: EntryId { index: first.checked_sub(1)?, term }, entries }
-        }
+        STATE => Record::State(take_state(from)?),
+        ENTRIES => take_entries(from)?,
         _ => return None,
     };
     Some((GroupId(group), record))
+}
+
+/// Reads the body of a STATE.
+fn take_state(from: &mut Decoder<'_>) -> Option<State> {
+    let replica = from.u64()?;
+    let generation = Generation(from.u32()?);
+    let is_new = from.u32()?;
+    let hard = HardState { term: from.u64()?, vote: from.u64()?, commit: from.u64()? };
+    let base = EntryId { index: from.u64()?, term: from.u64()? };
+
+    if generation < Generation::FIRST || is_new > 1 {
+        return None;
+    }
+    Some(State { replica, life: generation, is_new: is_new == 1, hard, base })
+}
+
+/// Reads the body of ENTRIES.
+fn take_entries(from: &mut Decoder<'_>) -> Option<Record> {
+    let term_before = from.u64()?;
+    let first = from.u64()?;
+    let count = from.u32()? as usize;
+    if count == 0 || count > from.rest().len() / ENTRY_HEAD_BYTES {
+        return None;
+    }
+    // Readers count up to the index after the next entry.
+    first.checked_add(count as u64 + 1)?;
+
+    let mut entries = Vec::new();
+    for _ in 0..count {
+        entries.push(take_entry(from)?);
+    }
+    let before = EntryId { index: first.checked_sub(1)?, term: term_before };
+    Some(Record::Entries { before, entries })
 }
 
 /// Copies a part of `payload`.

@@ -1,7 +1,9 @@
 //! Methods under their names of the first release.
 
-use super::{Generation, GroupId, Members, Node, StoppedGroup, TargetMembership};
+use super::{Generation, GroupId, LeaderTerm, Members, Node, OnConfirmed, StoppedGroup, TargetMembership};
+use crate::base::Result;
 use crate::env::Env;
+use std::time::Duration;
 
 #[doc(hidden)]
 impl GroupId {
@@ -25,6 +27,26 @@ impl<E: Env> Node<E> {
 
     pub fn wish(&self, group: GroupId, target: impl Into<TargetMembership>) {
         self.set_target(group, target);
+    }
+
+    pub fn is_leaving(&self, group: GroupId) -> bool {
+        self.is_transferring(group)
+    }
+
+    pub fn ask(&self, group: GroupId, term: LeaderTerm, answer: OnConfirmed) {
+        self.confirm(group, term, answer);
+    }
+
+    pub fn leave(&self, time: Duration) {
+        self.transfer_leads(time);
+    }
+
+    pub fn aside(&self) -> Result<()> {
+        self.background_round()
+    }
+
+    pub fn run_aside(&self) -> Result<()> {
+        self.run_background()
     }
 }
 

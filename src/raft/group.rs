@@ -3,35 +3,34 @@
 //! One round serves all groups of a worker, see [`Node`](super::Node). It calls the functions of [`GroupDriver`] in this order:
 //!
 //! ```text
-//! receive messages, tick -> propose staged writes -> begin, and one frame for all groups is written -> end_round
+//! receive messages, tick -> propose staged writes -> begin_round, and one frame for all groups is written -> end_round
 //! ```
 //!
 //! **Leadership** lasts for a term, [`LeaderTerm`]. It begins when the node has applied every earlier entry. When it ends, the state machine
-//! learns of it before it gets an entry of another leader.
-//!
-//! **Leadership transfer.** Each group has a *preferred leader* (`preferred`). Another node that leads transfers the leadership once the
-//! preferred leader has been reachable for a while, and a stopping node transfers all its leaderships. From then on no thread starts new
-//! work in this term. The leader first commits the work in flight and waits for its [pins](super::pin), and then sends TimeoutNow to the other node. If that node does not get
-//! elected, this one goes on leading. After each transfer the preferred leader must be reachable for twice as long, so a flapping node
-//! causes few elections.
+//! learns of it before it gets an entry of another leader. A leader may also [transfer] it.
 //!
 //! **Write stalls.** No round waits for one. A leader applies its entries all the same, and its owner admits no more writes. A follower
-//! puts its entries off, and tells the leader. Writers then wait too, if no majority is left without such followers.
+//! defers its entries, and reports that to the leader. Writers then wait too, if no majority is left without such followers.
 
+mod confirms;
 mod repair;
 mod splice;
+mod transfer;
+mod truncation;
 
+use self::confirms::{Confirms, PendingConfirms, answer_all};
 use self::repair::RepairFlags;
 #[cfg(feature = "replicated")]
 pub(crate) use self::repair::RepairOrder;
 use self::splice::Splice;
+use self::transfer::{LeaderTransfer, TransferDelay};
 use super::core::{Committed, PendingReady, RaftCore, ReplicaConfig};
-use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
+use super::machine::{Confirmation, LeaderTerm, StateMachine};
 use super::members::{MemberEvent, Members, TargetMembership, is_change, without_change};
 use super::pin::Pins;
 use super::snapshot::Snapshots;
-use super::types::{Entry, GroupId, ReplicaId};
-use super::wire::format::{Fitness, Message, MessageKind};
+use super::types::{Entry, EntryId, Generation, GroupId, ReplicaId};
+use super::wire::format::{Message, MessageKind};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex, NodeId};
 use crate::log::Lsn;
@@ -41,23 +40,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// While a follower installs a snapshot, the log may grow to this many times its limit, since the follower needs the entries after the
-/// snapshot.
-const SNAPSHOT_LOGS: u64 = 8;
-/// Ticks for which the preferred leader must be reachable before it gets the leadership, at first and at most.
-const PATIENCE_MIN: u32 = 20;
-const PATIENCE_MAX: u32 = 1200;
 /// Ticks between two attempts to apply committed entries when the disk is full.
 const APPLY_AGAIN_TICKS: u32 = 10;
 /// Ticks for which a node with readers keeps its log short after the disk has refused it space.
 const THRIFT_TICKS: u32 = 50;
-/// Ticks in which a transfer must commit the work in flight.
-const HAND_OVER_TICKS: u32 = 10;
 /// Committed entries, and their bytes, that a follower buffers until the next tick: one batch applies as fast as one entry.
 const HELD_ENTRIES: usize = 16;
 const HELD_BYTES: usize = 1 << 20;
 /// The most other members whose progress all threads see.
-const COPIED_MAX: usize = 32;
+const MATCH_INDEXES_MAX: usize = 32;
 
 /// The state of a group that all threads see; 0 stands for none.
 pub(super) struct GroupShared<E: Env> {
@@ -76,7 +67,7 @@ pub(super) struct GroupShared<E: Env> {
     /// The leadership is being transferred, so no thread starts new work.
     pub(super) is_transferring: AtomicBool,
     pub(super) pins: Pins,
-    /// The group has begun here; until then it neither sends nor hears.
+    /// The group has begun here; until then it neither sends nor receives.
     pub(super) has_begun: AtomicBool,
     /// The replica is recovering.
     pub(super) is_new: AtomicBool,
@@ -85,7 +76,7 @@ pub(super) struct GroupShared<E: Env> {
     /// This leader has no majority without a follower that has a write stall.
     pub(super) awaits_stalled: AtomicBool,
     /// The last index in the log of each other member, as the leader knows it.
-    pub(super) copied: [AtomicU64; COPIED_MAX],
+    pub(super) match_indexes: [AtomicU64; MATCH_INDEXES_MAX],
     pub(super) members: Mutex<E, Members>,
     /// The last target membership.
     pub(super) target: Mutex<E, Option<TargetMembership>>,
@@ -131,7 +122,7 @@ impl<E: Env> GroupShared<E> {
             is_new: AtomicBool::new(core.is_new()),
             is_full: AtomicBool::new(false),
             awaits_stalled: AtomicBool::new(false),
-            copied: Default::default(),
+            match_indexes: Default::default(),
             members: Mutex::<E, _>::new(core.members().clone()),
             target: Mutex::<E, _>::new(None),
             target_number: AtomicU64::new(0),
@@ -150,40 +141,30 @@ impl<E: Env> GroupShared<E> {
         ReplicaId(self.replica.load(Ordering::Acquire))
     }
 
-    /// Sends a message. For a snapshot, offers the current data and records the receiver.
-    fn pass(
+    /// Returns the term in which this node leads the group.
+    pub(super) fn leader_term(&self) -> Option<LeaderTerm> {
+        let term = self.lead.load(Ordering::Acquire);
+        (term != 0).then_some(LeaderTerm(term))
+    }
+
+    /// Sends a message. For a snapshot, offers the current data and records the receiver in `catching_up`.
+    fn send(
         &self,
         mut message: Message,
-        copying: &mut BTreeMap<ReplicaId, u64>,
+        catching_up: &mut BTreeMap<ReplicaId, u64>,
         send: &mut dyn FnMut(GroupId, &Message),
     ) {
         if message.kind == MessageKind::InstallSnapshot {
-            copying.insert(message.receiver(), message.index);
-            return self.snapshots.offer(&message);
+            catching_up.insert(message.receiver(), message.index);
+            self.snapshots.offer(&message);
+            return;
         }
+
         if self.is_full.load(Ordering::Relaxed) {
             message.put_fullness();
         }
         send(self.id, &message);
     }
-}
-
-/// The callers that asked in one round for confirmation.
-struct PendingConfirms {
-    lead: LeaderTerm,
-    /// The entry that must be applied first.
-    entry: u64,
-    /// The context of the read index that must arrive first.
-    proof: Option<u64>,
-    answers: Vec<OnConfirmed>,
-}
-
-/// A transfer of the leadership to another node.
-pub(super) struct LeaderTransfer {
-    to: ReplicaId,
-    /// Ticks since new work was blocked. Threads about to start some have one tick to finish.
-    ticks: u32,
-    is_told: bool,
 }
 
 /// The part of a group that its rounds drive.
@@ -194,69 +175,54 @@ pub(super) struct GroupDriver<E: Env> {
     /// The target membership, with its number.
     pub(super) target: Option<(u64, TargetMembership)>,
     /// The entry that changed the members which other threads see.
-    published: u64,
+    published_change: u64,
     pub(super) lead: Option<LeaderTerm>,
     /// The last entry proposed, or the last one in the log when the leadership began.
     proposed: u64,
     /// A change of the members waits until the staged writes are proposed.
-    pub(super) is_change_put_off: bool,
-    asked: Vec<PendingConfirms>,
-    /// Requests for confirmation that no round has handled yet: new ones, and those that arrived during a transfer.
-    late: Vec<(LeaderTerm, OnConfirmed)>,
+    pub(super) is_change_deferred: bool,
+    pub(super) confirms: Confirms,
     /// A message has arrived for the next round.
-    has_heard: bool,
+    has_input: bool,
     /// Committed entries that are not applied yet.
     committed: Vec<Entry>,
     /// The error of the last attempt to apply them, and the ticks until the next one.
-    stuck: Option<Error>,
-    apply_in: u32,
+    apply_error: Option<Error>,
+    apply_pause_ticks: u32,
     /// The state machine knows that writes cannot commit for lack of space.
-    is_held_up: bool,
+    are_writes_blocked: bool,
     /// The ticks that are left of [`THRIFT_TICKS`].
     thrift_ticks: u32,
     /// Followers that were offered a snapshot and have not caught up since, with its index.
-    copying: BTreeMap<ReplicaId, u64>,
-    pub(super) leaving: Option<LeaderTransfer>,
-    /// Ticks for which the preferred leader could have led, and how many it needs.
-    preferred_ticks: u32,
-    patience: u32,
+    catching_up: BTreeMap<ReplicaId, u64>,
+    pub(super) transfer: Option<LeaderTransfer>,
+    transfer_delay: TransferDelay,
     splice: Splice,
 }
 
 impl<E: Env> GroupDriver<E> {
     pub(super) fn new(group: Arc<GroupShared<E>>, core: RaftCore<E>, preferred: NodeId) -> GroupDriver<E> {
         GroupDriver {
-            published: core.members().changed_at(),
+            published_change: core.members().changed_at(),
             group,
             core,
             preferred,
             target: None,
             lead: None,
             proposed: 0,
-            is_change_put_off: false,
-            asked: Vec::new(),
-            late: Vec::new(),
-            has_heard: false,
+            is_change_deferred: false,
+            confirms: Confirms::default(),
+            has_input: false,
             committed: Vec::new(),
-            stuck: None,
-            apply_in: 0,
-            is_held_up: false,
+            apply_error: None,
+            apply_pause_ticks: 0,
+            are_writes_blocked: false,
             thrift_ticks: 0,
-            copying: BTreeMap::new(),
-            leaving: None,
-            preferred_ticks: 0,
-            patience: PATIENCE_MIN,
+            catching_up: BTreeMap::new(),
+            transfer: None,
+            transfer_delay: TransferDelay::default(),
             splice: Splice::default(),
         }
-    }
-
-    /// Sets the node that should lead. It need not wait as long as its predecessor would have.
-    pub(super) fn prefer(&mut self, node: NodeId) {
-        if std::mem::replace(&mut self.preferred, node) != node {
-            self.preferred_ticks = 0;
-            self.patience = PATIENCE_MIN;
-        }
-        self.core.prefer(node);
     }
 
     /// Replaces the replica by an empty one with a higher number, and adds its tombstone to `frame`. Once that is durable, the caller
@@ -267,20 +233,26 @@ impl<E: Env> GroupDriver<E> {
     pub(super) fn renew(&mut self, replica: ReplicaId, frame: &mut Vec<u8>) -> Result<()> {
         let group = self.group.clone();
         planted!(group.env, "raft_replica_number_reused" => let replica = self.core.own());
+
+        // End all work of the present replica.
         self.end();
         group.snapshots.withdraw();
         group.snapshots.drop_anchor();
         group.snapshots.end(None);
+
+        // Start the empty one. Only the target and the preferred leader carry over.
         let log = self.core.log().successor(frame, replica, group.machine.new_life());
         let config = ReplicaConfig { replica, nodes: 0, members: Members::default(), preferred: self.preferred };
         let core = RaftCore::new(log, config, 0, group.env.rand_u64())?;
         *self = GroupDriver { target: self.target.take(), ..GroupDriver::new(group.clone(), core, self.preferred) };
+
+        // Show it to all threads.
         *group.members.lock() = Members::default();
         group.env.observe(&(group.id, MemberEvent::Renewed(replica)));
         group.applied.store(0, Ordering::Relaxed);
         group.is_transferring.store(false, Ordering::Release);
         group.replica.store(replica.0, Ordering::Release);
-        self.see();
+        self.publish_state();
         group.watch.notify();
         group.env.reached("raft.replica_renewed");
         Ok(())
@@ -294,67 +266,73 @@ impl<E: Env> GroupDriver<E> {
         self.group.machine.switch_to(self.core.log().generation())
     }
 
-    /// Switches the log to the data of a completed snapshot, or to the entry behind which the cluster begins.
+    /// Switches the log to the data of a completed snapshot, or to the entry after which the cluster begins.
     ///
     /// # Errors
     /// The device fails.
-    pub(super) fn take_snapshot(&mut self) -> Result<()> {
+    pub(super) fn install_snapshot(&mut self) -> Result<()> {
         if let Some(offer) = self.core.bootstrap_offer() {
             let empty = (self.group.machine.new_life(), self.core.members().clone());
-            assert!(self.core.install_snapshot(offer, empty), "nobody was elected before all nodes have met");
+            let is_installed = self.core.install_snapshot(offer, empty);
+            assert!(is_installed, "nobody was elected before all nodes have met");
         }
+
         let Some((offer, generation)) = self.group.snapshots.completed() else { return Ok(()) };
         if self.core.is_replacing() || self.core.is_repaired_by(&offer) {
+            // A repair installs its snapshot itself, and keeps the later entries.
             return Ok(());
         }
 
-        let members = self.group.machine.members(generation)?.unwrap_or_else(|| self.core.members().clone());
-        if offer.receiver() != self.core.own() || !self.core.install_snapshot(offer, (generation, members)) {
+        let members = self.members_of(generation)?;
+        let is_for_this_replica = offer.receiver() == self.core.own();
+        let is_installed = is_for_this_replica && self.core.install_snapshot(offer, (generation, members));
+        if !is_installed {
             self.group.snapshots.end(None);
-            self.core.rest();
+            self.core.back_off();
         }
         Ok(())
     }
 
+    /// Returns the members that a received snapshot records, or else the present ones.
+    fn members_of(&self, generation: Generation) -> Result<Members> {
+        let recorded = self.group.machine.members(generation)?;
+        Ok(recorded.unwrap_or_else(|| self.core.members().clone()))
+    }
+
     /// Handles a message of another node, unless it is for a replica that was replaced since it arrived.
-    pub(super) fn hear(&mut self, message: Message) -> Result<()> {
+    pub(super) fn step(&mut self, message: Message) -> Result<()> {
         if message.receiver() != self.core.own() {
             return Ok(());
         }
-        match message.entries.iter().try_for_each(|entry| self.group.machine.admit(entry)) {
-            // The leader repeats a message that was lost.
-            Err(error) if error.is_transient() => return Ok(()),
-            admitted => admitted?,
+
+        for entry in &message.entries {
+            match self.group.machine.admit(entry) {
+                Ok(()) => {}
+                // The leader repeats a message that was lost.
+                Err(error) if error.is_transient() => return Ok(()),
+                Err(error) => return Err(error),
+            }
         }
+
         self.group.env.observe(&self.group.id);
-        self.has_heard = true;
+        self.has_input = true;
         self.core.step(message)
     }
 
     /// Handles the end of another node's process. Neighbouring groups get different successors.
     pub(super) fn node_ended(&mut self, node: NodeId) {
-        self.has_heard = true;
+        self.has_input = true;
         self.core.node_ended(node, self.group.id.index());
     }
 
-    /// Queues a request for confirmation.
-    pub(super) fn ask(&mut self, lead: LeaderTerm, answer: OnConfirmed) {
-        self.late.push((lead, answer));
-    }
-
     /// Returns whether a round has work here other than the tick, and clears the mark of new messages. The caller must run that round.
-    pub(super) fn is_called(&mut self) -> bool {
-        std::mem::take(&mut self.has_heard) || !self.late.is_empty()
-    }
-
-    /// Returns the number of new requests, and of those that wait for other nodes.
-    pub(super) fn questions(&self) -> (usize, usize) {
-        (self.late.len(), self.asked.iter().map(|asked| asked.answers.len()).sum())
+    pub(super) fn take_input_mark(&mut self) -> bool {
+        std::mem::take(&mut self.has_input) || self.confirms.queued_count() > 0
     }
 
     /// Returns why committed entries are not applied, if the disk is full.
-    pub(super) fn stuck(&self) -> Option<&Error> {
-        self.stuck.as_ref()
+    pub(super) fn apply_error(&self) -> Option<&Error> {
+        self.apply_error.as_ref()
     }
 
     /// Returns the bytes of the committed entries that are not applied yet.
@@ -362,271 +340,226 @@ impl<E: Env> GroupDriver<E> {
         self.committed.iter().map(|entry| entry.data.len()).sum()
     }
 
-    /// Records whether the node has space for more entries, and tells the state machine whether writes can commit.
-    pub(super) fn look_at_room(&mut self, full: Option<&Error>) {
-        self.group.is_full.store(full.is_some(), Ordering::Relaxed);
-        if full.is_some() && self.group.has_thrift.load(Ordering::Relaxed) {
+    /// Records whether the node has a `shortage` of space, and reports to the state machine whether writes can commit.
+    pub(super) fn report_space(&mut self, shortage: Option<&Error>) {
+        let is_full = shortage.is_some();
+        self.group.is_full.store(is_full, Ordering::Relaxed);
+        if is_full && self.group.has_thrift.load(Ordering::Relaxed) {
             self.thrift_ticks = THRIFT_TICKS;
         }
-        let without = if self.core.is_leader() { self.core.without_room(full.is_some()) } else { None };
-        if without.is_some() != std::mem::replace(&mut self.is_held_up, without.is_some()) {
-            self.group.machine.has_room(without.map_or(Ok(()), |others| Err(no_room(full, &others))));
+
+        // The state machine learns only of changes.
+        let blocked_by = self.core.commits_blocked_by(is_full);
+        if blocked_by.is_some() == self.are_writes_blocked {
+            return;
+        }
+
+        self.are_writes_blocked = blocked_by.is_some();
+        match blocked_by {
+            Some(full_replicas) => self.group.machine.has_room(Err(no_room(shortage, &full_replicas))),
+            None => self.group.machine.has_room(Ok(())),
         }
     }
 
-    /// Advances the clock by one tick. `ends` is set when the node is stopping, and `keeps_lead` if no other node is preferred as leader.
-    pub(super) fn tick(&mut self, ends: bool, keeps_lead: bool) -> Result<()> {
+    /// Advances the clock by one tick. `keeps_lead` is set if no other node is preferred as leader.
+    pub(super) fn tick(&mut self, is_stopping: bool, keeps_lead: bool) -> Result<()> {
         if !self.core.has_begun() {
             return Ok(());
         }
-        self.apply_in = self.apply_in.saturating_sub(1);
+
+        self.apply_pause_ticks = self.apply_pause_ticks.saturating_sub(1);
         self.thrift_ticks = self.thrift_ticks.saturating_sub(1);
         self.apply()?;
+
         self.core.tick();
         if self.group.has_readers.load(Ordering::Relaxed) && !self.group.is_full.load(Ordering::Relaxed) {
             self.core.record_commit();
         }
 
-        match self.leaving {
-            Some(_) => self.wait_for_leader(),
-            None => self.look_for_leader(ends, keeps_lead),
+        if self.transfer.is_some() {
+            self.tick_transfer();
+        } else {
+            self.consider_transfer(is_stopping, keeps_lead);
         }
 
         self.offer_repairs();
-        self.tend_splice();
+        self.tick_splice();
         self.change_members();
         Ok(())
     }
 
-    /// Resumes the leadership if the other node does not get elected.
-    fn wait_for_leader(&mut self) {
-        let Some(leaving) = &mut self.leaving else { return };
-        leaving.ticks += 1;
-        let is_over = if leaving.is_told { !self.core.is_transferring() } else { leaving.ticks > HAND_OVER_TICKS };
-        // A leader that has stepped down in this round admits no request until `see` has noticed that.
-        if is_over && self.core.lead().map(LeaderTerm) == self.lead {
-            self.leaving = None;
-            self.group.is_transferring.store(false, Ordering::Release);
-            self.group.watch.notify();
-        }
-    }
-
-    /// Starts a transfer if another node should lead.
-    pub(super) fn look_for_leader(&mut self, ends: bool, keeps_lead: bool) {
-        if self.lead.is_none() || self.leaving.is_some() {
-            return;
-        }
-        let best = self.core.best_successor();
-        let fitness_of = |replica| self.core.condition_of(replica).fitness;
-        let is_full = self.group.is_full.load(Ordering::Relaxed);
-        let has_vote = self.core.members().votes(self.core.own());
-        let is_unwanted = self.lead == Some(LeaderTerm(self.group.unwanted_lead.swap(0, Ordering::Relaxed)));
-        let has_fitter = best.is_some_and(|best| fitness_of(best) < self.core.fitness());
-        planted!(self.group.env, "repair_unfit_leader_stays" => let has_fitter = false);
-        let to = if ends || is_unwanted || is_full || self.core.is_of_the_past() || !has_vote || has_fitter {
-            best
-        } else if self.core.anchor().is_some() {
-            // A transfer would end the spliced snapshot.
-            None
-        } else if self.core.strands_follower() {
-            // Another damaged replica may still have the entries.
-            self.preferred_ticks += 1;
-            best.filter(|_| self.preferred_ticks >= self.patience)
-        } else if keeps_lead {
-            None
-        } else {
-            let preferred = self
-                .core
-                .successors()
-                .find(|replica| replica.node() == self.preferred && fitness_of(*replica) == Fitness::Fit);
-            self.preferred_ticks = if preferred.is_some() { self.preferred_ticks + 1 } else { 0 };
-            preferred.filter(|_| self.preferred_ticks >= self.patience)
-        };
-
-        if let Some(to) = to {
-            self.preferred_ticks = 0;
-            self.patience = (self.patience * 2).min(PATIENCE_MAX);
-            self.leaving = Some(LeaderTransfer { to, ticks: u32::from(ends), is_told: false });
-            self.group.is_transferring.store(true, Ordering::SeqCst);
-            self.group.watch.notify();
-        }
-    }
-
-    /// Returns the index up to which the log can be truncated, and whether the state machine should flush. The whole log has `bytes`.
-    pub(super) fn unneeded(&mut self, bytes: u64, bytes_max: u64) -> (u64, bool) {
-        let core = &mut self.core;
-        let snapshots = &self.group.snapshots;
-        for silent in
-            snapshots.repeat(|replica| core.awaits_snapshot(replica) || core.condition_of(replica).asks_for_snapshot)
-        {
-            core.report_snapshot_failure(silent);
-            self.copying.remove(&silent);
-        }
-
-        self.copying.retain(|replica, _| !core.is_close(*replica));
-        core.log().fit_memory(|held_bytes| self.group.machine.share_memory(held_bytes));
-        let durable = self.group.machine.durable();
-        planted!(self.group.env, "raft_cut_to_applied" => let durable = core.applied_to());
-
-        // The log itself may have filled the disk, with data that is deleted by now.
-        let is_thrifty = self.thrift_ticks > 0 || core.log().is_damaged();
-        let drops_lacked = is_thrifty || self.group.machine.is_nearly_full();
-        let wants_flush =
-            core.log().bytes_from(durable + 1) > bytes_max / 2 || is_thrifty && durable < core.applied_to();
-        let lacked = core.match_index_min().filter(|_| bytes <= bytes_max && !drops_lacked);
-
-        // Keep the entries that nearly caught-up followers still need.
-        let close = core.others().filter(|other| core.is_close(*other)).map(|other| core.match_index(other));
-        let copied = self.copying.iter().map(|(other, offered)| core.match_index(*other).max(*offered));
-        let followed = close.chain(copied).min().filter(|_| bytes <= bytes_max * SNAPSHOT_LOGS);
-        let history_bytes = self.group.history_bytes.load(Ordering::Relaxed).min(bytes_max / 2);
-        let history = (history_bytes > 0 && !is_thrifty).then(|| core.log().index_before_last(history_bytes));
-
-        // A damaged replica may be unable to give a snapshot, so the last healthy one may need all its entries.
-        let spare =
-            (core.fitness() >= Fitness::Damaged && !is_thrifty && bytes <= bytes_max * SNAPSHOT_LOGS).then_some(0);
-        (
-            [lacked, followed, history, spare].into_iter().flatten().fold(durable, u64::min),
-            wants_flush && !core.lacks_data(),
-        )
-    }
-
     /// Publishes the leader and the term, and notifies watchers and state machine of changes.
-    pub(super) fn see(&mut self) {
-        let group = &self.group;
-        self.core.set_prompt(group.is_prompt.load(Ordering::Relaxed));
+    pub(super) fn publish_state(&mut self) {
+        self.core.set_prompt(self.group.is_prompt.load(Ordering::Relaxed));
         let lead = self.core.lead().map(LeaderTerm);
         if self.lead != lead {
-            if let Some(lost) = self.lead {
-                group.lead.store(0, Ordering::Release);
-                group.machine.lost(lost);
-                group.snapshots.withdraw();
-                self.copying.clear();
-                let is_transferred = self.leaving.take().is_some_and(|leaving| leaving.is_told);
-                tracing::debug!(group = group.id.0, term = lost.0, is_transferred, "the leadership has ended");
-                group.is_transferring.store(false, Ordering::Release);
-                for (_, answer) in self.late.drain(..) {
-                    answer(Confirmation::Lost);
-                }
-            }
-
-            // Requests that wait for a read index fail. Entries may still commit.
-            let (proved, unproved) = std::mem::take(&mut self.asked).into_iter().partition(|of| of.proof.is_none());
-            self.asked = proved;
-            answer(unproved, Confirmation::Lost);
-            self.lead = lead;
-            self.proposed = self.core.last();
-            if lead.is_some() {
-                group.machine.lead_begins(self.proposed + 1);
-            }
+            self.change_leadership(lead);
         }
 
+        let group = &self.group;
         let (leader, term) = self.core.leader();
-        let seen = [
+        let watched = [
             (&group.lead, self.lead.map_or(0, |lead| lead.0)),
             (&group.leader, leader.map_or(0, |leader| leader.node().0)),
             (&group.term, term),
         ];
-        let changed = seen.into_iter().filter(|(seen, now)| seen.swap(*now, Ordering::AcqRel) != *now).count();
-        group.last.store(self.core.last(), Ordering::Relaxed);
-        let copied = self.core.others().map(|other| self.core.match_index(other)).chain(std::iter::repeat(0));
-        for (seen, now) in group.copied.iter().zip(copied) {
-            seen.store(now, Ordering::Relaxed);
+        let mut has_changed = false;
+        for (published, current) in watched {
+            has_changed |= published.swap(current, Ordering::AcqRel) != current;
         }
 
+        group.last.store(self.core.last(), Ordering::Relaxed);
+        let match_indexes = self.core.others().map(|other| self.core.match_index(other));
+        for (published, current) in group.match_indexes.iter().zip(match_indexes.chain(std::iter::repeat(0))) {
+            published.store(current, Ordering::Relaxed);
+        }
         group.is_new.store(self.core.is_new(), Ordering::Release);
         group.awaits_stalled.store(self.core.needs_stalled_follower(), Ordering::Relaxed);
-        if changed > 0 {
+
+        if has_changed {
             group.watch.notify();
         }
     }
 
+    /// Ends the present leadership, if there is one, and begins `lead`.
+    fn change_leadership(&mut self, lead: Option<LeaderTerm>) {
+        let group = &self.group;
+        if let Some(lost) = self.lead {
+            group.lead.store(0, Ordering::Release);
+            group.machine.lost(lost);
+            group.snapshots.withdraw();
+            self.catching_up.clear();
+
+            let transfer = self.transfer.take();
+            let is_transferred = transfer.is_some_and(|transfer| transfer.has_sent_timeout_now);
+            tracing::debug!(group = group.id.0, term = lost.0, is_transferred, "the leadership has ended");
+            group.is_transferring.store(false, Ordering::Release);
+            self.confirms.fail_queued();
+        }
+
+        // Requests that wait for an entry stay, since it may still commit.
+        self.confirms.fail_reads();
+
+        self.lead = lead;
+        self.proposed = self.core.last();
+        if lead.is_some() {
+            group.machine.lead_begins(self.proposed + 1);
+        }
+    }
+
     /// Proposes the staged writes if a caller has asked for confirmation, or if `always` is set. It also records what must happen before
-    /// the callers get their answers. `has_room` reserves space for an entry of the given size. Without space the node steps down: writers
+    /// the callers get their answers. `reserve` reserves space for an entry of the given size. Without space the node steps down: writers
     /// learn that the outcome is unknown, and the other nodes can serve reads.
     ///
     /// # Errors
     /// The device fails.
-    pub(super) fn propose(&mut self, always: bool, has_room: &mut dyn FnMut(usize) -> Result<bool>) -> Result<()> {
-        if self.late.is_empty() && !always {
+    pub(super) fn propose(&mut self, always: bool, reserve: &mut dyn FnMut(usize) -> Result<bool>) -> Result<()> {
+        if self.confirms.queued_count() == 0 && !always {
             return Ok(());
         }
         let Some(lead) = self.lead else {
-            for (_, answer) in self.late.drain(..) {
-                answer(Confirmation::Lost);
-            }
+            self.confirms.fail_queued();
             return Ok(());
         };
         if self.core.is_transferring() {
+            // The crate would drop the proposals. The requests wait for the end of the transfer.
             return Ok(());
         }
 
-        let mut proposed = false;
+        let mut has_proposed = false;
         while let Some(data) = self.group.machine.staged(lead) {
             assert!(!data.is_empty(), "entries without data are Raft's own");
-            if !has_room(data.len())? {
+            if !reserve(data.len())? {
                 self.core.resign();
-                self.see();
+                self.publish_state();
                 return Ok(());
             }
             self.proposed = self.core.propose(data);
-            proposed = true;
+            has_proposed = true;
         }
 
-        if std::mem::take(&mut self.is_change_put_off) {
+        if std::mem::take(&mut self.is_change_deferred) {
             self.change_members();
         }
 
-        let (asked, late): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.late).into_iter().partition(|(of, _)| *of == lead);
-        for (_, answer) in late {
-            answer(Confirmation::Lost);
+        let requests = self.confirms.take_queued(lead);
+        if requests.is_empty() {
+            return Ok(());
         }
+        planted!(self.group.env, "raft_read_without_proof" => if !has_proposed {
+            for (_, answer) in requests {
+                answer(Confirmation::Reached);
+            }
+            return Ok(());
+        });
 
-        if !asked.is_empty() {
-            planted!(self.group.env, "raft_read_without_proof" => if !proposed {
-                asked.into_iter().for_each(|(_, answer)| answer(Confirmation::Reached));
-                return Ok(());
-            });
-            let proof = (!proposed).then(|| self.core.read_index());
-            let answers = asked.into_iter().map(|(_, answer)| answer).collect();
-            self.asked.push(PendingConfirms { lead, entry: self.proposed, proof, answers });
-        }
+        // The commit of a new entry proves the leadership. Without one, a read index has to.
+        let read_context = if has_proposed { None } else { Some(self.core.read_index()) };
+        let answers = requests.into_iter().map(|(_, answer)| answer).collect();
+        self.confirms.add_in_flight(PendingConfirms { lead, entry: self.proposed, read_context, answers });
         Ok(())
     }
 
-    /// Sends TimeoutNow to the next leader once all entries of this one are committed and applied, and all callers know it.
-    pub(super) fn leave(&mut self) {
-        let is_unpinned = self.group.pins.is_empty() || self.group.repair.is_hanging.load(Ordering::Relaxed);
-        let is_idle = self.asked.is_empty() && self.core.applied_to() == self.core.last() && is_unpinned;
-        if let Some(leaving) = self.leaving.as_mut().filter(|leaving| is_idle && leaving.ticks > 0 && !leaving.is_told)
-        {
-            leaving.is_told = true;
-            self.core.transfer_leader(leaving.to);
-        }
-    }
-
     /// Sends the messages that may leave at once, and adds to `frame` the state that must be durable first.
-    pub(super) fn begin(&mut self, frame: &mut Vec<u8>, send: &mut dyn FnMut(GroupId, &Message)) -> PendingReady {
+    pub(super) fn begin_round(&mut self, frame: &mut Vec<u8>, send: &mut dyn FnMut(GroupId, &Message)) -> PendingReady {
         let group = &self.group;
-        let copying = &mut self.copying;
-        self.core.begin(frame, &mut |message| group.pass(message, copying, send))
+        let catching_up = &mut self.catching_up;
+        self.core.begin(frame, &mut |message| group.send(message, catching_up, send))
     }
 
-    /// Continues once the frame is durable at `lsn`.
+    /// Continues once the frame is durable at `lsn`: sends the other messages, applies committed entries, and answers requests.
     pub(super) fn end_round(
         &mut self,
-        begun: PendingReady,
+        ready: PendingReady,
         lsn: Lsn,
         send: &mut dyn FnMut(GroupId, &Message),
     ) -> Result<()> {
         let group = &self.group;
-        let copying = &mut self.copying;
-        let settled = self.core.end(begun, lsn, &mut |message| group.pass(message, copying, send));
-        self.see();
-        self.finish(settled)?;
-        self.see();
+        let catching_up = &mut self.catching_up;
+        let Committed { restored, entries, read_indexes } =
+            self.core.end(ready, lsn, &mut |message| group.send(message, catching_up, send));
+
+        // The state machine learns of a lost leadership before it gets an entry of another leader.
+        self.publish_state();
+
+        for (context, index) in read_indexes {
+            self.confirms.record_read_index(&self.group.env, context, index);
+        }
+        if let Some((generation, base)) = restored {
+            self.switch_to_snapshot(generation, base)?;
+        }
+
+        self.committed.extend(entries);
+        if self.should_apply_now() {
+            self.apply()?;
+        }
+        self.answer_decided();
+
+        // A leadership begins once the first entry of its term is applied.
+        self.publish_state();
         Ok(())
+    }
+
+    /// Switches the state machine to the snapshot at `base`. The durable log names its `generation` by now (D6).
+    fn switch_to_snapshot(&mut self, generation: Generation, base: EntryId) -> Result<()> {
+        assert_eq!(self.core.log().generation(), generation, "the log names the data before it is used (D6)");
+
+        // The snapshot contains these entries.
+        self.committed.clear();
+        self.group.machine.switch_to(generation)?;
+        self.group.snapshots.end(Some(generation));
+
+        self.core.applied(base.index, None);
+        self.group.applied.store(base.index, Ordering::Relaxed);
+        self.publish_members();
+        Ok(())
+    }
+
+    /// Returns whether the committed entries cannot wait for the next tick.
+    fn should_apply_now(&self) -> bool {
+        let is_awaited = self.core.is_leader() || self.group.is_prompt.load(Ordering::Relaxed);
+        let has_change = self.committed.iter().any(|entry| is_change(&entry.data));
+        is_awaited || has_change || self.committed.len() >= HELD_ENTRIES || self.unapplied_bytes() >= HELD_BYTES
     }
 
     /// Applies committed entries to the state machine. If the disk is full, or a follower has a write stall, a later tick tries again.
@@ -637,39 +570,51 @@ impl<E: Env> GroupDriver<E> {
             return Ok(());
         }
 
-        while self.apply_in == 0 && !self.committed.is_empty() {
-            // A change of the members takes effect before the next entry, and an anchor is held before it.
-            let stop = self.committed.iter().position(|entry| is_change(&entry.data) || self.is_anchor(entry));
-            let count = stop.map_or(self.committed.len(), |at| at + 1);
-            let last = &self.committed[count - 1];
-            let anchor = self.is_anchor(last).then_some(last.mark);
-            let index = last.mark.index;
-            let changed = self.core.changed_by(last)?;
-            let applied = match &changed {
-                None => self.group.machine.apply_with(&self.committed[..count], self.core.members()),
-                Some((_, members)) => {
-                    let entries: Vec<Entry> = self.committed[..count].iter().cloned().map(without_change).collect();
-                    self.group.machine.apply_with(&entries, members)
-                }
-            };
+        while self.apply_pause_ticks == 0 && !self.committed.is_empty() {
+            self.apply_batch()?;
+        }
+        Ok(())
+    }
 
-            match applied {
-                Err(error) if error.is_transient() => {
-                    self.apply_in = APPLY_AGAIN_TICKS;
-                    self.stuck = Some(error);
-                    return Ok(());
-                }
-                applied => applied?,
-            }
+    /// Applies the next committed entries in one batch. A full disk begins a pause instead.
+    fn apply_batch(&mut self) -> Result<()> {
+        // A change of the members takes effect before the next entry, and an anchor is held before it.
+        let ends_batch = |entry: &Entry| is_change(&entry.data) || self.is_anchor(entry);
+        let count = self.committed.iter().position(ends_batch).map_or(self.committed.len(), |at| at + 1);
+        let batch = &self.committed[..count];
 
-            self.stuck = None;
-            self.committed.drain(..count);
-            self.core.applied(index, changed);
-            self.group.applied.store(index, Ordering::Relaxed);
-            self.publish_members();
-            if let Some(anchor) = anchor {
-                self.hold_anchor(anchor);
+        let last_entry = &batch[count - 1];
+        let last = last_entry.mark;
+        let is_anchor = self.is_anchor(last_entry);
+        let change = self.core.changed_by(last_entry)?;
+        debug_assert!(
+            self.lead.is_none_or(|lead| last.term <= lead.0),
+            "a leadership ends before entries of a later one"
+        );
+
+        let applied = match &change {
+            None => self.group.machine.apply_with(batch, self.core.members()),
+            Some((_, members)) => {
+                let entries: Vec<Entry> = batch.iter().cloned().map(without_change).collect();
+                self.group.machine.apply_with(&entries, members)
             }
+        };
+        match applied {
+            Ok(()) => self.apply_error = None,
+            Err(error) if error.is_transient() => {
+                self.apply_pause_ticks = APPLY_AGAIN_TICKS;
+                self.apply_error = Some(error);
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        }
+
+        self.committed.drain(..count);
+        self.core.applied(last.index, change);
+        self.group.applied.store(last.index, Ordering::Relaxed);
+        self.publish_members();
+        if is_anchor {
+            self.hold_anchor(last);
         }
         Ok(())
     }
@@ -677,58 +622,33 @@ impl<E: Env> GroupDriver<E> {
     /// Shows new members to all threads.
     fn publish_members(&mut self) {
         let members = self.core.members();
-        if members.changed_at() != self.published {
-            self.published = members.changed_at();
+        if members.changed_at() != self.published_change {
+            self.published_change = members.changed_at();
             self.group.env.observe(&(self.group.id, MemberEvent::Applied(members.clone())));
             self.group.members.lock().clone_from(members);
             self.group.watch.notify();
         }
     }
 
-    /// Applies committed entries, and answers the requests that are complete.
-    fn finish(&mut self, settled: Committed) -> Result<()> {
-        for (context, index) in settled.proofs {
-            planted!(self.group.env, "raft_old_proof_counts" => for asked in &mut self.asked {
-                asked.proof = asked.proof.map(|proof| proof.min(context));
-            });
-            for asked in self.asked.iter_mut().filter(|asked| asked.proof == Some(context)) {
-                asked.proof = None;
-                asked.entry = asked.entry.max(index);
-            }
-        }
-
-        let group = &self.group;
-        if let Some((generation, base)) = settled.restored {
-            // The snapshot contains these entries.
-            self.committed.clear();
-            group.machine.switch_to(generation)?;
-            group.snapshots.end(Some(generation));
-            self.core.applied(base.index, None);
-            group.applied.store(base.index, Ordering::Relaxed);
-            self.publish_members();
-        }
-
-        self.committed.extend(settled.committed);
-        let has_change = self.committed.iter().any(|entry| is_change(&entry.data));
-        let is_awaited = self.core.is_leader() || self.group.is_prompt.load(Ordering::Relaxed);
-        if is_awaited || has_change || self.committed.len() >= HELD_ENTRIES || self.unapplied_bytes() >= HELD_BYTES {
-            self.apply()?;
-        }
-
+    /// Answers the requests for confirmation whose outcome is known by now.
+    fn answer_decided(&mut self) {
         let applied = self.core.applied_to();
         planted!(self.group.env, "raft_reply_with_earlier_entry" => let applied = applied + 1);
         planted!(self.group.env, "raft_reply_before_commit" => let applied = u64::MAX);
+
         // No entry commits after one of a later term. An idle log may never reach its index again.
         let is_overtaken = |lead: LeaderTerm| self.lead != Some(lead) && self.core.applied_entry().term > lead.0;
-        let is_over = |of: &PendingConfirms| of.proof.is_none() && (of.entry <= applied || is_overtaken(of.lead));
-        let (over, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.asked).into_iter().partition(is_over);
-        self.asked = waiting;
-        for asked in over {
+        let is_decided = |pending: &PendingConfirms| {
+            pending.read_context.is_none() && (pending.entry <= applied || is_overtaken(pending.lead))
+        };
+
+        for pending in self.confirms.take_in_flight(is_decided) {
             // If the node still leads the same term, its entry has committed, even if the log has dropped that entry.
-            let holds = self.lead == Some(asked.lead) || self.core.term_at(asked.entry) == Some(asked.lead.0);
-            answer(vec![asked], if holds { Confirmation::Reached } else { Confirmation::Lost });
+            let still_leads = self.lead == Some(pending.lead);
+            let has_committed = still_leads || self.core.term_at(pending.entry) == Some(pending.lead.0);
+            let outcome = if has_committed { Confirmation::Reached } else { Confirmation::Lost };
+            answer_all(vec![pending], outcome);
         }
-        Ok(())
     }
 
     /// Ends the leadership, and answers all requests.
@@ -738,25 +658,17 @@ impl<E: Env> GroupDriver<E> {
         if let Some(lead) = self.lead.take() {
             self.group.machine.lost(lead);
         }
-        answer(std::mem::take(&mut self.asked), Confirmation::Lost);
-        for (_, answer) in self.late.drain(..) {
-            answer(Confirmation::Lost);
-        }
+        self.confirms.fail_all();
     }
 }
 
-/// Explains why no write commits: this node is `full`, or the `others` are.
-fn no_room(full: Option<&Error>, others: &[ReplicaId]) -> Error {
-    if let Some(error) = full {
+/// Explains why no write commits: this node has a `shortage` of space, or the disks of the `others` are full.
+fn no_room(shortage: Option<&Error>, others: &[ReplicaId]) -> Error {
+    if let Some(error) = shortage {
         return error.clone();
     }
+
     let others: Vec<String> = others.iter().map(|other| format!("node {}", other.node())).collect();
     let what = format!("the disk is full at {}: no majority takes writes", others.join(" and "));
     Error::wrap(ErrorKind::NoSpace, std::io::Error::new(std::io::ErrorKind::StorageFull, what))
-}
-
-fn answer(asked: Vec<PendingConfirms>, outcome: Confirmation) {
-    for answer in asked.into_iter().flat_map(|asked| asked.answers) {
-        answer(outcome);
-    }
 }

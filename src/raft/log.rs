@@ -37,14 +37,16 @@ pub(crate) const BASE: EntryId = EntryId { index: 1, term: 1 };
 /// The number of files in a full log, unless they would get too small.
 const FILES: u64 = 16;
 const FILE_BYTES_MIN: u64 = if cfg!(test) { 8 << 10 } else { 64 << 10 };
+/// The size of a file is a multiple of this.
+const PAGE_BYTES: u64 = 4096;
 /// Space reserved for entries in flight when the disk fills up: the maximum, and the fraction of a file.
 const AHEAD_BYTES_MAX: u64 = 1 << 20;
 const AHEAD_PART: u64 = 16;
 /// The fraction of it that is reserved for votes and terms.
-const PROMISES_PART: usize = 4;
+const VOTES_PART: usize = 4;
 /// A log that was opened on a full disk has only 64 KiB. So entries up to this size, such as deletes, leave less for votes and terms.
 const SHORT_BYTES: usize = 32 << 10;
-const SHORT_PROMISES_BYTES: usize = 8 << 10;
+const SHORT_VOTES_BYTES: usize = 8 << 10;
 
 /// Attempts to open a file while the process has no file descriptor left, and the pause between them.
 const OPENS_MAX: u32 = 100;
@@ -62,7 +64,8 @@ pub(super) struct NodeLog<E: Env> {
     /// The disk is full, and the entries of the last file are not needed.
     wants_roll: AtomicBool,
     /// The number of waits for a sync, and their nanoseconds.
-    syncs: [AtomicU64; 2],
+    sync_count: AtomicU64,
+    sync_nanos: AtomicU64,
 }
 
 /// The space that the log has for entries.
@@ -73,6 +76,21 @@ pub(super) enum Room {
     Last(Error),
     /// Enough only for votes and terms, with the cause.
     Nothing(Error),
+}
+
+impl Room {
+    /// Returns whether the entries fit.
+    pub(super) fn has_space(&self) -> bool {
+        !matches!(self, Room::Nothing(_))
+    }
+
+    /// Returns the cause, if there is hardly space for more.
+    pub(super) fn into_shortage(self) -> Option<Error> {
+        match self {
+            Room::Enough => None,
+            Room::Last(cause) | Room::Nothing(cause) => Some(cause),
+        }
+    }
 }
 
 /// The log of one group.
@@ -92,8 +110,19 @@ pub(super) struct GroupLog<E: Env> {
     reader: Mutex<E, Option<LastRead<E>>>,
 }
 
-/// A segment, and the payload of the frame read last.
-type LastRead<E> = (Arc<SegmentReader<E>>, Option<(Lsn, Bytes)>);
+/// An open segment, and the frame that was read from it last.
+struct LastRead<E: Env> {
+    reader: Arc<SegmentReader<E>>,
+    frame: Lsn,
+    payload: Bytes,
+}
+
+impl<E: Env> LastRead<E> {
+    /// Returns whether the segment is known to contain the frame at `lsn`.
+    fn contains(&self, lsn: Lsn) -> bool {
+        self.reader.header().base_lsn <= lsn.0 && self.reader.end_lsn().is_some_and(|end| lsn < end)
+    }
+}
 
 /// Records in a frame that is not durable yet.
 struct Staged {
@@ -118,6 +147,20 @@ pub(super) struct LogConfig {
     pub(super) bytes_max: u64,
 }
 
+impl LogConfig {
+    /// Returns the size of a file.
+    fn segment_bytes(&self) -> u64 {
+        let bytes = (self.bytes_max / FILES).min(LogOptions::default().segment_bytes);
+        bytes.max(FILE_BYTES_MIN).next_multiple_of(PAGE_BYTES)
+    }
+
+    /// Returns the state with which a group begins after the entry `base`.
+    fn first_state(&self, group: GroupId, base: EntryId) -> State {
+        let hard = HardState { term: base.term, vote: 0, commit: base.index };
+        State { replica: self.replica.0, life: Generation::first_of(group), is_new: true, hard, base }
+    }
+}
+
 impl<E: Env> NodeLog<E> {
     /// Opens the log in `dir`, or creates one.
     #[cfg(test)]
@@ -125,7 +168,7 @@ impl<E: Env> NodeLog<E> {
         NodeLog::open_with(env, dir, log_config, None, None)
     }
 
-    /// Opens the log in `dir`, or creates one, which `keys` encrypt. With a `base`, the groups of a new log begin behind that entry.
+    /// Opens the log in `dir`, or creates one, which `keys` encrypt. With a `base`, the groups of a new log begin after that entry.
     ///
     /// # Errors
     /// A key is missing, the log is damaged, or belongs to another node or another number of groups, or the device fails.
@@ -136,51 +179,54 @@ impl<E: Env> NodeLog<E> {
         keys: Option<KeyRing>,
         base: Option<EntryId>,
     ) -> Result<(NodeLog<E>, Vec<GroupLog<E>>)> {
-        let base = base.unwrap_or(if log_config.joins { EntryId::default() } else { BASE });
-        let mut replays = Replays::new(env, &log_config, dir);
-        let segment_bytes = LogOptions::default().segment_bytes.min(log_config.bytes_max / FILES).max(FILE_BYTES_MIN);
-        let segment_bytes = segment_bytes.next_multiple_of(4096);
+        let segment_bytes = log_config.segment_bytes();
         let options = LogOptions { segment_bytes, keys, ..LogOptions::default() };
+        let mut replays = Replays::new(env, &log_config, dir);
         let (log, _) = Log::open(env.clone(), dir, options.clone(), &mut |frame| match frame.kind {
             FrameKind::Data => replays.frame(frame.lsn, frame.payload),
             _ => Ok(()),
         })?;
-        let found = replays.end()?;
-        let is_new = found.iter().all(Option::is_none);
-        let hard = HardState { term: base.term, vote: 0, commit: base.index };
-        let replica = log_config.replica.0;
-        let first = |group| State { replica, life: Generation::first_of(group), is_new: true, hard, base };
-        let group = |(location, found): (usize, Option<_>)| {
-            let group = GroupId::at(location);
-            let has_begun = found.is_some() || location < log_config.groups - log_config.later;
-            let (state, entries) = found.unwrap_or_else(|| (first(group), EntryIndex::new(base)));
+        let replayed = replays.end()?;
+        let is_new = replayed.iter().all(Option::is_none);
+
+        let base = base.unwrap_or(if log_config.joins { EntryId::default() } else { BASE });
+        let group_log = |(index, replayed): (usize, Option<_>)| {
+            let group = GroupId::at(index);
+            let has_begun = replayed.is_some() || index < log_config.groups - log_config.later;
+            let (state, entries) =
+                replayed.unwrap_or_else(|| (log_config.first_state(group, base), EntryIndex::new(base)));
             GroupLog { has_begun, ..GroupLog::new(env, &log, dir, group, state, entries) }
         };
-        let mut groups: Vec<GroupLog<E>> = found.into_iter().enumerate().map(group).collect();
-        let needed = (0..log_config.workers).map(|_| AtomicU64::new(0)).collect();
-        let ahead_bytes = (options.segment_bytes / AHEAD_PART).min(AHEAD_BYTES_MAX) as usize;
+        let mut groups: Vec<GroupLog<E>> = replayed.into_iter().enumerate().map(group_log).collect();
+
         let log = NodeLog {
             env: env.clone(),
             log,
-            needed,
-            ahead_bytes,
-            was_full: false.into(),
-            wants_roll: false.into(),
-            syncs: Default::default(),
+            needed: (0..log_config.workers).map(|_| AtomicU64::new(0)).collect(),
+            ahead_bytes: (options.segment_bytes / AHEAD_PART).min(AHEAD_BYTES_MAX) as usize,
+            was_full: AtomicBool::new(false),
+            wants_roll: AtomicBool::new(false),
+            sync_count: AtomicU64::new(0),
+            sync_nanos: AtomicU64::new(0),
         };
-
         if is_new {
-            let mut frame = Vec::new();
-            let begun = groups.iter_mut().filter(|group| group.has_begun);
-            for group in begun {
-                group.stage_base(&mut frame, 0);
-            }
-            let lsn = log.write(&frame)?;
-            for group in &mut groups {
-                group.written(lsn);
-            }
+            log.write_first_states(&mut groups)?;
         }
         Ok((log, groups))
+    }
+
+    /// Writes the first frame of a new log. It has the state of each group that begins at once.
+    fn write_first_states(&self, groups: &mut [GroupLog<E>]) -> Result<()> {
+        let mut frame = Vec::new();
+        for group in groups.iter_mut().filter(|group| group.has_begun) {
+            group.stage_base(&mut frame, 0);
+        }
+
+        let lsn = self.write(&frame)?;
+        for group in groups {
+            group.written(lsn);
+        }
+        Ok(())
     }
 
     /// Begins a later group of `worker`, whose data is that of `generation`. From then on only programs that know the group can open the log.
@@ -193,10 +239,12 @@ impl<E: Env> NodeLog<E> {
         match self.write(&frame) {
             Ok(lsn) => group.written(lsn),
             Err(error) => {
-                group.take_back();
+                group.unstage();
                 return Err(error);
             }
         }
+
+        // The worker may have needed nothing of the log so far.
         group.has_begun = true;
         self.needed[worker].fetch_min(group.log.position().0.0, Ordering::AcqRel);
         Ok(())
@@ -226,18 +274,22 @@ impl<E: Env> NodeLog<E> {
     /// # Errors
     /// The device fails.
     pub(super) fn make_room(&self, bytes: usize) -> Result<Room> {
-        let promises_bytes = self.ahead_bytes / PROMISES_PART;
-        let promises_bytes =
-            if bytes <= SHORT_BYTES { promises_bytes.min(SHORT_PROMISES_BYTES) } else { promises_bytes };
         // After a start on a full disk, the log runs in its reserve.
-        let ahead = self.log.check_reserve().and_then(|()| self.log.reserve(bytes + self.ahead_bytes));
-        match ahead.inspect_err(|_| self.was_full.store(true, Ordering::Relaxed)) {
-            Ok(()) => Ok(Room::Enough),
-            Err(error) if error.is_transient() => match self.log.reserve(bytes + promises_bytes) {
-                Ok(()) => Ok(Room::Last(error)),
-                Err(again) if again.is_transient() => Ok(Room::Nothing(error)),
-                Err(error) => Err(error),
-            },
+        let reserved = self.log.check_reserve().and_then(|()| self.log.reserve(bytes + self.ahead_bytes));
+        let Err(cause) = reserved else { return Ok(Room::Enough) };
+        self.was_full.store(true, Ordering::Relaxed);
+        if !cause.is_transient() {
+            return Err(cause);
+        }
+
+        // The entries may still fit, if they leave space for votes and terms.
+        let mut votes_bytes = self.ahead_bytes / VOTES_PART;
+        if bytes <= SHORT_BYTES {
+            votes_bytes = votes_bytes.min(SHORT_VOTES_BYTES);
+        }
+        match self.log.reserve(bytes + votes_bytes) {
+            Ok(()) => Ok(Room::Last(cause)),
+            Err(error) if error.is_transient() => Ok(Room::Nothing(cause)),
             Err(error) => Err(error),
         }
     }
@@ -279,17 +331,21 @@ impl<E: Env> NodeLog<E> {
         self.log.append_alone(&append)
     }
 
+    /// Returns the number of waits for a sync, and their total time.
     pub(super) fn syncs(&self) -> (u64, Duration) {
-        (self.syncs[0].load(Ordering::Relaxed), Duration::from_nanos(self.syncs[1].load(Ordering::Relaxed)))
+        (self.sync_count.load(Ordering::Relaxed), Duration::from_nanos(self.sync_nanos.load(Ordering::Relaxed)))
     }
 
     fn sync(&self, appended: Appended) -> Result<Lsn> {
         let began = self.env.now();
         let synced = self.log.sync_to(appended.end);
-        self.syncs[0].fetch_add(1, Ordering::Relaxed);
-        self.syncs[1].fetch_add(self.env.now().since(began).as_nanos() as u64, Ordering::Relaxed);
+        self.sync_count.fetch_add(1, Ordering::Relaxed);
+        let waited = self.env.now().since(began);
+        self.sync_nanos.fetch_add(waited.as_nanos() as u64, Ordering::Relaxed);
+
         planted!(self.env, "raft_sync_error_ignored" => return Ok(appended.lsn));
-        synced.map(|()| appended.lsn)
+        synced?;
+        Ok(appended.lsn)
     }
 
     /// Drops the entries of the `groups` of `worker`, each up to its index. It does so only if that frees a file, and there is space to
@@ -304,46 +360,66 @@ impl<E: Env> NodeLog<E> {
             return Ok(());
         }
 
-        let location =
-            |(group, index): &(&mut GroupLog<E>, u64)| group.location(group.entries.base().index.max(*index) + 1);
-        let needed = groups.iter().map(location).min().unwrap_or(0);
-        // The file that contains the first position still needed.
+        // The first position that any of the groups still needs.
+        let first_kept = |(group, index): &(&mut GroupLog<E>, u64)| {
+            let new_base = group.entries.base().index.max(*index);
+            group.location(new_base + 1)
+        };
+        let needed = groups.iter().map(first_kept).min().unwrap_or(0);
+
+        // Only whole files are deleted. So on a full disk, a last file with many unneeded bytes has to end.
         let files = self.log.segments();
-        let begin = files.iter().skip(1).map(|file| file.base_lsn.0).rfind(|base| *base <= needed);
         let unneeded_of_last = files.last().map_or(0, |last| needed.saturating_sub(last.base_lsn.0));
         if unneeded_of_last > 2 * self.ahead_bytes as u64 && self.was_full.load(Ordering::Relaxed) {
             self.wants_roll.store(true, Ordering::Relaxed);
         }
 
-        if begin.is_none_or(|begin| begin <= self.needed[worker].load(Ordering::Acquire)) {
+        // New bases cost a sync, which pays only if the worker leaves a file.
+        let mut boundaries = files.iter().skip(1).map(|file| file.base_lsn.0);
+        let last_passed = boundaries.rfind(|boundary| *boundary <= needed);
+        let frees_file = last_passed.is_some_and(|boundary| boundary > self.needed[worker].load(Ordering::Acquire));
+        if !frees_file {
             return Ok(());
         }
-        let mut frame = Vec::new();
-        for (group, index) in &mut groups {
-            planted!(self.env, "raft_cut_past_quiet_group" => if group.entries.location(*index).is_none() { continue });
-            group.stage_base(&mut frame, *index);
-        }
 
-        let lsn = match self.write_bases(&frame) {
-            Err(error) if error.is_transient() => {
-                for (group, _) in &mut groups {
-                    group.take_back();
-                }
-                return Ok(());
-            }
-            appended => appended?,
-        };
-        for (group, _) in &mut groups {
-            group.written(lsn);
+        // The bases are durable before any file is deleted.
+        match self.move_bases(&mut groups) {
+            Ok(()) => self.needed[worker].store(needed, Ordering::Release),
+            Err(error) if error.is_transient() => return Ok(()),
+            Err(error) => return Err(error),
         }
-
-        self.needed[worker].store(needed, Ordering::Release);
         self.env.reached("raft.log_cut");
         Ok(())
     }
 
+    /// Syncs the state of each group, with its index as the new base. Idle groups get one too, since their last state may lie in a file
+    /// that is deleted. On a full disk nothing changes.
+    fn move_bases(&self, groups: &mut [(&mut GroupLog<E>, u64)]) -> Result<()> {
+        let mut frame = Vec::new();
+        for (group, index) in groups.iter_mut() {
+            planted!(self.env, "raft_cut_past_quiet_group" => if group.entries.location(*index).is_none() { continue });
+            group.stage_base(&mut frame, *index);
+        }
+
+        match self.write_bases(&frame) {
+            Ok(lsn) => {
+                for (group, _) in groups {
+                    group.written(lsn);
+                }
+                Ok(())
+            }
+            Err(error) if error.is_transient() => {
+                for (group, _) in groups {
+                    group.unstage();
+                }
+                Err(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Deletes the files that no worker needs.
-    fn give_back(&self) -> Result<()> {
+    fn delete_unneeded_files(&self) -> Result<()> {
         let needed = self.needed.iter().map(|needed| needed.load(Ordering::Acquire)).min();
         self.log.truncate_before(Lsn(needed.unwrap_or(0)))
     }
@@ -352,34 +428,38 @@ impl<E: Env> NodeLog<E> {
     ///
     /// # Errors
     /// There is no space, or the device fails. The log works without the prepared file.
-    pub(super) fn keep_ahead(&self) -> Result<()> {
+    pub(super) fn maintain_files(&self) -> Result<()> {
         let bytes_when_full = self.was_full.load(Ordering::Relaxed).then(|| self.bytes());
-        self.give_back()?;
+        self.delete_unneeded_files()?;
         if bytes_when_full.is_some_and(|before| self.bytes() < before) {
             // The dropped files would stay as spares.
             self.was_full.store(false, Ordering::Relaxed);
             self.log.release_space();
         }
 
-        if self
-            .log
-            .damage()
-            .is_some_and(|(number, _)| self.log.segments().last().is_some_and(|last| last.number == number))
-        {
+        if self.is_last_file_damaged() {
             // Only sealed segments are dropped.
             self.log.seal()?;
         }
 
-        if self.wants_roll.swap(false, Ordering::Relaxed) && self.log.seal().is_err() {
-            // The space that the last file has ahead is enough for the next one.
-            self.log.release_space();
-            self.log.seal()?;
+        if self.wants_roll.swap(false, Ordering::Relaxed) {
+            let sealed = self.log.seal();
+            if sealed.is_err() {
+                // The space that the last file has ahead is enough for the next one.
+                self.log.release_space();
+                self.log.seal()?;
+            }
         }
 
         if self.log.wants_spare() {
             self.log.prepare_spare()?;
         }
         self.log.roll_ahead()
+    }
+
+    fn is_last_file_damaged(&self) -> bool {
+        let Some((damaged, _)) = self.log.damage() else { return false };
+        self.log.segments().last().is_some_and(|last| last.number == damaged)
     }
 }
 
@@ -403,6 +483,7 @@ impl<E: Env> GroupLog<E> {
     /// before any other one of the group, and before the data of this log is dropped (D7).
     pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, generation: Generation) -> GroupLog<E> {
         assert!(generation > self.state.life && self.staged.is_none(), "{generation:?} behind {:?}", self.state);
+
         let state = State::tombstone(replica, generation);
         format::put_state(frame, self.group, &state);
         GroupLog::new(&self.env, &self.log, &self.dir, self.group, state, EntryIndex::new(state.base))
@@ -415,8 +496,8 @@ impl<E: Env> GroupLog<E> {
 
     /// Moves the log out, and leaves one without entries.
     pub(super) fn take(&mut self) -> GroupLog<E> {
-        let empty =
-            GroupLog::new(&self.env, &self.log, &self.dir, self.group, self.state, EntryIndex::new(self.state.base));
+        let no_entries = EntryIndex::new(self.state.base);
+        let empty = GroupLog::new(&self.env, &self.log, &self.dir, self.group, self.state, no_entries);
         std::mem::replace(self, empty)
     }
 
@@ -489,26 +570,34 @@ impl<E: Env> GroupLog<E> {
     /// Returns the last index that at least `bytes` bytes of log follow, or else that of the base.
     pub(super) fn index_before_last(&self, bytes: u64) -> u64 {
         let position = self.log.end().0.saturating_sub(bytes);
+
+        // Search by halves: positions grow with the index.
         let mut low = self.entries.base().index;
         let mut high = self.entries.last().index;
         while low < high {
             let middle = low + (high - low).div_ceil(2);
-            (low, high) = if self.location(middle + 1) <= position { (middle, high) } else { (low, middle - 1) };
+            if self.location(middle + 1) <= position {
+                low = middle;
+            } else {
+                high = middle - 1;
+            }
         }
         low
     }
 
     /// Returns the position where the entry at `index` begins, or the end of the log if the entry does not exist yet.
     fn location(&self, index: u64) -> u64 {
-        // The data may be empty and lie at the end of a file, so take the position of the entry's head.
-        let begin = |location: EntryLocation| location.at().0 - format::ENTRY_HEAD_BYTES as u64;
-        self.entries.location(index).map_or_else(|| self.log.position().0.0, begin)
+        match self.entries.location(index) {
+            // The data may be empty and lie at the end of a file, so take the position of the entry's head.
+            Some(location) => location.at().0 - format::ENTRY_HEAD_BYTES as u64,
+            None => self.log.position().0.0,
+        }
     }
 
     /// Adds a hard state to `frame`, and `entries`, which replace all from the first of them on. Both take effect once they are
     /// [written](Self::written).
-    pub(super) fn stage(&mut self, frame: &mut Vec<u8>, promised: Option<HardState>, entries: Vec<Entry>) {
-        self.put(frame, promised.map(|hard| State { hard, ..self.state }), entries);
+    pub(super) fn stage(&mut self, frame: &mut Vec<u8>, hard_state: Option<HardState>, entries: Vec<Entry>) {
+        self.put(frame, hard_state.map(|hard| State { hard, ..self.state }), entries);
     }
 
     /// As [`stage`](Self::stage), for an installed snapshot: the log restarts after `base` with the data of `generation`, which is durable
@@ -526,48 +615,51 @@ impl<E: Env> GroupLog<E> {
 
     /// As [`stage`](Self::stage), to drop the entries up to `index`, if there are any.
     fn stage_base(&mut self, frame: &mut Vec<u8>, index: u64) {
-        let term = self.entries.term(index).filter(|_| index > self.state.base.index);
-        let base = term.map_or(self.state.base, |term| EntryId { index, term });
+        let base = match self.entries.term(index) {
+            Some(term) if index > self.state.base.index => EntryId { index, term },
+            _ => self.state.base,
+        };
         self.put(frame, Some(State { base, ..self.state }), Vec::new());
     }
 
-    fn put(&mut self, frame: &mut Vec<u8>, state: Option<State>, entries: Vec<Entry>) {
+    fn put(&mut self, frame: &mut Vec<u8>, mut state: Option<State>, entries: Vec<Entry>) {
         assert!(self.staged.is_none(), "a frame is written before the next one");
-        let is_new = self.state.is_new && !self.joins;
-        let state = state.map(|state| State { is_new, ..state });
-        if let Some(state) = state {
-            self.joins = false;
+
+        if let Some(state) = &mut state {
             assert!(state.hard.term >= self.state.hard.term, "terms only grow");
-            format::put_state(frame, self.group, &state);
+            // Any state records the end of a recovery.
+            state.is_new = self.state.is_new && !self.joins;
+            self.joins = false;
+            format::put_state(frame, self.group, state);
         }
 
-        let base = state.unwrap_or(self.state).base;
-        let offsets = match entries.first() {
-            Some(first) => {
-                let before = first.mark.index - 1;
-                let term = if before == base.index { Some(base.term) } else { self.entries.term(before) };
-                format::put_entries(frame, self.group, term.expect("entries continue the log"), &entries)
-            }
-            None => Vec::new(),
-        };
+        let mut offsets = Vec::new();
+        if let Some(first) = entries.first() {
+            // The index does not have a base that is only staged.
+            let base = state.unwrap_or(self.state).base;
+            let before = first.mark.index - 1;
+            let term_before = if before == base.index { Some(base.term) } else { self.entries.term(before) };
+            offsets = format::put_entries(frame, self.group, term_before.expect("entries continue the log"), &entries);
+        }
+
         self.staged = Some(Staged { state, entries, offsets });
     }
 
     /// Discards the staged records, whose frame was not written.
-    fn take_back(&mut self) {
-        let staged = self.staged.take().and_then(|staged| staged.state);
-        self.joins |= staged.is_some_and(|state| self.state.is_new && !state.is_new);
+    fn unstage(&mut self) {
+        let Some(Staged { state: Some(state), .. }) = self.staged.take() else { return };
+
+        // A later state has to record the end of the recovery instead.
+        if self.state.is_new && !state.is_new {
+            self.joins = true;
+        }
     }
 
     /// Applies the staged records. Their frame is durable at `lsn`.
     pub(super) fn written(&mut self, lsn: Lsn) {
         let Some(Staged { state, entries, offsets }) = self.staged.take() else { return };
         if let Some(state) = state {
-            if self.entries.term(state.base.index) == Some(state.base.term) {
-                self.entries.compact(state.base.index);
-            } else {
-                self.entries = EntryIndex::new(state.base);
-            }
+            self.entries.move_base(state.base);
             if state.base != self.state.base {
                 // An open file would keep its space after it is deleted.
                 *self.reader.get_mut() = None;
@@ -578,8 +670,8 @@ impl<E: Env> GroupLog<E> {
         if let Some(first) = entries.first() {
             self.entries.truncate_from(first.mark.index);
         }
-        for (entry, location) in entries.iter().zip(offsets) {
-            self.entries.push(entry, lsn, location);
+        for (entry, offset) in entries.iter().zip(offsets) {
+            self.entries.push(entry, lsn, offset);
         }
     }
 
@@ -599,14 +691,23 @@ impl<E: Env> GroupLog<E> {
             if bytes > bytes_max && !found.is_empty() {
                 break;
             }
+
             let data = match self.entries.recent(index) {
                 Some(data) => data,
-                None => insist(|| self.read_at(location))
-                    .inspect_err(|error| self.log.note_damage(self.segment_of(location), error))?,
+                None => self.read_from_disk(location)?,
             };
             found.push(Entry { mark: EntryId { index, term: location.term }, data });
         }
         Ok(found)
+    }
+
+    /// Reads the data of an entry that is not in memory. Damage marks its segment.
+    fn read_from_disk(&self, location: EntryLocation) -> Result<Bytes> {
+        let data = insist(|| self.read_at(location));
+        if let Err(error) = &data {
+            self.log.note_damage(self.segment_of(location), error);
+        }
+        data
     }
 
     /// Opens a file of the log, and waits for a file descriptor if there is none: without its entries no group makes progress.
@@ -628,22 +729,22 @@ impl<E: Env> GroupLog<E> {
 
     /// Reads data from disk. Checksum and encryption cover a whole frame, which often has several entries.
     fn read_at(&self, location: EntryLocation) -> Result<Bytes> {
-        let mut last = self.reader.lock();
-        let at = location.frame;
-        let holds = |(reader, read): &LastRead<E>| {
-            read.as_ref().is_some_and(|(frame, _)| *frame == at)
-                || reader.header().base_lsn <= at.0 && reader.end_lsn().is_some_and(|end| at < end)
+        let frame = location.frame;
+        let mut cached = self.reader.lock();
+
+        // A segment that does not have the frame is closed before the next one is opened.
+        let usable = cached.take().filter(|last| last.frame == frame || last.contains(frame));
+        let last = match usable {
+            Some(last) if last.frame == frame => last,
+            Some(last) => LastRead { frame, payload: self.read_frame(&last.reader, frame)?, reader: last.reader },
+            None => {
+                let reader = self.open_segment(self.segment_of(location))?;
+                LastRead { frame, payload: self.read_frame(&reader, frame)?, reader }
+            }
         };
-        let (reader, read) = match last.take().filter(holds) {
-            Some(last) => last,
-            None => (self.open_segment(self.segment_of(location))?, None),
-        };
-        let payload = match read.filter(|(frame, _)| *frame == at) {
-            Some((_, payload)) => payload,
-            None => self.read_frame(&reader, at)?,
-        };
-        let data = Bytes::copy_from_slice(&payload[location.start as usize..][..location.bytes as usize]);
-        *last = Some((reader, Some((at, payload))));
+
+        let data = Bytes::copy_from_slice(&last.payload[location.start as usize..][..location.bytes as usize]);
+        *cached = Some(last);
         Ok(data)
     }
 

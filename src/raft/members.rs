@@ -28,6 +28,9 @@ const LEARNS: u8 = 2;
 const VOTED: u8 = 4;
 /// A former voter that learns from the end of the joint state on.
 const LEARNS_LATER: u8 = 8;
+/// The two sums of roles that a replica can have, both in a joint state.
+const STAYS_VOTER: u8 = VOTED | VOTES;
+const BECOMES_LEARNER: u8 = VOTED | LEARNS_LATER;
 
 /// Begins the data of an entry that changes the members. A state machine never proposes such data.
 const CHANGE: &[u8] = b"\0members";
@@ -48,7 +51,7 @@ impl Members {
     /// Restores members from their [roles](Self::roles). Returns `None` if a role is unknown.
     pub fn from_roles(roles: impl IntoIterator<Item = (ReplicaId, u8)>, changed_at: u64) -> Option<Members> {
         let roles: BTreeMap<ReplicaId, u8> = roles.into_iter().collect();
-        let is_known = |role: &u8| matches!(*role, VOTES | LEARNS | VOTED) || matches!(*role, 5 | 12);
+        let is_known = |role: &u8| matches!(*role, VOTES | LEARNS | VOTED | STAYS_VOTER | BECOMES_LEARNER);
         roles.values().all(is_known).then_some(Members { roles, changed_at })
     }
 
@@ -124,8 +127,12 @@ impl Members {
     pub(super) fn allow(&self, change: &MemberChange) -> bool {
         let named: BTreeSet<ReplicaId> = change.0.iter().map(|(replica, _)| *replica).collect();
         let is_well_formed = named.len() == change.0.len() && !named.contains(&ReplicaId(0));
+        if !is_well_formed || change.ends_joint() != self.is_joint() {
+            return false;
+        }
+
         let has_voter = |members: &Members| members.voters().next().is_some();
-        is_well_formed && change.ends_joint() == self.is_joint() && has_voter(self) && has_voter(&self.after(change, 0))
+        has_voter(self) && has_voter(&self.after(change, 0))
     }
 
     /// Returns the members after `change`, the entry at `index`.
@@ -136,21 +143,24 @@ impl Members {
                 *role = if *role & LEARNS_LATER != 0 { LEARNS } else { *role & !VOTED };
             }
         } else if change.is_joint() {
+            // The present voters become the former ones.
             for role in roles.values_mut().filter(|role| **role & VOTES != 0) {
                 *role |= VOTED;
             }
         }
 
-        for (replica, role) in &change.0 {
-            let now = roles.entry(*replica).or_default();
-            let voted = *now & VOTED;
-            *now = match role {
+        // A former voter keeps that vote until the joint state ends, whatever its new role is.
+        for (replica, new_role) in &change.0 {
+            let role = roles.entry(*replica).or_default();
+            let voted = *role & VOTED;
+            *role = match new_role {
                 NewRole::Votes => voted | VOTES,
-                NewRole::Learns if voted != 0 => voted | LEARNS_LATER,
+                NewRole::Learns if voted != 0 => BECOMES_LEARNER,
                 NewRole::Learns => LEARNS,
                 NewRole::Goes => voted,
             };
         }
+
         roles.retain(|_, role| *role != 0);
         Members { roles, changed_at: index }
     }
@@ -197,10 +207,13 @@ impl TargetMembership {
 
     /// Returns the change from `members` to the target. All target replicas must be members.
     pub(super) fn change(&self, members: &Members) -> MemberChange {
-        let removed = members.all().filter(|replica| self.all().all(|wanted| wanted != *replica));
+        assert_eq!(self.missing(members), None, "a new member learns before it votes (D14)");
+
+        let is_unwanted = |replica: &ReplicaId| self.all().all(|wanted| wanted != *replica);
         let voters = self.voters.iter().map(|replica| (*replica, NewRole::Votes));
         let learners = self.learners.iter().map(|replica| (*replica, NewRole::Learns));
-        MemberChange(voters.chain(learners).chain(removed.map(|replica| (replica, NewRole::Goes))).collect())
+        let removed = members.all().filter(is_unwanted).map(|replica| (replica, NewRole::Goes));
+        MemberChange(voters.chain(learners).chain(removed).collect())
     }
 }
 
@@ -210,6 +223,10 @@ pub(super) enum NewRole {
     Votes = 1,
     Learns = 2,
     Goes = 3,
+}
+
+impl NewRole {
+    const ALL: [NewRole; 3] = [NewRole::Votes, NewRole::Learns, NewRole::Goes];
 }
 
 /// A change of the members: the new role of each replica that it names. See [`mod@format`](super::format) for its bytes.
@@ -251,16 +268,13 @@ impl MemberChange {
     pub(super) fn decode(data: &[u8]) -> Option<MemberChange> {
         let mut from = Decoder::new(data.strip_prefix(CHANGE)?);
         let count = from.u8()?;
-        let change = |_| {
-            let role = match from.u8()? {
-                1 => NewRole::Votes,
-                2 => NewRole::Learns,
-                3 => NewRole::Goes,
-                _ => return None,
-            };
-            Some((ReplicaId(from.u64()?), role))
-        };
-        let changes = (0..count).map(change).collect::<Option<_>>()?;
+
+        let mut changes = Vec::new();
+        for _ in 0..count {
+            let number = from.u8()?;
+            let role = NewRole::ALL.into_iter().find(|role| *role as u8 == number)?;
+            changes.push((ReplicaId(from.u64()?), role));
+        }
         from.is_empty().then_some(MemberChange(changes))
     }
 }

@@ -4,8 +4,10 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`node`], `outbox` | the rounds of all groups: receive messages, propose, write, commit, apply |
-//! | `group` | the part of one group in a round: leadership, and requests for confirmation |
+//! | [`node`] | the calls of a node's owner |
+//! | `node/round`, `node/worker`, `outbox` | the rounds of all groups: receive messages, propose, write, commit, apply |
+//! | `node/background` | the work that rounds need not wait for: files of the log, flushes, snapshots |
+//! | `group` | the part of one group in a round: leadership and its transfer, requests for confirmation, truncation |
 //! | [`machine`] | the interface of the replicated data |
 //! | `pin`, `succession` | a transfer of the leadership waits for work in progress; the election after a leader's process has ended |
 //! | `core`, `convert` | the algorithm, by the crate `raft`, with guards around it |

@@ -1,6 +1,6 @@
 //! [`LeadPin`]: work in progress under a leadership, for which a transfer of that leadership waits.
 //!
-//! A write may commit before its caller asks for confirmation. If the leadership moved in between, the caller would hear that the outcome
+//! A write may commit before its caller asks for confirmation. If the leadership moved in between, the caller would learn that the outcome
 //! is unknown, and a committed reply would be lost without any fault. So callers pin the leadership before they start, and unpin it once they
 //! have the answer.
 //!

@@ -7,7 +7,7 @@
 //! | no majority knows yet that the last change is committed | wait (D16) |
 //! | the members are in a joint state | end it; a leader without a vote after it hands over first |
 //! | a target replica is no member | add it as a learner, which gets a snapshot |
-//! | each target voter has almost all entries, and a majority of them was heard | change to the target by a joint state |
+//! | each target voter has almost all entries, and a majority of them is active | change to the target by a joint state |
 //!
 //! A dead voter stays until its successor has the data: to remove it first gains nothing.
 
@@ -30,35 +30,54 @@ impl<E: Env> GroupDriver<E> {
     /// Takes the next step to the target, see the module.
     pub(super) fn change_members(&mut self) {
         let Some((number, target)) = &self.target else { return };
-        let core = &self.core;
         let members = self.core.members();
-        let leads = core.lead().is_some();
-        let is_known = core.is_change_known();
-        let is_settled = leads && is_known && members.are(target);
+        let leads = self.core.lead().is_some();
+        let is_last_change_known = self.core.is_change_known();
+
+        let is_settled = leads && is_last_change_known && members.are(target);
         self.group.settled.store(if is_settled { *number } else { 0 }, Ordering::Release);
-        let has_room = !self.group.is_full.load(Ordering::Relaxed);
-        if is_settled || !is_known || !leads || self.leaving.is_some() || !has_room || target.is_older_than(members) {
+        if is_settled || !leads || !is_last_change_known {
             return;
         }
 
-        let is_whole = |replica: &ReplicaId| members.votes(*replica) || core.is_close(*replica);
-        let change = if members.is_joint() {
-            members.votes(core.own()).then(MemberChange::end_of_joint)
-        } else if let Some(missing) = target.missing(members) {
-            Some(MemberChange::learner(missing))
-        } else {
-            let are_whole = target.voters.iter().all(is_whole);
-            planted!(self.group.env, "raft_learner_promoted_early" => let are_whole = true);
-            let may_vote = are_whole && core.are_there(&target.voters);
-            may_vote.then(|| target.change(members))
-        };
-        let Some(change) = change else { return };
+        let takes_entries = self.transfer.is_none() && !self.group.is_full.load(Ordering::Relaxed);
+        if !takes_entries || target.is_older_than(members) {
+            return;
+        }
+        let Some(change) = self.next_change(target) else { return };
 
+        // Staged writes may rely on getting the next index. The change then follows their proposal.
         if !self.group.machine.yield_index() {
-            self.is_change_put_off = true;
+            self.is_change_deferred = true;
             return;
         }
+
         tracing::debug!(group = self.group.id.0, ?change, "changing the members");
         self.core.change(&change);
+    }
+
+    /// Returns the next change on the way to `target`; none if it has to wait.
+    fn next_change(&self, target: &TargetMembership) -> Option<MemberChange> {
+        let core = &self.core;
+        let members = core.members();
+
+        if members.is_joint() {
+            // No leader removes itself (D14).
+            let keeps_vote = members.votes(core.own());
+            return keeps_vote.then(MemberChange::end_of_joint);
+        }
+
+        // A new member learns before it votes (D14).
+        if let Some(missing) = target.missing(members) {
+            return Some(MemberChange::learner(missing));
+        }
+
+        let has_data = |replica: &ReplicaId| members.votes(*replica) || core.is_close(*replica);
+        let all_have_data = target.voters.iter().all(has_data);
+        planted!(self.group.env, "raft_learner_promoted_early" => let all_have_data = true);
+        if !all_have_data || !core.has_active_majority(&target.voters) {
+            return None;
+        }
+        Some(target.change(members))
     }
 }

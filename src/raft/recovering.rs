@@ -4,8 +4,8 @@
 //! their terms. The latest is its *past*. Every vote and acknowledgement of the lost replica lies in a term up to there, since one that no
 //! other node received has no effect.
 //!
-//! - If the past is the first term, no node has voted yet, and the cluster begins. If one node has been [given data](super::found), the
-//!   others begin behind the entry that stands for that data. So they lack it, do not start an election, and get a snapshot first.
+//! - If the past is the first term, no node has voted yet, and the cluster begins. If one node has been [given data](super::bootstrap()), the
+//!   others begin after the entry that stands for that data. So they lack it, do not start an election, and get a snapshot first.
 //! - Otherwise a later term must begin, in which the lost replica had no part. The leader learns of the past and transfers its leadership.
 //!   The replica ignores all messages of terms up to its past. Later it acknowledges entries, but it gives no vote and starts no election
 //!   until it has applied an entry of such a later term. Then recovery is complete.
@@ -40,68 +40,73 @@ pub(super) struct RecoveringReplica {
     context: Bytes,
     /// The first answer of each node.
     terms: BTreeMap<NodeId, u64>,
-    /// The entry behind which the cluster begins, as some nodes have answered.
+    /// The entry after which the cluster begins, as some nodes have answered.
     bases: BTreeMap<NodeId, u64>,
 }
 
 impl RecoveringReplica {
-    /// Starts recovery. `chance` is a random number that no earlier process had.
-    pub(super) fn new(own: ReplicaId, initial: impl Iterator<Item = ReplicaId>, chance: u64) -> RecoveringReplica {
+    /// Starts recovery. `nonce` is a random number that no earlier process had.
+    pub(super) fn new(own: ReplicaId, initial: impl Iterator<Item = ReplicaId>, nonce: u64) -> RecoveringReplica {
         let mut context = Vec::new();
-        put_u64(&mut context, chance);
+        put_u64(&mut context, nonce);
+
         let others = initial.filter(|replica| *replica != own).map(|replica| NodeId(replica.0)).collect();
         let own = NodeId(own.0);
         RecoveringReplica { own, others, context: context.into(), terms: BTreeMap::new(), bases: BTreeMap::new() }
     }
 
     /// Returns the requests to all other nodes. They also carry the past, so that the leader learns of it.
-    pub(super) fn questions(&self) -> impl Iterator<Item = Message> + '_ {
+    pub(super) fn requests(&self) -> impl Iterator<Item = Message> + '_ {
         let index = self.past().unwrap_or(0);
         let context = &self.context;
-        let question = move |to: &NodeId| Message {
+        let request = move |to: &NodeId| Message {
             index,
             context: context.clone(),
             ..Message::new(MessageKind::RecoveryRequest, self.own, *to, BASE.term)
         };
-        self.others.iter().map(question)
+        self.others.iter().map(request)
     }
 
     /// Records the term of another node.
-    pub(super) fn hear(&mut self, answer: &Message) {
-        if answer.context != self.context || self.terms.contains_key(&answer.from) {
+    pub(super) fn record_reply(&mut self, reply: &Message) {
+        if reply.context != self.context || self.terms.contains_key(&reply.from) {
             return;
         }
-        let mut term = answer.term;
-        if answer.index > BASE.index {
-            self.bases.insert(answer.from, answer.index);
-            term = BASE.term;
+
+        if reply.index > BASE.index {
+            // The sender names its base only in the first term, although it reports a later one: see `reply_to`.
+            self.bases.insert(reply.from, reply.index);
+            self.terms.insert(reply.from, BASE.term);
+        } else {
+            self.terms.insert(reply.from, reply.term);
         }
-        self.terms.insert(answer.from, term);
     }
 
-    /// Returns the index behind which the new cluster begins, with the node that has the data up to there; `None` if it begins empty. The
-    /// log of this replica begins behind `own`.
+    /// Returns the index after which the new cluster begins, with the node that has the data up to there; `None` if it begins empty. The
+    /// log of this replica begins after `own`.
     ///
     /// # Errors
     /// Several nodes were given data.
     pub(super) fn bootstrap_source(&self, own: u64) -> Result<Option<(NodeId, u64)>> {
         let own = (own > BASE.index).then_some((self.own, own));
-        let mut bases = own.into_iter().chain(self.bases.iter().map(|(node, base)| (*node, *base)));
-        let Some(first) = bases.next() else { return Ok(None) };
-        match bases.find(|(_, base)| *base != first.1) {
-            None => Ok(Some(first)),
-            Some((other, _)) => Err(Error::invalid_argument(format_args!(
-                "nodes {} and {other} of this cluster both begin with data of their own: only one may be given some, the others begin with \
-                 an empty directory",
-                first.0
-            ))),
+        let others = self.bases.iter().map(|(node, base)| (*node, *base));
+        let mut bases = own.into_iter().chain(others);
+        let Some((source, base)) = bases.next() else { return Ok(None) };
+
+        if let Some((other, _)) = bases.find(|(_, other_base)| *other_base != base) {
+            return Err(Error::invalid_argument(format_args!(
+                "nodes {source} and {other} of this cluster both begin with data of their own: only one may be given some, the others \
+                 begin with an empty directory"
+            )));
         }
+        Ok(Some((source, base)))
     }
 
     /// Returns the latest term in which the lost replica may have taken part, once all nodes have answered.
     pub(super) fn past(&self) -> Option<u64> {
         let latest = self.terms.values().copied().max().unwrap_or(BASE.term);
-        (self.terms.len() == self.others.len()).then_some(latest)
+        let all_have_replied = self.terms.len() == self.others.len();
+        all_have_replied.then_some(latest)
     }
 
     /// Returns whether the cluster is new.
@@ -121,90 +126,98 @@ impl RecoveringReplica {
     }
 }
 
-/// Replies to a recovery request. This node is in `term`, and its log begins behind `base`.
-pub(super) fn answer(question: &Message, term: u64, base: u64) -> Message {
+/// Replies to a recovery request. This node is in `term`, and its log begins after `base`.
+pub(super) fn reply_to(request: &Message, term: u64, base: u64) -> Message {
+    let mut reply = Message::new(MessageKind::RecoveryReply, request.to, request.from, term);
+    reply.context = request.context.clone();
+
     // Before the first election, the base is that of the cluster. Programs of the first release see only a later term, and wait.
-    let (index, term) = if term == BASE.term && base > BASE.index { (base, term + 1) } else { (0, term) };
-    let context = question.context.clone();
-    Message { index, context, ..Message::new(MessageKind::RecoveryReply, question.to, question.from, term) }
+    if term == BASE.term && base > BASE.index {
+        reply.index = base;
+        reply.term = term + 1;
+    }
+    reply
 }
 
 /// Returns the past of the node that sent a recovery request; 0 if it does not know it yet.
-pub(super) fn past_of(question: &Message) -> u64 {
-    question.index
+pub(super) fn past_of(request: &Message) -> u64 {
+    request.index
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn newcomer() -> RecoveringReplica {
+    fn recovering() -> RecoveringReplica {
         RecoveringReplica::new(ReplicaId(1), (1..=3).map(ReplicaId), 7)
     }
 
-    fn told(newcomer: &mut RecoveringReplica, from: u64, term: u64) {
-        let questions: Vec<Message> = newcomer.questions().collect();
-        let question = questions.iter().find(|question| question.to == NodeId(from)).unwrap();
-        newcomer.hear(&answer(question, term, BASE.index));
+    fn receive_reply(recovering: &mut RecoveringReplica, from: u64, term: u64) {
+        let requests: Vec<Message> = recovering.requests().collect();
+        let request = requests.iter().find(|request| request.to == NodeId(from)).unwrap();
+        recovering.record_reply(&reply_to(request, term, BASE.index));
     }
 
     #[test]
     fn the_past_ends_with_the_latest_term_of_all_others() {
-        let mut newcomer = newcomer();
-        told(&mut newcomer, 2, 4);
-        assert_eq!((newcomer.past(), newcomer.is_later(9)), (None, false));
-        told(&mut newcomer, 3, 6);
-        told(&mut newcomer, 2, 9);
-        assert_eq!(newcomer.past(), Some(6), "a term that began later is none of the past");
-        assert!(newcomer.questions().all(|question| past_of(&question) == 6));
+        let mut recovering = recovering();
+        receive_reply(&mut recovering, 2, 4);
+        assert_eq!((recovering.past(), recovering.is_later(9)), (None, false));
+        receive_reply(&mut recovering, 3, 6);
+        receive_reply(&mut recovering, 2, 9);
+        assert_eq!(recovering.past(), Some(6), "a term that began later is none of the past");
+        assert!(recovering.requests().all(|request| past_of(&request) == 6));
         let message = |kind, term| Message::new(kind, NodeId(2), NodeId(1), term);
         assert!(
-            !newcomer.accepts(&message(MessageKind::AppendEntries, 6))
-                && newcomer.accepts(&message(MessageKind::AppendEntries, 7))
+            !recovering.accepts(&message(MessageKind::AppendEntries, 6))
+                && recovering.accepts(&message(MessageKind::AppendEntries, 7))
         );
-        assert!(!newcomer.accepts(&message(MessageKind::RequestVote, 7)));
+        assert!(!recovering.accepts(&message(MessageKind::RequestVote, 7)));
     }
 
     #[test]
     fn a_cluster_begins_when_nobody_has_a_past() {
-        let mut newcomer = newcomer();
-        told(&mut newcomer, 2, BASE.term);
-        assert!(!newcomer.is_first());
-        told(&mut newcomer, 3, BASE.term);
-        assert!(newcomer.is_first());
+        let mut recovering = recovering();
+        receive_reply(&mut recovering, 2, BASE.term);
+        assert!(!recovering.is_first());
+        receive_reply(&mut recovering, 3, BASE.term);
+        assert!(recovering.is_first());
     }
 
     #[test]
     fn a_cluster_begins_behind_the_data_of_one_node() {
-        let answered = |bases: [u64; 2]| {
-            let mut newcomer = newcomer();
-            for (question, base) in newcomer.questions().collect::<Vec<_>>().iter().zip(bases) {
-                newcomer.hear(&answer(question, BASE.term, base));
+        let after_replies = |bases: [u64; 2]| {
+            let mut recovering = recovering();
+            for (request, base) in recovering.requests().collect::<Vec<_>>().iter().zip(bases) {
+                recovering.record_reply(&reply_to(request, BASE.term, base));
             }
-            assert!(newcomer.is_first());
-            newcomer
+            assert!(recovering.is_first());
+            recovering
         };
-        assert_eq!(answered([1, 1]).bootstrap_source(1).unwrap(), None);
-        assert_eq!(answered([1, 1]).bootstrap_source(70).unwrap(), Some((NodeId(1), 70)));
-        assert_eq!(answered([1, 70]).bootstrap_source(1).unwrap(), Some((NodeId(3), 70)));
+        assert_eq!(after_replies([1, 1]).bootstrap_source(1).unwrap(), None);
+        assert_eq!(after_replies([1, 1]).bootstrap_source(70).unwrap(), Some((NodeId(1), 70)));
+        assert_eq!(after_replies([1, 70]).bootstrap_source(1).unwrap(), Some((NodeId(3), 70)));
         assert_eq!(
-            answered([70, 70]).bootstrap_source(1).unwrap(),
+            after_replies([70, 70]).bootstrap_source(1).unwrap(),
             Some((NodeId(2), 70)),
             "one has followed the other"
         );
-        assert!(answered([70, 80]).bootstrap_source(1).is_err() && answered([1, 70]).bootstrap_source(80).is_err());
-        let question = newcomer().questions().next().unwrap();
-        let later = answer(&question, 5, 70);
+        assert!(
+            after_replies([70, 80]).bootstrap_source(1).is_err()
+                && after_replies([1, 70]).bootstrap_source(80).is_err()
+        );
+        let request = recovering().requests().next().unwrap();
+        let later = reply_to(&request, 5, 70);
         assert_eq!((later.term, later.index), (5, 0), "the cluster has begun long ago");
     }
 
     #[test]
     fn answers_to_an_earlier_process_do_not_count() {
-        let earlier = newcomer();
-        let mut newcomer = RecoveringReplica::new(ReplicaId(1), (1..=2).map(ReplicaId), 8);
-        for question in earlier.questions() {
-            newcomer.hear(&answer(&question, 1, BASE.index));
+        let earlier = recovering();
+        let mut recovering = RecoveringReplica::new(ReplicaId(1), (1..=2).map(ReplicaId), 8);
+        for request in earlier.requests() {
+            recovering.record_reply(&reply_to(&request, 1, BASE.index));
         }
-        assert_eq!(newcomer.past(), None);
+        assert_eq!(recovering.past(), None);
     }
 }

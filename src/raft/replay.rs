@@ -36,36 +36,36 @@ impl<'a, E: Env> Replays<'a, E> {
         Replays { env, node: log_config.replica.node(), dir, groups, later: log_config.later }
     }
 
+    /// Replays the records of the frame at `lsn`.
     pub(super) fn frame(&mut self, lsn: Lsn, payload: &[u8]) -> Result<()> {
         let dir = self.dir;
-        let groups = self.groups.len();
+        let group_count = self.groups.len();
         let damaged = |what: &str| Error::corruption(dir, lsn.0, what);
+
         for (group, record) in format::decode(payload).map_err(damaged)? {
-            let known = self.groups.get_mut(group.index());
-            let group = known.ok_or_else(|| damaged(&format!("group {}, and there are {groups}", group.0)))?;
+            let Some(replay) = self.groups.get_mut(group.index()) else {
+                return Err(damaged(&format!("group {}, and there are {group_count}", group.0)));
+            };
+
             match record {
-                Record::State(state) if ReplicaId(state.replica).node() != self.node => {
-                    let its = ReplicaId(state.replica).node();
-                    let own = self.node;
-                    let what = format!("this is the data of node {its}, and here is node {own} of --cluster-nodes");
-                    return Err(Error::invalid_argument(format_args!("{}: {what}", dir.display())));
-                }
                 Record::State(state) => {
-                    if state.is_tombstone() {
-                        group.entries = None;
-                    }
-                    group.state = Some(state);
-                    group.begin_at(state.base);
+                    check_owner(dir, &state, self.node)?;
+                    replay.set_state(state);
                 }
                 Record::Entries { before, entries } => {
-                    let known = group.entries(before).ok_or_else(|| damaged("entries that do not continue the log"))?;
+                    let Some(log) = replay.entries_with(before) else {
+                        return Err(damaged("entries that do not continue the log"));
+                    };
+
+                    // The record replaces all entries after `before`.
                     let kept = before.index;
-                    planted!(self.env, "raft_replaced_suffix_kept" => let kept = known.last().index);
-                    known.truncate_from(kept + 1);
+                    planted!(self.env, "raft_replaced_suffix_kept" => let kept = log.last().index);
+                    log.truncate_from(kept + 1);
+
                     for (index, (term, range)) in (before.index + 1..).zip(entries) {
                         let entry = Entry { mark: EntryId { index, term }, data: format::copy(payload, &range) };
-                        if index > known.last().index {
-                            known.push(&entry, lsn, range.start);
+                        if index > kept {
+                            log.push(&entry, lsn, range.start);
                         }
                     }
                 }
@@ -77,47 +77,68 @@ impl<'a, E: Env> Replays<'a, E> {
     /// Returns the state and the entries of each group after the last frame; none for a group that has not begun.
     pub(super) fn end(self) -> Result<Vec<Option<(State, EntryIndex)>>> {
         let dir = self.dir;
-        let count = self.groups.len();
+        let initial_count = self.groups.len() - self.later;
         let damaged = |what: &str| Error::corruption(dir, 0, what);
+
         let mut found = Vec::new();
-        for Replay { state, entries, .. } in self.groups {
-            match (state, entries) {
-                (Some(state), None) => found.push(Some((state, EntryIndex::new(state.base)))),
-                (Some(state), Some(entries)) if entries.base() == state.base => found.push(Some((state, entries))),
-                (None, None) => found.push(None),
+        for Replay { state, entries } in self.groups {
+            let group = match (state, entries) {
+                (None, None) => None,
+                (Some(state), None) => Some((state, EntryIndex::new(state.base))),
+                (Some(state), Some(entries)) if entries.base() == state.base => Some((state, entries)),
                 _ => return Err(damaged("the log begins behind what is needed of it")),
-            }
+            };
+            found.push(group);
         }
 
-        let first = count - self.later;
-        let all = found.iter().flatten().count();
-        if all > 0 && found[..first].iter().any(Option::is_none) {
-            return Err(damaged(&format!("{all} groups, and there should be {first}")));
+        // The first frame has all initial groups, so only a new log lacks any.
+        let found_count = found.iter().flatten().count();
+        if found_count > 0 && found[..initial_count].iter().any(Option::is_none) {
+            return Err(damaged(&format!("{found_count} groups, and there should be {initial_count}")));
         }
         Ok(found)
     }
 }
 
+/// Fails if a state in the log at `dir` is not of the node `own`.
+fn check_owner(dir: &Path, state: &State, own: NodeId) -> Result<()> {
+    let owner = ReplicaId(state.replica).node();
+    if owner == own {
+        return Ok(());
+    }
+
+    let what = format!("this is the data of node {owner}, and here is node {own} of --cluster-nodes");
+    Err(Error::invalid_argument(format_args!("{}: {what}", dir.display())))
+}
+
 impl Replay {
-    /// Applies a new base: drops the entries up to it, or all if the base is not among them.
-    fn begin_at(&mut self, base: EntryId) {
+    /// Applies a STATE: drops the entries up to its base, or all if the base is not among them.
+    fn set_state(&mut self, state: State) {
+        if state.is_tombstone() {
+            self.entries = None;
+        }
+        self.state = Some(state);
+
         match &mut self.entries {
             // No entries were found yet, and the first ones may begin after this base.
             None => {}
             // This STATE is older than the first entries found; a later one has their base.
-            Some(entries) if base.index < entries.base().index => {}
-            Some(entries) if entries.term(base.index) == Some(base.term) => entries.compact(base.index),
-            Some(entries) => *entries = EntryIndex::new(base),
+            Some(entries) if state.base.index < entries.base().index => {}
+            Some(entries) => entries.move_base(state.base),
         }
     }
 
     /// Returns the entries, which contain `before`; none if `before` is missing but should exist.
-    fn entries(&mut self, before: EntryId) -> Option<&mut EntryIndex> {
-        let is_gone = self.state.is_some_and(|state| state.base.index > before.index);
+    fn entries_with(&mut self, before: EntryId) -> Option<&mut EntryIndex> {
+        let is_truncated = self.state.is_some_and(|state| state.base.index > before.index);
         let entries = self.entries.get_or_insert_with(|| EntryIndex::new(before));
-        if before.index < entries.base().index && !is_gone {
+
+        // A leader has replaced even the first entries found, whose predecessors lay in a deleted file.
+        if before.index < entries.base().index && !is_truncated {
             *entries = EntryIndex::new(before);
         }
-        (entries.term(before.index) == Some(before.term)).then_some(entries)
+
+        let has_entry = entries.term(before.index) == Some(before.term);
+        has_entry.then_some(entries)
     }
 }

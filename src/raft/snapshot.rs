@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The rounds of the group offer a snapshot and switch to a completed one. All other work runs on the thread of
-//! [`Node::run_aside`](super::Node::run_aside), so that elections and writes go on. Lost, duplicate and late messages do no harm: only the
-//! part requested last counts, and requests and offers are repeated each second.
+//! [`Node::run_background`](super::Node::run_background), so that elections and writes go on. Lost, duplicate and late messages do no
+//! harm: only the part requested last counts, and requests and offers are repeated each second.
 //!
 //! **Invariants:** the data of an offer is exactly that of its index. A generation that the log does not name is useless. It is dropped
 //! when its transfer is given up, and when the node starts.
@@ -20,7 +20,7 @@ mod relay;
 use self::relay::Anchored;
 use super::machine::{SnapshotReader, StateMachine};
 use super::members::MemberEvent;
-use super::node::bear;
+use super::node::warn_unless_fatal;
 use super::types::{EntryId, Generation, GroupId, ReplicaId};
 use super::wire::format::{Message, MessageKind, put_message};
 use crate::base::{Error, ErrorKind, Result};
@@ -35,7 +35,7 @@ use std::time::Duration;
 /// The time after which an unanswered offer or request is repeated.
 const REPEAT: Duration = Duration::from_secs(1);
 /// The time of silence after which a transfer is given up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The snapshot transfers of a group, see the module.
 pub(super) struct Snapshots<E: Env> {
@@ -43,8 +43,8 @@ pub(super) struct Snapshots<E: Env> {
     group: GroupId,
     net: Arc<dyn Net>,
     machine: Arc<dyn StateMachine>,
-    given: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
-    taken: Mutex<E, Option<IncomingSnapshot>>,
+    outgoing: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
+    incoming: Mutex<E, Option<IncomingSnapshot>>,
     anchored: Mutex<E, Option<Anchored>>,
     /// The bytes of all parts that have arrived.
     pub(super) received_bytes: AtomicU64,
@@ -59,7 +59,8 @@ struct OutgoingSnapshot {
     offer: Message,
     data: Arc<dyn SnapshotReader>,
     offered_at: Mono,
-    heard_at: Mono,
+    /// The time of the follower's last request.
+    contact_at: Mono,
 }
 
 /// A snapshot that this node receives.
@@ -68,13 +69,20 @@ struct IncomingSnapshot {
     generation: Generation,
     /// The position of the next part.
     next: Bytes,
-    asked_at: Mono,
-    heard_at: Mono,
-    is_whole: bool,
+    requested_at: Mono,
+    /// The time of the leader's last part.
+    contact_at: Mono,
+    is_complete: bool,
 }
 
-fn answer(to: &Message, kind: MessageKind, context: Bytes, data: Bytes) -> Message {
-    Message { kind, from: to.to, to: to.from, context, data, ..to.clone() }
+/// Returns a message to the sender of `message`, about the same snapshot.
+fn reply(message: &Message, kind: MessageKind, context: Bytes, data: Bytes) -> Message {
+    Message { kind, from: message.to, to: message.from, context, data, ..message.clone() }
+}
+
+/// Returns the reply to `request` that carries `part`.
+fn chunk_for(request: &Message, part: Bytes) -> Message {
+    reply(request, MessageKind::SnapshotChunk, request.context.clone(), part)
 }
 
 impl<E: Env> Snapshots<E> {
@@ -84,8 +92,8 @@ impl<E: Env> Snapshots<E> {
             group,
             net,
             machine,
-            given: Mutex::<E, _>::new(BTreeMap::new()),
-            taken: Mutex::<E, _>::new(None),
+            outgoing: Mutex::<E, _>::new(BTreeMap::new()),
+            incoming: Mutex::<E, _>::new(None),
             anchored: Mutex::<E, _>::new(None),
             received_bytes: AtomicU64::new(0),
             is_unreadable: AtomicBool::new(false),
@@ -108,51 +116,55 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn offer(&self, offer: &Message) {
         let now = self.env.now();
         let data = self.data_at_anchor(offer.index).unwrap_or_else(|| self.machine.hold());
-        let given = OutgoingSnapshot { offer: offer.clone(), data, offered_at: now, heard_at: now };
-        self.given.lock().insert(offer.receiver(), given);
+        let outgoing = OutgoingSnapshot { offer: offer.clone(), data, offered_at: now, contact_at: now };
+        self.outgoing.lock().insert(offer.receiver(), outgoing);
+
         self.env.reached("raft.snapshot_offered");
         self.send(offer);
     }
 
     /// Repeats unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that were silent for too long.
-    pub(super) fn repeat(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
+    pub(super) fn repeat_offers(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
         let now = self.env.now();
         let mut silent = Vec::new();
-        self.given.lock().retain(|replica, given| {
-            let is_silent = now.since(given.heard_at) >= PATIENCE;
-            if is_silent {
+        self.outgoing.lock().retain(|replica, outgoing| {
+            if now.since(outgoing.contact_at) >= SILENCE_MAX {
                 silent.push(*replica);
-            } else if now.since(given.offered_at.max(given.heard_at)) >= REPEAT {
-                given.offered_at = now;
-                self.send(&given.offer);
+                return false;
             }
-            !is_silent && is_awaited(*replica)
+
+            let last_activity = outgoing.offered_at.max(outgoing.contact_at);
+            if now.since(last_activity) >= REPEAT {
+                outgoing.offered_at = now;
+                self.send(&outgoing.offer);
+            }
+            is_awaited(*replica)
         });
         silent
     }
 
     pub(super) fn is_offered(&self, to: ReplicaId) -> bool {
-        self.given.lock().contains_key(&to)
+        self.outgoing.lock().contains_key(&to)
     }
 
     /// Drops all offers when the node loses its leadership or stops.
     pub(super) fn withdraw(&self) {
-        self.given.lock().clear();
+        self.outgoing.lock().clear();
     }
 
     /// Returns the completed, durable snapshot with its generation. It does not wait for a part that is being written.
     pub(super) fn completed(&self) -> Option<(Message, Generation)> {
-        let taken = self.taken.try_lock()?;
-        taken.as_ref().filter(|taken| taken.is_whole).map(|taken| (taken.offer.clone(), taken.generation))
+        let incoming = self.incoming.try_lock()?;
+        let snapshot = incoming.as_ref()?;
+        snapshot.is_complete.then(|| (snapshot.offer.clone(), snapshot.generation))
     }
 
-    /// Ends the transfer of a [completed](Self::whole) snapshot. Unless the log has `named` its generation, the data is dropped.
+    /// Ends the transfer of a [completed](Self::completed) snapshot. Unless the log has `named` its generation, the data is dropped.
     pub(super) fn end(&self, named: Option<Generation>) {
-        let mut taken = self.taken.lock();
-        if let Some(taken) = taken.take()
-            && named != Some(taken.generation)
-        {
-            self.forget(taken.generation);
+        let mut incoming = self.incoming.lock();
+        let Some(snapshot) = incoming.take() else { return };
+        if named != Some(snapshot.generation) {
+            self.forget(snapshot.generation);
         }
     }
 
@@ -160,33 +172,42 @@ impl<E: Env> Snapshots<E> {
     ///
     /// # Errors
     /// The data cannot be written any more.
-    pub(super) fn hear(&self, message: Message) -> Result<()> {
+    pub(super) fn handle(&self, message: Message) -> Result<()> {
         match message.kind {
-            MessageKind::InstallSnapshot => self.accept(message),
-            MessageKind::FetchSnapshot => self.give(&message),
-            _ if self.pass_part_on(&message) || message.refuses => {}
-            _ => self.take(&message)?,
+            MessageKind::InstallSnapshot => self.accept_offer(message),
+            MessageKind::FetchSnapshot => self.send_part(&message),
+            _ => {
+                // A part may be that of a holder, for a follower of this node. A refusal has no data.
+                let is_relayed = self.relay_part(&message);
+                if !is_relayed && !message.refuses {
+                    self.receive_part(&message)?;
+                }
+            }
         }
         Ok(())
     }
 
     /// Repeats an unanswered request, and gives up the transfer if the leader is silent.
-    pub(super) fn ask_again(&self) {
-        let mut taken = self.taken.lock();
-        let Some(current) = taken.as_mut().filter(|taken| !taken.is_whole) else { return };
+    pub(super) fn repeat_request(&self) {
+        let mut incoming = self.incoming.lock();
+        let Some(current) = incoming.as_mut() else { return };
+        if current.is_complete {
+            return;
+        }
+
         let now = self.env.now();
-        if now.since(current.heard_at) >= PATIENCE {
+        if now.since(current.contact_at) >= SILENCE_MAX {
             let generation = current.generation;
-            *taken = None;
+            *incoming = None;
             self.forget(generation);
-        } else if now.since(current.asked_at) >= REPEAT {
-            self.ask(current);
+        } else if now.since(current.requested_at) >= REPEAT {
+            self.request_part(current);
         }
     }
 
-    fn ask(&self, taken: &mut IncomingSnapshot) {
-        taken.asked_at = self.env.now();
-        self.send(&answer(&taken.offer, MessageKind::FetchSnapshot, taken.next.clone(), Bytes::new()));
+    fn request_part(&self, incoming: &mut IncomingSnapshot) {
+        incoming.requested_at = self.env.now();
+        self.send(&reply(&incoming.offer, MessageKind::FetchSnapshot, incoming.next.clone(), Bytes::new()));
     }
 
     fn forget(&self, generation: Generation) {
@@ -195,18 +216,23 @@ impl<E: Env> Snapshots<E> {
         }
     }
 
-    fn accept(&self, offer: Message) {
-        let mut taken = self.taken.lock();
-        let position = |offer: &Message| (offer.term, offer.index);
-        if taken.as_ref().is_some_and(|taken| taken.is_whole || position(&taken.offer) >= position(&offer)) {
-            return;
+    /// Begins to fetch an offered snapshot, in place of an older one that is incomplete.
+    fn accept_offer(&self, offer: Message) {
+        let mut incoming = self.incoming.lock();
+        if let Some(current) = incoming.as_ref() {
+            let is_newer = (offer.term, offer.index) > (current.offer.term, current.offer.index);
+            if current.is_complete || !is_newer {
+                return;
+            }
         }
 
-        planted!(self.env, "raft_snapshot_keeps_unfinished" => if let Some(older) = taken.as_mut() {
-            (older.offer, older.next) = (offer, Bytes::new());
-            return self.ask(older);
+        // Each snapshot gets a generation of its own, so that it keeps no key of another one.
+        planted!(self.env, "raft_snapshot_keeps_unfinished" => if let Some(older) = incoming.as_mut() {
+            older.offer = offer;
+            older.next = Bytes::new();
+            return self.request_part(older);
         });
-        if let Some(older) = taken.take() {
+        if let Some(older) = incoming.take() {
             self.env.reached("raft.snapshot_given_up");
             self.forget(older.generation);
         }
@@ -214,55 +240,76 @@ impl<E: Env> Snapshots<E> {
         let generation = self.machine.new_life();
         let now = self.env.now();
         tracing::debug!(entry = offer.index, "the log was cut where this node's ends: copying the data of the leader");
-        let next =
-            IncomingSnapshot { offer, generation, next: Bytes::new(), asked_at: now, heard_at: now, is_whole: false };
-        self.ask(taken.insert(next));
+        let snapshot = IncomingSnapshot {
+            offer,
+            generation,
+            next: Bytes::new(),
+            requested_at: now,
+            contact_at: now,
+            is_complete: false,
+        };
+        self.request_part(incoming.insert(snapshot));
     }
 
-    fn give(&self, pull: &Message) {
-        let data =
-            self.given.lock().get_mut(&pull.sender()).filter(|given| given.offer.index == pull.index).map(|given| {
-                given.heard_at = self.env.now();
-                given.data.clone()
-            });
-        let Some(data) = data else { return self.give_to_leader(pull) };
+    /// Returns the offered data that `request` is for, and records that its follower is active.
+    fn offered_data(&self, request: &Message) -> Option<Arc<dyn SnapshotReader>> {
+        let mut outgoing = self.outgoing.lock();
+        let snapshot = outgoing.get_mut(&request.sender())?;
+        if snapshot.offer.index != request.index {
+            return None;
+        }
+
+        snapshot.contact_at = self.env.now();
+        Some(snapshot.data.clone())
+    }
+
+    /// Answers the request for a part.
+    fn send_part(&self, request: &Message) {
+        let Some(data) = self.offered_data(request) else {
+            // Without an offer, the sender may be a leader that splices a snapshot.
+            return self.send_part_to_leader(request);
+        };
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
 
-        match data.read(&pull.context) {
-            Ok(part) => self.send(&answer(pull, MessageKind::SnapshotChunk, pull.context.clone(), part)),
+        match data.read(&request.context) {
+            Ok(part) => self.send(&chunk_for(request, part)),
             Err(error) if error.is_repairable() => {
                 self.is_unreadable.store(true, Ordering::Relaxed);
-                self.ask_holders(pull);
+                self.ask_holders(request);
             }
             Err(error) => tracing::error!(%error, "cannot read what another node lacks"),
         }
     }
 
-    fn take(&self, chunk: &Message) -> Result<()> {
-        let mut taken = self.taken.lock();
-        let is_next = |taken: &&mut IncomingSnapshot| {
-            let offer = &taken.offer;
-            !taken.is_whole && (offer.from, offer.index, &taken.next) == (chunk.from, chunk.index, &chunk.context)
-        };
-        let Some(current) = taken.as_mut().filter(is_next) else { return Ok(()) };
-        current.heard_at = self.env.now();
+    /// Stores a part, if it is the one requested last, and requests the next one.
+    fn receive_part(&self, chunk: &Message) -> Result<()> {
+        let mut incoming = self.incoming.lock();
+        let Some(current) = incoming.as_mut() else { return Ok(()) };
+        let is_of_offer = chunk.from == current.offer.from && chunk.index == current.offer.index;
+        if current.is_complete || !is_of_offer || chunk.context != current.next {
+            return Ok(());
+        }
+
+        current.contact_at = self.env.now();
         self.received_bytes.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
 
-        match self.take_part(current, &chunk.data) {
+        match self.store_part(current, &chunk.data) {
             Ok(None) => {
                 self.env.observe(&(self.group, MemberEvent::Restored(chunk.receiver())));
-                current.is_whole = true;
+                current.is_complete = true;
             }
             Ok(Some(next)) => {
                 self.env.reached("raft.snapshot_part_stored");
                 current.next = next;
-                self.ask(current);
+                self.request_part(current);
             }
             Err(error) => {
                 let generation = current.generation;
-                *taken = None;
-                self.lacks_space.fetch_or(*error.kind() == ErrorKind::NoSpace, Ordering::Relaxed);
-                bear(error, "cannot take in the data of the leader; it is tried again")?;
+                *incoming = None;
+                if *error.kind() == ErrorKind::NoSpace {
+                    self.lacks_space.store(true, Ordering::Relaxed);
+                }
+                warn_unless_fatal(error, "cannot take in the data of the leader; it is tried again")?;
                 self.forget(generation);
             }
         }
@@ -270,19 +317,21 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Stores a part. Returns where the next one begins, or none at the end.
-    fn take_part(&self, taken: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
-        if let Some(next) = self.machine.restore(taken.generation, part)? {
+    fn store_part(&self, incoming: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
+        if let Some(next) = self.machine.restore(incoming.generation, part)? {
             planted!(self.env, "raft_life_named_early" => return Ok(None));
             return Ok(Some(next));
         }
 
-        let found = self.machine.applied(taken.generation)?;
-        let offered = EntryId { index: taken.offer.index, term: taken.offer.log_term };
+        // The log will name this data as that of the offered entry.
+        let found = self.machine.applied(incoming.generation)?;
+        let offered = EntryId { index: incoming.offer.index, term: incoming.offer.log_term };
         planted!(self.env, "raft_snapshot_beside_index" => let found = offered);
         if found != offered {
             let what = format_args!("a snapshot of {offered:?} was offered, and this is one of {found:?}");
             return Err(Error::invalid_argument(what));
         }
+
         self.env.reached("raft.snapshot_taken");
         Ok(None)
     }

@@ -32,18 +32,20 @@ impl<E: Env> StoppedLog<E> {
     /// # Errors
     /// As [`open`](Self::open), or a key is missing.
     pub fn open_encrypted(env: &E, dir: &Path, keys: Option<KeyRing>) -> Result<StoppedLog<E>> {
+        // The log is read twice, since the replay has to know the node and the number of its groups.
         let mut replica = None;
         let mut groups = 0;
         let options = LogOptions { keys: keys.clone(), ..LogOptions::default() };
         let (log, _) = Log::open(env.clone(), dir, options, &mut |frame| {
-            if frame.kind == FrameKind::Data {
-                let records =
-                    format::decode(frame.payload).map_err(|what| Error::corruption(dir, frame.lsn.0, what))?;
-                for (group, record) in records {
-                    groups = groups.max(group.index() + 1);
-                    if let Record::State(state) = record {
-                        replica = Some(ReplicaId(state.replica));
-                    }
+            if frame.kind != FrameKind::Data {
+                return Ok(());
+            }
+
+            let records = format::decode(frame.payload).map_err(|what| Error::corruption(dir, frame.lsn.0, what))?;
+            for (group, record) in records {
+                groups = groups.max(group.index() + 1);
+                if let Record::State(state) = record {
+                    replica = Some(ReplicaId(state.replica));
                 }
             }
             Ok(())
@@ -52,6 +54,7 @@ impl<E: Env> StoppedLog<E> {
         let Some(replica) = replica else {
             return Err(Error::invalid_argument(format_args!("{} has no log of a node", dir.display())));
         };
+
         let log_config = LogConfig { replica, joins: false, groups, later: 0, workers: 1, bytes_max: u64::MAX };
         let (_, groups) = NodeLog::open_with(env, dir, log_config, keys, None)?;
         Ok(StoppedLog { groups: groups.into_iter().map(StoppedGroup).collect() })
@@ -94,7 +97,7 @@ impl<E: Env> StoppedGroup<E> {
         self.0.entries().last()
     }
 
-    /// Returns whether the log has this entry, or begins behind it.
+    /// Returns whether the log has this entry, or begins after it.
     pub(crate) fn has(&self, entry: EntryId) -> bool {
         self.0.entries().term(entry.index) == Some(entry.term)
     }
@@ -104,7 +107,8 @@ impl<E: Env> StoppedGroup<E> {
     /// # Errors
     /// The device fails.
     pub fn behind(&self, index: u64) -> Result<Vec<Entry>> {
-        let entries = self.0.read(index.max(self.base().index) + 1, self.last().index + 1, u64::MAX)?;
+        let first = index.max(self.base().index) + 1;
+        let entries = self.0.read(first, self.last().index + 1, u64::MAX)?;
         Ok(entries.into_iter().map(without_change).collect())
     }
 }

@@ -4,7 +4,7 @@
 //! each tick, since two candidates at once would split the vote. The first one asks at once, and again at the next tick: the others may
 //! have learned of the end a moment later.
 //!
-//! A false report costs only messages. Followers that still hear the leader ignore pre-votes, and its next heartbeat ends the succession.
+//! A false report costs only messages. Followers that still reach the leader ignore pre-votes, and its next heartbeat ends the succession.
 //! So does a new term: from then on the election timeout counts again.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 9.6.
@@ -28,12 +28,15 @@ pub(super) struct Succession {
 
 impl Succession {
     pub(super) fn new(term: u64, rank: usize, voters: usize) -> Succession {
+        assert!(rank < voters, "each voter has a turn");
         Succession { term, rank, voters, ticks: 0, yields_until: 0 }
     }
 
     /// Returns whether this voter asks for pre-votes now.
     pub(super) fn has_turn(&self) -> bool {
-        self.ticks >= self.yields_until && self.ticks.saturating_sub(1) % self.voters == self.rank
+        // The first voter has the turn both before the first tick and at it.
+        let turn = self.ticks.saturating_sub(1) % self.voters;
+        turn == self.rank && self.ticks >= self.yields_until
     }
 
     /// Advances by one tick. Returns false once the succession is over.

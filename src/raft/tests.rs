@@ -271,7 +271,7 @@ impl Cluster {
     fn new(seed: u64, bug: Option<&'static str>) -> Cluster {
         let envs: Vec<_> = (0..3).map(|_| TestEnv::below()).collect();
         for env in &envs {
-            for bug in &bug {
+            if let Some(bug) = &bug {
                 env.plant(bug);
             }
         }
@@ -320,7 +320,11 @@ impl Cluster {
         let position = self.dice.roll(GROUPS as u64) as usize;
         let (node, numbers) = &self.nodes[at];
         let group = GroupId::at(position);
-        let Some(lead) = node.lead(group).filter(|_| !node.is_transferring(group)) else { return };
+        let Some(lead) = node.lead(group) else { return };
+        if node.is_transferring(group) {
+            return;
+        }
+
         let mut state = numbers[position].state.lock();
         let missed = {
             let confirmed = self.confirmed[position].lock();
@@ -399,7 +403,7 @@ impl Cluster {
         let mut others = self.nodes.iter().enumerate().filter(|(position, _)| *position != at);
         if !self.has_changed() && others.all(|(_, (node, _))| !node.is_new()) {
             self.envs[at] = TestEnv::below();
-            for bug in &self.bug {
+            if let Some(bug) = &self.bug {
                 self.envs[at].plant(bug);
             }
             self.disks[at] = Default::default();
@@ -410,7 +414,7 @@ impl Cluster {
     }
 
     fn advance(&self) {
-        let slow = self.alone.filter(|_| self.is_slow);
+        let slow = if self.is_slow { self.alone } else { None };
         let nanos = |node| if Some(node) == slow { 2_000_000 } else { 30_000_000 };
         for (node, env) in (1..).map(NodeId).zip(&self.envs) {
             env.advance(nanos(node));
@@ -438,7 +442,7 @@ impl Cluster {
             4..160 if !self.is_quiet => self.ask(at),
             160..1000 => self.deliver(is_whole),
             1000..1300 => self.advance(),
-            1300..1400 => self.nodes[at].0.aside().unwrap(),
+            1300..1400 => self.nodes[at].0.background_round().unwrap(),
             _ => self.round(at),
         }
     }
@@ -693,7 +697,11 @@ fn dropped_entries_are_answered_in_an_idle_group() {
         let (node, numbers) = &cluster.nodes[1];
         let lost = lost.clone();
         numbers[1].state.lock().staged.push(number);
-        let count = move |outcome| _ = lost.fetch_add(usize::from(outcome == Confirmation::Lost), Ordering::Relaxed);
+        let count = move |outcome| {
+            if outcome == Confirmation::Lost {
+                lost.fetch_add(1, Ordering::Relaxed);
+            }
+        };
         node.confirm(group, lead, Box::new(count));
         cluster.run_at_once();
     }

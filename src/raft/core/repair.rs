@@ -1,7 +1,7 @@
 //! Repair of a replica whose data is damaged or lost, while its log is whole.
 //!
 //! ```text
-//! follower  tells its fitness in each reply -> the leader answers with its own -> stops applying, and asks for a snapshot
+//! follower  reports its fitness in each reply -> the leader answers with its own -> stops applying, and asks for a snapshot
 //! leader    offers one, and goes on sending entries
 //! follower  stores it in a new generation -> its log names that, and keeps all later entries -> applies those
 //! ```
@@ -32,10 +32,10 @@ use crate::raft::wire::format::{Condition, Fitness, Message, MessageKind, decode
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// A leader that has not told its condition in so many ticks is of an earlier release. One without a heartbeat is gone.
+/// A leader that has not reported its condition in so many ticks is of an earlier release. One without a heartbeat is gone.
 const ANSWER_TICKS: u64 = 20;
 /// The ticks between two requests, in which the leader drops its last offer.
-const REST_TICKS: u64 = 10;
+const BACK_OFF_TICKS: u64 = 10;
 /// An empty leader steps down after so many ticks without a successor.
 const RELAY_TICKS: u64 = 100;
 
@@ -53,8 +53,8 @@ pub(super) struct Repair {
     /// The leader, since this replica has not been fit.
     source: Option<Source>,
     /// The term whose leader is asked for a snapshot.
-    asked: Option<u64>,
-    rests_until: u64,
+    requested_in: Option<u64>,
+    backs_off_until: u64,
     /// The applied entry and the members of a candidate that lacks entries of this empty replica.
     candidate: Option<(EntryId, Members)>,
     relays_until: u64,
@@ -87,12 +87,13 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns whether this replica leads, and no majority commits without a follower that has a write stall.
     pub(in crate::raft) fn needs_stalled_follower(&self) -> bool {
-        let is_stalled = |replica: &ReplicaId| self.condition_of(*replica).is_stalled;
-        let present = || self.others().filter(|replica| self.is_there(*replica));
-        self.is_leader()
-            && self.repair.followers.values().any(|condition| condition.is_stalled)
-            && self.is_majority(present())
-            && !self.is_majority(present().filter(|replica| !is_stalled(replica)))
+        if !self.is_leader() || !self.repair.followers.values().any(|condition| condition.is_stalled) {
+            return false;
+        }
+
+        let active = || self.others().filter(|replica| self.is_active(*replica));
+        let unstalled = active().filter(|replica| !self.condition_of(*replica).is_stalled);
+        self.is_majority(active()) && !self.is_majority(unstalled)
     }
 
     pub(in crate::raft) fn anchor(&self) -> Option<EntryId> {
@@ -103,29 +104,34 @@ impl<E: Env> RaftCore<E> {
         self.repair.anchor = anchor;
     }
 
-    /// Returns the anchor of this follower's leader, 0 for none, if that leader is heard and cannot read all its data.
+    /// Returns the anchor of this follower's leader, 0 for none, if that leader is active and cannot read all its data.
     pub(in crate::raft) fn anchor_of_unreadable_leader(&self) -> Option<u64> {
-        let source = self.repair.source.filter(|source| self.is_heard(*source))?;
-        (source.fitness == Some(Fitness::Unreadable)).then_some(source.anchor)
+        let source = self.repair.source?;
+        let is_unreadable = source.fitness == Some(Fitness::Unreadable);
+        (self.is_source_active(source) && is_unreadable).then_some(source.anchor)
     }
 
     /// Applies no entry after the anchor, and asks for the snapshot there.
     pub(in crate::raft) fn pause_at_anchor(&mut self) {
-        self.repair.asked = Some(self.node.raft.term);
-        self.repair.rests_until = 0;
+        self.repair.requested_in = Some(self.node.raft.term);
+        self.repair.backs_off_until = 0;
         self.committed.clear();
     }
 
-    /// Lists the followers that were heard recently, each with its condition.
+    /// Lists the followers that were active recently, each with its condition.
     pub(in crate::raft) fn conditions(&self) -> impl Iterator<Item = (ReplicaId, Condition)> + '_ {
-        self.others().filter(|other| self.is_there(*other)).map(|other| (other, self.condition_of(other)))
+        self.others().filter(|other| self.is_active(*other)).map(|other| (other, self.condition_of(other)))
     }
 
-    fn is_heard(&self, source: Source) -> bool {
-        source.term == self.node.raft.term && (self.ticks - source.last_tick <= ANSWER_TICKS || self.patience > 0)
+    /// Returns whether `source` leads the present term, and has sent a heartbeat recently or announced its silence.
+    fn is_source_active(&self, source: Source) -> bool {
+        if source.term != self.node.raft.term {
+            return false;
+        }
+        self.ticks - source.last_tick <= ANSWER_TICKS || self.suspended_ticks > 0
     }
 
-    /// Returns the condition that a follower has told last.
+    /// Returns the condition that a follower has reported last.
     pub(in crate::raft) fn condition_of(&self, replica: ReplicaId) -> Condition {
         self.repair.followers.get(&replica).copied().unwrap_or_default()
     }
@@ -138,7 +144,7 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns whether this replica applies no entries, since it waits for a snapshot.
     pub(super) fn is_paused(&self) -> bool {
-        self.lacks_data() || self.repair.asked.is_some()
+        self.lacks_data() || self.repair.requested_in.is_some()
     }
 
     /// Returns whether the next frame names another generation.
@@ -148,28 +154,29 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns the fittest successor, and among those the one with the most entries.
     pub(in crate::raft) fn best_successor(&self) -> Option<ReplicaId> {
-        self.successors()
-            .max_by_key(|replica| (Reverse(self.condition_of(*replica).fitness), self.match_index(*replica)))
+        let rank = |replica: &ReplicaId| (Reverse(self.condition_of(*replica).fitness), self.match_index(*replica));
+        self.successors().max_by_key(rank)
     }
 
     /// Returns whether a follower waits for a snapshot that this leader cannot read.
     pub(in crate::raft) fn strands_follower(&self) -> bool {
         self.fitness() == Fitness::Unreadable
-            && self.others().any(|other| self.awaits_snapshot(other) && self.is_there(other))
+            && self.others().any(|other| self.awaits_snapshot(other) && self.is_active(other))
     }
 
     /// Returns the last applied entry.
     pub(in crate::raft) fn applied_entry(&self) -> EntryId {
-        EntryId { index: self.applied_to(), term: self.term_at(self.applied_to()).unwrap_or(0) }
+        let index = self.applied_to();
+        EntryId { index, term: self.term_at(index).unwrap_or(0) }
     }
 
     /// Lists the followers that ask for a snapshot, and have applied no more than this leader.
-    pub(in crate::raft) fn askers(&self) -> impl Iterator<Item = ReplicaId> + '_ {
+    pub(in crate::raft) fn snapshot_requesters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let is_behind = |replica: ReplicaId| {
             self.node.raft.prs().get(replica.0).is_some_and(|progress| progress.committed_index <= self.applied_to())
         };
         self.others().filter(move |replica| {
-            self.condition_of(*replica).asks_for_snapshot && self.is_there(*replica) && is_behind(*replica)
+            self.condition_of(*replica).asks_for_snapshot && self.is_active(*replica) && is_behind(*replica)
         })
     }
 
@@ -178,23 +185,25 @@ impl<E: Env> RaftCore<E> {
     }
 
     /// Adds the data for repairs to a message.
-    pub(super) fn tell_condition(&self, message: &mut Message) {
+    pub(super) fn attach_condition(&self, message: &mut Message) {
         let own = Condition {
             fitness: self.fitness(),
-            asks_for_snapshot: self.repair.asked == Some(message.term),
+            asks_for_snapshot: self.repair.requested_in == Some(message.term),
             is_stalled: self.repair.is_stalled,
             anchor: self.repair.anchor.map_or(0, |anchor| anchor.index),
         };
 
         match message.kind {
             MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply if own != Condition::default() => {
-                message.data = own.encode()
+                message.data = own.encode();
             }
+            // Only a follower that has reported its condition needs that of the leader.
             MessageKind::Heartbeat if self.repair.followers.contains_key(&message.receiver()) => {
-                message.data = own.encode()
+                message.data = own.encode();
             }
+            // An empty replica learns the members from a pre-vote.
             MessageKind::PreVote if !self.lacks_data() => {
-                message.data = encode_members(self.applied_entry(), self.members())
+                message.data = encode_members(self.applied_entry(), self.members());
             }
             MessageKind::PreVoteReply if self.lacks_data() && message.refuses => {
                 // The candidate commits and applies up to the base, so that this log can confirm its members.
@@ -207,34 +216,60 @@ impl<E: Env> RaftCore<E> {
     }
 
     /// Records the data for repairs in a message.
-    pub(super) fn hear_condition(&mut self, message: &Message) {
-        let from = message.sender();
-        let term = message.term;
-        let now = self.ticks;
+    pub(super) fn record_condition(&mut self, message: &Message) {
+        if message.term < self.node.raft.term {
+            return;
+        }
+
         match message.kind {
-            _ if term < self.node.raft.term => {}
-            MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply => match Condition::decode(&message.data) {
-                Some(condition) if self.members().contains(from) => _ = self.repair.followers.insert(from, condition),
-                _ => _ = self.repair.followers.remove(&from),
-            },
-            MessageKind::Heartbeat if self.fitness() == Fitness::Fit => self.repair.source = None,
-            MessageKind::Heartbeat => {
-                let known = self.repair.source.filter(|source| source.term == term);
-                let told = Condition::decode(&message.data);
-                self.repair.source = Some(Source {
-                    term,
-                    fitness: told.map(|leader| leader.fitness).or(known.and_then(|known| known.fitness)),
-                    anchor: told.map(|leader| leader.anchor).or(known.map(|known| known.anchor)).unwrap_or(0),
-                    first_tick: known.map_or(now, |known| known.first_tick),
-                    last_tick: now,
-                });
-            }
-            MessageKind::PreVote
-                if self.lacks_data() && !self.node.raft.raft_log.is_up_to_date(message.index, message.log_term) =>
-            {
-                self.repair.candidate = decode_members(&message.data).or(self.repair.candidate.take());
-            }
+            MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply => self.record_follower(message),
+            MessageKind::Heartbeat => self.record_source(message),
+            MessageKind::PreVote => self.record_candidate(message),
             _ => {}
+        }
+    }
+
+    /// Records the condition of a follower. One that is fit and not stalled reports none.
+    fn record_follower(&mut self, reply: &Message) {
+        let follower = reply.sender();
+        if let Some(condition) = Condition::decode(&reply.data)
+            && self.members().contains(follower)
+        {
+            self.repair.followers.insert(follower, condition);
+        } else {
+            self.repair.followers.remove(&follower);
+        }
+    }
+
+    /// Records the condition of the leader, while this replica is not fit.
+    fn record_source(&mut self, heartbeat: &Message) {
+        if self.fitness() == Fitness::Fit {
+            self.repair.source = None;
+            return;
+        }
+
+        let term = heartbeat.term;
+        let now = self.ticks;
+        let mut source = match self.repair.source {
+            Some(source) if source.term == term => source,
+            _ => Source { term, fitness: None, anchor: 0, first_tick: now, last_tick: now },
+        };
+
+        source.last_tick = now;
+        if let Some(condition) = Condition::decode(&heartbeat.data) {
+            source.fitness = Some(condition.fitness);
+            source.anchor = condition.anchor;
+        }
+        self.repair.source = Some(source);
+    }
+
+    /// Records a candidate that lacks entries of this empty replica.
+    fn record_candidate(&mut self, pre_vote: &Message) {
+        if self.lacks_data()
+            && !self.node.raft.raft_log.is_up_to_date(pre_vote.index, pre_vote.log_term)
+            && let Some(candidate) = decode_members(&pre_vote.data)
+        {
+            self.repair.candidate = Some(candidate);
         }
     }
 
@@ -242,13 +277,15 @@ impl<E: Env> RaftCore<E> {
     pub(super) fn tick_repair(&mut self) {
         // The data with which a cluster begins is on one disk, so no write may commit before its copy.
         let is_first_copy = self.lacks_data() && self.node.store().log.entries().base().term == BASE.term;
-        let is_released = self.repair.source.is_some_and(|source| source.fitness.is_none());
-        planted!(self.log(), "repair_stops_logging" => let is_released = true);
-        if is_first_copy || is_released && self.repair.asked.is_some() {
+        // A leader of an earlier release reports no condition, and knows only the request of the crate.
+        let has_earlier_leader = self.repair.source.is_some_and(|source| source.fitness.is_none());
+        planted!(self.log(), "repair_stops_logging" => let has_earlier_leader = true);
+        if is_first_copy || (has_earlier_leader && self.repair.requested_in.is_some()) {
             // The crate refuses if there is no leader, or if the request is already pending; the next tick repeats it.
             let _ = self.node.request_snapshot();
         }
 
+        // An empty replica leads only to pass its entries on.
         if self.lacks_data() && self.is_leader() && !self.is_transferring() {
             match self.best_successor() {
                 Some(successor) => self.transfer_leader(successor),
@@ -261,37 +298,48 @@ impl<E: Env> RaftCore<E> {
     /// Asks for a snapshot while the replica `wants` one and the leader can give it. Returns whether the algorithm has restarted.
     pub(in crate::raft) fn ask_for_snapshot(&mut self, wants: bool) -> Result<bool> {
         let (leader, term) = self.leader();
-        let is_at_anchor = self.repair.anchor.is_some_and(|anchor| anchor.index == self.applied_to());
-        let can_give = |source: Source| {
-            self.is_heard(source)
-                && match source.fitness {
-                    None => source.last_tick - source.first_tick >= ANSWER_TICKS,
-                    Some(Fitness::Unreadable) => is_at_anchor || self.lacks_data() && source.anchor != 0,
-                    Some(fitness) => fitness <= Fitness::Damaged,
-                }
-        };
+        let is_due = self.ticks >= self.repair.backs_off_until;
+        let asks = wants && leader.is_some() && is_due && self.can_leader_give_snapshot();
 
-        let asks = wants
-            && leader.is_some()
-            && self.ticks >= self.repair.rests_until
-            && self.repair.source.is_some_and(can_give);
-        if self.repair.asked.is_some_and(|asked| !asks || asked != term) {
-            // The entries that have committed meanwhile are read again.
+        if let Some(requested_in) = self.repair.requested_in
+            && (!asks || requested_in != term)
+        {
+            // The request ends. The entries that have committed meanwhile are read again.
             self.restart(self.applied_to(), self.members().clone(), self.lacks_data())?;
             return Ok(true);
         }
-        self.repair.asked = asks.then_some(term);
+
+        self.repair.requested_in = asks.then_some(term);
         Ok(false)
     }
 
+    /// Returns whether the leader is active, and has data that can replace that of this replica.
+    fn can_leader_give_snapshot(&self) -> bool {
+        let Some(source) = self.repair.source else { return false };
+        if !self.is_source_active(source) {
+            return false;
+        }
+
+        match source.fitness {
+            // A leader that reports nothing for so long is of an earlier release.
+            None => source.last_tick - source.first_tick >= ANSWER_TICKS,
+            // Only a spliced snapshot is possible, which is that of the anchor.
+            Some(Fitness::Unreadable) => {
+                let is_at_anchor = self.repair.anchor.is_some_and(|anchor| anchor.index == self.applied_to());
+                is_at_anchor || (self.lacks_data() && source.anchor != 0)
+            }
+            Some(fitness) => fitness <= Fitness::Damaged,
+        }
+    }
+
     /// Makes the next tick end a request whose snapshot was of no use.
-    pub(in crate::raft) fn rest(&mut self) {
-        self.repair.rests_until = self.ticks + REST_TICKS;
+    pub(in crate::raft) fn back_off(&mut self) {
+        self.repair.backs_off_until = self.ticks + BACK_OFF_TICKS;
     }
 
     pub(super) fn stop_asking(&mut self) {
-        self.repair.asked = None;
-        self.rest();
+        self.repair.requested_in = None;
+        self.back_off();
     }
 
     /// Returns whether the snapshot of `offer` is one for [`replace_data`](Self::replace_data).
@@ -310,11 +358,15 @@ impl<E: Env> RaftCore<E> {
         generation: Generation,
         members: Members,
     ) -> Result<()> {
+        assert!(self.is_repaired_by(&offer), "the data never goes back, and the log keeps all later entries");
+
         let base = EntryId { index: offer.index, term: offer.log_term };
         self.restart(base.index, members.clone(), false)?;
         self.repair.replacement = Some((generation, base));
+
         // The leader may wait for a reply.
-        assert!(!self.install_snapshot(offer, (generation, members)), "the log has the entry, so the crate keeps it");
+        let is_installed = self.install_snapshot(offer, (generation, members));
+        assert!(!is_installed, "the log has the entry, so the crate keeps it");
         Ok(())
     }
 
@@ -326,45 +378,67 @@ impl<E: Env> RaftCore<E> {
 
     /// Starts an election if this empty replica keeps a candidate from winning.
     pub(in crate::raft) fn relay_entries(&mut self) -> Result<()> {
-        let Some((applied, mut members)) = self.repair.candidate.take() else { return Ok(()) };
+        let Some((applied, members)) = self.repair.candidate.take() else { return Ok(()) };
         planted!(self.log(), "repair_keeps_last_entries" => return Ok(()));
-        let is_led = self.is_leader() || self.leader().0.is_some() && self.node.raft.election_elapsed < ELECTION_TICKS;
-        if is_led || !self.lacks_data() || self.newcomer.is_some() || !self.has_entry(applied) {
+
+        let (leader, _) = self.leader();
+        let has_active_leader = leader.is_some() && self.node.raft.election_elapsed < ELECTION_TICKS;
+        if self.is_leader() || has_active_leader || !self.lacks_data() || self.recovering.is_some() {
             return Ok(());
         }
 
-        let log = &self.node.store().log;
-        let mut index = applied.index;
-        let committed = self.node.raft.raft_log.committed.max(index);
-        while let Some(next) = log.entries().next_change(index).filter(|next| *next <= committed) {
-            let change = MemberChange::decode(&log.read(next, next + 1, 0)?[0].data);
-            let Some(change) = change.filter(|change| members.allow(change)) else { return Ok(()) };
-            members = members.after(&change, next);
-            index = next;
+        // The members of the candidate count only if this log has the entry that they belong to.
+        if !self.has_entry(applied) {
+            return Ok(());
+        }
+        let committed = self.node.raft.raft_log.committed.max(applied.index);
+        let Some(members) = self.replay_changes(members, applied.index, committed)? else { return Ok(()) };
+        let is_voter = members.voters().chain(members.former_voters()).any(|voter| voter == self.own());
+        if !is_voter {
+            return Ok(());
         }
 
-        if members.voters().chain(members.former_voters()).any(|voter| voter == self.own()) {
-            self.restart(committed, members, true)?;
-            self.repair.relays_until = self.ticks + RELAY_TICKS;
-            // The crate refuses only messages of other nodes.
-            let _ = self.node.campaign();
-            self.set_timeout();
-        }
+        self.restart(committed, members, true)?;
+        self.repair.relays_until = self.ticks + RELAY_TICKS;
+        // The crate refuses only messages of other nodes.
+        let _ = self.node.campaign();
+        self.set_timeout();
         Ok(())
+    }
+
+    /// Returns the members as of the entry `to`, given the `members` as of `from`; none if a change in the log does not fit them.
+    fn replay_changes(&self, mut members: Members, from: u64, to: u64) -> Result<Option<Members>> {
+        let log = &self.node.store().log;
+        let mut index = from;
+        while let Some(next) = log.entries().next_change(index)
+            && next <= to
+        {
+            let entries = log.read(next, next + 1, 0)?;
+            match MemberChange::decode(&entries[0].data) {
+                Some(change) if members.allow(&change) => members = members.after(&change, next),
+                _ => return Ok(None),
+            }
+            index = next;
+        }
+        Ok(Some(members))
     }
 
     /// Starts the algorithm anew as a follower, with `members` as of the entry `applied`. It returns all later entries again.
     fn restart(&mut self, applied: u64, members: Members, lacks_data: bool) -> Result<()> {
         assert!(!self.node.has_ready(), "all state is durable");
+
+        // The durable state lacks these three, so they carry over.
         let leader = if self.is_leader() { ::raft::INVALID_ID } else { self.node.raft.leader_id };
         let committed = self.node.raft.raft_log.committed;
         let elapsed = self.node.raft.election_elapsed;
-        self.node = Stored { log: self.log().take(), members, applied, lacks_data, failure: Default::default() }
-            .start(self.own())?;
+
+        let stored = Stored::new(self.log().take(), members, applied, lacks_data);
+        self.node = stored.start(self.own())?;
         self.node.raft.leader_id = leader;
         self.node.raft.election_elapsed = elapsed;
         self.node.raft.raft_log.commit_to(committed);
         self.node.skip_bcast_commit(!self.is_prompt);
+
         self.committed.clear();
         self.succession = None;
         self.stop_asking();

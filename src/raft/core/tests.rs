@@ -4,7 +4,9 @@ use super::*;
 use crate::log::test_env::TestEnv;
 use crate::raft::log::{LogConfig, NodeLog};
 use crate::raft::members::NewRole;
+use crate::raft::types::HardState;
 use ::bytes::Bytes;
+use ::raft::Config;
 use ::raft::eraftpb::MessageType;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -69,13 +71,13 @@ fn settle(alone: &mut Alone) -> (Vec<Message>, Committed) {
         let begun = core.begin(&mut frame, &mut |message| sent.push(message));
         let lsn = log.write(&frame).unwrap();
         let settled = core.end(begun, lsn, &mut |message| sent.push(message));
-        if let Some(last) = settled.committed.last() {
+        if let Some(last) = settled.entries.last() {
             let changed = core.changed_by(last).unwrap();
             core.applied(last.mark.index, changed);
         }
         all.restored = all.restored.or(settled.restored);
-        all.committed.extend(settled.committed);
-        all.proofs.extend(settled.proofs);
+        all.entries.extend(settled.entries);
+        all.read_indexes.extend(settled.read_indexes);
     }
     (sent, all)
 }
@@ -176,8 +178,8 @@ fn a_node_leads_when_the_first_entry_of_its_term_is_applied() {
     node.node.read_index(vec![1]);
     assert!(!node.has_work(), "the crate never answers this");
     let settled = confirm(&mut node);
-    assert_eq!(settled.committed.last().map(|entry| entry.mark), Some(EntryId { index: 5, term: 2 }));
-    assert!(settled.proofs.is_empty());
+    assert_eq!(settled.entries.last().map(|entry| entry.mark), Some(EntryId { index: 5, term: 2 }));
+    assert!(settled.read_indexes.is_empty());
     assert_eq!(node.lead(), Some(2));
 }
 
@@ -185,10 +187,10 @@ fn a_node_leads_when_the_first_entry_of_its_term_is_applied() {
 fn each_proof_has_a_context_of_its_own() {
     let mut node = elected();
     confirm(&mut node);
-    let heard = |node: &mut Alone, context: u64| {
+    let confirm_read = |node: &mut Alone, context: u64| {
         let context = Bytes::copy_from_slice(&context.to_le_bytes());
         node.step(Message { context, ..message(MessageKind::HeartbeatReply, 2) }).unwrap();
-        settle(node).1.proofs
+        settle(node).1.read_indexes
     };
     let first = node.read_index();
     node.propose(vec![1]);
@@ -196,7 +198,7 @@ fn each_proof_has_a_context_of_its_own() {
     confirm(&mut node);
     let second = node.read_index();
     settle(&mut node);
-    assert_eq!(heard(&mut node, second), [(first, 5), (second, 6)], "the later proof covers the earlier one");
+    assert_eq!(confirm_read(&mut node, second), [(first, 5), (second, 6)], "the later proof covers the earlier one");
     let reused = 99u64.to_le_bytes().to_vec();
     node.node.read_index(reused.clone());
     node.propose(vec![2]);
@@ -204,7 +206,11 @@ fn each_proof_has_a_context_of_its_own() {
     confirm(&mut node);
     node.node.read_index(reused);
     settle(&mut node);
-    assert_eq!(heard(&mut node, 99), [(99, 6)], "the crate answers the later question with the state before entry 7");
+    assert_eq!(
+        confirm_read(&mut node, 99),
+        [(99, 6)],
+        "the crate answers the later question with the state before entry 7"
+    );
 }
 
 #[test]
@@ -225,7 +231,7 @@ fn who_writes_a_large_entry_is_not_missed() {
     assert!(!is_elected_after(beat.clone(), 70) && is_elected_after(beat, 100));
     assert!(is_elected_after(message(MessageKind::Heartbeat, 2), 30));
     // The leader does not step down either while followers write the entry.
-    leader.be_patient(70);
+    leader.suspend_timeouts(70);
     for _ in 0..70 {
         leader.tick();
     }
@@ -259,14 +265,14 @@ fn a_change_counts_once_the_log_knows_that_it_is_committed() {
     let mut none = |_| ();
     let begun = core.begin(&mut frame, &mut none);
     let lsn = log.write(&frame).unwrap();
-    assert!(core.end(begun, lsn, &mut none).committed.is_empty());
+    assert!(core.end(begun, lsn, &mut none).entries.is_empty());
     core.step(Message { index, ..message(MessageKind::AppendEntriesReply, 2) }).unwrap();
     let mut frame = Vec::new();
     let begun = core.begin(&mut frame, &mut none);
     assert!(!frame.is_empty(), "the commit index alone");
     let lsn = log.write(&frame).unwrap();
     assert!(core.log().hard_state().commit < index, "not before the frame is durable");
-    let committed = core.end(begun, lsn, &mut none).committed;
+    let committed = core.end(begun, lsn, &mut none).entries;
     assert_eq!((committed.len(), core.log().hard_state().commit), (1, index));
     let changed = core.changed_by(&committed[0]).unwrap();
     core.applied(index, changed);
@@ -292,7 +298,7 @@ fn a_follower_logs_that_a_change_is_committed() {
             .unwrap();
         settle(&mut node);
         node.step(Message { commit: 2, ..message(MessageKind::Heartbeat, 2) }).unwrap();
-        assert_eq!(settle(&mut node).1.committed.len(), 1);
+        assert_eq!(settle(&mut node).1.entries.len(), 1);
         node.core.log().hard_state().commit
     };
     assert_eq!((logged_commit(None), logged_commit(Some("raft_member_commit_not_synced"))), (2, 1));

@@ -40,67 +40,89 @@ impl RepairFlags {
 }
 
 impl<E: Env> GroupDriver<E> {
-    /// Takes the next step. Call it at each tick, before any message is heard.
+    /// Takes the next step. Call it at each tick, before any message is handled.
     ///
     /// # Errors
     /// The device fails.
     pub(in crate::raft) fn repair(&mut self) -> Result<()> {
-        let group = &self.group;
-        let core = &mut self.core;
-        let is_damaged = group.repair.damaged.load(Relaxed) == core.log().generation().0;
-        let is_unreadable = group.snapshots.is_unreadable.fetch_and(is_damaged, Relaxed);
-        core.set_fitness(match is_damaged {
-            true if is_unreadable => Fitness::Unreadable,
-            true => Fitness::Damaged,
-            false if group.repair.is_slow.load(Relaxed) => Fitness::Slow,
-            false => Fitness::Fit,
-        });
+        let is_damaged = self.group.repair.damaged.load(Relaxed) == self.core.log().generation().0;
+        self.update_fitness(is_damaged);
 
-        group.repair.lacks_data.store(core.lacks_data(), Relaxed);
-        if !core.has_begun() || core.has_work() {
+        // The steps below may restart the algorithm, which needs all its state durable.
+        if !self.core.has_begun() || self.core.has_work() {
             return Ok(());
         }
 
-        let needs_copy = core.fitness() >= Fitness::Damaged;
-        let order = group.repair.order.load(Relaxed);
-        let completed = needs_copy.then(|| group.snapshots.completed()).flatten();
-        if let Some((offer, generation)) = completed.filter(|(offer, _)| core.is_repaired_by(offer)) {
-            let members = group.machine.members(generation)?.unwrap_or_else(|| core.members().clone());
-            core.replace_data(offer, generation, members)?;
-            group.env.reached("raft.repaired");
-        } else if is_damaged
-            && order == RepairOrder::Discard as u8
-            && !core.is_leader()
-            && core.applied_to() > BASE.index
+        let order = self.group.repair.order.load(Relaxed);
+        let needs_copy = self.core.fitness() >= Fitness::Damaged;
+        let may_discard = is_damaged && !self.core.is_leader() && self.core.applied_to() > BASE.index;
+
+        if needs_copy
+            && let Some((offer, generation)) = self.group.snapshots.completed()
+            && self.core.is_repaired_by(&offer)
         {
-            group.repair.lacks_data.store(true, Relaxed);
-            core.discard_data(group.machine.new_life())?;
-            group.env.reached("raft.damage_discarded");
-        } else if !core.ask_for_snapshot(needs_copy && order == RepairOrder::Copy as u8)? {
-            return core.relay_entries();
+            let members = self.members_of(generation)?;
+            self.core.replace_data(offer, generation, members)?;
+            self.group.env.reached("raft.repaired");
+        } else if may_discard && order == RepairOrder::Discard as u8 {
+            self.group.repair.lacks_data.store(true, Relaxed);
+            self.core.discard_data(self.group.machine.new_life())?;
+            self.group.env.reached("raft.damage_discarded");
+        } else {
+            let wants_snapshot = needs_copy && order == RepairOrder::Copy as u8;
+            let has_restarted = self.core.ask_for_snapshot(wants_snapshot)?;
+            if !has_restarted {
+                return self.core.relay_entries();
+            }
         }
 
         // The algorithm has restarted, and returns these entries again.
         self.committed.clear();
-        self.stuck = None;
+        self.apply_error = None;
         Ok(())
+    }
+
+    /// Passes the findings of the node's owner to the algorithm, and publishes whether the replica is empty.
+    fn update_fitness(&mut self, is_damaged: bool) {
+        let flags = &self.group.repair;
+
+        // The mark of a failed read ends with the damage.
+        let is_unreadable = self.group.snapshots.is_unreadable.fetch_and(is_damaged, Relaxed);
+        let fitness = if is_damaged && is_unreadable {
+            Fitness::Unreadable
+        } else if is_damaged {
+            Fitness::Damaged
+        } else if flags.is_slow.load(Relaxed) {
+            Fitness::Slow
+        } else {
+            Fitness::Fit
+        };
+
+        self.core.set_fitness(fitness);
+        flags.lacks_data.store(self.core.lacks_data(), Relaxed);
     }
 
     /// Offers a snapshot to each follower that asks for one.
     pub(super) fn offer_repairs(&self) {
         let core = &self.core;
         let snapshots = &self.group.snapshots;
-        if core.lead().is_none() || self.leaving.is_some() || core.fitness() > Fitness::Damaged {
+        if core.lead().is_none() || self.transfer.is_some() || core.fitness() > Fitness::Damaged {
             return;
         }
-        for follower in core.askers().filter(|follower| !snapshots.is_offered(*follower)) {
-            self.offer_to(follower, core.applied_entry());
+
+        for follower in core.snapshot_requesters() {
+            if !snapshots.is_offered(follower) {
+                self.offer_to(follower, core.applied_entry());
+            }
         }
     }
 
     /// Offers the snapshot at `entry`, which is the applied one or the anchor.
     pub(super) fn offer_to(&self, follower: ReplicaId, entry: EntryId) {
-        let term = self.core.leader().1;
+        let is_held = entry.index == self.core.applied_to() || Some(entry) == self.core.anchor();
+        assert!(is_held, "the data of an offer is that of its index");
+
+        let (_, term) = self.core.leader();
         let offer = Message::new(MessageKind::InstallSnapshot, NodeId(self.core.own().0), NodeId(follower.0), term);
         self.group.snapshots.offer(&Message { index: entry.index, log_term: entry.term, ..offer });
     }

@@ -22,12 +22,14 @@ use crate::raft::wire::format::Fitness;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The ticks in which the replicas learn each other's conditions.
-const NEWS_TICKS: u64 = 15;
+const CONDITION_TICKS: u64 = 15;
 /// A leader drops its anchor after so many ticks without a transfer.
 const IDLE_TICKS: u64 = 30;
 /// The pause between two attempts. It doubles after each that has found a range without a readable copy, up to half an hour.
 const PAUSE_TICKS_MIN: u64 = 30;
 const PAUSE_TICKS_MAX: u64 = 18_000;
+/// The most failures that count, which bounds the shift of the pause.
+const FAILURES_MAX: u32 = 16;
 
 /// The attempts of a replica. Times are counted in its ticks.
 #[derive(Default)]
@@ -46,17 +48,21 @@ pub(super) struct Splice {
 impl<E: Env> GroupDriver<E> {
     /// Returns whether this replica has to hold its data after `entry`.
     pub(super) fn is_anchor(&self, entry: &Entry) -> bool {
-        if !entry.data.is_empty() || !matches!(self.core.fitness(), Fitness::Damaged | Fitness::Unreadable) {
+        if !entry.data.is_empty() || !self.core.fitness().has_damaged_data() {
             return false;
         }
         if self.core.is_leader() {
             return self.splice.proposed == Some(entry.mark);
         }
-        entry.mark.term == self.core.leader().1 && self.core.anchor_of_unreadable_leader().is_some()
+
+        let (_, term) = self.core.leader();
+        entry.mark.term == term && self.core.anchor_of_unreadable_leader().is_some()
     }
 
     /// Holds the data, which has just reached the anchor.
     pub(super) fn hold_anchor(&mut self, anchor: EntryId) {
+        assert_eq!(anchor.index, self.core.applied_to(), "all parts of a snapshot are of one index");
+
         self.group.snapshots.hold_anchor(anchor.index);
         self.core.set_anchor(Some(anchor));
         self.splice.proposed = None;
@@ -74,12 +80,12 @@ impl<E: Env> GroupDriver<E> {
     }
 
     /// Begins, feeds or ends an attempt. Call it at each tick.
-    pub(super) fn tend_splice(&mut self) {
+    pub(super) fn tick_splice(&mut self) {
         self.splice.ticks += 1;
         let is_source = self.core.lead().is_some() && self.core.fitness() == Fitness::Unreadable;
         if !is_source {
             self.splice.proposed = None;
-            self.splice.due = self.splice.due.max(self.splice.ticks + NEWS_TICKS);
+            self.splice.due = self.splice.due.max(self.splice.ticks + CONDITION_TICKS);
         }
 
         match self.core.anchor() {
@@ -89,34 +95,42 @@ impl<E: Env> GroupDriver<E> {
             Some(anchor) if self.serves_leader_with(anchor) => {}
             Some(_) => self.drop_anchor(),
         }
+
         self.group.repair.is_splicing.store(self.core.anchor().is_some(), Relaxed);
     }
 
+    /// Appends an anchor, if a follower is damaged too and an attempt is due.
     fn propose_anchor(&mut self) {
-        let has_damaged_follower =
-            self.core.conditions().any(|(_, of)| matches!(of.fitness, Fitness::Damaged | Fitness::Unreadable));
-        let takes_entries = self.leaving.is_none() && !self.core.is_transferring() && !self.group.is_full.load(Relaxed);
-        if has_damaged_follower
-            && takes_entries
-            && self.splice.proposed.is_none()
-            && self.splice.ticks >= self.splice.due
-            && self.group.machine.yield_index()
-        {
-            let index = self.core.propose(Vec::new());
-            self.splice.proposed = Some(EntryId { index, term: self.core.leader().1 });
+        let has_damaged_follower = self.core.conditions().any(|(_, condition)| condition.fitness.has_damaged_data());
+        let is_due = self.splice.proposed.is_none() && self.splice.ticks >= self.splice.due;
+        let takes_entries =
+            self.transfer.is_none() && !self.core.is_transferring() && !self.group.is_full.load(Relaxed);
+        if !has_damaged_follower || !is_due || !takes_entries {
+            return;
         }
+
+        // Staged writes may rely on getting the next index. The next tick tries again.
+        if !self.group.machine.yield_index() {
+            return;
+        }
+
+        let index = self.core.propose(Vec::new());
+        let (_, term) = self.core.leader();
+        self.splice.proposed = Some(EntryId { index, term });
     }
 
     /// Offers the snapshot of the anchor to the followers that wait for it, and ends an attempt that has no more use.
     fn offer_anchor(&mut self, anchor: EntryId) {
         let now = self.splice.ticks;
         let snapshots = &self.group.snapshots;
+
         let mut holders: Vec<ReplicaId> = Vec::new();
         for (follower, condition) in self.core.conditions() {
             let is_at_anchor = condition.anchor == anchor.index;
             if is_at_anchor {
                 holders.push(follower);
             }
+
             let can_take = condition.asks_for_snapshot && (is_at_anchor || condition.fitness == Fitness::Empty);
             if can_take && !snapshots.is_offered(follower) {
                 self.offer_to(follower, anchor);
@@ -125,26 +139,38 @@ impl<E: Env> GroupDriver<E> {
                 self.splice.used_at = now;
             }
         }
-
         snapshots.set_holders(holders);
 
-        let has_failed = now - self.splice.held_at >= NEWS_TICKS && snapshots.lacks_a_part();
+        let has_failed = now - self.splice.held_at >= CONDITION_TICKS && snapshots.lacks_a_part();
         // A follower needs all entries after its snapshot.
         let is_outrun = self.core.log().entries().base().index > anchor.index;
-        if has_failed || is_outrun || now - self.splice.used_at >= IDLE_TICKS {
-            self.splice.failures = (self.splice.failures + u32::from(has_failed)).min(16);
-            self.splice.due = now + (PAUSE_TICKS_MIN << self.splice.failures).min(PAUSE_TICKS_MAX);
-            self.withdraw_offers();
-            self.drop_anchor();
+        let is_idle = now - self.splice.used_at >= IDLE_TICKS;
+        if has_failed || is_outrun || is_idle {
+            self.end_attempt(has_failed);
         }
+    }
+
+    /// Drops the anchor of this leader with its offers, and begins the pause before the next attempt.
+    fn end_attempt(&mut self, has_failed: bool) {
+        if has_failed {
+            self.splice.failures = (self.splice.failures + 1).min(FAILURES_MAX);
+        }
+        let pause_ticks = (PAUSE_TICKS_MIN << self.splice.failures).min(PAUSE_TICKS_MAX);
+        self.splice.due = self.splice.ticks + pause_ticks;
+
+        self.withdraw_offers();
+        self.drop_anchor();
     }
 
     /// Returns whether the leader of this damaged follower still has the same anchor. It names that only in a later heartbeat.
     fn serves_leader_with(&self, anchor: EntryId) -> bool {
-        let is_recent = self.splice.ticks - self.splice.held_at < NEWS_TICKS;
-        !self.core.is_leader()
-            && matches!(self.core.fitness(), Fitness::Damaged | Fitness::Unreadable)
-            && self.core.anchor_of_unreadable_leader().is_some_and(|index| index == anchor.index || is_recent)
+        if self.core.is_leader() || !self.core.fitness().has_damaged_data() {
+            return false;
+        }
+        let Some(leaders_anchor) = self.core.anchor_of_unreadable_leader() else { return false };
+
+        let is_recent = self.splice.ticks - self.splice.held_at < CONDITION_TICKS;
+        leaders_anchor == anchor.index || is_recent
     }
 
     fn drop_anchor(&mut self) {
@@ -155,7 +181,9 @@ impl<E: Env> GroupDriver<E> {
     /// Drops all offers. The algorithm makes new ones for the followers that need entries before its log.
     fn withdraw_offers(&mut self) {
         self.group.snapshots.withdraw();
-        for follower in self.core.others().collect::<Vec<_>>() {
+
+        let followers: Vec<ReplicaId> = self.core.others().collect();
+        for follower in followers {
             if self.core.awaits_snapshot(follower) {
                 self.core.report_snapshot_failure(follower);
             }

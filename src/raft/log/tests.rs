@@ -34,10 +34,10 @@ fn open_with(env: &TestEnv, replica: u64, keys: Option<KeyRing>) -> Result<Opene
 
 impl Opened {
     /// Appends the same records for all groups.
-    fn save(&mut self, promised: Option<HardState>, entries: &[Entry]) {
+    fn save(&mut self, hard_state: Option<HardState>, entries: &[Entry]) {
         let mut frame = Vec::new();
         for group in &mut self.groups {
-            group.stage(&mut frame, promised, entries.to_vec());
+            group.stage(&mut frame, hard_state, entries.to_vec());
         }
         self.written(&frame);
     }
@@ -154,7 +154,7 @@ fn a_cut_log_begins_in_the_middle() {
         // Some of these truncations end at a file boundary, after an entry without data.
         for index in last - 40..last - 12 {
             log.compact(index);
-            log.node.keep_ahead().unwrap();
+            log.node.maintain_files().unwrap();
             let copy = open(&env.fork_durable(), 1).unwrap();
             for (copy, log) in copy.groups.iter().zip(&log.groups) {
                 let base = log.entries().base();
@@ -197,7 +197,7 @@ fn files_go_once_it_is_durable_what_the_log_begins_with() {
         let mut log = open(&env, 1).unwrap();
         log.fill(100);
         log.compact(90);
-        log.node.give_back().unwrap();
+        log.node.delete_unneeded_files().unwrap();
         assert_eq!(open(&env.fork_durable(), 1).is_ok(), opens);
     }
 }

@@ -11,17 +11,21 @@ use std::sync::atomic::Ordering;
 impl<E: Env> Node<E> {
     /// Runs `work` between two rounds. Blocks while a round waits for the disk.
     fn with_core<T>(&self, group: GroupId, work: impl FnOnce(&mut RaftCore<E>) -> T) -> T {
-        work(&mut self.worker_of(group).state.lock().parts[group.index() / self.workers.len()].core)
+        let mut state = self.worker_of(group).state.lock();
+        work(&mut state.driver(group).core)
     }
 
     /// Lets the log record the commit index of a group from now on, and keep its last `history_bytes`. Returns the recorded index: the
     /// rounds apply the entries up to it without a leader.
     pub(crate) fn serve_readers(&self, group: GroupId, history_bytes: u64) -> u64 {
         self.group(group).has_readers.store(true, Ordering::Relaxed);
+        self.group(group).history_bytes.store(history_bytes, Ordering::Relaxed);
+
+        // A short log frees a file only if all groups keep theirs short.
         for group in &self.groups {
             group.has_thrift.store(true, Ordering::Relaxed);
         }
-        self.group(group).history_bytes.store(history_bytes, Ordering::Relaxed);
+
         self.with_core(group, |core| core.durable_commit())
     }
 
@@ -33,7 +37,9 @@ impl<E: Env> Node<E> {
             if from <= log.entries().base().index {
                 return Ok(None);
             }
-            Ok(Some(log.read(from, applied + 1, bytes)?.into_iter().map(without_change).collect()))
+
+            let entries = log.read(from, applied + 1, bytes)?;
+            Ok(Some(entries.into_iter().map(without_change).collect()))
         })
     }
 

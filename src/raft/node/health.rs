@@ -26,7 +26,11 @@ impl<E: Env> Node<E> {
 
     /// Returns whether a snapshot has found no space since the last call.
     pub(crate) fn take_lack_of_space(&self) -> bool {
-        self.groups.iter().filter(|group| group.snapshots.lacks_space.swap(false, Relaxed)).count() > 0
+        let mut lacks_space = false;
+        for group in &self.groups {
+            lacks_space |= group.snapshots.lacks_space.swap(false, Relaxed);
+        }
+        lacks_space
     }
 
     /// Says whether faster nodes should lead. While reads hang, a transfer does not wait for the work under the leadership.

@@ -1,7 +1,7 @@
 //! [`Inbox`]: the input that other threads leave for a Raft worker.
 //!
 //! In an idle cluster, waking a thread costs more than its work. So plain heartbeats and their replies wait there for the worker's next tick.
-//! A round hears them before it ticks, so no timeout comes sooner.
+//! A round handles them before it ticks, so no timeout comes sooner.
 
 use crate::env::NodeId;
 use crate::raft::machine::{LeaderTerm, OnConfirmed};
@@ -18,8 +18,11 @@ const IDLE_TICKS: u32 = 10;
 pub(super) struct Inbox {
     pub(super) messages: Vec<(GroupId, Message)>,
     pub(super) bytes: usize,
-    pub(super) asked: Vec<(GroupId, LeaderTerm, OnConfirmed)>,
+    /// Requests for confirmation.
+    pub(super) confirms: Vec<(GroupId, LeaderTerm, OnConfirmed)>,
+    /// Target memberships, each with its number.
     pub(super) targets: Vec<(GroupId, u64, TargetMembership)>,
+    /// Later groups that should begin.
     pub(super) begins: Vec<GroupId>,
     /// Other nodes whose processes have ended.
     pub(super) ended: Vec<NodeId>,
@@ -35,7 +38,7 @@ pub(super) struct Inbox {
 impl Inbox {
     /// Returns whether the worker's thread may sleep. Otherwise a caller that adds input need not wake it.
     pub(super) fn may_sleep(&self) -> bool {
-        self.asked.is_empty() && !self.is_called
+        self.confirms.is_empty() && !self.is_called
     }
 
     pub(super) fn add(&mut self, messages: Vec<(GroupId, Message)>) {
@@ -43,15 +46,20 @@ impl Inbox {
             if !matches!(message.kind, MessageKind::Heartbeat | MessageKind::HeartbeatReply) {
                 self.quiet_ticks = 0;
             }
+
+            let is_idle = self.quiet_ticks >= IDLE_TICKS;
             // A read waits for a heartbeat with a context.
-            self.is_called |= self.quiet_ticks < IDLE_TICKS || !message.context.is_empty();
+            let is_awaited = !message.context.is_empty();
+            if !is_idle || is_awaited {
+                self.is_called = true;
+            }
         }
         self.messages.extend(messages);
     }
 
     /// Takes the input for a round.
-    pub(super) fn take(&mut self, ticks: bool) -> Inbox {
-        let quiet_ticks = self.quiet_ticks.saturating_add(ticks.into());
+    pub(super) fn take(&mut self, is_tick: bool) -> Inbox {
+        let quiet_ticks = self.quiet_ticks.saturating_add(is_tick.into());
         std::mem::replace(self, Inbox { closed: self.closed, quiet_ticks, ..Inbox::default() })
     }
 }
@@ -73,7 +81,9 @@ mod tests {
     #[test]
     fn only_plain_heartbeats_of_an_idle_worker_wait_for_its_tick() {
         let inbox = &mut Inbox::default();
-        assert_eq!((0..30).filter(|_| wakes(inbox, MessageKind::Heartbeat, "")).count(), IDLE_TICKS as usize);
+        for tick in 0..30 {
+            assert_eq!(wakes(inbox, MessageKind::Heartbeat, ""), tick < IDLE_TICKS);
+        }
         assert!(wakes(inbox, MessageKind::Heartbeat, "a read") && !wakes(inbox, MessageKind::HeartbeatReply, ""));
         assert!(wakes(inbox, MessageKind::AppendEntries, "") && wakes(inbox, MessageKind::HeartbeatReply, ""));
     }

@@ -6,12 +6,12 @@
 //!
 //! A holder whose data is damaged there too refuses. The follower repeats its request each second, so no lost message needs a timer here.
 
-use super::{Snapshots, answer};
+use super::{Snapshots, chunk_for};
 use crate::env::{Env, NodeId};
 use crate::planted;
 use crate::raft::machine::SnapshotReader;
 use crate::raft::types::ReplicaId;
-use crate::raft::wire::format::{Message, MessageKind};
+use crate::raft::wire::format::Message;
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) struct Anchored {
 
 /// A request that the leader has passed on.
 struct Relayed {
-    pull: Message,
+    request: Message,
     refused_by: BTreeSet<ReplicaId>,
 }
 
@@ -55,51 +55,61 @@ impl<E: Env> Snapshots<E> {
     }
 
     pub(super) fn data_at_anchor(&self, index: u64) -> Option<Arc<dyn SnapshotReader>> {
-        self.anchored.lock().as_ref().filter(|anchored| anchored.index == index).map(|anchored| anchored.data.clone())
+        let anchored = self.anchored.lock();
+        let anchored = anchored.as_ref()?;
+        (anchored.index == index).then(|| anchored.data.clone())
     }
 
     /// Passes on a request that has met damage here, if it is for the snapshot of the anchor.
-    pub(super) fn ask_holders(&self, pull: &Message) {
+    pub(super) fn ask_holders(&self, request: &Message) {
         let mut anchored = self.anchored.lock();
-        let Some(anchored) = anchored.as_mut().filter(|anchored| anchored.index == pull.index) else { return };
-        planted!(self.env, "repair_skips_unreadable_range" => {
-            return self.send(&answer(pull, MessageKind::SnapshotChunk, pull.context.clone(), Bytes::new()));
-        });
+        let Some(anchored) = anchored.as_mut().filter(|anchored| anchored.index == request.index) else { return };
+        planted!(self.env, "repair_skips_unreadable_range" => return self.send(&chunk_for(request, Bytes::new())));
 
-        if anchored.relayed.get(&pull.sender()).is_none_or(|earlier| earlier.pull.context != pull.context) {
-            anchored.relayed.insert(pull.sender(), Relayed { pull: pull.clone(), refused_by: BTreeSet::new() });
+        // A repeated request keeps its refusals.
+        let earlier = anchored.relayed.get(&request.sender());
+        let is_repeated = earlier.is_some_and(|earlier| earlier.request.context == request.context);
+        if !is_repeated {
+            anchored
+                .relayed
+                .insert(request.sender(), Relayed { request: request.clone(), refused_by: BTreeSet::new() });
         }
+
         for holder in &anchored.holders {
-            self.send(&Message { from: pull.to, to: NodeId(holder.0), ..pull.clone() });
+            self.send(&Message { from: request.to, to: NodeId(holder.0), ..request.clone() });
         }
     }
 
     /// Answers the request of a leader, if this replica holds the data of its anchor.
-    pub(super) fn give_to_leader(&self, pull: &Message) {
-        let Some(data) = self.data_at_anchor(pull.index) else { return };
-        let part = data.read(&pull.context);
-        let refuses = part.is_err();
-        let chunk =
-            answer(pull, MessageKind::SnapshotChunk, pull.context.clone(), part.unwrap_or_else(|_| Bytes::new()));
-        self.send(&Message { refuses, ..chunk });
+    pub(super) fn send_part_to_leader(&self, request: &Message) {
+        let Some(data) = self.data_at_anchor(request.index) else { return };
+        let chunk = match data.read(&request.context) {
+            Ok(part) => Message { refuses: false, ..chunk_for(request, part) },
+            Err(_) => Message { refuses: true, ..chunk_for(request, Bytes::new()) },
+        };
+        self.send(&chunk);
     }
 
     /// Sends the part of a holder to the followers that wait for it. Returns false if `chunk` is from no holder.
-    pub(super) fn pass_part_on(&self, chunk: &Message) -> bool {
+    pub(super) fn relay_part(&self, chunk: &Message) -> bool {
         let mut anchored = self.anchored.lock();
-        let is_asked = |of: &&mut Anchored| of.index == chunk.index && of.holders.contains(&chunk.sender());
-        let Some(anchored) = anchored.as_mut().filter(is_asked) else { return false };
+        let Some(anchored) = anchored.as_mut() else { return false };
+        if anchored.index != chunk.index || !anchored.holders.contains(&chunk.sender()) {
+            return false;
+        }
 
+        // A request stays open until some holder has sent its part.
         anchored.relayed.retain(|_, relayed| {
-            if relayed.pull.context != chunk.context {
+            if relayed.request.context != chunk.context {
                 return true;
             }
             if chunk.refuses {
                 relayed.refused_by.insert(chunk.sender());
                 return true;
             }
+
             self.env.reached("raft.part_spliced");
-            self.send(&answer(&relayed.pull, MessageKind::SnapshotChunk, chunk.context.clone(), chunk.data.clone()));
+            self.send(&chunk_for(&relayed.request, chunk.data.clone()));
             false
         });
         true

@@ -69,7 +69,9 @@ impl Cluster {
 
     /// Gives a node the target, which it does not store.
     pub(super) fn send_target(&self, at: usize) {
-        if let Some(changes) = self.changes.as_ref().filter(|_| self.has_changed()) {
+        if let Some(changes) = &self.changes
+            && self.has_changed()
+        {
             let node = &self.nodes[at].0;
             for index in 0..GROUPS {
                 node.set_target(GroupId::at(index), TargetMembership::from(changes.target.clone()));
@@ -114,7 +116,7 @@ impl Cluster {
     /// Opens a node with an empty disk, and returns its number.
     fn join(&mut self) -> u64 {
         self.envs.push(TestEnv::below());
-        for bug in &self.bug {
+        if let Some(bug) = &self.bug {
             self.envs.last().unwrap().plant(bug);
         }
         self.disks.push(Default::default());

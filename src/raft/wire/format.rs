@@ -174,7 +174,14 @@ pub(crate) enum Fitness {
     Empty,
 }
 
-/// The condition of a replica, as it tells another one.
+impl Fitness {
+    /// Returns whether the replica has data, and some of it lies in a damaged file.
+    pub(crate) fn has_damaged_data(self) -> bool {
+        matches!(self, Fitness::Damaged | Fitness::Unreadable)
+    }
+}
+
+/// The condition of a replica, as it reports that to another one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub(crate) fitness: Fitness,
@@ -198,6 +205,7 @@ impl Condition {
         Some(Condition {
             fitness: *all.get(usize::from(from.u8()?))?,
             asks_for_snapshot: from.u8()? == 1,
+            // Releases before 0.2.0 send no more.
             is_stalled: from.u8() == Some(1),
             anchor: from.u64().unwrap_or(0),
         })
@@ -221,9 +229,14 @@ pub(crate) fn decode_members(data: &[u8]) -> Option<(EntryId, Members)> {
     let mut from = Decoder::new(data);
     let applied = EntryId { index: from.u64()?, term: from.u64()? };
     let changed_at = from.u64()?;
+
     let mut roles = Vec::new();
     while !from.is_empty() {
-        roles.push((ReplicaId(from.u64().filter(|replica| *replica != 0)?), from.u8()?));
+        let replica = from.u64()?;
+        if replica == 0 {
+            return None;
+        }
+        roles.push((ReplicaId(replica), from.u8()?));
     }
     Some((applied, Members::from_roles(roles, changed_at)?))
 }
@@ -242,6 +255,15 @@ impl Message {
         ReplicaId(self.to.0)
     }
 
+    /// Returns whether it belongs to the transfer of a snapshot.
+    pub(crate) fn is_of_snapshot(&self) -> bool {
+        matches!(self.kind, MessageKind::InstallSnapshot | MessageKind::FetchSnapshot | MessageKind::SnapshotChunk)
+    }
+
+    fn is_reply_to_leader(&self) -> bool {
+        matches!(self.kind, MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply)
+    }
+
     /// Returns a heartbeat that announces a silence of the leader for `ticks` ticks.
     pub(crate) fn last_heartbeat(from: ReplicaId, to: ReplicaId, term: u64, ticks: u64) -> Message {
         Message { refusal_hint: ticks, ..Message::new(MessageKind::Heartbeat, NodeId(from.0), NodeId(to.0), term) }
@@ -249,27 +271,35 @@ impl Message {
 
     /// Returns whether its entries can stand in a leader's log: their terms begin at 1, never fall, and end at the leader's.
     pub(crate) fn has_rising_terms(&self) -> bool {
-        let entries = self.entries.iter().map(|entry| entry.mark.term);
-        let terms = [self.index.min(1), self.log_term].into_iter().chain(entries).chain([self.term]);
-        self.kind != MessageKind::AppendEntries || terms.is_sorted()
+        if self.kind != MessageKind::AppendEntries {
+            return true;
+        }
+
+        // Only the index 0, before all entries, has the term 0.
+        let log_term_min = u64::from(self.index > 0);
+        let entry_terms = self.entries.iter().map(|entry| entry.mark.term);
+        [log_term_min, self.log_term].into_iter().chain(entry_terms).chain([self.term]).is_sorted()
     }
 
     /// Removes the announced silence from a heartbeat, and returns its ticks.
-    pub(crate) fn silent_ticks(&mut self) -> u64 {
+    pub(crate) fn take_silent_ticks(&mut self) -> u64 {
         std::mem::take(&mut self.refusal_hint)
     }
 
     /// Marks in a reply to a leader that the sender's disk is full.
     pub(crate) fn put_fullness(&mut self) {
-        if matches!(self.kind, MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply) {
+        if self.is_reply_to_leader() {
             self.commit_term = FULL;
         }
     }
 
     /// Removes from a reply to a leader whether the sender's disk is full, and returns it; `None` for other messages.
     pub(crate) fn take_fullness(&mut self) -> Option<bool> {
-        let answers = matches!(self.kind, MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply);
-        answers.then(|| std::mem::take(&mut self.commit_term) == FULL)
+        if !self.is_reply_to_leader() {
+            return None;
+        }
+        let commit_term = std::mem::take(&mut self.commit_term);
+        Some(commit_term == FULL)
     }
 
     /// Returns a message with only a kind and a term.
@@ -293,6 +323,7 @@ impl Message {
     }
 }
 
+/// The optional fields of a message, one bit each: first the numbers, then these three.
 const NUMBERS: usize = 6;
 const CONTEXT: u16 = 1 << NUMBERS;
 const ENTRIES: u16 = CONTEXT << 1;
@@ -302,10 +333,15 @@ const DATA: u16 = ENTRIES << 1;
 pub fn put_message(out: &mut Vec<u8>, group: GroupId, message: &Message) {
     let Message { index, log_term, commit, commit_term, refusal_hint, snapshot_min, .. } = *message;
     let numbers: [u64; NUMBERS] = [index, log_term, commit, commit_term, refusal_hint, snapshot_min];
-    let mut fields = (0..).zip(numbers).fold(0, |fields, (bit, number)| fields | u16::from(number != 0) << bit);
+
+    let mut fields: u16 = 0;
+    for (bit, number) in numbers.iter().enumerate() {
+        fields |= u16::from(*number != 0) << bit;
+    }
     fields |= if message.context.is_empty() { 0 } else { CONTEXT };
     fields |= if message.entries.is_empty() { 0 } else { ENTRIES };
     fields |= if message.data.is_empty() { 0 } else { DATA };
+
     put_u32(out, group.0);
     out.extend_from_slice(&[message.kind as u8, u8::from(message.refuses), fields as u8, (fields >> 8) as u8]);
     for number in &[message.from.0, message.to.0, message.term] {
@@ -315,6 +351,7 @@ pub fn put_message(out: &mut Vec<u8>, group: GroupId, message: &Message) {
     for number in numbers.iter().filter(|number| **number != 0) {
         put_u64(out, *number);
     }
+
     if fields & CONTEXT != 0 {
         put_bytes(out, &message.context);
     }
@@ -365,6 +402,7 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
     let sender = from.u64()?;
     let receiver = from.u64()?;
     let term = from.u64()?;
+
     let mut numbers = [0; NUMBERS];
     for (bit, number) in numbers.iter_mut().enumerate() {
         if fields & (1 << bit) != 0 {
@@ -383,6 +421,7 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
         snapshot_min,
         ..Message::new(kind, NodeId(sender), NodeId(receiver), term)
     };
+
     if fields & CONTEXT != 0 {
         message.context = take_bytes(from)?;
     }

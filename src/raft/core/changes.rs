@@ -1,0 +1,81 @@
+//! Changes of the members, as the algorithm appends, checks and applies them.
+//!
+//! **Invariants:** one change is under way at a time (D14), and the next begins only once a majority knows that it is committed (D16).
+
+use super::RaftCore;
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::planted;
+use crate::raft::convert::{are_same, change_to_proto, entry_to_proto};
+use crate::raft::members::{MemberChange, Members};
+use crate::raft::types::{Entry, ReplicaId};
+
+impl<E: Env> RaftCore<E> {
+    /// Returns whether the members have changed since the group began, or may be about to.
+    pub(super) fn has_changed_members(&self) -> bool {
+        self.members().changed_at() > 0 || self.node.store().log.entries().next_change(0).is_some()
+    }
+
+    /// Returns whether a majority of the voters is known to know that the last change of the members is committed, so that the next one may
+    /// begin (D16).
+    pub(in crate::raft) fn is_change_known(&self) -> bool {
+        let changed_at = self.members().changed_at();
+        let raft = &self.node.raft;
+        let knows = |replica: &ReplicaId| {
+            raft.prs().get(replica.0).is_some_and(|progress| progress.committed_index >= changed_at)
+        };
+
+        let is_known = self.is_majority(self.others().filter(knows));
+        planted!(self.node.store().log, "raft_change_before_known" => let is_known = true);
+        is_known && !raft.has_pending_conf()
+    }
+
+    /// Appends an entry that changes the members. It takes effect when it is applied.
+    ///
+    /// # Panics
+    /// The node does not [lead](Self::lead), or an earlier change is not applied yet: the crate would append an empty entry instead.
+    pub(in crate::raft) fn change(&mut self, change: &MemberChange) {
+        assert!(self.lead().is_some() && !self.node.raft.has_pending_conf(), "one change at a time, by a leader (D14)");
+
+        let raft = &mut self.node.raft;
+        let entry = Entry { data: change.encode().into(), ..Entry::default() };
+        let is_appended = raft.append_entry(&mut [entry_to_proto(entry)]);
+        assert!(is_appended, "there is no limit");
+
+        raft.pending_conf_index = raft.raft_log.last_index();
+        raft.bcast_append();
+    }
+
+    /// Returns the members after `entry`, if it changes them.
+    ///
+    /// # Errors
+    /// No leader appends such a change to these members.
+    pub(in crate::raft) fn changed_by(&self, entry: &Entry) -> Result<Option<(MemberChange, Members)>> {
+        let Some(change) = MemberChange::decode(&entry.data) else { return Ok(None) };
+        let index = entry.mark.index;
+        if !self.members().allow(&change) {
+            return Err(Error::invalid_argument(format_args!(
+                "entry {index} is a change that does not fit the members of its group: start this node with an empty directory"
+            )));
+        }
+
+        let members = self.members().after(&change, index);
+        Ok(Some((change, members)))
+    }
+
+    /// Makes a committed change of the members count for elections and commits.
+    pub(super) fn take_effect(&mut self, change: &MemberChange, members: Members) {
+        if self.is_leader() && !members.contains(self.own()) {
+            // Another leader has appended the change. The crate would go on leading, and panic at its next entry.
+            self.resign();
+        }
+
+        let derived = self.node.apply_conf_change(&change_to_proto(change)).expect("`changed_by` has checked it");
+        assert!(are_same(&derived, &members), "{derived:?} is not {members:?}");
+
+        self.contact_ticks.retain(|replica, _| members.contains(*replica));
+        self.full.retain(|replica| members.contains(*replica));
+        self.node.mut_store().members = members;
+        self.set_timeout();
+    }
+}

@@ -1,0 +1,216 @@
+//! The output of the algorithm in a round: messages, state to sync, and committed entries.
+//!
+//! ```text
+//! begin: send the messages that depend on no new state, stage the frame -> the frame is synced -> end: send the others, return entries
+//! ```
+//!
+//! **Invariants:**
+//! - No message leaves before the state that it depends on is durable (D1). A leader's entries depend only on its term and vote.
+//! - Committed entries are returned only when they are durable here.
+//! - A change of the members is returned only when the durable state shows that it is committed (D8).
+
+use super::RaftCore;
+use crate::base::coding::get_u64;
+use crate::env::Env;
+use crate::log::Lsn;
+use crate::planted;
+use crate::raft::convert::{entry_from_proto, message_from_proto};
+use crate::raft::members::is_change;
+use crate::raft::types::{Entry, EntryId, Generation, HardState};
+use crate::raft::wire::format::{Message, MessageKind};
+use ::raft::eraftpb as proto;
+use ::raft::{ReadState, Ready};
+
+/// A ready state of the crate whose frame is not durable yet.
+pub(in crate::raft) struct PendingReady {
+    ready: Ready,
+    restored: Option<(Generation, EntryId)>,
+    /// Messages of a leader whose own vote is not durable yet, since it has elected itself alone.
+    held_back: Vec<proto::Message>,
+}
+
+/// Committed entries and confirmed reads.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct Committed {
+    /// An installed snapshot, which replaces everything up to its entry.
+    pub(in crate::raft) restored: Option<(Generation, EntryId)>,
+    /// Committed entries, each returned once, in order.
+    pub(in crate::raft) entries: Vec<Entry>,
+    /// Read indexes: the context of the request, and the index up to which the read must see. Each proves that the node led at the time of
+    /// the request.
+    pub(in crate::raft) read_indexes: Vec<(u64, u64)>,
+}
+
+impl<E: Env> RaftCore<E> {
+    /// Returns whether [`begin`](Self::begin) has something to do.
+    pub(in crate::raft) fn has_work(&self) -> bool {
+        if !self.has_begun() {
+            return false;
+        }
+
+        let has_output = !self.recovery_messages.is_empty() || !self.committed.is_empty();
+        let owes_state = self.owes_commit || self.is_replacing() || self.node.store().log.joins();
+        has_output || owes_state || self.node.has_ready()
+    }
+
+    /// Sends the messages that may leave at once, and adds to `frame` the state that must be durable before [`end`](Self::end).
+    pub(in crate::raft) fn begin(&mut self, frame: &mut Vec<u8>, send: &mut dyn FnMut(Message)) -> PendingReady {
+        for message in std::mem::take(&mut self.recovery_messages) {
+            send(message);
+        }
+
+        let mut ready = self.node.ready();
+        let entries: Vec<Entry> = ready.take_entries().into_iter().map(entry_from_proto).collect();
+        let current = self.current_hard_state();
+        let durable = self.node.store().log.hard_state();
+        let has_voted = ready.hs().is_some_and(|hard| (hard.term, hard.vote) != (durable.term, durable.vote));
+
+        // A leader sends entries before they are durable here, but not before its own vote is.
+        let mut held_back = ready.take_messages();
+        if !has_voted {
+            for message in held_back.drain(..) {
+                self.send(message, send);
+            }
+        }
+
+        let hard_state = self.hard_state_to_sync(current, has_voted, &entries);
+        planted!(self.node.store().log, "raft_vote_not_logged" => let hard_state =
+            hard_state.map(|hard| HardState { vote: 0, ..hard }));
+
+        // All other messages wait for the frame, unless this group needs no sync.
+        let may_send = hard_state.is_none() && !ready.must_sync();
+        planted!(self.node.store().log, "raft_vote_before_sync" => let may_send = may_send || hard_state.is_some());
+        if may_send {
+            for message in ready.take_persisted_messages() {
+                self.send(message, send);
+            }
+        }
+
+        let restored = self.take_restored(&ready);
+        if let Some(restored) = restored {
+            self.log().stage_restored(frame, current, restored, entries);
+        } else if hard_state.is_some() || !entries.is_empty() {
+            self.log().stage(frame, hard_state, entries);
+        }
+        PendingReady { ready, restored, held_back }
+    }
+
+    /// Returns term, vote and commit index as the algorithm has them, durable or not.
+    fn current_hard_state(&self) -> HardState {
+        let hard = self.node.raft.hard_state();
+        HardState { term: hard.term, vote: hard.vote, commit: hard.commit }
+    }
+
+    /// Returns the hard state that belongs into the frame with these `entries`, if any. A new commit index alone usually needs no sync.
+    fn hard_state_to_sync(&mut self, current: HardState, has_voted: bool, entries: &[Entry]) -> Option<HardState> {
+        let owes_commit = std::mem::take(&mut self.owes_commit);
+        let records_commit = self.last_at_tick.is_some() && !entries.is_empty();
+        if has_voted || owes_commit || records_commit || self.passes_change(current.commit, entries) {
+            return Some(current);
+        }
+
+        // Only a state records the end of a recovery, so the durable one is written again.
+        let log = &self.node.store().log;
+        log.joins().then_some(log.hard_state())
+    }
+
+    /// Returns whether the commit index `committed` passes a change of the members, in the log or among new `entries`, and the durable state
+    /// does not show it. The state then goes into the same frame (D8): this replica may be about to confirm a later change.
+    fn passes_change(&self, committed: u64, entries: &[Entry]) -> bool {
+        let log = &self.node.store().log;
+        planted!(log, "raft_member_commit_not_synced" => return false);
+
+        let logged_change = log.entries().next_change(log.hard_state().commit);
+        logged_change.is_some_and(|index| index <= committed)
+            || entries.iter().any(|entry| is_change(&entry.data) && entry.mark.index <= committed)
+    }
+
+    /// Takes the generation and the base that this frame gives to the log: those of an installed snapshot, or of a repair.
+    fn take_restored(&mut self, ready: &Ready) -> Option<(Generation, EntryId)> {
+        let snapshot = ready.snapshot().get_metadata();
+        let base = EntryId { index: snapshot.index, term: snapshot.term };
+        let installed = self.next_generation.take();
+        assert_eq!(installed.is_some(), base.index > 0, "snapshots come by way of `install_snapshot`");
+
+        let replacement = self.repair.replacement.take();
+        let Some(generation) = installed else { return replacement };
+
+        // The generation of a bootstrap offer is empty.
+        let is_bootstrap = self.bootstrap_offer.take().is_some();
+        self.node.mut_store().lacks_data = is_bootstrap;
+        self.stop_asking();
+        Some((generation, base))
+    }
+
+    /// Sends a message of the crate. A snapshot is one of the anchor, or else of the current data, however old the message is.
+    fn send(&self, message: proto::Message, send: &mut dyn FnMut(Message)) {
+        let mut message = message_from_proto(message);
+        if message.kind == MessageKind::InstallSnapshot {
+            message.index = self.anchor().map_or(self.applied_to(), |anchor| anchor.index);
+            message.log_term = self.term_at(message.index).unwrap_or(message.log_term);
+        }
+
+        self.attach_condition(&mut message);
+        send(message);
+    }
+
+    /// Continues once the frame is durable at `lsn`: sends the remaining messages, and returns what is committed by then.
+    pub(in crate::raft) fn end(&mut self, pending: PendingReady, lsn: Lsn, send: &mut dyn FnMut(Message)) -> Committed {
+        let PendingReady { mut ready, restored, held_back } = pending;
+        self.log().written(lsn);
+        debug_assert!(
+            ready.hs().is_none_or(|hard| hard.term == self.node.store().log.hard_state().term),
+            "a term is durable before its messages leave (D1)"
+        );
+        for message in held_back.into_iter().chain(ready.take_persisted_messages()) {
+            self.send(message, send);
+        }
+
+        // A leader counts its own log from here on, so more entries may commit.
+        let mut committed = ready.take_committed_entries();
+        let read_states = ready.take_read_states();
+        let mut advanced = self.node.advance_append(ready);
+        for message in advanced.take_messages() {
+            self.send(message, send);
+        }
+        committed.extend(advanced.take_committed_entries());
+
+        if self.is_paused() {
+            // The algorithm restarts when the pause ends, and returns these entries again.
+            committed.clear();
+        }
+        if restored.is_some() {
+            self.committed.clear();
+        }
+        self.committed.extend(committed.into_iter().map(entry_from_proto));
+
+        Committed {
+            restored,
+            entries: self.release_committed(),
+            read_indexes: read_states.into_iter().filter_map(read_index_of).collect(),
+        }
+    }
+
+    /// Returns the committed entries up to the first change of the members that the durable state does not know to be committed (D8).
+    fn release_committed(&mut self) -> Vec<Entry> {
+        let log = &self.node.store().log;
+        debug_assert!(
+            self.committed.back().is_none_or(|entry| entry.mark.index <= log.entries().last().index),
+            "the state machine gets only entries that are durable here"
+        );
+
+        let change = log.entries().next_change(log.hard_state().commit);
+        planted!(log, "raft_member_commit_not_synced" => let change = None);
+        let count = match change {
+            Some(change) => self.committed.partition_point(|entry| entry.mark.index < change),
+            None => self.committed.len(),
+        };
+        self.committed.drain(..count).collect()
+    }
+}
+
+/// Returns the context and the index of a confirmed read.
+fn read_index_of(state: ReadState) -> Option<(u64, u64)> {
+    let context = get_u64(&state.request_ctx, 0)?;
+    Some((context, state.index))
+}

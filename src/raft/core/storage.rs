@@ -1,0 +1,108 @@
+//! [`Stored`]: the log and the applied state of a replica, as the crate `raft` reads them.
+
+use super::{ELECTION_TICKS, HEARTBEAT_TICKS};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::raft::convert::{entry_to_proto, members_to_proto, snapshot_to_proto};
+use crate::raft::log::GroupLog;
+use crate::raft::members::Members;
+use crate::raft::types::{EntryId, HardState, ReplicaId};
+use ::raft::eraftpb as proto;
+use ::raft::{Config, GetEntriesContext, RaftState, RawNode, Storage, StorageError};
+use std::cell::OnceCell;
+
+/// The most bytes of entries in one message, unless a single entry is longer.
+const MESSAGE_BYTES_MAX: u64 = 1 << 20;
+/// The most messages with entries that one follower has not acknowledged.
+const MESSAGES_IN_FLIGHT_MAX: usize = 64;
+/// The most bytes of committed entries that the crate returns at once, unless a single entry is longer.
+const COMMITTED_BYTES_MAX: u64 = 4 << 20;
+
+/// The log as the crate sees it.
+pub(super) struct Stored<E: Env> {
+    pub(super) log: GroupLog<E>,
+    /// The members as of `applied`.
+    pub(super) members: Members,
+    pub(super) applied: u64,
+    /// The data ends before the log begins.
+    pub(super) lacks_data: bool,
+    /// The error of a read that the replica cannot do without.
+    pub(super) failure: OnceCell<Error>,
+}
+
+impl<E: Env> Stored<E> {
+    pub(super) fn new(log: GroupLog<E>, members: Members, applied: u64, lacks_data: bool) -> Stored<E> {
+        Stored { log, members, applied, lacks_data, failure: OnceCell::new() }
+    }
+
+    /// Starts the crate's algorithm on this state.
+    pub(super) fn start(self, own: ReplicaId) -> Result<RawNode<Stored<E>>> {
+        let config = Config {
+            id: own.0,
+            applied: self.applied,
+            heartbeat_tick: HEARTBEAT_TICKS,
+            election_tick: ELECTION_TICKS,
+            pre_vote: true,
+            check_quorum: true,
+            max_size_per_msg: MESSAGE_BYTES_MAX,
+            max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
+            max_committed_size_per_ready: COMMITTED_BYTES_MAX,
+            // Followers learn the commit index with the next entries or heartbeat, which halves the number of messages.
+            skip_bcast_commit: true,
+            ..Config::default()
+        };
+
+        let node = RawNode::new(&config, self, &slog::Logger::root(slog::Discard, slog::o!()));
+        node.map_err(|error| Error::invalid_argument(format_args!("cannot begin with this log: {error}")))
+    }
+}
+
+impl<E: Env> Storage for Stored<E> {
+    fn initial_state(&self) -> ::raft::Result<RaftState> {
+        let HardState { term, vote, commit } = self.log.hard_state();
+        // Applied entries are committed, even if the durable commit index lags. The crate would panic.
+        let commit = commit.max(self.applied);
+        let hard = proto::HardState { term, vote, commit, ..Default::default() };
+        Ok(RaftState::new(hard, members_to_proto(&self.members)))
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        bytes_max: impl Into<Option<u64>>,
+        context: GetEntriesContext,
+    ) -> ::raft::Result<Vec<proto::Entry>> {
+        match self.log.read(low, high, bytes_max.into().unwrap_or(u64::MAX)) {
+            Ok(entries) => Ok(entries.into_iter().map(entry_to_proto).collect()),
+            // They are for a follower, and a snapshot has them too.
+            Err(_) if context.can_async() && low <= self.applied => Err(::raft::Error::Store(StorageError::Compacted)),
+            // The crate would panic on an error. `check_log` reports it, before any message leaves.
+            Err(error) => {
+                self.failure.get_or_init(|| error);
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    fn term(&self, index: u64) -> ::raft::Result<u64> {
+        self.log.entries().term(index).ok_or(::raft::Error::Store(StorageError::Unavailable))
+    }
+
+    fn first_index(&self) -> ::raft::Result<u64> {
+        Ok(self.log.entries().base().index + 1)
+    }
+
+    fn last_index(&self) -> ::raft::Result<u64> {
+        Ok(self.log.entries().last().index)
+    }
+
+    /// Describes a snapshot of the current state. Followers fetch the data itself separately.
+    fn snapshot(&self, index_min: u64, _: u64) -> ::raft::Result<proto::Snapshot> {
+        let has_data = self.applied >= index_min && !self.lacks_data;
+        match self.log.entries().term(self.applied) {
+            Some(term) if has_data => Ok(snapshot_to_proto(EntryId { index: self.applied, term }, &self.members)),
+            _ => Err(::raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable)),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! [`Confirms`]: the requests for confirmation of one group, from their arrival to their answer.
+//!
+//! ```text
+//! queued -> a round proposes an entry, or asks for a read index -> in flight -> the entry is applied -> answered
+//! ```
+//!
+//! **Invariant:** a request counts only on an entry or a read index that the leader has started after the request arrived. **Tripped by**
+//! `raft_old_proof_counts`.
+
+use crate::env::Env;
+use crate::planted;
+use crate::raft::machine::{Confirmation, LeaderTerm, OnConfirmed};
+
+/// The requests of a group that have no answer yet.
+#[derive(Default)]
+pub(in crate::raft) struct Confirms {
+    in_flight: Vec<PendingConfirms>,
+    /// Requests that no round has handled yet: new ones, and those that arrived during a transfer.
+    queued: Vec<(LeaderTerm, OnConfirmed)>,
+}
+
+/// The callers that asked in one round for confirmation.
+pub(super) struct PendingConfirms {
+    pub(super) lead: LeaderTerm,
+    /// The entry that must be applied first.
+    pub(super) entry: u64,
+    /// The context of the read index that must arrive first.
+    pub(super) read_context: Option<u64>,
+    pub(super) answers: Vec<OnConfirmed>,
+}
+
+impl Confirms {
+    /// Queues a request under the leadership `lead`.
+    pub(in crate::raft) fn queue(&mut self, lead: LeaderTerm, answer: OnConfirmed) {
+        self.queued.push((lead, answer));
+    }
+
+    pub(in crate::raft) fn queued_count(&self) -> usize {
+        self.queued.len()
+    }
+
+    /// Returns the number of requests that wait for other nodes.
+    pub(in crate::raft) fn in_flight_count(&self) -> usize {
+        self.in_flight.iter().map(|pending| pending.answers.len()).sum()
+    }
+
+    pub(super) fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    /// Takes the queued requests of `lead`, and fails those of other leaderships.
+    pub(super) fn take_queued(&mut self, lead: LeaderTerm) -> Vec<(LeaderTerm, OnConfirmed)> {
+        let queued = std::mem::take(&mut self.queued);
+        let (current, stale): (Vec<_>, Vec<_>) = queued.into_iter().partition(|(term, _)| *term == lead);
+        for (_, answer) in stale {
+            answer(Confirmation::Lost);
+        }
+        current
+    }
+
+    pub(super) fn add_in_flight(&mut self, pending: PendingConfirms) {
+        self.in_flight.push(pending);
+    }
+
+    /// Records that a majority has confirmed the read index with this `context`. Its requests now wait for the entry at `index`.
+    pub(super) fn record_read_index(&mut self, env: &impl Env, context: u64, index: u64) {
+        planted!(env, "raft_old_proof_counts" => for pending in &mut self.in_flight {
+            pending.read_context = pending.read_context.map(|awaited| awaited.min(context));
+        });
+
+        for pending in &mut self.in_flight {
+            if pending.read_context == Some(context) {
+                pending.read_context = None;
+                pending.entry = pending.entry.max(index);
+            }
+        }
+    }
+
+    /// Removes the requests in flight that `is_taken` selects, and returns them in order.
+    pub(super) fn take_in_flight(&mut self, is_taken: impl Fn(&PendingConfirms) -> bool) -> Vec<PendingConfirms> {
+        let (taken, waiting) = std::mem::take(&mut self.in_flight).into_iter().partition(is_taken);
+        self.in_flight = waiting;
+        taken
+    }
+
+    pub(super) fn fail_queued(&mut self) {
+        for (_, answer) in self.queued.drain(..) {
+            answer(Confirmation::Lost);
+        }
+    }
+
+    /// Fails the requests that wait for a read index.
+    pub(super) fn fail_reads(&mut self) {
+        let reads = self.take_in_flight(|pending| pending.read_context.is_some());
+        answer_all(reads, Confirmation::Lost);
+    }
+
+    pub(super) fn fail_all(&mut self) {
+        answer_all(std::mem::take(&mut self.in_flight), Confirmation::Lost);
+        self.fail_queued();
+    }
+}
+
+/// Gives the same `outcome` to all callers of these rounds.
+pub(super) fn answer_all(rounds: Vec<PendingConfirms>, outcome: Confirmation) {
+    for pending in rounds {
+        for answer in pending.answers {
+            answer(outcome);
+        }
+    }
+}

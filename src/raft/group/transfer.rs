@@ -1,0 +1,157 @@
+//! [`LeaderTransfer`]: a leader passes its leadership to another node.
+//!
+//! Each group has a *preferred leader*. Another node that leads transfers the leadership once the preferred leader has been reachable for a
+//! while, and a stopping node transfers all its leaderships. From then on no thread starts new work in this term. The leader first commits
+//! the work in flight and waits for its [pins](crate::raft::pin), and then sends TimeoutNow to the other node. If that node does not get
+//! elected, this one goes on leading.
+//!
+//! After each transfer the preferred leader must be reachable for twice as long, so a flapping node causes few elections.
+
+use super::GroupDriver;
+use crate::env::{Env, NodeId};
+use crate::planted;
+use crate::raft::machine::LeaderTerm;
+use crate::raft::types::ReplicaId;
+use crate::raft::wire::format::Fitness;
+use std::sync::atomic::Ordering;
+
+/// Ticks for which the preferred leader must be reachable before it gets the leadership, at first and at most.
+const DELAY_TICKS_MIN: u32 = 20;
+const DELAY_TICKS_MAX: u32 = 1200;
+/// Ticks in which a transfer must commit the work in flight.
+const DRAIN_TICKS_MAX: u32 = 10;
+
+/// A transfer of the leadership to another node.
+pub(in crate::raft) struct LeaderTransfer {
+    to: ReplicaId,
+    /// Ticks since new work was blocked. Threads about to start some have one tick to finish.
+    ticks: u32,
+    /// The algorithm has the transfer, and sends TimeoutNow once `to` has all entries.
+    pub(super) has_sent_timeout_now: bool,
+}
+
+/// The wait before a transfer that is not urgent.
+pub(super) struct TransferDelay {
+    elapsed_ticks: u32,
+    needed_ticks: u32,
+}
+
+impl Default for TransferDelay {
+    fn default() -> TransferDelay {
+        TransferDelay { elapsed_ticks: 0, needed_ticks: DELAY_TICKS_MIN }
+    }
+}
+
+impl TransferDelay {
+    /// Counts a tick. Returns whether the wait is over.
+    fn tick(&mut self) -> bool {
+        self.elapsed_ticks += 1;
+        self.elapsed_ticks >= self.needed_ticks
+    }
+
+    fn restart(&mut self) {
+        self.elapsed_ticks = 0;
+    }
+
+    fn restart_doubled(&mut self) {
+        self.restart();
+        self.needed_ticks = (self.needed_ticks * 2).min(DELAY_TICKS_MAX);
+    }
+}
+
+impl<E: Env> GroupDriver<E> {
+    /// Sets the node that should lead. It need not wait as long as its predecessor would have.
+    pub(in crate::raft) fn prefer(&mut self, node: NodeId) {
+        if self.preferred != node {
+            self.preferred = node;
+            self.transfer_delay = TransferDelay::default();
+        }
+        self.core.prefer(node);
+    }
+
+    /// Starts a transfer if another node should lead. `keeps_lead` is set if no other node is preferred as leader.
+    pub(in crate::raft) fn consider_transfer(&mut self, is_stopping: bool, keeps_lead: bool) {
+        if self.lead.is_none() || self.transfer.is_some() {
+            return;
+        }
+        let Some(to) = self.choose_successor(is_stopping, keeps_lead) else { return };
+
+        self.transfer_delay.restart_doubled();
+        // A stopping node does not wait for the first tick.
+        self.transfer = Some(LeaderTransfer { to, ticks: u32::from(is_stopping), has_sent_timeout_now: false });
+        self.group.is_transferring.store(true, Ordering::SeqCst);
+        self.group.watch.notify();
+    }
+
+    /// Returns the replica that should get the leadership now, and advances the delay.
+    fn choose_successor(&mut self, is_stopping: bool, keeps_lead: bool) -> Option<ReplicaId> {
+        let core = &self.core;
+        let best = core.best_successor();
+
+        // These reasons allow no delay.
+        let unwanted = LeaderTerm(self.group.unwanted_lead.swap(0, Ordering::Relaxed));
+        let is_unwanted = self.lead == Some(unwanted);
+        let is_full = self.group.is_full.load(Ordering::Relaxed);
+        let is_voter = core.members().votes(core.own());
+        let has_fitter = best.is_some_and(|best| core.condition_of(best).fitness < core.fitness());
+        planted!(self.group.env, "repair_unfit_leader_stays" => let has_fitter = false);
+        if is_stopping || is_unwanted || is_full || core.needs_later_term() || !is_voter || has_fitter {
+            return best;
+        }
+
+        if core.anchor().is_some() {
+            // A transfer would end the spliced snapshot.
+            return None;
+        }
+        if core.strands_follower() {
+            // Another damaged replica may still have the entries.
+            let is_due = self.transfer_delay.tick();
+            return if is_due { best } else { None };
+        }
+        if keeps_lead {
+            return None;
+        }
+
+        let is_preferred = |replica: &ReplicaId| {
+            replica.node() == self.preferred && core.condition_of(*replica).fitness == Fitness::Fit
+        };
+        let Some(preferred) = core.successors().find(is_preferred) else {
+            self.transfer_delay.restart();
+            return None;
+        };
+        let is_due = self.transfer_delay.tick();
+        is_due.then_some(preferred)
+    }
+
+    /// Sends TimeoutNow to the next leader once all entries of this one are committed and applied, and all callers know it.
+    pub(in crate::raft) fn complete_transfer_if_idle(&mut self) {
+        let Some(transfer) = &mut self.transfer else { return };
+        if transfer.ticks == 0 || transfer.has_sent_timeout_now {
+            return;
+        }
+
+        // While reads hang, pinned work may never end.
+        let is_unpinned = self.group.pins.is_empty() || self.group.repair.is_hanging.load(Ordering::Relaxed);
+        let has_applied_all = self.core.applied_to() == self.core.last();
+        if is_unpinned && has_applied_all && !self.confirms.has_in_flight() {
+            transfer.has_sent_timeout_now = true;
+            self.core.transfer_leader(transfer.to);
+        }
+    }
+
+    /// Resumes the leadership if the work in flight does not end, or the other node does not get elected.
+    pub(super) fn tick_transfer(&mut self) {
+        let Some(transfer) = &mut self.transfer else { return };
+        transfer.ticks += 1;
+        let has_failed =
+            if transfer.has_sent_timeout_now { !self.core.is_transferring() } else { transfer.ticks > DRAIN_TICKS_MAX };
+
+        // A leader that has stepped down in this round admits no request until `publish_state` has noticed that.
+        let still_leads = self.core.lead().map(LeaderTerm) == self.lead;
+        if has_failed && still_leads {
+            self.transfer = None;
+            self.group.is_transferring.store(false, Ordering::Release);
+            self.group.watch.notify();
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! [`Truncation`]: how far the log of a group may be truncated. Each tick decides it anew.
+//!
+//! **Invariant:** the log keeps every entry that the state machine has not made durable (D5). **Tripped by** `raft_cut_to_applied`.
+//!
+//! Within limits of its size, it also keeps entries for followers, for readers, and for the repair of damaged replicas.
+
+use super::GroupDriver;
+use crate::env::Env;
+use crate::planted;
+use crate::raft::wire::format::Fitness;
+use std::sync::atomic::Ordering;
+
+/// While a follower installs a snapshot, the log may grow to this many times its limit, since the follower needs the entries after the
+/// snapshot.
+const SNAPSHOT_LOGS: u64 = 8;
+
+/// The part of a group's log that is not needed any more.
+pub(in crate::raft) struct Truncation {
+    /// The entries up to this index may be dropped.
+    pub(in crate::raft) index: u64,
+    /// The state machine should flush, so that a later truncation drops more.
+    pub(in crate::raft) wants_flush: bool,
+}
+
+impl<E: Env> GroupDriver<E> {
+    /// Repeats unanswered offers of snapshots. The log no longer waits for followers that are silent, or have caught up.
+    pub(in crate::raft) fn repeat_snapshot_offers(&mut self) {
+        let core = &mut self.core;
+        let is_awaited = |replica| core.awaits_snapshot(replica) || core.condition_of(replica).asks_for_snapshot;
+        let silent = self.group.snapshots.repeat_offers(is_awaited);
+        for follower in silent {
+            core.report_snapshot_failure(follower);
+            self.catching_up.remove(&follower);
+        }
+
+        self.catching_up.retain(|follower, _| !core.is_close(*follower));
+    }
+
+    /// Limits the memory of the log, and returns how far it can be truncated. The log of all groups has `log_bytes`.
+    pub(in crate::raft) fn plan_truncation(&mut self, log_bytes: u64, log_bytes_max: u64) -> Truncation {
+        let machine = &self.group.machine;
+        self.core.log().fit_memory(|held_bytes| machine.share_memory(held_bytes));
+
+        let durable = machine.durable();
+        planted!(self.group.env, "raft_cut_to_applied" => let durable = self.core.applied_to());
+
+        // The log itself may have filled the disk, with data that is deleted by now.
+        let is_thrifty = self.thrift_ticks > 0 || self.core.log().is_damaged();
+        let has_spare_space = !is_thrifty && !machine.is_nearly_full();
+
+        let unflushed_bytes = self.core.log().bytes_from(durable + 1);
+        let has_unflushed = durable < self.core.applied_to();
+        let wants_flush = unflushed_bytes > log_bytes_max / 2 || (is_thrifty && has_unflushed);
+
+        // Keep the entries that any follower lacks.
+        let mut index = durable;
+        if has_spare_space
+            && log_bytes <= log_bytes_max
+            && let Some(matched) = self.core.match_index_min()
+        {
+            index = index.min(matched);
+        }
+
+        // Keep the entries that nearly caught-up followers still need, even beyond the limit.
+        if let Some(matched) = self.match_index_of_close_followers()
+            && log_bytes <= log_bytes_max * SNAPSHOT_LOGS
+        {
+            index = index.min(matched);
+        }
+
+        // Keep the history for readers.
+        let history_bytes = self.group.history_bytes.load(Ordering::Relaxed).min(log_bytes_max / 2);
+        if history_bytes > 0 && !is_thrifty {
+            index = index.min(self.core.log().index_before_last(history_bytes));
+        }
+
+        // A damaged replica may be unable to give a snapshot, so the last healthy one may need all its entries.
+        if self.core.fitness() >= Fitness::Damaged && !is_thrifty && log_bytes <= log_bytes_max * SNAPSHOT_LOGS {
+            index = 0;
+        }
+
+        Truncation { index, wants_flush: wants_flush && !self.core.lacks_data() }
+    }
+
+    /// Returns the lowest index among the followers that have nearly caught up, or will have after their snapshot.
+    fn match_index_of_close_followers(&self) -> Option<u64> {
+        let core = &self.core;
+        let close =
+            core.others().filter(|follower| core.is_close(*follower)).map(|follower| core.match_index(follower));
+        let restored = self.catching_up.iter().map(|(follower, offered)| core.match_index(*follower).max(*offered));
+        close.chain(restored).min()
+    }
+}

@@ -1,0 +1,110 @@
+//! [`Background`]: the work of a node that rounds need not wait for. One thread flushes state machines, creates and deletes files of the
+//! log, and transfers snapshots.
+
+use super::{Node, warn_unless_fatal};
+use crate::base::Result;
+use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use crate::raft::types::GroupId;
+use crate::raft::wire::format::Message;
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The most snapshot messages that wait for the background thread.
+const MESSAGES_MAX: usize = 256;
+/// The interval at which the background thread checks whether the log needs its next file.
+const UPKEEP: Duration = Duration::from_millis(200);
+
+/// The input of the background thread.
+pub(super) struct Background<E: Env> {
+    queue: Mutex<E, BackgroundQueue>,
+    called: Condvar<E>,
+    /// The group whose state machine should flush, 0 for none.
+    group_to_flush: AtomicU32,
+}
+
+#[derive(Default)]
+struct BackgroundQueue {
+    snapshot_messages: Vec<(GroupId, Message)>,
+    closed: bool,
+}
+
+impl<E: Env> Background<E> {
+    pub(super) fn new() -> Background<E> {
+        Background {
+            queue: Mutex::<E, _>::new(BackgroundQueue::default()),
+            called: Condvar::<E>::default(),
+            group_to_flush: AtomicU32::new(0),
+        }
+    }
+
+    /// Queues messages of snapshot transfers. A full queue drops them: requests and offers are repeated.
+    pub(super) fn deliver(&self, messages: Vec<(GroupId, Message)>) {
+        let mut queue = self.queue.lock();
+        let free = MESSAGES_MAX.saturating_sub(queue.snapshot_messages.len());
+        queue.snapshot_messages.extend(messages.into_iter().take(free));
+        self.called.notify_one();
+    }
+
+    /// Makes the next background round flush the state machine of `group`. It replaces an earlier request.
+    pub(super) fn request_flush(&self, group: GroupId) {
+        self.group_to_flush.store(group.0, Relaxed);
+    }
+
+    fn take_flush_request(&self) -> Option<GroupId> {
+        let group = self.group_to_flush.swap(0, Relaxed);
+        (group != 0).then_some(GroupId(group))
+    }
+
+    pub(super) fn close(&self) {
+        self.queue.lock().closed = true;
+        self.called.notify_one();
+    }
+
+    /// Blocks until there are messages, or the upkeep is due. Breaks if the node is closed.
+    fn wait(&self) -> ControlFlow<()> {
+        let mut queue = self.queue.lock();
+        if queue.snapshot_messages.is_empty() && !queue.closed {
+            self.called.wait_for(&mut queue, UPKEEP);
+        }
+        if queue.closed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
+
+impl<E: Env> Node<E> {
+    /// Does the work that rounds need not wait for: creates and deletes files of the log, and transfers snapshots.
+    ///
+    /// # Errors
+    /// The data must be reopened before it can be written again: the node must stop (D4).
+    pub fn background_round(&self) -> Result<()> {
+        if let Some(group) = self.background.take_flush_request()
+            && let Err(error) = self.group(group).machine.flush()
+        {
+            warn_unless_fatal(error, "the log cannot be cut yet")?;
+        }
+
+        if let Err(error) = self.log.maintain_files() {
+            tracing::debug!(%error, "the next file of the log waits");
+        }
+
+        let messages = std::mem::take(&mut self.background.queue.lock().snapshot_messages);
+        for (group, message) in messages {
+            self.group(group).snapshots.handle(message)?;
+        }
+        for group in &self.groups {
+            group.snapshots.repeat_request();
+        }
+        Ok(())
+    }
+
+    /// Calls [`background_round`](Self::background_round) whenever there is work, until the node is closed. It needs a thread of its own.
+    ///
+    /// # Errors
+    /// As [`background_round`](Self::background_round).
+    pub fn run_background(&self) -> Result<()> {
+        while self.background.wait().is_continue() {
+            self.background_round()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! [`LargeEntries`]: entries that may take longer to write than an election timeout.
+//!
+//! A node is silent while it writes them. So it first announces the silence to the followers of all groups that it leads, and they suspend
+//! their timeouts.
+
+use super::{Node, TICK};
+use crate::env::{Env, Mono};
+use crate::raft::outbox::Outbox;
+use crate::raft::wire::format::Message;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+/// Entries of this size may take longer to write than an election timeout.
+pub(super) const LARGE_BYTES: usize = 4 << 20;
+/// The least that a disk writes in a tick, in bytes.
+const BYTES_A_TICK: usize = 1 << 20;
+
+/// The last large entries of a node.
+#[derive(Default)]
+pub(super) struct LargeEntries {
+    bytes: AtomicUsize,
+    /// The time until which nodes may be busy with them, in nanoseconds of the clock; 0 if there were none.
+    until: AtomicU64,
+}
+
+impl LargeEntries {
+    /// Returns whether some node may still be writing them.
+    pub(super) fn are_in_flight(&self, now: Mono) -> bool {
+        now.0 < self.until.load(Relaxed)
+    }
+
+    fn record(&self, bytes: usize, now: Mono) {
+        let until = now.after(TICK * ticks_to_write(bytes) as u32);
+        self.bytes.store(bytes, Relaxed);
+        self.until.store(until.0, Relaxed);
+    }
+
+    /// Returns the ticks of silence to announce, while the entries are in flight.
+    fn silent_ticks(&self, env: &impl Env) -> Option<u64> {
+        // Most nodes never have a large entry, and need not read the clock.
+        let until = self.until.load(Relaxed);
+        if until == 0 || env.now().0 >= until {
+            return None;
+        }
+        Some(ticks_to_write(self.bytes.load(Relaxed)))
+    }
+}
+
+impl<E: Env> Node<E> {
+    /// If entries of `bytes` bytes are large, announces to the followers that this leader will be silent while it writes them.
+    pub(super) fn announce_if_large(&self, bytes: usize) {
+        if bytes >= LARGE_BYTES {
+            self.large_entries.record(bytes, self.env.now());
+            self.repeat_announcement();
+        }
+    }
+
+    /// Repeats the last announcement while it holds, since any other heartbeat would cancel it at the receiver.
+    pub(super) fn repeat_announcement(&self) {
+        let Some(ticks) = self.large_entries.silent_ticks(&self.env) else { return };
+
+        let mut outbox = Outbox::new(&*self.net);
+        for group in &self.groups {
+            let own = group.replica();
+            let Some(lead) = group.leader_term() else { continue };
+            let members = group.members.lock().clone();
+            for follower in members.all().filter(|member| *member != own) {
+                outbox.send(group.id, &Message::last_heartbeat(own, follower, lead.0, ticks));
+            }
+        }
+        outbox.flush();
+    }
+}
+
+/// Returns the ticks in which any disk has written `bytes` bytes.
+pub(super) fn ticks_to_write(bytes: usize) -> u64 {
+    (bytes / BYTES_A_TICK) as u64
+}

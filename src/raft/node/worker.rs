@@ -1,0 +1,137 @@
+//! [`Worker`]: the groups that share their rounds, with their inbox. One thread runs the rounds, and sleeps in between.
+
+use super::TICK;
+use super::inbox::Inbox;
+use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, Underway};
+use crate::raft::core::PendingReady;
+use crate::raft::group::GroupDriver;
+use crate::raft::types::GroupId;
+use crate::raft::wire::format::Message;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+/// The longest wait of new requests while fewer than half as many as are in flight. A round with many requests costs little more than one
+/// with few.
+const GATHER: Duration = Duration::from_millis(1);
+/// The most bytes of messages that wait for a round.
+const INBOX_BYTES_MAX: usize = 64 << 20;
+
+/// Groups that share their rounds.
+pub(super) struct Worker<E: Env> {
+    pub(super) inbox: Mutex<E, Inbox>,
+    /// Wakes the worker's thread for input in the inbox.
+    pub(super) called: Condvar<E>,
+    /// A round holds this lock from its beginning to its end.
+    pub(super) state: Mutex<E, WorkerState<E>>,
+    pub(super) round: Underway,
+}
+
+/// The state that the rounds of a worker own.
+pub(super) struct WorkerState<E: Env> {
+    /// Every n-th group of the node, in order, where n is `worker_count`.
+    pub(super) drivers: Vec<GroupDriver<E>>,
+    worker_count: usize,
+    /// The frame of the last round, while the disk is full.
+    pub(super) pending_frame: Option<PendingFrame>,
+    /// The time of the next tick, and the number of ticks so far.
+    pub(super) tick_at: Mono,
+    pub(super) ticks: usize,
+    /// The time at which a round last handled requests.
+    pub(super) proposed_at: Mono,
+}
+
+/// The frame of a round, and the continuation of each group once it is durable.
+pub(super) struct PendingFrame {
+    pub(super) bytes: Vec<u8>,
+    pub(super) readies: Vec<(GroupId, PendingReady)>,
+    /// The groups whose tombstones are in the frame. Such a frame has nothing else.
+    pub(super) renewed: Vec<GroupId>,
+}
+
+impl<E: Env> Worker<E> {
+    pub(super) fn new(drivers: Vec<GroupDriver<E>>, worker_count: usize, now: Mono) -> Worker<E> {
+        let state = WorkerState {
+            drivers,
+            worker_count,
+            pending_frame: None,
+            tick_at: now.after(TICK),
+            ticks: 0,
+            proposed_at: now,
+        };
+        Worker {
+            inbox: Default::default(),
+            called: Default::default(),
+            state: Mutex::<E, _>::new(state),
+            round: Underway::default(),
+        }
+    }
+
+    /// Queues messages that have arrived in a packet of `bytes` bytes. A full inbox drops them, and Raft repeats them.
+    pub(super) fn deliver(&self, messages: Vec<(GroupId, Message)>, bytes: usize) {
+        let mut inbox = self.inbox.lock();
+        if messages.is_empty() || inbox.bytes >= INBOX_BYTES_MAX {
+            return;
+        }
+
+        let may_be_asleep = inbox.may_sleep();
+        inbox.bytes += bytes;
+        inbox.add(messages);
+        let must_wake = may_be_asleep && !inbox.may_sleep();
+        drop(inbox);
+
+        if must_wake {
+            self.called.notify_one();
+        }
+    }
+
+    /// Blocks until the next round is `due`, or input needs one sooner. Breaks if the node is closed.
+    pub(super) fn wait(&self, env: &E, due: Mono) -> ControlFlow<()> {
+        // No round takes input while a frame waits for space.
+        let awaits_space = self.state.lock().pending_frame.is_some();
+
+        let mut inbox = self.inbox.lock();
+        while inbox.may_sleep() || awaits_space {
+            let left = due.since(env.now());
+            if inbox.closed {
+                return ControlFlow::Break(());
+            }
+            if left.is_zero() {
+                break;
+            }
+            self.called.wait_for(&mut inbox, left);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl<E: Env> WorkerState<E> {
+    /// Returns the driver of a group of this worker.
+    pub(super) fn driver(&mut self, group: GroupId) -> &mut GroupDriver<E> {
+        let driver = &mut self.drivers[group.index() / self.worker_count];
+        debug_assert_eq!(driver.group.id, group, "a group belongs to one worker");
+        driver
+    }
+
+    /// Returns whether the data of a group ends before its log begins.
+    pub(super) fn lacks_data(&self) -> bool {
+        self.drivers.iter().any(|driver| driver.core.lacks_data())
+    }
+
+    /// Returns whether new requests should wait for more.
+    pub(super) fn gathers(&self, now: Mono) -> bool {
+        let mut queued = 0;
+        let mut in_flight = 0;
+        for driver in &self.drivers {
+            queued += driver.confirms.queued_count();
+            in_flight += driver.confirms.in_flight_count();
+        }
+
+        queued > 0 && queued * 2 < in_flight && now < self.proposed_at.after(GATHER)
+    }
+
+    /// Returns when the next round is due, after one that has left new requests waiting.
+    pub(super) fn gathers_until(&self, now: Mono) -> Mono {
+        // That round may have answered requests in flight, so that the wait is over.
+        if self.gathers(now) { self.proposed_at.after(GATHER) } else { now }
+    }
+}
