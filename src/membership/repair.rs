@@ -35,22 +35,25 @@ use crate::raft::{Generation, GroupId, RepairOrder};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking, sleep};
 
+/// The pause between two steps of a repair.
 const STEP: Duration = Duration::from_millis(200);
 /// Nothing is discarded so soon after the damage was found. By then, nodes that were damaged together know of each other.
 const GOSSIP_TIME: Duration = Duration::from_secs(3);
 /// The pause after a copy that has found no space.
 const SPACE_PAUSE: Duration = Duration::from_secs(30);
+/// The pause between discarding data and its copy. Compactions free the space meanwhile.
+const DISCARD_PAUSE: Duration = STEP.saturating_mul(5);
 /// The pause between two attempts to open the files that are set aside. It doubles.
-const ASIDE_PAUSE_MIN: Duration = Duration::from_secs(2);
-const ASIDE_PAUSE_MAX: Duration = Duration::from_secs(60);
+const REOPEN_PAUSE_MIN: Duration = Duration::from_secs(2);
+const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A copy counts as under way for so long after its last part.
 const PART_TIME: Duration = Duration::from_secs(5);
 
 /// The state of a node's repairs.
 pub(super) struct Repairs<P: Platform> {
-    aside: SetAside<P>,
+    set_aside: SetAside<P>,
     /// The files there are an engine of this node, and not the whole directory of a former one.
-    has_engine_aside: bool,
+    has_engine_set_aside: bool,
     /// The options of the engine; none if the files that are set aside cannot come back, although they open.
     options: Option<Options>,
     pub(super) state: Mutex<P, RepairState>,
@@ -59,7 +62,7 @@ pub(super) struct Repairs<P: Platform> {
 #[derive(Clone, Default)]
 pub(super) struct RepairState {
     /// The bytes of the files that are set aside, if there are any.
-    aside_bytes: Option<u64>,
+    set_aside_bytes: Option<u64>,
     pub(super) history: RepairHistory,
     /// The repairs that have ended since the start.
     count: u64,
@@ -77,22 +80,22 @@ pub(super) struct RepairState {
 
 /// One repair, from the first damage until all copies are healthy.
 struct Episode {
-    began: Mono,
+    began_at: Mono,
     /// No copy begins before this moment.
-    resumes: Mono,
+    resumes_at: Mono,
     /// Damage in a later generation is that of the new copy.
-    highest: Generation,
+    highest_generation: Generation,
     /// The disk has no space for a copy beside the damaged data.
     is_tight: bool,
     /// After a copy that has found no space, the next one waits until this moment.
-    retries: Mono,
+    retries_at: Mono,
     /// The damaged files were read again, as the last step before they are discarded.
     is_confirmed: bool,
     /// Some data has given way to a copy.
     has_replaced: bool,
     /// The next attempt to open the files that are set aside, and the pause after it.
-    aside_due: Mono,
-    aside_pause: Duration,
+    reopen_at: Mono,
+    reopen_pause: Duration,
 }
 
 impl<P: Platform> Repairs<P> {
@@ -106,21 +109,18 @@ impl<P: Platform> Repairs<P> {
         open: impl Fn() -> Result<Node<P>>,
     ) -> Result<(Node<P>, Repairs<P>)> {
         let env = P::current();
-        let aside = SetAside::of(env.clone(), &dir.0, options);
-        let may_come_back = bring_back(dir, &aside, options, Losses::Refused)?;
+        let set_aside = SetAside::of(env.clone(), &dir.0, options);
+        let may_come_back = bring_back(dir, &set_aside, options, Losses::Refused)?;
+
         if lossy::is_lossy(&env, &dir.0) {
             if has_copies {
-                let place = aside.path();
-                tracing::error!(
-                    "`aidb repair` has dropped entries: this node moves its tables to {} and gets the data anew",
-                    place.display()
-                );
-                aside.move_engine()?;
+                move_engine(&set_aside, "`aidb repair` has dropped entries:")?;
             } else {
                 lossy::unmark(&env, &dir.0)?;
             }
         }
 
+        // An empty engine takes the place of a damaged one.
         let open = || open_patiently(&env, || stopping.is_set(), &open);
         let mut opened = open();
         if let Err(error) = &opened
@@ -128,54 +128,62 @@ impl<P: Platform> Repairs<P> {
             && error.damaged_file().is_some()
             && !lost_dir::is_of_log(dir, error)
         {
-            let place = aside.path();
-            tracing::error!(
-                "{error}; to repair that, this node moves its tables to {} and gets the data anew",
-                place.display()
-            );
-            aside.move_engine()?;
+            move_engine(&set_aside, format_args!("{error}; to repair that,"))?;
             env.reached("server.engine_set_aside");
             opened = open();
         }
 
+        // A damaged log is recorded for the next start.
         if let Err(error) = &opened
             && has_copies
             && lost_dir::is_of_log(dir, error)
         {
-            dir.write(NodeFile::Lost, error.to_string())
-                .map_err(|why| Error::new(ErrorKind::Io, format!("{error}; {why}")))?;
+            let recorded = dir.write(NodeFile::Lost, error.to_string());
+            recorded.map_err(|why| Error::new(ErrorKind::Io, format!("{error}; {why}")))?;
         }
-
         let node = opened?;
 
-        let parse = |text: &str| {
-            let (relapses, ended_ms) = text.trim().split_once(' ')?;
-            Some(RepairHistory { relapses: relapses.parse().ok()?, ended_ms: ended_ms.parse().ok()? })
-        };
-        let history = dir.read(NodeFile::Repairs, parse).ok().flatten().unwrap_or_default();
-        let state = RepairState { aside_bytes: aside.bytes(), history, ..RepairState::default() };
+        // A history that is missing or unreadable counts as empty.
+        let history = dir.read(NodeFile::Repairs, parse_history).ok().flatten().unwrap_or_default();
+        let state = RepairState { set_aside_bytes: set_aside.bytes(), history, ..RepairState::default() };
         let options = may_come_back.then(|| options.clone());
-        let has_engine_aside = state.aside_bytes.is_some() && aside.engines().is_ok_and(|engines| !engines.is_empty());
-        Ok((node, Repairs { aside, has_engine_aside, options, state: Mutex::<P, _>::new(state) }))
+        let has_engine_set_aside =
+            state.set_aside_bytes.is_some() && set_aside.engines().is_ok_and(|engines| !engines.is_empty());
+        Ok((node, Repairs { set_aside, has_engine_set_aside, options, state: Mutex::<P, _>::new(state) }))
     }
+}
+
+/// Sets the files of the engine aside, and logs that after the words of its `cause`.
+fn move_engine<P: Platform>(set_aside: &SetAside<P>, cause: impl std::fmt::Display) -> Result<()> {
+    let place = set_aside.path();
+    tracing::error!("{cause} this node moves its tables to {} and gets the data anew", place.display());
+    set_aside.move_engine()?;
+    Ok(())
+}
+
+/// Reads the text of the file `REPAIRS`.
+fn parse_history(text: &str) -> Option<RepairHistory> {
+    let (relapses, ended_ms) = text.trim().split_once(' ')?;
+    Some(RepairHistory { relapses: relapses.parse().ok()?, ended_ms: ended_ms.parse().ok()? })
 }
 
 /// Takes back the files that are set aside, if they open and have data that the node lacks. Returns false if a later attempt has no use.
 pub(super) fn bring_back<P: Platform>(
     dir: &NodeDir<P>,
-    aside: &SetAside<P>,
+    set_aside: &SetAside<P>,
     options: &Options,
     losses: Losses,
 ) -> Result<bool> {
-    aside.finish_return()?;
-    let place = aside.path();
-    match take_back(&P::current(), &dir.0, aside, options, losses) {
+    set_aside.finish_return()?;
+
+    let place = set_aside.path();
+    match take_back(&P::current(), &dir.0, set_aside, options, losses) {
         Ok(true) => tracing::warn!("the tables in {} can be read: this node has taken them back", place.display()),
         Ok(false) => {}
         Err(error) => {
             tracing::warn!("the tables in {} stay there: {error}", place.display());
             // Half a return must not pass for an engine.
-            aside.finish_return()?;
+            set_aside.finish_return()?;
             return Ok(error.damaged_file().is_some());
         }
     }
@@ -194,6 +202,7 @@ impl<P: Platform> Membership<P> {
         planted!(P::current(), "repair_counts_empty_peer" => {
             return members.others().any(|node| self.state_of(node).is_some_and(|state| state < HealthState::Damaged));
         });
+
         let healthy: Vec<NodeId> = members.others().filter(|node| self.has_current_data(*node)).collect();
         let Some(metadata) = self.known_metadata() else { return !healthy.is_empty() };
 
@@ -214,11 +223,12 @@ impl<P: Platform> Membership<P> {
         if let Some((_, error)) = self.node.raft().shared_log().damage() {
             return Some(error.to_string());
         }
+
         let state = self.repairs.state.lock().clone();
         let what = match self.node.engine().damage().first() {
             Some(error) => error.to_string(),
-            None if state.aside_bytes.is_some() => {
-                format!("damaged files wait in {}", self.repairs.aside.path().display())
+            None if state.set_aside_bytes.is_some() => {
+                format!("damaged files wait in {}", self.repairs.set_aside.path().display())
             }
             None if state.is_under_way => "damaged data is being replaced".to_owned(),
             None => return None,
@@ -229,7 +239,11 @@ impl<P: Platform> Membership<P> {
     /// Returns the state of the repair, if this node needs one.
     pub fn repair_status(&self) -> Option<RepairStatus> {
         let state = self.repairs.state.lock().clone();
-        state.is_under_way.then(|| RepairStatus {
+        if !state.is_under_way {
+            return None;
+        }
+
+        Some(RepairStatus {
             words: self.repair_in_words(&state),
             groups_left: state.groups_left.unwrap_or(0),
             copied_bytes: state.received - state.received_before,
@@ -238,18 +252,17 @@ impl<P: Platform> Membership<P> {
 
     fn repair_in_words(&self, state: &RepairState) -> &'static str {
         let is_receiving = state.received_at.is_some_and(|at| P::current().now().since(at) < PART_TIME);
-        if state.groups_left == Some(0) && state.aside_bytes.is_none() {
+        let lacks_source = || !is_receiving && !self.has_healthy_peer();
+        let has_set_aside = state.set_aside_bytes.is_some();
+
+        if state.groups_left == Some(0) && !has_set_aside {
             "the copy is complete, and the damaged files go once no backup or view reads them"
         } else if self.node.raft().is_splicing() {
             "the repair joins the readable parts of several damaged copies"
-        } else if !is_receiving
-            && !self.has_healthy_peer()
-            && state.aside_bytes.is_some()
-            && self.repairs.has_engine_aside
-        {
+        } else if lacks_source() && has_set_aside && self.repairs.has_engine_set_aside {
             "no healthy node with current data is connected for a repair: start one. If none is left, restore a backup, or run \
              `aidb repair` on the newest directory in damaged/ of each node. If that loses entries, recover the cluster"
-        } else if !is_receiving && !self.has_healthy_peer() {
+        } else if lacks_source() {
             "no healthy node with current data is connected for a repair: start one, upgrade all nodes, or restore a backup"
         } else if state.lacks_space {
             "the repair lacks space for a copy: free some"
@@ -276,59 +289,85 @@ impl<P: Platform> Membership<P> {
     }
 
     pub(super) fn needs_repair(&self) -> bool {
-        !self.node.engine().damaged_tables().is_empty() || self.repairs.state.lock().aside_bytes.is_some()
+        !self.node.engine().damaged_tables().is_empty() || self.repairs.state.lock().set_aside_bytes.is_some()
     }
 
+    /// Surveys the damage, and gives the replicas their next order. Blocks on the disk.
     fn repair_step(&self, survey: &mut DamageSurvey, episode: &mut Option<Episode>) -> Result<()> {
         survey.update(&self.node);
-        let has_aside = self.repairs.state.lock().aside_bytes.is_some();
-        let lacking =
-            (0..self.node.groups()).filter(|group| self.node.raft().lacks_data_of(GroupId::at(*group))).count();
-        let lacks_data = lacking > 0;
-        if survey.is_empty() && !lacks_data && (!has_aside || self.has_all_copies()) {
-            survey.give_order(&self.node, RepairOrder::Copy);
-            self.remove_aside()?;
-            let has_passed = !has_aside && episode.take().is_some_and(|episode| !episode.has_replaced);
-            *episode = None;
-            if !has_passed {
-                tracing::info!("the repair is complete");
-            }
-            self.end_episode(has_passed);
-            return Ok(());
+        let has_set_aside = self.repairs.state.lock().set_aside_bytes.is_some();
+        let groups = (0..self.node.groups()).map(GroupId::at);
+        let empty_groups = groups.filter(|group| self.node.raft().lacks_data_of(*group)).count();
+        let lacks_data = empty_groups > 0;
+
+        // Files that are set aside stay until the node has all its copies.
+        let is_repaired = survey.is_empty() && !lacks_data && (!has_set_aside || self.has_all_copies());
+        if is_repaired {
+            return self.complete_repair(survey, episode, has_set_aside);
         }
 
-        if episode.take_if(|episode| survey.generations.last() > Some(&episode.highest)).is_some() {
+        // Damage in a new copy ends this repair, and begins another one.
+        let latest_damaged = survey.generations.last();
+        if episode.as_ref().is_some_and(|episode| latest_damaged > Some(&episode.highest_generation)) {
+            *episode = None;
             self.end_episode(false);
         }
         let episode = episode.get_or_insert_with(|| self.begin_episode(survey));
-        self.note_progress(lacking + survey.damaged_groups(&self.node));
-        episode.has_replaced |= has_aside || lacks_data || survey.has_replaced();
-        if has_aside && lacks_data {
-            self.look_aside(episode);
+
+        self.record_progress(empty_groups + survey.damaged_groups(&self.node));
+        episode.has_replaced |= has_set_aside || lacks_data || survey.has_replaced();
+        if has_set_aside && lacks_data {
+            self.retry_set_aside(episode);
         }
 
-        let mut order = self.next_order(episode, has_aside || !survey.is_empty());
-        if order != RepairOrder::Discard {
-            episode.is_confirmed = false;
-        } else if !episode.is_confirmed {
-            // The next step surveys the marks that remain.
-            self.node.engine().check_damage_again();
-            episode.is_confirmed = true;
-            order = RepairOrder::Wait;
-        }
-
+        let has_damaged_files = has_set_aside || !survey.is_empty();
+        let order = self.next_order(episode, has_damaged_files);
+        let order = self.confirm_before_discard(episode, order);
         survey.give_order(&self.node, order);
         if order == RepairOrder::Discard {
+            assert!(episode.is_confirmed, "damage is read again before data is given up");
             self.links
                 .warn("the disk has no space for both, so the damaged data is deleted before its copy".to_owned());
-            self.remove_aside()?;
+            self.remove_set_aside()?;
         }
+
         survey.drop_replaced(&self.node)
     }
 
-    fn note_progress(&self, groups_left: usize) {
+    /// Ends the repair of a node that has no damage left, and deletes the files that are set aside.
+    fn complete_repair(&self, survey: &DamageSurvey, episode: &mut Option<Episode>, has_set_aside: bool) -> Result<()> {
+        survey.give_order(&self.node, RepairOrder::Copy);
+        self.remove_set_aside()?;
+
+        let ended = episode.take();
+        let was_transient = !has_set_aside && ended.is_some_and(|episode| !episode.has_replaced);
+        if !was_transient {
+            tracing::info!("the repair is complete");
+        }
+        self.end_episode(was_transient);
+        Ok(())
+    }
+
+    /// Returns `order`, but delays a discard by one step, in which the damaged files are read again.
+    fn confirm_before_discard(&self, episode: &mut Episode, order: RepairOrder) -> RepairOrder {
+        if order != RepairOrder::Discard {
+            episode.is_confirmed = false;
+            return order;
+        }
+        if episode.is_confirmed {
+            return RepairOrder::Discard;
+        }
+
+        // The next step surveys the marks that remain.
+        self.node.engine().check_damage_again();
+        episode.is_confirmed = true;
+        RepairOrder::Wait
+    }
+
+    fn record_progress(&self, groups_left: usize) {
         let received = self.node.raft().received_bytes();
         let now = P::current().now();
+
         let mut state = self.repairs.state.lock();
         if received > state.received {
             state.received_at = Some(now);
@@ -338,18 +377,18 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Starts the node again if the files that are set aside open by now, and no peer has better data. That start takes them back.
-    fn look_aside(&self, episode: &mut Episode) {
+    fn retry_set_aside(&self, episode: &mut Episode) {
         let now = P::current().now();
         let Some(options) = &self.repairs.options else { return };
-        if now < episode.aside_due || self.has_healthy_peer() {
+        if now < episode.reopen_at || self.has_healthy_peer() {
             return;
         }
 
-        episode.aside_due = now.after(episode.aside_pause);
-        episode.aside_pause = (episode.aside_pause * 2).min(ASIDE_PAUSE_MAX);
+        episode.reopen_at = now.after(episode.reopen_pause);
+        episode.reopen_pause = (episode.reopen_pause * 2).min(REOPEN_PAUSE_MAX);
 
-        if self.node.could_take_back(&self.repairs.aside, options) {
-            tracing::warn!("the tables in {} can be read again", self.repairs.aside.path().display());
+        if self.node.could_take_back(&self.repairs.set_aside, options) {
+            tracing::warn!("the tables in {} can be read again", self.repairs.set_aside.path().display());
             *self.is_replaced.lock() = true;
             self.stopping.set();
         }
@@ -358,78 +397,94 @@ impl<P: Platform> Membership<P> {
     fn begin_episode(&self, survey: &DamageSurvey) -> Episode {
         let env = P::current();
         let copy_bytes = survey.copy_bytes(&self.node);
-        let began = env.now();
+        let began_at = env.now();
         let free_bytes = env.disk().free_space(&self.dir.0).unwrap_or(u64::MAX);
+        // A lack of space before this repair does not count.
         self.node.raft().take_lack_of_space();
+
         let mut state = self.repairs.state.lock();
         state.is_under_way = true;
         state.received = self.node.raft().received_bytes();
         state.received_before = state.received;
-        let resumes = began.after(state.history.begin(env.wall().0 / 1000));
-        let is_tight = free_bytes < copy_bytes + state.aside_bytes.unwrap_or(0);
+
+        // A disk that damages data again and again makes each repair wait longer.
+        let pause = state.history.begin(env.wall().millis());
+        let is_tight = free_bytes < copy_bytes + state.set_aside_bytes.unwrap_or(0);
+
         Episode {
-            began,
-            resumes,
-            highest: self.node.highest_generation(),
+            began_at,
+            resumes_at: began_at.after(pause),
+            highest_generation: self.node.highest_generation(),
             is_tight,
-            retries: began,
+            retries_at: began_at,
             is_confirmed: false,
             has_replaced: false,
-            aside_due: began.after(ASIDE_PAUSE_MIN),
-            aside_pause: ASIDE_PAUSE_MIN,
+            reopen_at: began_at.after(REOPEN_PAUSE_MIN),
+            reopen_pause: REOPEN_PAUSE_MIN,
         }
     }
 
-    /// `has_passed` says that the errors have ended without any change of the data.
-    fn end_episode(&self, has_passed: bool) {
+    /// Records the end of a repair. `was_transient` says that the errors have ended without any change of the data.
+    fn end_episode(&self, was_transient: bool) {
         let mut state = self.repairs.state.lock();
         state.is_under_way = false;
         state.groups_left = None;
-        if has_passed {
+        if was_transient {
             // The files have passed their checks again, so the disk has damaged nothing.
             state.history.relapses = state.history.relapses.saturating_sub(1);
             return;
         }
 
-        state.history.ended_ms = P::current().wall().0 / 1000;
+        state.history.ended_ms = P::current().wall().millis();
         state.count += 1;
         let text = format!("{} {}\n", state.history.relapses, state.history.ended_ms);
         drop(state);
-        self.dir.write(NodeFile::Repairs, text).unwrap_or_else(|why| self.links.warn(why));
+
+        if let Err(why) = self.dir.write(NodeFile::Repairs, text) {
+            self.links.warn(why);
+        }
     }
 
+    /// Decides whether the damaged replicas get a copy, discard their data to make space for one, or wait.
     fn next_order(&self, episode: &mut Episode, has_damaged_files: bool) -> RepairOrder {
         let now = P::current().now();
         if self.node.raft().take_lack_of_space() {
             episode.is_tight = true;
-            episode.retries = now.after(SPACE_PAUSE);
+            episode.retries_at = now.after(SPACE_PAUSE);
         }
 
         let mut state = self.repairs.state.lock();
-        state.lacks_space = now < episode.retries;
-        state.is_pausing = now < episode.resumes;
+        state.lacks_space = now < episode.retries_at;
+        state.is_pausing = now < episode.resumes_at;
         drop(state);
 
         let wants_space = has_damaged_files && (episode.is_tight || self.node.raft().is_full());
         planted!(P::current(), "repair_discards_last_copy" => if has_damaged_files { return RepairOrder::Discard });
-        match () {
-            () if now < episode.resumes || wants_space && now.since(episode.began) < GOSSIP_TIME => RepairOrder::Wait,
-            () if wants_space
-                && (0..self.node.groups()).all(|group| self.has_majority_elsewhere(group, HealthState::is_ready)) =>
-            {
-                // Compactions free the space meanwhile.
-                episode.retries = now.after(STEP * 5);
-                RepairOrder::Discard
-            }
-            () if now < episode.retries => RepairOrder::Wait,
-            () => RepairOrder::Copy,
+
+        if now < episode.resumes_at {
+            return RepairOrder::Wait;
         }
+
+        if wants_space {
+            if now.since(episode.began_at) < GOSSIP_TIME {
+                return RepairOrder::Wait;
+            }
+
+            // Without space for a copy beside the data, a healthy majority elsewhere has to confirm that better data exists.
+            let is_safe_elsewhere = |group| self.has_majority_elsewhere(group, HealthState::is_ready);
+            if (0..self.node.groups()).all(is_safe_elsewhere) {
+                episode.retries_at = now.after(DISCARD_PAUSE);
+                return RepairOrder::Discard;
+            }
+        }
+
+        if now < episode.retries_at { RepairOrder::Wait } else { RepairOrder::Copy }
     }
 
-    fn remove_aside(&self) -> Result<()> {
-        if self.repairs.state.lock().aside_bytes.is_some() {
-            self.repairs.aside.remove()?;
-            self.repairs.state.lock().aside_bytes = None;
+    fn remove_set_aside(&self) -> Result<()> {
+        if self.repairs.state.lock().set_aside_bytes.is_some() {
+            self.repairs.set_aside.remove()?;
+            self.repairs.state.lock().set_aside_bytes = None;
         }
         Ok(())
     }
