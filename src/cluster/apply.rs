@@ -63,8 +63,8 @@ impl<E: Env> ReplicaStore<E> {
             self.saw_applied(entry);
         }
 
-        for tell in &self.on_applied.get() {
-            tell(last.index, entries);
+        if let Some(on_applied) = self.on_applied.get() {
+            on_applied(last.index, entries);
         }
         Ok(())
     }
@@ -96,8 +96,8 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
             self.note_filled(generation);
         }
         *self.tabled.lock() = FlushedIndex { index, since: VecDeque::new() };
-        for tell in &self.on_applied.get() {
-            tell(index, &[]);
+        if let Some(on_applied) = self.on_applied.get() {
+            on_applied(index, &[]);
         }
         Ok(())
     }

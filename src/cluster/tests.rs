@@ -79,9 +79,11 @@ proptest! {
     fn a_leader_sees_what_a_map_has(ops in vec(op(), 1..80)) {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path());
-        let (lead, mut index) = (LeaderTerm(2), 1);
+        let lead = LeaderTerm(2);
+        let mut index = 1;
         store.begin(Some(lead));
-        let (mut model, mut proposed) = (BTreeMap::<Vec<u8>, Vec<u8>>::new(), VecDeque::new());
+        let mut model = BTreeMap::<Vec<u8>, Vec<u8>>::new();
+        let mut proposed = VecDeque::new();
         for op in ops {
             let mut writes = WriteBatch::new();
             match op {
@@ -279,7 +281,8 @@ fn found(dir: &Path, number: u64, keys: usize) {
     let mut out = Encoder::new(Protocol::Resp2);
 
     for key in 0..keys {
-        let (key, value) = (format!("key{key}"), key.to_string());
+        let value = key.to_string();
+        let key = format!("key{key}");
         let args: [&[u8]; 3] = [b"set", key.as_bytes(), value.as_bytes()];
         let command = set.called(&args).unwrap();
         plan.clear();

@@ -111,8 +111,11 @@ impl<P: Platform> Membership<P> {
         }
 
         let store = &**self.node.store(group);
-        let before = stored::read(store).ok().flatten().filter(|_| self.node.holds(group, lead));
-        let before = before.ok_or(Unchanged::NotLeader)?;
+        let before = stored::read(store).ok().flatten().ok_or(Unchanged::NotLeader)?;
+        if !self.node.holds(group, lead) {
+            return Err(Unchanged::NotLeader);
+        }
+
         let mut after = before.clone();
         let mut writes = WriteBatch::new();
         let result = change(&mut after, &mut writes)?;
@@ -319,7 +322,8 @@ impl<P: Platform> Membership<P> {
     /// Answers a request of another node. A server outside the cluster has the number 0, and may only ask to join. A server without the
     /// password has no number.
     pub fn answer(self: &Arc<Self>, from: Option<NodeId>, kind: RequestKind, data: Bytes, to: mpsc::Sender<Outcome>) {
-        let (cluster, Some(service)) = (self.clone(), self.service()) else { return };
+        let Some(service) = self.service() else { return };
+        let cluster = self.clone();
         self.links.spawn("request", async move {
             let is_outsider = from.is_none_or(|from| from == NodeId(0));
             let outcome = match kind {

@@ -164,9 +164,11 @@ impl<P: Platform> Membership<P> {
             .map(|(leader, own)| leader.unwrap_or(0).saturating_sub(*own))
             .fold(0, u64::saturating_add);
         watch.follow(now, &applied, &leaders);
-        let lack = self
-            .lacking_copies(watch.was_complete)
-            .or_else(|| (!watch.is_close).then(|| format!("it is {behind} entries behind, or reaches no leader")));
+
+        let mut lack = self.lacking_copies(watch.was_complete);
+        if lack.is_none() && !watch.is_close {
+            lack = Some(format!("it is {behind} entries behind, or reaches no leader"));
+        }
         watch.was_complete |= lack.is_none();
         self.has_caught_up.store(lack.is_none(), Ordering::Relaxed);
         planted!(env, "health_ready_without_copies" => let lack = None);
@@ -208,10 +210,15 @@ impl<P: Platform> Membership<P> {
             leader if leader == self.number => Some(0),
             leader if let Some(vitals) = self.links.vitals(leader) => vitals.applied.get(group).copied(),
             // An earlier release reports the first group at most.
-            leader => self
-                .links
-                .status(leader)
-                .map(|_| self.links.applied(leader).filter(|_| group == 0).unwrap_or(self.node.progress(group).1)),
+            leader => {
+                self.links.status(leader)?;
+                let reported = self.links.applied(leader);
+                let (_, own_last) = self.node.progress(group);
+                match reported {
+                    Some(applied) if group == 0 => Some(applied),
+                    _ => Some(own_last),
+                }
+            }
         }
     }
 

@@ -146,10 +146,12 @@ impl<'g, P: Platform> Applicant<'g, P> {
         };
 
         let has_seed = must_join || self.settings.seed()?.is_some();
-        let seed = if has_seed || !self.settings.has_port() {
-            contacts.first().filter(|_| has_seed)
-        } else {
+        let seed = if has_seed {
+            contacts.first()
+        } else if self.settings.has_port() {
             self.find_cluster(&contacts).await
+        } else {
+            None
         };
         match seed {
             Some(seed) => self.join_at(seed.clone()).await.map(Some).map_err(|why| why.about(names.seed)),
@@ -160,9 +162,11 @@ impl<'g, P: Platform> Applicant<'g, P> {
     /// Returns whether the nodes on the list are a cluster of which this server is no member. Each of `names` may still turn out to be
     /// this server, unless a node answers there or `is_late` is set.
     pub async fn is_outsider(&self, names: &[ListedNode], is_late: bool) -> bool {
-        for name in names.iter().filter(|_| !is_late) {
-            if self.has_cluster_at(name).await.is_none() {
-                return false;
+        if !is_late {
+            for name in names {
+                if self.has_cluster_at(name).await.is_none() {
+                    return false;
+                }
             }
         }
         self.find_cluster(&self.settings.contacts().unwrap_or_default()).await.is_some()
@@ -319,7 +323,7 @@ pub(super) fn admission<P: Platform>(
     }
 
     let admitted = unless_stopped::<P, _>(stopping, Applicant::new(settings, guard, passwords()?).apply(met))?;
-    for admission in &admitted {
+    if let Some(admission) = &admitted {
         admission.write(dir)?;
     }
 

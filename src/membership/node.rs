@@ -182,7 +182,7 @@ impl<P: Platform> Membership<P> {
         let follower = Arc::downgrade(self);
         self.node.store(self.meta_group()).on_applied.get_or_init(|| {
             Box::new(move |_, _| {
-                for follower in &follower.upgrade() {
+                if let Some(follower) = follower.upgrade() {
                     follower.changes.notify();
                 }
             })
@@ -217,7 +217,7 @@ impl<P: Platform> Membership<P> {
     fn lead_changed(&self) {
         self.changes.notify();
         self.announce_state();
-        for service in &self.service() {
+        if let Some(service) = self.service() {
             service.changed();
         }
         self.check_end();
@@ -239,7 +239,7 @@ impl<P: Platform> Membership<P> {
         match failure {
             Some(failure) => tracing::error!("{failure}"),
             None => {
-                for dismissal in &dismissal {
+                if let Some(dismissal) = &dismissal {
                     tracing::info!("{}", dismissal.why);
                 }
             }
@@ -407,8 +407,11 @@ impl<P: Platform> Membership<P> {
     pub async fn confirm(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
         let ask = |(group, lead): &(usize, LeaderTerm)| {
             let (sender, outcome) = oneshot::channel();
-            // The session may have ended meanwhile, and its receiver with it.
-            self.node.ask(*group, *lead, Box::new(move |outcome| _ = sender.send(outcome)));
+            let answer = move |outcome| {
+                // The session may have ended meanwhile, and its receiver with it.
+                let _ = sender.send(outcome);
+            };
+            self.node.ask(*group, *lead, Box::new(answer));
             (*group, *lead, outcome)
         };
         let asked: Vec<_> = leads.iter().map(ask).collect();
@@ -521,7 +524,7 @@ impl<P: Platform> LinkOwner for Membership<P> {
     }
 
     fn receive_published(&self, channel: &[u8], message: &[u8]) {
-        for service in &self.service() {
+        if let Some(service) = self.service() {
             service.receive_published(channel, message);
         }
     }

@@ -134,7 +134,9 @@ impl<P: Platform> Membership<P> {
         let mut check_at = P::current().now();
         let mut addresses = String::new();
         let mut placed = None;
-        while let Some(service) = self.service().filter(|_| !self.node.has_ended()) {
+        while let Some(service) = self.service()
+            && !self.node.has_ended()
+        {
             let looks = P::current().now() >= check_at;
             if looks {
                 check_at = P::current().now().after(CHECK_INTERVAL);
@@ -230,7 +232,13 @@ impl<P: Platform> Membership<P> {
             run_blocking::<P, _>(|| self.read_metadata())?;
             self.reconciler.read_at.store(applied, Ordering::Relaxed);
         }
-        let Some(metadata) = self.metadata().filter(|_| applied == last || self.revision() > 0) else { return Ok(()) };
+
+        let Some(metadata) = self.metadata() else { return Ok(()) };
+        // The node follows its first revision only once it has applied its whole log.
+        if applied != last && self.revision() == 0 {
+            return Ok(());
+        }
+
         let is_lost = |node| self.time_until_replaced(&metadata, node) == Some(Duration::ZERO);
         let silent = metadata.present().filter(|(node, _)| !self.answers(*node));
         self.node.follow_metadata_without(&metadata, &silent.map(|(node, _)| (node, is_lost(node))).collect());
@@ -240,7 +248,10 @@ impl<P: Platform> Membership<P> {
 
     fn read_metadata(&self) -> crate::Result<()> {
         let data = self.node.store(self.meta_group()).applied_data();
-        let (Some(metadata), before) = (stored::read(&*data)?, self.metadata()) else { return Ok(()) };
+        let applied = stored::read(&*data)?;
+        let before = self.metadata();
+        let Some(metadata) = applied else { return Ok(()) };
+
         let metadata = Arc::new(metadata);
         self.adopt(&metadata, &*data)?;
         for (index, now) in metadata.groups.iter().enumerate() {
@@ -270,7 +281,7 @@ impl<P: Platform> Membership<P> {
 
         *self.reconciler.known.lock() = Some(metadata.clone());
         self.adoptions.notify();
-        for service in &self.service() {
+        if let Some(service) = self.service() {
             service.adopted();
         }
         Ok(())
@@ -333,9 +344,12 @@ impl<P: Platform> Membership<P> {
 
     /// Returns the reports of this node and of the connected ones.
     pub fn reports(&self) -> BTreeMap<NodeId, Status> {
-        let status = |node| match node == self.number {
-            true => Some(self.own_state()),
-            false => self.links.status(node).filter(|_| self.links.is_up(node)),
+        let status = |node| {
+            if node == self.number {
+                return Some(self.own_state());
+            }
+            let status = self.links.status(node)?;
+            self.links.is_up(node).then_some(status)
         };
         self.links.members().all().filter_map(|node| Some((node, status(node)?))).collect()
     }
@@ -378,7 +392,7 @@ impl<P: Platform> Membership<P> {
         self.note_addresses(&mut next);
         next.version = self.common_version(metadata.version);
         next.revision += u64::from(next.version != metadata.version);
-        for change in &change {
+        if let Some(change) = &change {
             next.change(change);
         }
 
@@ -387,7 +401,11 @@ impl<P: Platform> Membership<P> {
         }
         let changed = self.change_metadata(None, |now, _| {
             // A request may have changed the metadata since this copy was read.
-            (now.revision == metadata.revision).then(|| *now = next).ok_or(Unchanged::NotLeader)
+            if now.revision != metadata.revision {
+                return Err(Unchanged::NotLeader);
+            }
+            *now = next;
+            Ok(())
         });
         changed.await.is_ok()
     }
@@ -432,15 +450,15 @@ impl<P: Platform> Membership<P> {
             self.groups(),
         );
 
-        let (store, mut writes, Some(service)) = (&**self.node.store(group), WriteBatch::new(), self.service()) else {
-            return false;
-        };
+        let store = &**self.node.store(group);
+        let Some(service) = self.service() else { return false };
         let inherited = recovery::inherit(&mut metadata, store);
         if let Err(why) = inherited.and_then(|()| service.first_settings(&mut metadata, store)) {
             tracing::warn!("the cluster cannot begin yet: {why}");
             return false;
         }
 
+        let mut writes = WriteBatch::new();
         stored::put_changes(None, &metadata, &mut writes);
         matches!(stored::read(store), Ok(None))
             && store.write_under(lead, &mut writes).is_ok()

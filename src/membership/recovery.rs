@@ -200,7 +200,11 @@ impl<P: Platform> Recovery<'_, P> {
         let new = beside(dir, ".recovering");
         // The others may have returned during the copy.
         let filled = self.fill(&new, &copies, &*meta, &former).and_then(|()| self.check_no_majority(&former, &*meta));
-        filled.inspect_err(|_| drop(new.clear(&[])))?;
+        if filled.is_err() {
+            // Ignore the result: the first error is the one to report.
+            let _ = new.clear(&[]);
+        }
+        filled?;
         write_file_atomic(env.disk(), &new.0.join(RECOVERED), lineage(&former).as_bytes())?;
 
         let last_entries: Vec<String> = copies.iter().map(|(_, last)| last.to_string()).collect();

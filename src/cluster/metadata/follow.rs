@@ -23,23 +23,18 @@ impl<E: Env> Node<E> {
     #[doc(hidden)]
     pub fn follow_metadata_without(&self, metadata: &ClusterMetadata, silent: &BTreeMap<NodeId, bool>) {
         for (group, placement) in metadata.groups.iter().enumerate().take(self.groups()) {
-            self.set_target(
-                group,
-                if group == metadata.meta_group() {
-                    self.meta_target(metadata, silent)
-                } else {
-                    metadata.target(group)
-                },
-            );
+            let is_meta = group == metadata.meta_group();
+            let target = if is_meta { self.meta_target(metadata, silent) } else { metadata.target(group) };
+            self.set_target(group, target);
 
             let own = self.replica(group);
             let kept = placement.kept_by(own.node());
             planted!(self.engine().env(), "cluster_copy_dropped_early" => let kept =
-                kept.filter(|_| placement.is_on(own.node())));
+                if placement.is_on(own.node()) { kept } else { None });
             match kept {
                 Some(kept) => self.renew(group, kept),
                 // A node that joins gets the metadata before its copy names it there, and one that is removed ends anyway.
-                None if group == metadata.meta_group() => {}
+                None if is_meta => {}
                 None if own.count() <= metadata.count_max
                     && (!self.members(group).is_empty() || self.progress(group).1 > 0) =>
                 {

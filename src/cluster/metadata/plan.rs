@@ -86,6 +86,11 @@ pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
         let mut settled = planner.groups().filter(|(group, _)| has_turn && planner.is_settled(*group));
         settled.find_map(|(group, placement)| Some(planner.retarget(group, rule(&planner, placement)?)))
     };
+    let spread_copies = || {
+        let change = planner.spread_copies()?;
+        has_turn.then_some(change)
+    };
+
     planner
         .release()
         .or_else(|| planner.meta_group())
@@ -93,7 +98,7 @@ pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
         .or_else(|| each(|planner, placement| planner.add_missing(placement)))
         .or_else(|| each(|planner, placement| planner.drop_extra(placement)))
         .or_else(|| each(|planner, placement| planner.spread_zones(placement)))
-        .or_else(|| planner.spread_copies().filter(|_| has_turn))
+        .or_else(spread_copies)
         .or_else(|| planner.spread_leaders())
 }
 
@@ -221,8 +226,10 @@ impl<'p> Planner<'p> {
         let leaves = |node: &NodeId| !self.staying.contains(node) && self.is_whole_without(placement, *node);
         let from = placement.nodes().find(leaves);
         let has_lost = placement.nodes().any(|node| !self.metadata.has(node));
-        let to = self.destination(placement, from).filter(|_| staying < self.metadata.copies() && !has_lost);
-        to.map(|_| Move { from, to })
+        let to = self.destination(placement, from)?;
+
+        let lacks_copy = staying < self.metadata.copies();
+        (lacks_copy && !has_lost).then_some(Move { from, to: Some(to) })
     }
 
     fn drop_extra(&self, placement: &Placement) -> Option<Move> {
@@ -260,7 +267,10 @@ impl<'p> Planner<'p> {
     fn spread_leaders(&self) -> Option<Change> {
         // The meta group costs its leader nothing.
         let groups = &self.metadata.groups[..self.metadata.meta_group()];
-        let (group, home) = next_preferred(groups, &self.ready).filter(|_| self.seen.unsettled.is_empty())?;
+        let (group, home) = next_preferred(groups, &self.ready)?;
+        if !self.seen.unsettled.is_empty() {
+            return None;
+        }
         Some(Change::Wish { group, home, nodes: groups[group.index()].nodes().collect() })
     }
 }

@@ -156,7 +156,10 @@ impl<P: Platform> Clocks<P> {
 
         // The first reports of a connection may have waited in its buffer.
         let is_settled = reports.offsets[&node].len() >= SETTLED;
-        is_settled.then(|| reports.warning(self.correction_ms(own))).flatten()
+        if !is_settled {
+            return None;
+        }
+        reports.warning(self.correction_ms(own))
     }
 
     /// Forgets the reports of a node that is no longer connected.
@@ -169,19 +172,21 @@ impl Reports {
     fn warning(&mut self, correction: i64) -> Option<String> {
         let distance = correction.unsigned_abs();
         let is_off = distance >= AGREED_WITHIN && self.is_agreed;
-        if is_off == self.has_warned || !is_off && distance >= AGREED_WITHIN / 2 {
+        if is_off == self.has_warned || (!is_off && distance >= AGREED_WITHIN / 2) {
             return None;
         }
 
         self.has_warned = is_off;
+        if !is_off {
+            return None;
+        }
+
         let way = if correction < 0 { "ahead of" } else { "behind" };
         let seconds = distance as f64 / 1000.0;
-        is_off.then(|| {
-            format!(
-                "this node's clock is {seconds:.1} s {way} those of the other nodes: keys expire by theirs, and times in logs differ; set \
-                 it right, for example with NTP"
-            )
-        })
+        Some(format!(
+            "this node's clock is {seconds:.1} s {way} those of the other nodes: keys expire by theirs, and times in logs differ; set it \
+             right, for example with NTP"
+        ))
     }
 }
 

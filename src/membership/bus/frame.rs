@@ -157,7 +157,11 @@ impl Handshake {
 pub async fn read_hello<P: Platform>(reader: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Handshake> {
     let mut body = Vec::new();
     let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(reader, &mut body, HELLO_BYTES_MAX)).await??;
-    let hello = Hello::decode(&body).filter(|_| kind == FrameKind::Hello).ok_or_else(|| broken("it is no node"))?;
+    let hello = match Hello::decode(&body) {
+        Some(hello) if kind == FrameKind::Hello => hello,
+        _ => return Err(broken("it is no node")),
+    };
+
     let greeting = Greeting::decode(&body);
     let greeting = Greeting { speaks: greeting.speaks.min(own_version::<P>()), ..greeting };
     Ok(Handshake { hello, greeting, credentials: Credentials::decode(&body), replaces: decode_replaced(&body) })
@@ -179,8 +183,11 @@ mod tests {
             crate::env::plant(bug);
             let mut outbox = Outbox::default();
             let message = Bytes::from(vec![0; 1 << 20]);
-            let taken = (0..100).filter(|_| outbox.push::<crate::env::StdEnv>(FrameKind::Raft, message.clone()));
-            assert_eq!((taken.count(), outbox.messages.len()), (kept, kept));
+            let mut taken = 0;
+            for _ in 0..100 {
+                taken += usize::from(outbox.push::<crate::env::StdEnv>(FrameKind::Raft, message.clone()));
+            }
+            assert_eq!((taken, outbox.messages.len()), (kept, kept));
         }
     }
 

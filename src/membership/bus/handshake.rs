@@ -143,7 +143,9 @@ impl<P: Platform> Links<P> {
             return Err(broken("it belongs to another cluster with the same list of nodes"));
         }
 
-        if let Some(address) = address.as_ref().filter(|_| greeting.cluster != 0) {
+        if greeting.cluster != 0
+            && let Some(address) = &address
+        {
             self.has_met_cluster(address);
         }
         let node = self.check_number(other, address.as_ref())?;
@@ -227,7 +229,10 @@ impl<P: Platform> Links<P> {
         if is_unknown && (greeting.cluster != 0 || members.farewell(node).is_some()) {
             // Without an address, a later attempt finds the node in this node's copy of the metadata.
             planted!(P::current(), "cluster_newcomer_refused" => return Err(io::ErrorKind::NotFound.into()));
-            let address = address.filter(|_| members.is_later(node)).ok_or(io::ErrorKind::NotFound)?;
+            let address = match address {
+                Some(address) if members.is_later(node) => address,
+                _ => return Err(io::ErrorKind::NotFound.into()),
+            };
             self.change_members(|members| members.with_address(node, address.clone()));
         } else if hello.version != protocol || !members.others().any(|other| other == node) {
             return Err(broken(format!("it says to be node {node} of version {}", hello.version)));
@@ -237,7 +242,7 @@ impl<P: Platform> Links<P> {
 
     /// Records that the node at `address` has metadata.
     pub(super) fn has_met_cluster(&self, address: &ListedNode) {
-        for owner in &self.owner() {
+        if let Some(owner) = self.owner() {
             owner.has_met_cluster(address);
         }
     }

@@ -316,7 +316,9 @@ impl<P: Platform> Links<P> {
 
     /// Connects to a node without further pause, unless there is a connection.
     fn retry(&self, node: NodeId) {
-        for peer in &self.peer(node).filter(|_| !self.is_up(node)) {
+        if let Some(peer) = self.peer(node)
+            && !self.is_up(node)
+        {
             peer.retry.notify_one();
         }
     }
@@ -340,13 +342,20 @@ impl<P: Platform> Links<P> {
 
     /// Ends all tasks and connections. A task that outlived the runtime would panic at its next timer.
     pub async fn close(&self) {
-        let (tasks, until) = (self.tasks.lock().take().unwrap_or_default(), Instant::<P>::now() + CLOSE_TIME);
+        let (tasks, until) = self.take_tasks();
         for task in &tasks {
             task.abort();
         }
         while !tasks.iter().all(Task::is_finished) && Instant::<P>::now() < until {
             sleep::<P>(Duration::from_millis(1)).await;
         }
+    }
+
+    /// Takes the running tasks, so that no further one starts. Returns them with the time by which they should have ended.
+    fn take_tasks(&self) -> (Vec<Task<P>>, Instant<P>) {
+        let mut tasks = self.tasks.lock();
+        let until = Instant::<P>::now() + CLOSE_TIME;
+        (tasks.take().unwrap_or_default(), until)
     }
 
     /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state replaces a newer one.
@@ -507,8 +516,11 @@ impl<P: Platform> Links<P> {
     ) {
         loop {
             let peers = self.peers.read().clone();
-            for (node, peer) in peers.into_iter().filter(|(_, peer)| !peer.has_task.swap(true, Ordering::Relaxed)) {
-                self.spawn("link", self.clone().keep_connected(network.clone(), node, peer, changed.clone()));
+            for (node, peer) in peers {
+                let had_task = peer.has_task.swap(true, Ordering::Relaxed);
+                if !had_task {
+                    self.spawn("link", self.clone().keep_connected(network.clone(), node, peer, changed.clone()));
+                }
             }
             self.members_changed.notified().await;
         }
@@ -572,7 +584,7 @@ impl<P: Platform> Links<P> {
                 *peer.lost_at.lock() = Some(Instant::<P>::now());
                 peer.connected.store(false, Ordering::Release);
                 *peer.outbox.lock() = Outbox::default();
-                for status in peer.status.lock().iter_mut() {
+                if let Some(status) = peer.status.lock().as_mut() {
                     status.leads.clear();
                 }
                 *peer.gossip.lock() = None;
@@ -583,10 +595,9 @@ impl<P: Platform> Links<P> {
                 changed();
             }
 
-            if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
-                for owner in &self.owner() {
-                    owner.node_ended(node);
-                }
+            let is_refused = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+            if is_refused && let Some(owner) = self.owner() {
+                owner.node_ended(node);
             }
 
             let members = self.members();
@@ -648,11 +659,11 @@ impl<P: Platform> Links<P> {
         write_frame(&mut writer, FrameKind::Hello, &self.handshake(node, Purpose::Raft).encode()).await?;
         writer.flush().await?;
         let answer = read_hello::<P>(&mut reader).await?;
-        if answer.greeting.cluster != 0 {
+        if answer.greeting.cluster != 0
+            && let Some(address) = &self.members().address(node)
+        {
             // The list of this node may differ from that of the first nodes.
-            for address in &self.members().address(node) {
-                self.has_met_cluster(address);
-            }
+            self.has_met_cluster(address);
         }
 
         if self.check(&answer, ip)? != node {
@@ -694,7 +705,7 @@ impl<P: Platform> Links<P> {
                     }
                 }
                 FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
-                    for address in &self.members().address(node) {
+                    if let Some(address) = &self.members().address(node) {
                         self.has_met_cluster(address);
                     }
                     let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
@@ -711,10 +722,10 @@ impl<P: Platform> Links<P> {
             tracing::warn!("{warning}");
         }
         let members = self.members();
-        if status.roster != 0 {
-            for address in &members.address(node) {
-                self.has_met_cluster(address);
-            }
+        if status.roster != 0
+            && let Some(address) = &members.address(node)
+        {
+            self.has_met_cluster(address);
         }
 
         for (other, address) in

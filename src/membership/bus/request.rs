@@ -37,9 +37,10 @@ pub async fn read_request<P: Platform>(
 ) -> io::Result<(RequestKind, Bytes)> {
     let mut body = Vec::new();
     let kind = read_frame::<P>(reader, &mut body, REQUEST_BYTES_MAX).await?;
-    let request = decode_request(&body).filter(|_| kind == FrameKind::Request);
-    let (kind, data) = request.ok_or_else(|| broken("a request that is not understood"))?;
-    Ok((kind, Bytes::copy_from_slice(data)))
+    match decode_request(&body) {
+        Some((request, data)) if kind == FrameKind::Request => Ok((request, Bytes::copy_from_slice(data))),
+        _ => Err(broken("a request that is not understood")),
+    }
 }
 
 /// Answers the requests on a connection until it ends. `from` returns their sender.

@@ -114,7 +114,9 @@ impl World {
                 let is_dead = !self.seen.answering.contains_key(&NodeId(node));
                 let _ = self.metadata.forget(NodeId(node), 5, is_dead);
             }
-            Event::Die(node) => drop(self.seen.answering.remove(&NodeId(node))),
+            Event::Die(node) => {
+                self.seen.answering.remove(&NodeId(node));
+            }
             Event::Lose(node) => {
                 self.play(Event::Die(node));
                 self.seen.lost.insert(NodeId(node));
@@ -122,7 +124,11 @@ impl World {
             Event::Revive(node) => self.revive(NodeId(node)),
             Event::Copies(copies) => self.metadata.set(COPIES, Some(&copies.to_string())),
             Event::Steps(steps) => {
-                (0..steps).take_while(|_| self.step()).for_each(drop);
+                for _ in 0..steps {
+                    if !self.step() {
+                        break;
+                    }
+                }
                 self.settle();
             }
         }
@@ -324,8 +330,12 @@ proptest! {
         events in proptest::collection::vec(event(), 0..40),
     ) {
         let mut world = World::new(nodes, zones);
-        events.into_iter().for_each(|event| world.play(event));
-        world.metadata.nodes.clone().into_keys().for_each(|node| world.revive(node));
+        for event in events {
+            world.play(event);
+        }
+        for node in world.metadata.nodes.clone().into_keys() {
+            world.revive(node);
+        }
         world.finish();
         world.check();
     }

@@ -146,8 +146,11 @@ impl<P: Platform> Links<P> {
     ) -> io::Result<()> {
         let mut body = Vec::new();
         let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
-        let client = PassedClient::decode(&body).filter(|_| kind == FrameKind::Client);
-        let client = client.ok_or_else(|| broken("a client that is not understood"))?;
+        let client = match PassedClient::decode(&body) {
+            Some(client) if kind == FrameKind::Client => client,
+            _ => return Err(broken("a client that is not understood")),
+        };
+
         let serve = self.owner().and_then(|owner| owner.admit_client(from, client));
         write_frame(&mut writer, FrameKind::Client, &[u8::from(serve.is_some())]).await?;
         writer.flush().await?;
@@ -176,12 +179,7 @@ impl<P: Platform> Links<P> {
                 FrameKind::Ask | FrameKind::Told => {
                     self.owner().is_some_and(|owner| owner.receive_question(node, kind, &body))
                 }
-                FrameKind::Published => decode_published(&body).is_some_and(|(channel, message)| {
-                    for owner in &self.owner() {
-                        owner.receive_published(channel, message);
-                    }
-                    true
-                }),
+                FrameKind::Published => self.deliver_published(&body),
             };
             if !is_understood {
                 return Err(broken("a message that is not understood"));
@@ -193,5 +191,14 @@ impl<P: Platform> Links<P> {
             body.clear();
             body.shrink_to(1 << 20);
         }
+    }
+
+    /// Passes a published message to the subscribers of this node. Returns false if it is malformed.
+    fn deliver_published(&self, body: &[u8]) -> bool {
+        let Some((channel, message)) = decode_published(body) else { return false };
+        if let Some(owner) = self.owner() {
+            owner.receive_published(channel, message);
+        }
+        true
     }
 }
