@@ -1,18 +1,22 @@
 //! Judges each batch when it goes to the store, while it holds its locks.
 //!
 //! **Invariants.** Each reply is that of the [reference](super::reference). A command sees a time from after its locks were taken. Keys
-//! vanish only when they are due, or as `maxmemory-policy` allows. A transaction runs exactly if its watched keys are unchanged. Blocked
-//! clients are served in their order, by the batch that fills their key, and never after they have left.
+//! vanish only when they are due, or as `maxmemory-policy` allows. No client writes during a pause.
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, is_modified, put};
-use super::history::{KeyChange, WriteSet};
+use super::history::{KeyChange, WriteSet, total_delta};
+use super::reference::Expected;
 use super::session::Execution;
-use super::{Judged, Place, ServerModel, Words, ensure, keys_of, now_ns, script_calls, show, spec_of, wall};
+use super::waiters::Waiter;
+use super::{
+    Judged, Modification, Place, ServerModel, WallReading, Words, disk, ensure, keys_of, now_ns, script_calls,
+    script_fails, selected, show, spec_of, wall,
+};
 use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
 use aidb::command::db::{Class, ObservedCommand, ObservedCommit};
-use aidb::command::registry::{EXCLUSIVE, READONLY, WHOLE, WRITE};
+use aidb::command::registry::{EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
 use aidb::resp::Protocol;
 use std::rc::Rc;
 
@@ -33,9 +37,8 @@ const REFUSALS: [&str; 12] = [
 ];
 
 const HOUR_US: u64 = 3_600_000_000;
+/// How often one request may queue for its locks.
 const QUEUEINGS_MAX: u32 = 8;
-/// The time in which a deposed leader sends its blocked clients away.
-const REDIRECTED_NS: u64 = 1_500_000_000;
 
 /// A command that a batch has run.
 #[derive(Clone)]
@@ -49,48 +52,56 @@ pub(super) struct RanCommand {
     served: Option<Rc<Waiter>>,
 }
 
-/// A blocked client.
-pub(super) struct Waiter {
-    pub(super) id: usize,
-    place: Place,
-    since: Time,
-    /// Its request as it was sent, and as it is repeated.
-    request: RanCommand,
-    args: Words,
-    keys: Vec<DbKey>,
-}
-
-/// A key that a session watches.
-pub(super) struct KeyWatch {
-    pub(super) place: Place,
-    key: DbKey,
-    value: Option<Rc<KeyValue>>,
-    /// Whether the transaction must be refused, and whether it may be.
-    is_changed: bool,
-    pub(super) is_touched: bool,
-}
-
 /// A batch between its locks and the store's answer.
 #[derive(Default)]
 pub(super) struct OpenBatch {
+    /// When it had its locks: in the order of events, and by its node's clock.
     began: Time,
-    wall: (u64, i64),
+    locked: WallReading,
     /// The writes that were acknowledged when it began.
     required: WriteSet,
     commands: Vec<RanCommand>,
+    /// Whether the client of its last own command blocks.
     blocks: bool,
-    /// For each command: its moment, and the number of changes up to its end.
-    ends: Vec<(Time, usize)>,
+    /// One for each command, once the batch is judged.
+    ends: Vec<CommandEnd>,
     changes: Rc<[KeyChange]>,
+    /// The number of its write in the history.
     number: Option<usize>,
+    /// Whether it comes from a master.
     is_relayed: bool,
+    /// The numbers of its posts.
     messages: Vec<usize>,
+}
+
+/// The place of a command in its batch.
+#[derive(Clone, Copy)]
+struct CommandEnd {
+    /// The moment at which its changes show.
+    unit: Time,
+    /// The number of the batch's changes up to its end.
+    changes: usize,
+}
+
+impl OpenBatch {
+    /// Returns the position of the last command that serves no blocked client.
+    fn last_own_command(&self) -> Option<usize> {
+        self.commands.iter().rposition(|command| command.served.is_none())
+    }
+
+    /// Records that the client of that command blocks, and returns the command.
+    pub(super) fn block(&mut self) -> RanCommand {
+        let at = self.last_own_command().expect("a command blocks");
+        self.blocks = true;
+        self.commands[at].clone()
+    }
 }
 
 /// A content that a batch is changing.
 struct Draft {
     content: Content,
     changes: Vec<KeyChange>,
+    /// The request and the unit of the next changes.
     request: Rc<str>,
     unit: Time,
     /// Whether a database was flushed or swapped.
@@ -112,31 +123,30 @@ fn undo(content: &mut Content, changes: &[KeyChange]) {
 
 /// Checks that a batch reports each key that it changes. Watches, client caches and keyspace events depend on that.
 fn judge_notices(changes: &[KeyChange], commit: &ObservedCommit<'_>) -> Judged {
-    let is_noted =
-        |(db, key): &DbKey| commit.plan.changes().any(|noted| noted.modifies && (noted.db, noted.key) == (*db, key));
-    let is_silent = |change: &&KeyChange| {
-        change.key != LIBRARY
-            && !is_noted(&change.key)
-            && change.delta(commit.now_ms) != 0
-            && is_modified(change.before.as_ref(), change.after.as_ref())
-    };
-    changes.iter().find(is_silent).map_or(Ok(()), |KeyChange { key, request, .. }| {
-        Err(("stale-cache", format!("a key changes without a notice; {} by {request}", key.1.escape_ascii())))
-    })
+    for change in changes.iter().filter(|change| change.key != LIBRARY) {
+        let (db, name) = &change.key;
+        let is_noted = commit.plan.changes().any(|noted| noted.modifies && noted.db == *db && noted.key == name);
+        if !is_noted && change.delta(commit.now_ms) != 0 && change.modifies() {
+            let why = format!("a key changes without a notice; {} by {}", name.escape_ascii(), change.request);
+            return Err(("stale-cache", why));
+        }
+    }
+    Ok(())
 }
 
 impl ServerModel {
     pub(super) fn begin_batch(&mut self, place: Place) {
         let required = self.acknowledged.get(&place.group).cloned().unwrap_or_default();
-        let batch = OpenBatch { began: self.tick(), wall: wall(place.node), required, ..OpenBatch::default() };
+        let batch = OpenBatch { began: self.tick(), locked: wall(place.node), required, ..OpenBatch::default() };
         self.batches.insert(place.fiber, batch);
         self.queueings.remove(&place.fiber);
     }
 
     /// Checks that a session gets its turn. It queues again only for the further locks of blocked clients, or after a stall.
     pub(crate) fn judge_queueing(&mut self, fiber: u32) -> Judged {
-        let count = *self.queueings.entry(fiber).and_modify(|count| *count += 1).or_insert(1);
-        ensure(count <= QUEUEINGS_MAX, "starved", || "a session queues for its locks again and again".to_owned())
+        let count = self.queueings.entry(fiber).or_insert(0);
+        *count += 1;
+        ensure(*count <= QUEUEINGS_MAX, "starved", || "a session queues for its locks again and again".to_owned())
     }
 
     /// Records that a request is refused in the queue, so that the next one counts anew.
@@ -144,119 +154,122 @@ impl ServerModel {
         self.queueings.remove(&fiber);
     }
 
+    /// Adds a command to the open batch of its fiber. Its reply is judged with the batch.
     pub(super) fn note_command(&mut self, place: Place, ran: ObservedCommand<'_>) -> Judged {
         let ObservedCommand { db, now_us, args, mut reply, protocol, waiter } = ran;
         let args: Words = args.iter().map(|arg| arg.to_vec()).collect();
         let reply = Reply::read(&mut reply).unwrap_or(Reply::Null);
-        let served = self.waiters.extract_if(.., |known| Some(known.id) == waiter).last();
-        ensure(served.is_some() == waiter.is_some(), "wrong-wait", || {
-            format!("a client is served after it has left; {}", show(&args))
-        })?;
-        let is_live = self.copy(place).content.is_some() && now_us > 0 && waiter.is_none();
-        let batch = self.batches.entry(place.fiber).or_default();
-        let (after_us, offset) = wall(place.node);
 
-        if is_live && self.is_cluster {
-            self.clock_error_us = self
-                .clock_error_us
-                .max(now_us.abs_diff(wall(0).0).min(now_us.abs_diff(wall(0).0 + batch.wall.0 - after_us)));
-        } else if is_live && offset == batch.wall.1 {
-            let why = || {
-                format!(
-                    "a command sees a time outside its locks; {} at {now_us}, locked at {}",
-                    show(&args),
-                    batch.wall.0
-                )
-            };
-            // An operator may have set the clock, and set it back, while the batch ran.
-            let is_stepped = self.has_clock_stepped && now_us.abs_diff(after_us) > HOUR_US;
-            ensure(is_stepped || (batch.wall.0..=after_us).contains(&now_us), "time-goes-back", why)?;
+        let mut served = None;
+        if let Some(id) = waiter {
+            served = self.take_waiter(id);
+            ensure(served.is_some(), "wrong-wait", || {
+                format!("a client is served after it has left; {}", show(&args))
+            })?;
+        }
+
+        // Commands of a master run at time 0 in a replica.
+        let has_own_time = now_us > 0 && waiter.is_none();
+        let is_serving = self.copy(place).content.is_some();
+        let locked = self.batches.entry(place.fiber).or_default().locked;
+        if is_serving && has_own_time {
+            if self.is_cluster {
+                self.measure_clock_error(place, locked, now_us);
+            } else {
+                self.judge_time(place, locked, now_us, &args)?;
+            }
         }
 
         crate::host::log(|| {
             format!("runs {} in database {db} at {}: {:.100}", show(&args), now_us / 1000, reply.to_string())
         });
+        let batch = self.batches.entry(place.fiber).or_default();
         batch.commands.push(RanCommand { db, now_us, args, reply, protocol, served });
         Ok(())
     }
 
-    pub(super) fn note_blocked(&mut self, place: Place, id: usize, args: &[Vec<u8>], keys: &[usize]) {
-        let since = self.tick();
-        let batch = self.batches.entry(place.fiber).or_default();
-        let request =
-            batch.commands.iter().rfind(|command| command.served.is_none()).expect("a command blocks").clone();
-        batch.blocks = true;
-        let keys = keys.iter().map(|at| (request.db, args[*at].clone())).collect();
-        self.waiters.push(Rc::new(Waiter { id, place, since, request, args: args.to_vec(), keys }));
+    /// Records how far the time of a command in a cluster is from the true time, now or when its batch was `locked`.
+    fn measure_clock_error(&mut self, place: Place, locked: WallReading, seen_us: u64) {
+        let true_now_us = wall(0).now_us;
+        let true_locked_us = true_now_us + locked.now_us - wall(place.node).now_us;
+        let error_us = seen_us.abs_diff(true_now_us).min(seen_us.abs_diff(true_locked_us));
+        self.clock_error_us = self.clock_error_us.max(error_us);
     }
 
-    /// Checks that a blocked client has not stayed at a node that no longer leads.
-    pub(super) fn judge_leaving(&mut self, id: usize) -> Judged {
-        let Some(waiter) = self.waiters.extract_if(.., |known| known.id == id).last() else { return Ok(()) };
-        let is_due = self.is_cluster && !self.may_be_late;
-        let copy = self.copy(waiter.place);
-        let waited_ns = now_ns() - copy.deposed_ns;
-        ensure(!is_due || copy.content.is_some() || waited_ns < REDIRECTED_NS, "wrong-wait", || {
-            format!("a blocked client stays at a node that no longer leads; {}", show(&waiter.args))
-        })
-    }
-
-    pub(super) fn forget_waiters(&mut self, node: u8) {
-        self.waiters.retain(|waiter| waiter.place.node != node);
-    }
-
-    pub(super) fn note_watch(&mut self, place: Place, key: DbKey, now_ms: u64) {
-        self.ever_watched.insert((place.fiber, key.clone()));
-        let content = self.copy(place).content.as_ref();
-        let value = content.and_then(|content| content.get(&key)).filter(|value| !value.is_due(now_ms)).cloned();
-        // During a load the value is unknown. A watch without a key allows both outcomes.
-        let (key, is_touched) = if content.is_some() { (key, false) } else { (DbKey::default(), true) };
-        self.watches.push(KeyWatch { place, key, value, is_changed: false, is_touched });
-    }
-
-    /// Judges the decision on a transaction.
-    pub(super) fn judge_watches(&mut self, place: Place, now_ms: u64, runs: bool) -> Judged {
-        let Some(content) = self.copies.get(&(place.node, place.group)).and_then(|copy| copy.content.as_ref()) else {
+    /// Checks that a command has seen a time between the moment at which its batch was `locked` and now.
+    fn judge_time(&self, place: Place, locked: WallReading, seen_us: u64, args: &Words) -> Judged {
+        let current = wall(place.node);
+        if current.ahead_us != locked.ahead_us {
+            // The clock has stepped since the locks.
             return Ok(());
-        };
-        let own = || self.watches.iter().filter(|watch| watch.place == place);
-        let changed = own().find(|watch| {
-            // A key that had expired before the watch comes back when the clock is set back.
-            let now = content
-                .get(&watch.key)
-                .filter(|value| !value.is_due(now_ms) && (watch.value.is_some() || watch.is_touched));
-            watch.is_changed || is_modified(watch.value.as_ref(), now)
-        });
-        let name = || changed.or(own().next()).map_or(String::new(), |watch| watch.key.1.escape_ascii().to_string());
-        ensure(!runs || changed.is_none(), "wrong-watch", || {
-            format!("EXEC runs although a watched key has changed; {}", name())
-        })?;
-        let has_cause =
-            runs || changed.is_some() || own().any(|watch| watch.is_touched) || self.is_cluster && own().count() == 0;
-        ensure(has_cause, "wrong-watch", || format!("EXEC is refused although no watched key was written; {}", name()))
+        }
+        if self.has_clock_stepped && seen_us.abs_diff(current.now_us) > HOUR_US {
+            // An operator may have set the clock, and set it back, while the batch ran.
+            return Ok(());
+        }
+
+        ensure((locked.now_us..=current.now_us).contains(&seen_us), "time-goes-back", || {
+            format!("a command sees a time outside its locks; {} at {seen_us}, locked at {}", show(args), locked.now_us)
+        })
     }
 
     /// Runs a batch on the node's content, and adds its write to the history.
     pub(super) fn judge_batch(&mut self, place: Place, commit: &ObservedCommit<'_>) -> Judged {
         let mut batch = self.batches.remove(&place.fiber).unwrap_or_default();
-        let first_ms = batch.commands.first().map_or(commit.now_ms, |command| command.now_us / 1000);
-        if commit.is_transaction && !batch.commands.is_empty() {
-            self.judge_watches(place, first_ms, true)?;
+        if commit.is_transaction
+            && let Some(first) = batch.commands.first()
+        {
+            self.judge_watches(place, first.now_us / 1000, true)?;
         }
 
         self.horizon_ms = self.horizon_ms.max(commit.now_ms);
         let Some(content) = self.copy(place).content.take() else {
-            batch.ends = vec![(self.clock, 0); batch.commands.len()];
-            batch.required = WriteSet::default();
-            if self.copy(place).is_unreadable {
-                self.counts.operations += batch.commands.len() as u64;
-                self.counts.unjudged += batch.commands.len() as u64;
-                self.history.incomplete.extend((commit.has_changes && !commit.is_relayed).then_some(place.group));
-            }
-            self.batches.insert(place.fiber, batch);
+            self.leave_unjudged(place, batch, commit);
             return Ok(());
         };
 
+        let (content, changes) = self.run_batch(place, content, &mut batch, commit)?;
+        batch.changes = changes.into();
+        batch.is_relayed = commit.is_relayed;
+        // The history has a relayed write already, from its master.
+        if !batch.changes.is_empty() && !commit.is_relayed {
+            batch.number = Some(self.record_write(place, &content, &batch.changes));
+        }
+        self.copy(place).content = Some(content);
+
+        // A transaction without data belongs to none of several groups.
+        let has_data = !batch.commands.is_empty() || self.watches.iter().any(|watch| watch.place == place);
+        if self.groups == 1 || !commit.is_transaction || has_data {
+            batch.messages = self.place_messages(place, commit, batch.began);
+        }
+
+        self.batches.insert(place.fiber, batch);
+        Ok(())
+    }
+
+    /// Keeps a batch open whose node has no known content. Its replies still go to their sessions.
+    fn leave_unjudged(&mut self, place: Place, mut batch: OpenBatch, commit: &ObservedCommit<'_>) {
+        batch.ends = vec![CommandEnd { unit: self.clock, changes: 0 }; batch.commands.len()];
+        batch.required = WriteSet::default();
+
+        if self.copy(place).is_unreadable {
+            self.counts.operations += batch.commands.len() as u64;
+            self.counts.unjudged += batch.commands.len() as u64;
+            if commit.has_changes && !commit.is_relayed {
+                self.history.incomplete.push(place.group);
+            }
+        }
+        self.batches.insert(place.fiber, batch);
+    }
+
+    /// Judges the commands, expiries and evictions of a batch. Returns the content after it, and its changes.
+    fn run_batch(
+        &mut self,
+        place: Place,
+        content: Content,
+        batch: &mut OpenBatch,
+        commit: &ObservedCommit<'_>,
+    ) -> Result<(Content, Vec<KeyChange>), (&'static str, String)> {
         let mut draft = Draft {
             content,
             changes: Vec::new(),
@@ -264,47 +277,44 @@ impl ServerModel {
             unit: self.tick(),
             has_exchange: false,
         };
-        if batch.commands.iter().all(|command| command.served.is_some()) {
+
+        // A batch without a command of its own comes from active expiry or eviction.
+        if batch.last_own_command().is_none() {
             self.remove_keys(place, &mut draft, commit, true)?;
         }
-
-        self.judge_commands(place, &mut draft, &mut batch, commit)?;
+        self.judge_commands(place, &mut draft, batch, commit)?;
         self.remove_keys(place, &mut draft, commit, false)?;
+
         let Draft { mut content, mut changes, request, has_exchange, .. } = draft;
         if !has_exchange {
             judge_notices(&changes, commit)?;
         }
+        if commit.is_at_replica && commit.has_changes && !changes.is_empty() {
+            return Err(("copy-apart", format!("a replica changes its data by itself; {request}")));
+        }
 
-        let is_foreign = commit.is_at_replica && commit.has_changes && !changes.is_empty();
-        ensure(!is_foreign, "copy-apart", || format!("a replica changes its data by itself; {request}"))?;
         if !commit.has_changes && changes.iter().all(|change| change.delta(self.horizon_ms) == 0) {
             // Reads leave expired data in the store of a replica, and during a pause.
-            undo(&mut content, &std::mem::take(&mut changes));
+            undo(&mut content, &changes);
+            changes.clear();
         }
+        Ok((content, changes))
+    }
 
-        batch.changes = changes.into();
-        batch.is_relayed = commit.is_relayed;
+    /// Adds the `changes` that have led to a node's `content` to the history. Returns the number of the write.
+    fn record_write(&mut self, place: Place, content: &Content, changes: &Rc<[KeyChange]>) -> usize {
         let copy = self.copies.entry((place.node, place.group)).or_default();
-        if !batch.changes.is_empty() && !commit.is_relayed {
-            let branch = *copy.branch.get_or_insert_with(|| {
+        let branch = match copy.branch {
+            Some(branch) => branch,
+            None => {
+                // This is the node's first write since it took over its content.
                 let mut base = content.clone();
-                undo(&mut base, &batch.changes);
+                undo(&mut base, changes);
                 self.history.branch(place.group, base, copy.has.clone())
-            });
-            batch.number = Some(self.history.append(branch, batch.changes.clone()));
-        }
-
-        copy.content = Some(content);
-        // A transaction without data belongs to none of several groups.
-        if self.groups == 1
-            || !commit.is_transaction
-            || !batch.commands.is_empty()
-            || self.watches.iter().any(|watch| watch.place == place)
-        {
-            batch.messages = self.place_messages(place, commit, batch.began);
-        }
-        self.batches.insert(place.fiber, batch);
-        Ok(())
+            }
+        };
+        copy.branch = Some(branch);
+        self.history.append(branch, changes.clone())
     }
 
     /// Runs the commands of a batch, and checks that each serves the clients that wait for it.
@@ -315,32 +325,35 @@ impl ServerModel {
         batch: &mut OpenBatch,
         commit: &ObservedCommit<'_>,
     ) -> Judged {
+        // Blocked clients have been offered so many changes.
         let mut offered = 0;
         for command in &batch.commands {
             if let Some(waiter) = &command.served {
-                let named = spec_of(&command.args).map(|spec| keys_of(spec, &command.args)[0]);
-                self.judge_waiters(
-                    place,
-                    &draft.content,
-                    &|key| key.0 == command.db && Some(&key.1) == named,
-                    waiter.since,
-                    commit.now_ms,
-                );
+                // No client that has waited for longer may be able to take the same key.
+                let name = spec_of(&command.args).map(|spec| keys_of(spec, &command.args)[0]);
+                let is_its_key = |key: &DbKey| key.0 == command.db && Some(&key.1) == name;
+                self.note_passed_over(place, &draft.content, &is_its_key, waiter.since, commit.now_ms);
             } else if !commit.is_transaction {
+                // A pipeline serves blocked clients after each command, and a transaction only at its end.
                 self.judge_offer(place, draft, offered, batch.began, commit.now_ms);
                 offered = draft.changes.len();
             }
 
-            draft.unit = if commit.is_transaction { draft.unit } else { self.tick() };
+            if !commit.is_transaction {
+                draft.unit = self.tick();
+            }
             draft.request = format!("`{}` at node {}", show(&command.args), place.node).into();
             self.judge_command(place, draft, command, commit.is_transaction)?;
-            batch.ends.push((draft.unit, draft.changes.len()));
+            batch.ends.push(CommandEnd { unit: draft.unit, changes: draft.changes.len() });
         }
+
         self.judge_offer(place, draft, offered, batch.began, commit.now_ms);
         Ok(())
     }
 
     /// Follows the expiries and evictions that the server reports, as far as they are legal.
+    ///
+    /// If the batch `is_maintenance`, no command explains a removal, and so an illegal one is a violation.
     fn remove_keys(
         &mut self,
         place: Place,
@@ -350,69 +363,68 @@ impl ServerModel {
     ) -> Judged {
         for (at, change) in commit.plan.changes().enumerate() {
             let key = (change.db, change.key.to_vec());
-            // The reference may have dropped expired fields earlier than the server.
-            for watch in &mut self.watches {
-                watch.is_touched |= change.event == "hexpired" && watch.key == key;
+            let has_expired_fields = change.event == "hexpired";
+            if has_expired_fields {
+                // The reference may have dropped expired fields earlier than the server.
+                self.touch_watches(|watch| watch.key == key);
             }
 
-            // A key may also expire after the batch has written it, when that looks for clients to serve.
-            let is_last = || commit.plan.changes().skip(at + 1).all(|later| later.key != change.key);
-            let is_new =
-                draft.changes.iter().all(|known| known.key != key) || change.class == Class::Expired && is_last();
-            let Some(value) = draft.content.get(&key).filter(|_| is_new) else { continue };
-            let policy = self.setting(place.node, "maxmemory-policy");
+            if draft.changes.iter().any(|known| known.key == key) {
+                // A key may also expire after the batch has written it, when that looks for clients to serve.
+                let expires_last = change.class == Class::Expired
+                    && commit.plan.changes().skip(at + 1).all(|later| later.key != change.key);
+                if !expires_last {
+                    continue;
+                }
+            }
+            let Some(value) = draft.content.get(&key) else { continue };
+
             let is_legal = match change.class {
                 Class::Expired => value.is_due(commit.now_ms),
-                Class::Evicted => {
-                    policy.starts_with("allkeys") || policy.starts_with("volatile") && value.entry.expiry.is_some()
-                }
-                _ if change.event == "hexpired" && is_maintenance => {
-                    let call = Call { args: &[b"HLEN".to_vec(), key.1], now_ms: commit.now_ms, given: &Reply::Null };
-                    let changes = self.reference.run(&draft.content, key.0, call, Protocol::Resp2).changes;
-                    for (key, value) in changes {
-                        draft.put(key, value);
+                Class::Evicted => self.may_evict(place.node, value),
+                _ => {
+                    if has_expired_fields && is_maintenance {
+                        self.expire_fields(draft, key, commit.now_ms);
                     }
                     continue;
                 }
-                _ => continue,
             };
-            ensure(is_legal || !is_maintenance, "lost-key", || {
-                format!("a key is {} without a cause; {}", change.event, key.1.escape_ascii())
-            })?;
+
             if is_legal {
                 draft.unit = self.tick();
                 draft.put(key, None);
+            } else if is_maintenance {
+                let why = format!("a key is {} without a cause; {}", change.event, key.1.escape_ascii());
+                return Err(("lost-key", why));
             }
         }
         Ok(())
     }
 
+    fn may_evict(&self, node: u8, value: &KeyValue) -> bool {
+        let policy = self.setting(node, "maxmemory-policy");
+        policy.starts_with("allkeys") || (policy.starts_with("volatile") && value.entry.expiry.is_some())
+    }
+
+    /// Drops the expired fields of a hash, as a command that reads it does.
+    fn expire_fields(&mut self, draft: &mut Draft, (db, name): DbKey, now_ms: u64) {
+        let call = Call { args: &[b"HLEN".to_vec(), name], now_ms, given: &Reply::Null };
+        let expected = self.reference.run(&draft.content, db, call, Protocol::Resp2);
+        for (key, value) in expected.changes {
+            draft.put(key, value);
+        }
+    }
+
+    /// Judges the reply to a command, and adds its changes to the draft. It `is_isolated` within a script or a transaction.
     fn judge_command(&mut self, place: Place, draft: &mut Draft, command: &RanCommand, is_isolated: bool) -> Judged {
         let RanCommand { db, now_us, args, reply, protocol, .. } = command;
         let is_refused = reply.error().is_some_and(|text| REFUSALS.iter().any(|part| text.contains(part)));
-        let Some(spec) = spec_of(args).filter(|_| !is_refused) else { return Ok(()) };
-        if let Some(calls) = script_calls(args) {
-            let fails = calls.iter().any(|call| call[0] == b"fail");
-            let is_right = if fails { reply.error().is_some() } else { reply.elements().len() == calls.len() };
-            ensure(is_right, "wrong-reply", || format!("a script has a wrong reply; {reply} to {}", draft.request))?;
-            let mut db = *db;
-            for (args, reply) in calls.into_iter().zip(reply.elements()) {
-                let writes = spec_of(&args).is_some_and(|called| called.has(WRITE)) && reply.error().is_none();
-                ensure(!writes || spec.name != "eval_ro", "wrong-rights", || {
-                    format!("EVAL_RO writes; {}", show(&args))
-                })?;
-                db = super::selected(&args, reply).unwrap_or(db);
-                let call = RanCommand {
-                    db,
-                    now_us: *now_us,
-                    args,
-                    reply: reply.clone(),
-                    protocol: Protocol::Resp2,
-                    served: None,
-                };
-                self.judge_command(place, draft, &call, true)?;
-            }
+        if is_refused {
             return Ok(());
+        }
+        let Some(spec) = spec_of(args) else { return Ok(()) };
+        if let Some(calls) = script_calls(args) {
+            return self.judge_script(place, draft, command, spec, calls);
         }
 
         if spec.name == "function|load" && !self.is_cluster {
@@ -422,128 +434,114 @@ impl ServerModel {
             self.reference.set_bloom_defaults(self.bloom_defaults(place.node));
         }
 
-        // Outside scripts and transactions, a listing locks no key.
-        let expected = match spec.has(WHOLE | READONLY) && !is_isolated {
-            true => Default::default(),
-            false => {
-                self.reference.run(&draft.content, *db, Call { args, now_ms: now_us / 1000, given: reply }, *protocol)
-            }
+        let expected = if spec.has(WHOLE | READONLY) && !is_isolated {
+            // Outside scripts and transactions, a listing locks no key.
+            Expected::default()
+        } else {
+            let call = Call { args, now_ms: now_us / 1000, given: reply };
+            self.reference.run(&draft.content, *db, call, *protocol)
         };
 
         self.counts.operations += 1;
-        self.counts.unjudged += u64::from(expected.reply.is_none());
+        if expected.reply.is_none() {
+            self.counts.unjudged += 1;
+        }
         if let Some(why) = expected.objection {
             return Err(("wrong-reply", format!("{} is wrong; {}: {why}", spec.name, show(args))));
         }
 
-        draft.has_exchange |= spec.has(EXCLUSIVE);
-        let named = keys_of(spec, args);
-        let may_write = !spec.has(READONLY) || spec.name == "pfcount";
-        for watch in self.watches.iter_mut().filter(|watch| watch.place.node == place.node && may_write) {
-            watch.is_touched |= spec.has(EXCLUSIVE) || named.contains(&&watch.key.1);
+        let is_exchange = spec.has(EXCLUSIVE);
+        draft.has_exchange |= is_exchange;
+        // `PFCOUNT` may store its estimate.
+        if !spec.has(READONLY) || spec.name == "pfcount" {
+            let named = keys_of(spec, args);
+            self.touch_watches(|watch| {
+                watch.place.node == place.node && (is_exchange || named.contains(&&watch.key.1))
+            });
         }
 
+        let is_time_ordered = *now_us > 0 && !self.is_cluster && !self.has_clock_stepped;
         for (key, value) in expected.changes {
-            let last = self.copy(place).written_us.insert(key.clone(), *now_us);
-            let goes_back =
-                last.is_some_and(|last| last > *now_us) && *now_us > 0 && !self.is_cluster && !self.has_clock_stepped;
-            ensure(!goes_back, "time-goes-back", || {
-                format!("a command sees an earlier time than the one before it; {}", draft.request)
-            })?;
+            let last_us = self.copy(place).written_us.insert(key.clone(), *now_us);
+            if is_time_ordered && last_us.is_some_and(|last_us| last_us > *now_us) {
+                let why = format!("a command sees an earlier time than the one before it; {}", draft.request);
+                return Err(("time-goes-back", why));
+            }
             draft.put(key, value);
+        }
+        Ok(())
+    }
+
+    /// Judges the reply of a `script`, and each of its `calls` by its own element of that reply.
+    fn judge_script(
+        &mut self,
+        place: Place,
+        draft: &mut Draft,
+        script: &RanCommand,
+        spec: &Spec,
+        calls: Vec<Words>,
+    ) -> Judged {
+        let reply = &script.reply;
+        let is_right =
+            if script_fails(&calls) { reply.error().is_some() } else { reply.elements().len() == calls.len() };
+        ensure(is_right, "wrong-reply", || format!("a script has a wrong reply; {reply} to {}", draft.request))?;
+
+        // A script that has failed has no elements, and so no effect.
+        let mut db = script.db;
+        for (args, reply) in calls.into_iter().zip(reply.elements()) {
+            let writes = spec_of(&args).is_some_and(|called| called.has(WRITE)) && reply.error().is_none();
+            if writes && spec.name == "eval_ro" {
+                return Err(("wrong-rights", format!("EVAL_RO writes; {}", show(&args))));
+            }
+
+            db = selected(&args, reply).unwrap_or(db);
+            let reply = reply.clone();
+            let call = RanCommand { db, now_us: script.now_us, args, reply, protocol: Protocol::Resp2, served: None };
+            self.judge_command(place, draft, &call, true)?;
         }
         Ok(())
     }
 
     /// Checks that the changes from number `from` on have left no blocked client with something to take.
     fn judge_offer(&mut self, place: Place, draft: &Draft, from: usize, began: Time, now_ms: u64) {
-        let is_filled = |key: &DbKey| {
-            draft.changes[from..]
-                .iter()
-                .any(|change| change.key == *key && is_modified(change.before.as_ref(), change.after.as_ref()))
-        };
-        self.judge_waiters(place, &draft.content, &is_filled, began, now_ms);
-    }
-
-    /// Checks that no client which has waited for such a key since `before` could be served.
-    fn judge_waiters(
-        &mut self,
-        place: Place,
-        content: &Content,
-        is_it: &dyn Fn(&DbKey) -> bool,
-        before: Time,
-        now_ms: u64,
-    ) {
-        for waiter in
-            self.waiters.clone().iter().filter(|waiter| waiter.place.node == place.node && waiter.since < before)
-        {
-            // A client goes on waiting if it has lost its rights, or if its command is refused or fails in the store.
-            if !waiter.keys.iter().any(is_it) || self.is_restricted(waiter.place) || self.may_refuse {
-                continue;
-            }
-
-            let mut content = content.clone();
-            content.retain(|key, _| is_it(key) || !waiter.keys.contains(key));
-            let call = Call { args: &waiter.args, now_ms, given: &Reply::Null };
-            let reply = self.reference.run(&content, waiter.request.db, call, Protocol::Resp2).reply;
-            if let Some(reply) = reply.filter(|reply| !matches!(reply, Reply::Null | Reply::Error(_))) {
-                self.passed_over.insert(
-                    place.fiber,
-                    format!("a blocked client is passed over; {} could have {reply}", show(&waiter.args)),
-                );
-            }
-        }
+        let offered = &draft.changes[from..];
+        let is_filled = |key: &DbKey| offered.iter().any(|change| change.key == *key && change.modifies());
+        self.note_passed_over(place, &draft.content, &is_filled, began, now_ms);
     }
 
     /// Records the store's answer to a batch, and passes its replies to their sessions.
     pub(super) fn end_batch(&mut self, place: Place, is_stored: bool, has_written: bool) -> Judged {
         let Some(batch) = self.batches.remove(&place.fiber) else { return Ok(()) };
-        self.passed_over.remove(&place.fiber).filter(|_| has_written).map_or(Ok(()), |why| Err(("wrong-wait", why)))?;
-        let is_paused = self.paused_until_ns.get(&place.node).is_some_and(|until| *until > now_ns());
-        if is_paused
-            && has_written
-            && !batch.is_relayed
-            && !batch.commands.is_empty()
-            && let Some(change) = batch.changes.iter().find(|change| change.delta(self.horizon_ms) != 0)
-        {
-            return Err(("broken-pause", format!("a client writes during a pause; {}", change.request)));
+        let passed_over = self.passed_over.remove(&place.fiber);
+        if has_written {
+            if let Some(why) = passed_over {
+                return Err(("wrong-wait", why));
+            }
+            self.judge_pause(place, &batch)?;
         }
 
         let now = self.tick();
-        let copy = self.copies.entry((place.node, place.group)).or_default();
-        for number in &batch.number {
-            self.history.writes[*number].is_stored = Some(is_stored);
+        if let Some(number) = batch.number {
+            self.history.note_answer(number, is_stored);
         }
 
-        if let Some(content) = copy.content.as_mut().filter(|_| !is_stored) {
+        let copy = self.copy(place);
+        if !is_stored && let Some(content) = &mut copy.content {
             undo(content, &batch.changes);
         } else if let Some(number) = batch.number {
-            for set in [&mut copy.has, &mut copy.own, &mut copy.ever] {
-                set.insert(number);
-            }
+            copy.has.insert(number);
+            copy.own.insert(number);
+            copy.ever.insert(number);
         }
-
-        for change @ KeyChange { key, after, unit, request, .. } in batch.changes.iter().filter(|_| is_stored) {
-            // A request counts as a whole: two swaps in one script leave the databases as they were.
-            let own = || batch.changes.iter().filter(|other| other.key == *key && Rc::ptr_eq(&other.request, request));
-            let first = own().next().unwrap_or(change);
-            let last = own().next_back().unwrap_or(change);
-            let modifies = is_modified(first.before.as_ref(), last.after.as_ref());
-            self.modified.extend(
-                modifies.then(|| ((place.node, key.1.clone()), (*unit, now, place.fiber))).filter(|_| *key != LIBRARY),
-            );
-            for watch in self.watches.iter_mut().filter(|watch| watch.place.node == place.node && watch.key == *key) {
-                let is_alive = last.after.as_ref().is_some_and(|value| !value.is_due(self.horizon_ms));
-                watch.is_changed |= modifies && (watch.value.is_some() || is_alive);
-                watch.is_touched |= watch.value.is_some() || after.is_some();
-            }
-        }
-
         if has_written {
-            copy.disk_seq = super::disk(place.node, |disk| disk.seq);
+            copy.disk_seq = disk(place.node, |disk| disk.seq);
         }
-        if batch.is_relayed && is_stored && !batch.commands.is_empty() && copy.content.is_some() {
-            self.adopt(place, "after a batch of its master")?;
+
+        if is_stored {
+            self.note_modifications(place, &batch.changes, now);
+            if batch.is_relayed && !batch.commands.is_empty() && self.serves(place.node, place.group) {
+                self.adopt(place, "after a batch of its master")?;
+            }
         }
 
         self.commit_messages(place, &batch.messages, is_stored);
@@ -551,30 +549,81 @@ impl ServerModel {
         Ok(())
     }
 
+    /// Checks that a batch which has written is no client's write during a `CLIENT PAUSE`.
+    fn judge_pause(&self, place: Place, batch: &OpenBatch) -> Judged {
+        let is_paused = self.paused_until_ns.get(&place.node).is_some_and(|until_ns| *until_ns > now_ns());
+        let is_of_client = !batch.is_relayed && !batch.commands.is_empty();
+        if is_paused
+            && is_of_client
+            && let Some(change) = batch.changes.iter().find(|change| change.delta(self.horizon_ms) != 0)
+        {
+            return Err(("broken-pause", format!("a client writes during a pause; {}", change.request)));
+        }
+        Ok(())
+    }
+
+    /// Records the stored changes of a batch that has `ended`, for client caches and watches.
+    fn note_modifications(&mut self, place: Place, changes: &[KeyChange], ended: Time) {
+        for change in changes {
+            // A request counts as a whole: two swaps in one script leave the databases as they were.
+            let is_of_request =
+                |other: &&KeyChange| other.key == change.key && Rc::ptr_eq(&other.request, &change.request);
+            let first = changes.iter().find(is_of_request).unwrap_or(change);
+            let last = changes.iter().rfind(is_of_request).unwrap_or(change);
+            let modifies = is_modified(first.before.as_ref(), last.after.as_ref());
+
+            if modifies && change.key != LIBRARY {
+                let modification = Modification { changed: change.unit, ended, author: place.fiber };
+                self.modified.insert((place.node, change.key.1.clone()), modification);
+            }
+
+            let is_alive = last.after.as_ref().is_some_and(|value| !value.is_due(self.horizon_ms));
+            for watch in &mut self.watches {
+                if watch.place.node == place.node && watch.key == change.key {
+                    let was_alive = watch.value.is_some();
+                    watch.is_changed |= modifies && (was_alive || is_alive);
+                    watch.is_touched |= was_alive || change.after.is_some();
+                }
+            }
+        }
+    }
+
+    /// Passes the commands of a batch to their sessions, which may send these replies from now on.
     fn hand_over(&mut self, place: Place, batch: OpenBatch, is_stored: bool, has_written: bool) {
-        let rests_on = self.copy(place).has.clone();
-        let disk_seq = self.copy(place).disk_seq;
-        let mut from = 0;
-        let blocked = batch.commands.iter().rposition(|command| command.served.is_none()).filter(|_| batch.blocks);
-        for (at, (mut command, (unit, end))) in batch.commands.into_iter().zip(batch.ends).enumerate() {
-            let changes = batch.changes.get(std::mem::replace(&mut from, end)..end).unwrap_or_default();
-            let is_write =
-                changes.iter().fold(0, |sum, change| sum ^ change.delta(self.horizon_ms)) != 0 && blocked != Some(at);
+        let copy = self.copy(place);
+        let rests_on = copy.has.clone();
+        let disk_seq = copy.disk_seq;
+        let blocked = if batch.blocks { batch.last_own_command() } else { None };
+
+        let mut first_change = 0;
+        for (at, (mut command, end)) in batch.commands.into_iter().zip(batch.ends).enumerate() {
+            // A batch whose changes were all taken back has fewer than its ends count.
+            let changes = batch.changes.get(first_change..end.changes).unwrap_or_default();
+            first_change = end.changes;
+
+            let is_write = total_delta(changes, self.horizon_ms) != 0 && blocked != Some(at);
             if is_write && !is_stored {
+                // This reply, and each later one, rests on a refused write.
                 return;
             }
 
-            let waiter = command.served.take();
-            for waiter in &waiter {
+            let mut receiver = place;
+            if let Some(waiter) = command.served.take() {
+                receiver = waiter.place;
                 command.args.clone_from(&waiter.request.args);
             }
 
-            let write = batch.number.filter(|_| is_write && has_written);
-            let began = batch.began;
-            let rests_on = rests_on.clone();
-            let required = batch.required.clone();
-            let execution = Execution { command, place, began, unit, write, rests_on, required, disk_seq };
-            self.note_execution(waiter.map_or(place, |waiter| waiter.place), execution);
+            let execution = Execution {
+                command,
+                place,
+                began: batch.began,
+                unit: end.unit,
+                write: if is_write && has_written { batch.number } else { None },
+                rests_on: rests_on.clone(),
+                required: batch.required.clone(),
+                disk_seq,
+            };
+            self.note_execution(receiver, execution);
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::check::redis::hash::Field;
 use crate::check::redis::model::{Entry, Value};
 use crate::check::redis::reply::Reply;
 use crate::check::redis::sketch;
-use crate::check::redis::stream::{Group, Pending};
+use crate::check::redis::stream::{Group, Pending, Stream};
 use aidb::base::hash::hash64;
 use aidb::command::db::{DatabaseSnapshot, find_command};
 use aidb::command::{Ctx, Failure};
@@ -25,6 +25,9 @@ pub(crate) type Content = BTreeMap<DbKey, Rc<KeyValue>>;
 /// Stands for the one library of functions that workloads load.
 pub(super) const LIBRARY: DbKey = (usize::MAX, Vec::new());
 
+/// A message shows so many equal bytes before the first difference of two values.
+const CONTEXT_BYTES: usize = 40;
+
 /// The value of a key.
 #[derive(Debug)]
 pub(crate) struct KeyValue {
@@ -34,8 +37,9 @@ pub(crate) struct KeyValue {
     pub(super) is_modelled: bool,
     /// The pieces that `entry` lacks.
     rest: Vec<String>,
-    /// The sum over the hashes of its parts that never expire, and the hashes of the others.
+    /// The sum over the hashes of its parts that never expire.
     lasting: u64,
+    /// The expiry time and the hash of each other part.
     expiring: Vec<(u64, u64)>,
 }
 
@@ -45,13 +49,20 @@ type VisitPart<'v> = dyn FnMut(&[u8], &[u8], Option<u64>) + 'v;
 impl KeyValue {
     fn new(entry: Entry, payload: Vec<u8>, rest: Vec<String>, is_modelled: bool) -> Rc<KeyValue> {
         let value = KeyValue { entry: Rc::new(entry), payload, is_modelled, rest, lasting: 0, expiring: Vec::new() };
+
         let mut lasting = 0_u64;
         let mut expiring = Vec::new();
         value.visit(&mut |name, bytes, expiry| match expiry {
-            Some(at) => expiring.push((at, hash64(bytes, hash64(name, at)))),
+            Some(at_ms) => expiring.push((at_ms, hash64(bytes, hash64(name, at_ms)))),
             None => lasting = lasting.wrapping_add(hash64(bytes, hash64(name, 1))),
         });
         Rc::new(KeyValue { lasting, expiring, ..value })
+    }
+
+    /// Returns a value that the model does not know. It is compared byte by byte.
+    fn opaque(payload: Vec<u8>, expiry: Option<u64>) -> Rc<KeyValue> {
+        let entry = Entry { value: Value::String(payload.clone()), expiry };
+        KeyValue::new(entry, payload, Vec::new(), false)
     }
 
     /// Returns the command that scans a collection, and its members.
@@ -64,12 +75,18 @@ impl KeyValue {
         }
     }
 
+    /// Returns whether neither the key nor any of its fields expires.
     pub(super) fn lasts(&self) -> bool {
         self.entry.expiry.is_none() && self.expiring.is_empty()
     }
 
+    /// Returns whether the key has this payload and this expiry time.
+    pub(super) fn is_dumped_as(&self, payload: &[u8], expiry: Option<u64>) -> bool {
+        self.payload == payload && self.entry.expiry == expiry
+    }
+
     pub(super) fn library(code: &[u8]) -> Rc<KeyValue> {
-        KeyValue::new(Entry { value: Value::String(code.to_vec()), expiry: None }, code.to_vec(), Vec::new(), false)
+        KeyValue::opaque(code.to_vec(), None)
     }
 
     /// Reads a key. Returns the `known` value if the key still has it.
@@ -79,86 +96,39 @@ impl KeyValue {
         known: Option<&Rc<KeyValue>>,
     ) -> Result<Option<Rc<KeyValue>>, Failure> {
         let Some(expiry) = ctx.header(key)?.map(|header| header.expiry) else { return Ok(None) };
+
         let request = [b"dump", key];
+        let (dump, _) = find_command(&request).expect("a command");
         let mut out = Encoder::new(Protocol::Resp2);
-        find_command(&request).expect("a command").0(ctx, &request, &mut out)?;
+        dump(ctx, &request, &mut out)?;
         let Some(Reply::Bulk(payload)) = Reply::read(&mut out.bytes()) else { return Ok(None) };
-        let known = known.filter(|known| known.payload == payload && known.entry.expiry == expiry);
-        Ok(Some(known.cloned().unwrap_or_else(|| KeyValue::parse(payload, expiry))))
+
+        match known {
+            Some(known) if known.is_dumped_as(&payload, expiry) => Ok(Some(known.clone())),
+            _ => Ok(Some(KeyValue::parse(payload, expiry))),
+        }
     }
 
     fn parse(payload: Vec<u8>, expiry: Option<u64>) -> Rc<KeyValue> {
-        let (mut value, mut is_modelled) = match rdb::payload_kind(&payload) {
-            Some(Kind::List) => (Value::List(Vec::new()), true),
-            Some(Kind::Set) => (Value::Set(BTreeSet::new()), true),
-            Some(Kind::Zset) => (Value::Zset(BTreeMap::new()), true),
-            Some(Kind::Hash) => (Value::Hash(BTreeMap::new()), true),
-            Some(Kind::Stream) => (Value::Stream(Default::default()), true),
-            Some(kind) => (Value::String(Vec::new()), kind == Kind::String),
-            // The value of a module is compared byte by byte.
-            None => {
-                return KeyValue::new(
-                    Entry { value: Value::String(payload.clone()), expiry },
-                    payload,
-                    Vec::new(),
-                    false,
-                );
-            }
-        };
+        // The value of a module has no kind.
+        let Some(kind) = rdb::payload_kind(&payload) else { return KeyValue::opaque(payload, expiry) };
 
-        let mut rest = Vec::new();
-        let mut group = Vec::new();
-        let mut consumer = Vec::new();
+        let mut builder = ValueBuilder::new(kind);
         let read = rdb::read_payload(&payload, &mut |piece| {
-            match (&mut value, piece) {
-                (Value::String(text), Piece::Text(bytes)) => text.extend(bytes),
-                (Value::List(list), Piece::Item(item)) => list.push(item.to_vec()),
-                (Value::Set(set), Piece::Item(member)) => _ = set.insert(member.to_vec()),
-                (Value::Zset(zset), Piece::Scored(score, member)) => _ = zset.insert(member.to_vec(), score),
-                (Value::Hash(hash), Piece::Field { name, value, expiry }) => {
-                    hash.insert(name.to_vec(), Field { value: value.to_vec(), expiry });
-                }
-                (Value::Stream(stream), Piece::Entry(id, fields)) => {
-                    stream.entries.insert((id.ms, id.seq), fields.iter().map(|field| field.to_vec()).collect());
-                }
-                (Value::Stream(stream), Piece::Stream(state)) => {
-                    stream.last = (state.last.ms, state.last.seq);
-                    rest.push(format!("{state:?}"));
-                }
-                (Value::Stream(stream), Piece::Group { name, last, read }) => {
-                    group = name.to_vec();
-                    consumer = Vec::new();
-                    stream.groups.insert(name.to_vec(), Group { last: (last.ms, last.seq), ..Group::default() });
-                    rest.push(format!("group {} at {last:?} has read {read:?}", name.escape_ascii()));
-                }
-                // Replicas do not learn of a consumer's last contact.
-                (Value::Stream(stream), Piece::Consumer { name, .. }) => {
-                    consumer = name.to_vec();
-                    stream.groups.entry(group.clone()).or_default().consumers.insert(name.to_vec());
-                }
-                (Value::Stream(stream), Piece::Pending { id, delivered_ms, count }) => {
-                    is_modelled &= !consumer.is_empty() && count < i64::MAX as u64;
-                    let pending = Pending { consumer: consumer.clone(), at_ms: delivered_ms, count: count as i64 };
-                    stream.groups.entry(group.clone()).or_default().pending.insert((id.ms, id.seq), pending);
-                }
-                (_, piece) => rest.push(format!("{piece:?}")),
-            }
+            builder.add(piece);
             Ok(())
         });
         read.expect("the payload of DUMP can be read");
-        if let Value::String(text) = &value {
-            let sketch = sketch::read(text);
-            // Commands on strings may have damaged a sketch.
-            is_modelled &= sketch.is_some() || !text.starts_with(b"HYLL");
-            value = sketch.map_or(value, Value::Sketch);
-        }
-        KeyValue::new(Entry { value, expiry }, payload, rest, is_modelled)
+        builder.recognize_sketch();
+
+        let entry = Entry { value: builder.value, expiry };
+        KeyValue::new(entry, payload, builder.rest, builder.is_modelled)
     }
 
+    /// Calls `visit` with each part of the value.
     fn visit(&self, visit: &mut VisitPart<'_>) {
-        let mut part = |name: String, bytes: &[u8]| visit(name.as_bytes(), bytes, None);
         for (at, piece) in self.rest.iter().enumerate() {
-            part(format!("piece {at}"), piece.as_bytes());
+            visit(format!("piece {at}").as_bytes(), piece.as_bytes(), None);
         }
 
         match &self.entry.value {
@@ -166,7 +136,7 @@ impl KeyValue {
             Value::Sketch(registers) => visit(b"registers", format!("{registers:?}").as_bytes(), None),
             Value::List(list) => {
                 for (at, item) in list.iter().enumerate() {
-                    part(at.to_string(), item);
+                    visit(at.to_string().as_bytes(), item, None);
                 }
             }
             Value::Set(set) => {
@@ -176,6 +146,7 @@ impl KeyValue {
             }
             Value::Zset(zset) => {
                 for (name, score) in zset {
+                    // The addition turns -0 into 0.
                     visit(name, (score + 0.0).to_string().as_bytes(), None);
                 }
             }
@@ -184,25 +155,7 @@ impl KeyValue {
                     visit(name, &field.value, field.expiry);
                 }
             }
-            Value::Stream(stream) => {
-                for (id, fields) in &stream.entries {
-                    part(format!("{id:?}"), &fields.join(&b' '));
-                }
-                for (name, group) in &stream.groups {
-                    let name = name.escape_ascii();
-                    part(format!("consumers of {name}"), &Vec::from_iter(group.consumers.clone()).join(&b' '));
-                    // No command makes a deleted entry pending, so a log that was rewritten as commands lacks those, as in Redis.
-                    for (id, pending) in group.pending.iter().filter(|(id, _)| stream.entries.contains_key(id)) {
-                        let text = format!(
-                            "{} at {}, {} times",
-                            pending.consumer.escape_ascii(),
-                            pending.at_ms,
-                            pending.count
-                        );
-                        part(format!("{id:?} in {name}"), text.as_bytes());
-                    }
-                }
-            }
+            Value::Stream(stream) => visit_stream(stream, visit),
         }
     }
 
@@ -211,14 +164,131 @@ impl KeyValue {
     }
 }
 
-/// Hashes a key with its value at a horizon; 0 if nothing is left of it.
-pub(super) fn hash(key: &DbKey, value: Option<&Rc<KeyValue>>, horizon_ms: u64) -> u64 {
-    let Some(value) = value.filter(|value| !value.is_due(horizon_ms)) else { return 0 };
-    let alive = value.expiring.iter().filter(|(at, _)| *at > horizon_ms);
-    match alive.fold(value.lasting, |sum, (_, hash)| sum.wrapping_add(*hash)) {
-        0 => 0,
-        sum => hash64(&key.1, sum ^ value.entry.expiry.unwrap_or(0) ^ (key.0 as u64) << 56),
+fn visit_stream(stream: &Stream, visit: &mut VisitPart<'_>) {
+    for (id, fields) in &stream.entries {
+        visit(format!("{id:?}").as_bytes(), &fields.join(&b' '), None);
     }
+
+    for (name, group) in &stream.groups {
+        let name = name.escape_ascii();
+        let consumers = Vec::from_iter(group.consumers.clone()).join(&b' ');
+        visit(format!("consumers of {name}").as_bytes(), &consumers, None);
+
+        for (id, Pending { consumer, at_ms, count }) in &group.pending {
+            // No command makes a deleted entry pending, so a log that was rewritten as commands lacks those, as in Redis.
+            if !stream.entries.contains_key(id) {
+                continue;
+            }
+            let delivery = format!("{} at {at_ms}, {count} times", consumer.escape_ascii());
+            visit(format!("{id:?} in {name}").as_bytes(), delivery.as_bytes(), None);
+        }
+    }
+}
+
+/// Builds the model's value from the pieces of a payload.
+struct ValueBuilder {
+    value: Value,
+    /// As in [`KeyValue`].
+    is_modelled: bool,
+    rest: Vec<String>,
+    /// The group and the consumer of a stream to which the next pieces belong.
+    group: Vec<u8>,
+    consumer: Vec<u8>,
+}
+
+impl ValueBuilder {
+    fn new(kind: Kind) -> ValueBuilder {
+        let (value, is_modelled) = match kind {
+            Kind::List => (Value::List(Vec::new()), true),
+            Kind::Set => (Value::Set(BTreeSet::new()), true),
+            Kind::Zset => (Value::Zset(BTreeMap::new()), true),
+            Kind::Hash => (Value::Hash(BTreeMap::new()), true),
+            Kind::Stream => (Value::Stream(Stream::default()), true),
+            kind => (Value::String(Vec::new()), kind == Kind::String),
+        };
+        ValueBuilder { value, is_modelled, rest: Vec::new(), group: Vec::new(), consumer: Vec::new() }
+    }
+
+    fn add(&mut self, piece: Piece<'_>) {
+        match (&mut self.value, piece) {
+            (Value::String(text), Piece::Text(bytes)) => text.extend(bytes),
+            (Value::List(list), Piece::Item(item)) => list.push(item.to_vec()),
+            (Value::Set(set), Piece::Item(member)) => {
+                set.insert(member.to_vec());
+            }
+            (Value::Zset(zset), Piece::Scored(score, member)) => {
+                zset.insert(member.to_vec(), score);
+            }
+            (Value::Hash(hash), Piece::Field { name, value, expiry }) => {
+                hash.insert(name.to_vec(), Field { value: value.to_vec(), expiry });
+            }
+            (Value::Stream(stream), Piece::Entry(id, fields)) => {
+                stream.entries.insert((id.ms, id.seq), fields.iter().map(|field| field.to_vec()).collect());
+            }
+            (Value::Stream(stream), Piece::Stream(state)) => {
+                stream.last = (state.last.ms, state.last.seq);
+                self.rest.push(format!("{state:?}"));
+            }
+            (Value::Stream(stream), Piece::Group { name, last, read }) => {
+                self.group = name.to_vec();
+                self.consumer = Vec::new();
+                stream.groups.insert(name.to_vec(), Group { last: (last.ms, last.seq), ..Group::default() });
+                self.rest.push(format!("group {} at {last:?} has read {read:?}", name.escape_ascii()));
+            }
+            // Replicas do not learn of a consumer's last contact.
+            (Value::Stream(stream), Piece::Consumer { name, .. }) => {
+                self.consumer = name.to_vec();
+                let group = stream.groups.entry(self.group.clone()).or_default();
+                group.consumers.insert(name.to_vec());
+            }
+            (Value::Stream(stream), Piece::Pending { id, delivered_ms, count }) => {
+                // The model has no entries without an owner, and counts deliveries in an `i64`.
+                self.is_modelled &= !self.consumer.is_empty() && count < i64::MAX as u64;
+                let pending = Pending { consumer: self.consumer.clone(), at_ms: delivered_ms, count: count as i64 };
+                let group = stream.groups.entry(self.group.clone()).or_default();
+                group.pending.insert((id.ms, id.seq), pending);
+            }
+            (_, piece) => self.rest.push(format!("{piece:?}")),
+        }
+    }
+
+    /// Turns a string that holds a HyperLogLog into its registers.
+    fn recognize_sketch(&mut self) {
+        let Value::String(text) = &self.value else { return };
+        if let Some(sketch) = sketch::read(text) {
+            self.value = Value::Sketch(sketch);
+        } else if text.starts_with(b"HYLL") {
+            // Commands on strings have damaged a sketch.
+            self.is_modelled = false;
+        }
+    }
+}
+
+/// Hashes a key with its value at a horizon; 0 if nothing is left of it.
+pub(super) fn hash((db, name): &DbKey, value: Option<&Rc<KeyValue>>, horizon_ms: u64) -> u64 {
+    let Some(value) = value else { return 0 };
+    if value.is_due(horizon_ms) {
+        return 0;
+    }
+
+    let mut parts = value.lasting;
+    for (expiry_ms, part) in &value.expiring {
+        if *expiry_ms > horizon_ms {
+            parts = parts.wrapping_add(*part);
+        }
+    }
+    if parts == 0 {
+        // All its fields have expired.
+        return 0;
+    }
+
+    let expiry_ms = value.entry.expiry.unwrap_or(0);
+    hash64(name, parts ^ expiry_ms ^ ((*db as u64) << 56))
+}
+
+/// Hashes a whole content at a horizon. The hashes of its keys are combined by XOR, so that a change can be added and taken back.
+pub(super) fn hash_content(content: &Content, horizon_ms: u64) -> u64 {
+    content.iter().fold(0, |all, (key, value)| all ^ hash(key, Some(value), horizon_ms))
 }
 
 /// Returns whether a change concerns watches and client caches. As in Redis, a stream's groups do not.
@@ -226,7 +296,7 @@ pub(super) fn is_modified(before: Option<&Rc<KeyValue>>, after: Option<&Rc<KeyVa
     let Some((before, after)) = before.zip(after) else { return before.is_some() != after.is_some() };
     match (&before.entry.value, &after.entry.value) {
         (Value::Stream(old), Value::Stream(new)) => {
-            (before.entry.expiry, &old.entries) != (after.entry.expiry, &new.entries)
+            before.entry.expiry != after.entry.expiry || old.entries != new.entries
         }
         _ => before.entry != after.entry || before.rest != after.rest,
     }
@@ -242,10 +312,16 @@ pub(super) fn put(content: &mut Content, key: &DbKey, value: Option<Rc<KeyValue>
 
 /// Reads a snapshot that was taken at time 0.
 pub(crate) fn read_content(snapshot: &DatabaseSnapshot) -> Result<Content, Failure> {
-    let mut content: Content = snapshot.libraries()?.iter().map(|code| (LIBRARY, KeyValue::library(code))).collect();
+    let mut content = Content::new();
+    for code in &snapshot.libraries()? {
+        content.insert(LIBRARY, KeyValue::library(code));
+    }
+
     for db in 0..snapshot.sizes().count() {
         snapshot.visit(db, &mut |ctx, key| {
-            content.extend(KeyValue::read(ctx, key, None)?.map(|value| ((db, key.to_vec()), value)));
+            if let Some(value) = KeyValue::read(ctx, key, None)? {
+                content.insert((db, key.to_vec()), value);
+            }
             Ok(())
         })?;
     }
@@ -260,32 +336,39 @@ pub(super) fn differing<'c>(found: &'c Content, expected: &'c Content, horizon_m
 
 /// Names a key, and the first of its fields that differs.
 pub(super) fn difference(key: &DbKey, found: &Content, expected: &Content, horizon_ms: u64) -> String {
-    let [found, expected] = [found, expected].map(|content| {
-        let mut parts = BTreeMap::new();
-        if let Some(value) = content.get(key).filter(|value| !value.is_due(horizon_ms)) {
-            parts.extend(value.entry.expiry.map(|at| ("its expiry".to_owned(), at.to_string())));
-            value.visit(&mut |name, bytes, expiry| {
-                let text =
-                    bytes.escape_ascii().to_string() + &expiry.map_or(String::new(), |at| format!(" until {at}"));
-                parts.extend(
-                    expiry.is_none_or(|at| at > horizon_ms).then(|| (format!("field {}", name.escape_ascii()), text)),
-                );
-            });
-        }
-        parts
-    });
+    let found = describe_parts(found.get(key), horizon_ms);
+    let expected = describe_parts(expected.get(key), horizon_ms);
+    let differs = |part: &&String| found.get(*part) != expected.get(*part);
+    let part = found.keys().chain(expected.keys()).find(differs).map_or("", String::as_str);
 
-    let part = found
-        .keys()
-        .chain(expected.keys())
-        .find(|part| found.get(*part) != expected.get(*part))
-        .map_or("", |part| part);
-    let [found, expected] = [&found, &expected].map(|parts| parts.get(part).map_or("absent", |text| text));
-    let from = found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count().saturating_sub(40);
+    let found = found.get(part).map_or("absent", String::as_str);
+    let expected = expected.get(part).map_or("absent", String::as_str);
+    let equal_bytes = found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
+    let from = equal_bytes.saturating_sub(CONTEXT_BYTES);
+
     let name = if *key == LIBRARY {
         "the library".to_owned()
     } else {
         format!("database {}, key {}", key.0, key.1.escape_ascii())
     };
     format!("{name}, {part:.60} is {:.100}, not {:.100}", &found[from..], &expected[from..])
+}
+
+/// Returns the name and the text of each part of a value that is left at a horizon.
+fn describe_parts(value: Option<&Rc<KeyValue>>, horizon_ms: u64) -> BTreeMap<String, String> {
+    let mut parts = BTreeMap::new();
+    let Some(value) = value.filter(|value| !value.is_due(horizon_ms)) else { return parts };
+    if let Some(at_ms) = value.entry.expiry {
+        parts.insert("its expiry".to_owned(), at_ms.to_string());
+    }
+
+    value.visit(&mut |name, bytes, expiry| {
+        let text = match expiry {
+            None => bytes.escape_ascii().to_string(),
+            Some(at_ms) if at_ms > horizon_ms => format!("{} until {at_ms}", bytes.escape_ascii()),
+            Some(_) => return,
+        };
+        parts.insert(format!("field {}", name.escape_ascii()), text);
+    });
+    parts
 }

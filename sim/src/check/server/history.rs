@@ -5,43 +5,68 @@
 //!
 //! **Invariant.** A copy has the content after a prefix of a branch, with any choice among the writes that overlap its end.
 
-use super::content::{Content, DbKey, KeyValue, difference, differing, hash, put};
+use super::content::{Content, DbKey, KeyValue, difference, differing, hash, hash_content, is_modified, put};
 use std::rc::Rc;
 
-/// A set of writes, by their numbers.
+const WORD_BITS: usize = u64::BITS as usize;
+
+/// A set of writes, with one bit for each number.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WriteSet(Vec<u64>);
 
 impl WriteSet {
+    pub(super) fn of_one(number: usize) -> WriteSet {
+        let mut set = WriteSet::default();
+        set.insert(number);
+        set
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| *word == 0)
+    }
+
     pub(super) fn has(&self, number: usize) -> bool {
-        self.0.get(number / 64).is_some_and(|word| word >> (number % 64) & 1 == 1)
+        self.word(number / WORD_BITS) & (1 << (number % WORD_BITS)) != 0
+    }
+
+    fn word(&self, at: usize) -> u64 {
+        self.0.get(at).copied().unwrap_or(0)
+    }
+
+    fn grow_to(&mut self, words: usize) {
+        if self.0.len() < words {
+            self.0.resize(words, 0);
+        }
     }
 
     pub(super) fn insert(&mut self, number: usize) {
-        self.0.resize(self.0.len().max(number / 64 + 1), 0);
-        self.0[number / 64] |= 1 << (number % 64);
+        self.grow_to(number / WORD_BITS + 1);
+        self.0[number / WORD_BITS] |= 1 << (number % WORD_BITS);
     }
 
+    /// Adds all writes of another set.
     pub(super) fn add(&mut self, other: &WriteSet) {
-        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.grow_to(other.0.len());
         for (own, other) in self.0.iter_mut().zip(&other.0) {
             *own |= other;
         }
     }
 
+    /// Returns the writes that `other` lacks.
     pub(super) fn without(&self, other: &WriteSet) -> WriteSet {
-        WriteSet(self.0.iter().enumerate().map(|(at, word)| word & !other.0.get(at).unwrap_or(&0)).collect())
+        WriteSet(self.0.iter().enumerate().map(|(at, word)| word & !other.word(at)).collect())
     }
 
+    /// Returns the writes that `other` has too.
     pub(super) fn within(&self, other: &WriteSet) -> WriteSet {
-        self.without(&self.without(other))
+        WriteSet(self.0.iter().enumerate().map(|(at, word)| word & other.word(at)).collect())
     }
 
+    /// Lists its writes in ascending order.
     pub(super) fn numbers(&self) -> impl Iterator<Item = usize> {
-        (0..self.0.len())
-            .filter(|at| self.0[*at] != 0)
-            .flat_map(|at| at * 64..at * 64 + 64)
-            .filter(|number| self.has(*number))
+        let used_words = (0..self.0.len()).filter(|at| self.0[*at] != 0);
+        let candidates = used_words.flat_map(|at| at * WORD_BITS..(at + 1) * WORD_BITS);
+        candidates.filter(|number| self.has(*number))
     }
 }
 
@@ -61,28 +86,50 @@ impl KeyChange {
     pub(super) fn delta(&self, horizon_ms: u64) -> u64 {
         hash(&self.key, self.before.as_ref(), horizon_ms) ^ hash(&self.key, self.after.as_ref(), horizon_ms)
     }
+
+    /// Returns whether it concerns watches, client caches and blocked clients.
+    pub(super) fn modifies(&self) -> bool {
+        is_modified(self.before.as_ref(), self.after.as_ref())
+    }
+}
+
+/// Returns how several changes together change the hash of a content; 0 if they leave no trace.
+pub(super) fn total_delta(changes: &[KeyChange], horizon_ms: u64) -> u64 {
+    changes.iter().fold(0, |total, change| total ^ change.delta(horizon_ms))
 }
 
 /// The changes of one batch.
-pub(super) struct BatchWrite {
-    pub(super) changes: Rc<[KeyChange]>,
+struct BatchWrite {
+    changes: Rc<[KeyChange]>,
     /// `None` until the store has answered.
-    pub(super) is_stored: Option<bool>,
+    is_stored: Option<bool>,
     /// The writes without an answer when it began, with itself.
     overlapping: Vec<usize>,
 }
 
+/// See the module.
 struct Branch {
     group: usize,
+    /// The content that the node took over, and the writes in it.
     base: Content,
     inherited: WriteSet,
+    /// The node's own writes since then.
     writes: Vec<usize>,
+}
+
+/// A state that a copy may have, beside the content that is to be explained.
+#[derive(Clone)]
+struct Candidate {
+    /// The XOR of the hashes of both; 0 if they are equal.
+    gap: u64,
+    /// The writes that the state has in full.
+    has: WriteSet,
 }
 
 /// See the module.
 #[derive(Default)]
 pub(super) struct WriteHistory {
-    pub(super) writes: Vec<BatchWrite>,
+    writes: Vec<BatchWrite>,
     branches: Vec<Branch>,
     /// Whether a copy may end between two commands of a pipeline, as that of a replica does.
     pub(super) splits_batches: bool,
@@ -99,13 +146,27 @@ impl WriteHistory {
 
     /// Adds a write that is on its way to the store. Returns its number.
     pub(super) fn append(&mut self, branch: usize, changes: Rc<[KeyChange]>) -> usize {
+        assert!(!changes.is_empty(), "a write has a change");
         let number = self.writes.len();
+
         let own = &mut self.branches[branch].writes;
-        let open = own.iter().copied().filter(|other| self.writes[*other].is_stored.is_none());
-        let overlapping = open.chain([number]).collect();
+        let unanswered = own.iter().copied().filter(|other| self.writes[*other].is_stored.is_none());
+        let overlapping = unanswered.chain([number]).collect();
+
         own.push(number);
         self.writes.push(BatchWrite { changes, is_stored: None, overlapping });
         number
+    }
+
+    /// Records the store's answer to a write.
+    pub(super) fn note_answer(&mut self, number: usize, is_stored: bool) {
+        let write = &mut self.writes[number];
+        assert!(write.is_stored.is_none(), "a write has one answer");
+        write.is_stored = Some(is_stored);
+    }
+
+    fn branches_of(&self, group: usize) -> impl Iterator<Item = &Branch> {
+        self.branches.iter().filter(move |branch| branch.group == group)
     }
 
     /// Returns the writes that a content of `group` has. If several states are equal, it has the writes of all of them.
@@ -113,8 +174,6 @@ impl WriteHistory {
     /// # Errors
     /// No copy may have this content. The text compares it with the nearest state.
     pub(super) fn explain(&self, group: usize, content: &Content, horizon_ms: u64) -> Result<WriteSet, String> {
-        let sum =
-            |content: &Content| content.iter().fold(0, |sum, (key, value)| sum ^ hash(key, Some(value), horizon_ms));
         if self.incomplete.contains(&group) {
             let mut all = WriteSet::default();
             for number in 0..self.writes.len() {
@@ -123,75 +182,95 @@ impl WriteHistory {
             return Ok(all);
         }
 
-        let mut all = (sum(content) == 0).then(WriteSet::default);
-        for branch in self.branches.iter().filter(|branch| branch.group == group) {
-            let mut gap = sum(content) ^ sum(&branch.base);
-            let mut has = branch.inherited.clone();
-            let mut found = |has: &WriteSet| all.get_or_insert_default().add(has);
-            if gap == 0 {
-                found(&has);
+        let content_hash = hash_content(content, horizon_ms);
+        // An empty content needs no write to explain it.
+        let mut explained = if content_hash == 0 { Some(WriteSet::default()) } else { None };
+        let mut found = |has: &WriteSet| explained.get_or_insert_default().add(has);
+
+        for branch in self.branches_of(group) {
+            let gap = content_hash ^ hash_content(&branch.base, horizon_ms);
+            let mut prefix = Candidate { gap, has: branch.inherited.clone() };
+            if prefix.gap == 0 {
+                found(&prefix.has);
             }
 
             for number in &branch.writes {
                 let write = &self.writes[*number];
                 if write.is_stored == Some(true) {
-                    gap = write.changes.iter().fold(gap, |gap, change| gap ^ change.delta(horizon_ms));
-                    has.insert(*number);
+                    prefix.gap ^= total_delta(&write.changes, horizon_ms);
+                    prefix.has.insert(*number);
                 }
-                self.choose(&write.overlapping, (gap, horizon_ms), &has, self.splits_batches, &mut found);
+                self.try_choices(&write.overlapping, &prefix, self.splits_batches, horizon_ms, &mut found);
             }
         }
-        all.ok_or_else(|| self.nearest(group, content, horizon_ms))
+
+        explained.ok_or_else(|| self.compare_with_nearest(group, content, horizon_ms))
     }
 
-    /// Tries each choice among the `open` writes, and reports those that close the gap between two hashes.
-    fn choose(
+    /// Tries each choice among the `open` writes, and reports those that close the gap of a candidate.
+    ///
+    /// With `may_split`, one of the writes may end between two of its units.
+    fn try_choices(
         &self,
         open: &[usize],
-        (gap, horizon_ms): (u64, u64),
-        has: &WriteSet,
+        candidate: &Candidate,
         may_split: bool,
+        horizon_ms: u64,
         found: &mut dyn FnMut(&WriteSet),
     ) {
         let Some((&number, others)) = open.split_first() else {
-            return if gap == 0 {
-                found(has)
-            };
-        };
-        let units = self.writes[number].changes.chunk_by(|one, next| one.unit == next.unit);
-        let deltas: Vec<u64> =
-            units.map(|unit| unit.iter().fold(0, |sum, change| sum ^ change.delta(horizon_ms))).collect();
-        let mut own = WriteSet::default();
-        own.insert(number);
-        let mut gap = deltas.iter().filter(|_| has.has(number)).fold(gap, |gap, delta| gap ^ delta);
-        let mut has = has.without(&own);
-        for (at, delta) in deltas.iter().enumerate() {
-            if at == 0 || may_split {
-                self.choose(others, (gap, horizon_ms), &has, may_split && at == 0, found);
+            if candidate.gap == 0 {
+                found(&candidate.has);
             }
-            gap ^= delta;
+            return;
+        };
+        let changes = &self.writes[number].changes;
+
+        // Without the write.
+        let mut candidate = candidate.clone();
+        if candidate.has.has(number) {
+            candidate.gap ^= total_delta(changes, horizon_ms);
+            candidate.has = candidate.has.without(&WriteSet::of_one(number));
         }
-        has.insert(number);
-        self.choose(others, (gap, horizon_ms), &has, may_split, found);
+        self.try_choices(others, &candidate, may_split, horizon_ms, found);
+
+        // With its first units.
+        for (earlier_units, unit) in changes.chunk_by(|one, next| one.unit == next.unit).enumerate() {
+            if may_split && earlier_units > 0 {
+                self.try_choices(others, &candidate, false, horizon_ms, found);
+            }
+            candidate.gap ^= total_delta(unit, horizon_ms);
+        }
+
+        // With all of it.
+        candidate.has.insert(number);
+        self.try_choices(others, &candidate, may_split, horizon_ms, found);
     }
 
-    fn nearest(&self, group: usize, content: &Content, horizon_ms: u64) -> String {
-        let mut best = (usize::MAX, Content::new());
-        for branch in self.branches.iter().filter(|branch| branch.group == group) {
+    /// Describes how a content differs from the latest state that has the fewest other keys.
+    fn compare_with_nearest(&self, group: usize, content: &Content, horizon_ms: u64) -> String {
+        let mut nearest = Content::new();
+        let mut least_distance = usize::MAX;
+        for branch in self.branches_of(group) {
             let mut state = branch.base.clone();
-            for write in
-                branch.writes.iter().map(|number| &self.writes[*number]).filter(|write| write.is_stored != Some(false))
-            {
+            for number in &branch.writes {
+                let write = &self.writes[*number];
+                if write.is_stored == Some(false) {
+                    continue;
+                }
                 for change in write.changes.iter() {
                     put(&mut state, &change.key, change.after.clone());
                 }
+
                 let distance = differing(content, &state, horizon_ms).len();
-                if distance <= best.0 {
-                    best = (distance, state.clone());
+                if distance <= least_distance {
+                    least_distance = distance;
+                    nearest = state.clone();
                 }
             }
         }
-        self.compare(content, &best.1, horizon_ms).err().unwrap_or_default()
+
+        self.compare(content, &nearest, horizon_ms).err().unwrap_or_default()
     }
 
     /// Compares two contents.
@@ -200,15 +279,13 @@ impl WriteHistory {
     /// The text names the first key and field that differ, and the request that wrote the expected value.
     pub(super) fn compare(&self, found: &Content, expected: &Content, horizon_ms: u64) -> Result<(), String> {
         let Some(key) = differing(found, expected, horizon_ms).pop_first() else { return Ok(()) };
-        let is_it = |change: &&KeyChange| {
-            change.key == *key && hash(key, change.after.as_ref(), 0) == hash(key, expected.get(key), 0)
-        };
-        let change = self.writes.iter().flat_map(|write| write.changes.iter()).rfind(is_it);
-        Err(format!(
-            "{}; written by {}",
-            difference(key, found, expected, horizon_ms),
-            change.map_or("no request", |change| &change.request)
-        ))
+
+        let expected_hash = hash(key, expected.get(key), 0);
+        let writes_expected =
+            |change: &&KeyChange| change.key == *key && hash(key, change.after.as_ref(), 0) == expected_hash;
+        let change = self.writes.iter().flat_map(|write| write.changes.iter()).rfind(writes_expected);
+        let author = change.map_or("no request", |change| &change.request);
+        Err(format!("{}; written by {author}", difference(key, found, expected, horizon_ms)))
     }
 
     /// Checks that a copy which `has` some writes has the `promised` ones.
@@ -217,10 +294,11 @@ impl WriteHistory {
     /// The text names the first one that it lacks.
     pub(super) fn require(&self, has: &WriteSet, promised: &WriteSet) -> Result<(), String> {
         // A push that a blocked client has taken at once leaves no trace.
-        let shows =
-            |number: &usize| self.writes[*number].changes.iter().fold(0, |sum, change| sum ^ change.delta(0)) != 0;
-        let Some(number) = promised.without(has).numbers().find(shows) else { return Ok(()) };
-        let KeyChange { key, request, .. } = &self.writes[number].changes[0];
-        Err(format!("database {}, key {} lacks {request}", key.0 as isize, key.1.escape_ascii()))
+        let leaves_trace = |number: &usize| total_delta(&self.writes[*number].changes, 0) != 0;
+        let Some(number) = promised.without(has).numbers().find(leaves_trace) else { return Ok(()) };
+
+        let KeyChange { key: (db, name), request, .. } = &self.writes[number].changes[0];
+        // The library shows as database -1.
+        Err(format!("database {}, key {} lacks {request}", *db as isize, name.escape_ascii()))
     }
 }

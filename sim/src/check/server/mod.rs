@@ -4,7 +4,9 @@
 //!
 //! | file | judges | kinds of violation |
 //! |---|---|---|
-//! | `batch.rs`, `reference.rs` | replies, time, expiry, eviction, `WATCH`, blocking, pauses | `wrong-reply`, `time-goes-back`, `lost-key`, `wrong-watch`, `wrong-wait`, `broken-pause` |
+//! | `batch.rs`, `reference.rs` | replies, time, expiry, eviction, pauses | `wrong-reply`, `time-goes-back`, `lost-key`, `broken-pause` |
+//! | `watches.rs` | `WATCH` | `wrong-watch` |
+//! | `waiters.rs` | blocked clients | `wrong-wait` |
 //! | `history.rs`, `content.rs` | the content of a restart, replica, leader or backup | `copy-apart` |
 //! | `promises.rs` | acknowledgements, `WAIT`, `WAITAOF`, reads in a cluster | `lost-write`, `wait-broken`, `unproved-reply` |
 //! | `session.rs` | connections, client caches | `false-refusal`, `lost-reply`, `stale-cache` |
@@ -21,6 +23,8 @@ mod promises;
 mod reference;
 mod rights;
 mod session;
+mod waiters;
+mod watches;
 
 pub(crate) use content::{Content, read_content};
 pub(crate) use promises::SYNCED_NS;
@@ -47,6 +51,10 @@ pub(crate) const SCRIPT: &str = "local replies = {} for at, line in ipairs(ARGV)
     for _ = 1, 100 do redis.pcall(unpack(words)) end end \
     replies[at] = redis.pcall(unpack(words)) end return replies";
 
+/// A message shows so many words of a request, and so many bytes of each.
+const SHOWN_WORDS_MAX: usize = 16;
+const SHOWN_BYTES_MAX: usize = 60;
+
 /// The words of a request.
 pub(crate) type Words = Vec<Vec<u8>>;
 /// The error is the kind of a violation, and its message.
@@ -58,6 +66,23 @@ pub(crate) struct Place {
     pub(crate) node: u8,
     pub(crate) group: usize,
     pub(crate) fiber: u32,
+}
+
+/// A reading of a node's wall clock.
+#[derive(Clone, Copy, Default)]
+struct WallReading {
+    now_us: u64,
+    /// The sum of the clock's steps.
+    ahead_us: i64,
+}
+
+/// The last change of a key that client caches must learn of.
+struct Modification {
+    changed: Time,
+    /// The end of its batch; `Time::MAX` while a load is under way.
+    ended: Time,
+    /// The fiber of its batch.
+    author: u32,
 }
 
 /// See the module.
@@ -73,7 +98,9 @@ pub(crate) struct ServerModel {
     /// Whether a machine has stalled.
     pub(crate) may_be_late: bool,
     has_clock_stepped: bool,
+    /// The last moment in the order of all events.
     clock: Time,
+    /// The latest time that a batch or a clock has shown. Contents are compared without the data that has expired by then.
     horizon_ms: u64,
     /// The largest distance between the time of a command in a cluster and the true one.
     pub(crate) clock_error_us: u64,
@@ -85,29 +112,38 @@ pub(crate) struct ServerModel {
 
     reference: reference::Reference,
     history: history::WriteHistory,
-    /// By node and group: the data, and the last message of another node.
+    /// The data, by node and group.
     copies: BTreeMap<(u8, usize), promises::DataCopy>,
+    /// The moment of the last message from another node, by node and group.
     answered: BTreeMap<(u8, usize), Time>,
-    /// By group, and by the moment of the reply.
+    /// The acknowledged writes, by group.
     acknowledged: BTreeMap<usize, WriteSet>,
+    /// The same writes, with the moments of their replies.
     acknowledgements: Vec<(Time, WriteSet)>,
+    /// The writes that a node has had the right to discard.
     excused: WriteSet,
 
-    /// By fiber. A client that a batch has passed over counts once that batch is stored: a deposed leader serves nobody.
+    /// The open batch of each fiber.
     batches: BTreeMap<u32, batch::OpenBatch>,
+    /// By fiber: the violation of a batch that has passed over a blocked client. It counts only once that batch has written, since a
+    /// deposed leader serves nobody.
     passed_over: BTreeMap<u32, String>,
+    /// By fiber: how often its request has queued for locks.
     queueings: BTreeMap<u32, u32>,
+    /// By fiber: the port of its client.
     ports: BTreeMap<u32, u16>,
     /// By the port of the client.
     sessions: BTreeMap<u16, session::SessionModel>,
-    waiters: Vec<Rc<batch::Waiter>>,
-    watches: Vec<batch::KeyWatch>,
+    waiters: Vec<Rc<waiters::Waiter>>,
+    watches: Vec<watches::KeyWatch>,
+    /// Each key that a fiber has ever watched.
     ever_watched: BTreeSet<(u32, content::DbKey)>,
-    /// By node and name of a key: the moment of its last change, the end of that batch, and its fiber.
-    modified: BTreeMap<(u8, Vec<u8>), (Time, Time, u32)>,
+    /// By node and name of the key.
+    modified: BTreeMap<(u8, Vec<u8>), Modification>,
     /// By node: the end of its `CLIENT PAUSE`. No pause counts while a `CLIENT UNPAUSE` is under way, or if one has overlapped it.
     paused_until_ns: BTreeMap<u8, u64>,
     open_unpauses: u32,
+    /// The moment of the last reply to a `CLIENT UNPAUSE`.
     unpaused: Time,
     posts: Vec<messages::Post>,
     rights: rights::UserRights,
@@ -123,8 +159,11 @@ impl ServerModel {
 
     /// Counts the commands that batches have run. One is unjudged if no single reply is right, or if its acknowledged write is excused.
     pub(crate) fn counts(&self) -> Counts {
-        let excused = self.acknowledged.values().map(|writes| writes.within(&self.excused).numbers().count() as u64);
-        Counts { unjudged: self.counts.unjudged + excused.sum::<u64>(), ..self.counts }
+        let mut counts = self.counts;
+        for writes in self.acknowledged.values() {
+            counts.unjudged += writes.within(&self.excused).numbers().count() as u64;
+        }
+        counts
     }
 
     /// Returns the next moment in the order of all events.
@@ -135,7 +174,8 @@ impl ServerModel {
 
     /// Judges an event. The caller handles those that need the environment.
     pub(crate) fn judge(&mut self, place: Place, event: Observed<'_>) -> Judged {
-        self.has_clock_stepped |= wall(place.node).1 != 0;
+        self.has_clock_stepped |= wall(place.node).ahead_us != 0;
+
         match event {
             Observed::Began => self.begin_batch(place),
             Observed::Ran(command) => self.note_command(place, command)?,
@@ -147,9 +187,7 @@ impl ServerModel {
             Observed::Committed { has_written } => self.end_batch(place, true, has_written)?,
             Observed::Refused => self.end_batch(place, false, false)?,
             Observed::Replacing { may_differ } => self.begin_replacement(place, may_differ),
-            Observed::Connected { peer } => self
-                .ports
-                .extend(peer.rsplit(':').next().and_then(|port| Some((place.fiber, port.parse::<u16>().ok()?)))),
+            Observed::Connected { peer } => self.note_connected(place, peer),
             Observed::Sent(bytes) => self.judge_sent(place, bytes)?,
             Observed::Shown(..) | Observed::Reached(_) => {}
         }
@@ -158,6 +196,11 @@ impl ServerModel {
 
     fn copy(&mut self, place: Place) -> &mut promises::DataCopy {
         self.copies.entry((place.node, place.group)).or_default()
+    }
+
+    /// Returns the data of a group at a node, if the node serves it.
+    fn content(&self, node: u8, group: usize) -> Option<&Content> {
+        self.copies.get(&(node, group))?.content.as_ref()
     }
 
     /// Returns a setting on a node's command line; an empty text if it is not there.
@@ -180,11 +223,11 @@ fn ensure(holds: bool, kind: &'static str, why: impl FnOnce() -> String) -> Judg
     if holds { Ok(()) } else { Err((kind, why())) }
 }
 
-/// Returns the wall clock of a node in microseconds, and the sum of its steps.
-fn wall(node: u8) -> (u64, i64) {
+/// Reads the wall clock of a node. Node 0 has the true time.
+fn wall(node: u8) -> WallReading {
     let world = world();
     let core = world.core.borrow();
-    (core.wall_us(node), core.faults.clocks[usize::from(node)].ahead_us)
+    WallReading { now_us: core.wall_us(node), ahead_us: core.faults.clocks[usize::from(node)].ahead_us }
 }
 
 fn now_ns() -> u64 {
@@ -201,10 +244,15 @@ fn views(args: &[Vec<u8>]) -> Vec<&[u8]> {
 
 /// Finds the command of a request that has the right number of arguments.
 fn spec_of(args: &[Vec<u8>]) -> Option<&'static Spec> {
-    let find = |count: usize| {
-        specs().get(String::from_utf8_lossy(&args.get(..count)?.join(&b'|')).to_ascii_lowercase().as_str()).copied()
+    let named_by = |words: usize| {
+        let name = args.get(..words)?.join(&b'|');
+        let name = String::from_utf8_lossy(&name).to_ascii_lowercase();
+        specs().get(name.as_str()).copied()
     };
-    find(1).or_else(|| find(2)).filter(|spec| spec.accepts(args.len()))
+
+    // The name of a subcommand has two words.
+    let spec = named_by(1).or_else(|| named_by(2))?;
+    spec.accepts(args.len()).then_some(spec)
 }
 
 fn keys_of<'a>(spec: &Spec, args: &'a [Vec<u8>]) -> Vec<&'a Vec<u8>> {
@@ -215,18 +263,44 @@ fn keys_of<'a>(spec: &Spec, args: &'a [Vec<u8>]) -> Vec<&'a Vec<u8>> {
 
 /// Returns the commands of a request that runs [`SCRIPT`] with one declared key.
 fn script_calls(args: &[Vec<u8>]) -> Option<Vec<Words>> {
-    let words =
-        |line: &Vec<u8>| line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).map(<[u8]>::to_vec).collect();
-    let call = |line: &Vec<u8>| if line == b"spin" { vec![b"exists".to_vec(), args[3].clone()] } else { words(line) };
-    (args.get(1)? == SCRIPT.as_bytes()).then(|| args[4..].iter().map(call).collect())
+    if args.get(1)? != SCRIPT.as_bytes() {
+        return None;
+    }
+
+    // The request is `EVAL script 1 key line..`.
+    let key = &args[3];
+    let mut calls = Vec::new();
+    for line in &args[4..] {
+        if line == b"spin" {
+            calls.push(vec![b"exists".to_vec(), key.clone()]);
+        } else {
+            let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+            calls.push(words.map(<[u8]>::to_vec).collect());
+        }
+    }
+    Some(calls)
+}
+
+/// Returns whether [`SCRIPT`] ends with an error when it runs these commands.
+fn script_fails(calls: &[Words]) -> bool {
+    calls.iter().any(|call| call[0] == b"fail")
 }
 
 /// Returns the database that a request has selected.
 fn selected(args: &[Vec<u8>], reply: &Reply) -> Option<usize> {
-    (args[0].eq_ignore_ascii_case(b"select") && reply.error().is_none()).then(|| usize::from(args[1][0] - b'0'))
+    if !args[0].eq_ignore_ascii_case(b"select") || reply.error().is_some() {
+        return None;
+    }
+    // Workloads use only databases with one digit.
+    Some(usize::from(args[1][0] - b'0'))
 }
 
+/// Returns the start of a request as one line, without the text of [`SCRIPT`].
 fn show(args: &[Vec<u8>]) -> String {
-    let words = args.iter().filter(|arg| *arg != SCRIPT.as_bytes()).take(16);
-    words.map(|arg| String::from_utf8_lossy(&arg[..arg.len().min(60)]).replace('\n', " ")).collect::<Vec<_>>().join(" ")
+    let mut words = Vec::new();
+    for arg in args.iter().filter(|arg| *arg != SCRIPT.as_bytes()).take(SHOWN_WORDS_MAX) {
+        let start = &arg[..arg.len().min(SHOWN_BYTES_MAX)];
+        words.push(String::from_utf8_lossy(start).replace('\n', " "));
+    }
+    words.join(" ")
 }

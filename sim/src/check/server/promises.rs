@@ -10,15 +10,15 @@
 //! A fault excuses only the writes that have not reached their moment. If a log has unsynced bytes when a promise is made, the node
 //! becomes a *suspect*: the profile cuts its power at once, so that its recovery decides.
 
-use super::content::{Content, KeyValue, LIBRARY, differing};
+use super::content::{Content, DbKey, KeyValue, LIBRARY, differing};
 use super::history::WriteSet;
 use super::session::Execution;
-use super::{Judged, Place, ServerModel, disk, ensure, now_ns, show, spec_of, wall};
+use super::{Judged, Modification, Place, ServerModel, disk, ensure, now_ns, show, spec_of, wall};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::host::world;
 use aidb::command::db::Occasion;
-use aidb::command::registry::{BLOCKING, Spec, WRITE};
+use aidb::command::registry::{BLOCKING, WRITE};
 use aidb::command::slot::{part_of, slot};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -33,18 +33,23 @@ pub(super) struct DataCopy {
     pub(super) content: Option<Content>,
     /// The branch of the history to which it writes.
     pub(super) branch: Option<usize>,
-    /// The writes that it has; that it has made since its data was last replaced; that it ever had.
+    /// The writes that it has.
     pub(super) has: WriteSet,
+    /// The writes that it has made since its data was last replaced.
     pub(super) own: WriteSet,
+    /// The writes that it ever had.
     pub(super) ever: WriteSet,
-    /// The writes that must survive its process, and a power loss.
+    /// The writes that must survive its process.
     kept: WriteSet,
+    /// The writes that must survive a power loss.
     durable: WriteSet,
     /// Writes that `everysec` has to sync, with the times of their replies.
     ageing: Vec<(u64, WriteSet)>,
-    /// The last operation of the disk at its last write, and the disk's losses before its process began.
+    /// The last operation of the disk at its last write.
     pub(super) disk_seq: u64,
+    /// The disk's losses before its process began.
     disk_losses: u64,
+    /// Whether its process has loaded its data.
     is_loaded: bool,
     /// The content that a load is replacing.
     replaced: Option<Content>,
@@ -53,12 +58,21 @@ pub(super) struct DataCopy {
     /// Whether the node serves a content that the model could not read.
     pub(super) is_unreadable: bool,
     /// The time of the last command that has changed each key.
-    pub(super) written_us: BTreeMap<super::content::DbKey, u64>,
+    pub(super) written_us: BTreeMap<DbKey, u64>,
 }
 
 impl DataCopy {
     fn forget_promises(&mut self) {
-        (self.own, self.kept, self.durable, self.ageing) = Default::default();
+        self.own = WriteSet::default();
+        self.kept = WriteSet::default();
+        self.durable = WriteSet::default();
+        self.ageing.clear();
+    }
+
+    /// Records that all its data is synced. Those of the `acknowledged` writes that it has made, and still has, are durable then.
+    fn note_synced(&mut self, acknowledged: &WriteSet) {
+        let synced = acknowledged.within(&self.has).within(&self.own);
+        self.durable.add(&synced);
     }
 }
 
@@ -70,9 +84,12 @@ impl ServerModel {
     /// Records that a process begins, with these settings.
     pub(crate) fn start_node(&mut self, node: u8, settings: BTreeMap<String, String>) {
         self.settings.insert(node, settings);
+
         let losses = disk(node, |disk| disk.losses);
         let copy = self.copies.entry((node, 0)).or_default();
-        if std::mem::replace(&mut copy.disk_losses, losses) != losses {
+        if copy.disk_losses != losses {
+            // The disk has lost unsynced bytes, so only the durable writes must be there.
+            copy.disk_losses = losses;
             copy.kept = WriteSet::default();
         }
     }
@@ -85,62 +102,94 @@ impl ServerModel {
     /// Records the end of a process. It `is_punctual` if nothing has delayed or failed its syncs.
     pub(crate) fn end_node(&mut self, node: u8, is_orderly: bool, is_punctual: bool) {
         let now_ns = now_ns();
-        let saves = self.has_log(node) || !self.setting(node, "save").is_empty();
-        let acknowledged = self.acknowledged.get(&0).cloned().unwrap_or_default();
+        let persists = self.has_log(node) || !self.setting(node, "save").is_empty();
+        let has_synced_all = is_orderly && is_punctual && persists;
         // Save points follow the wall clock.
-        let is_timely = is_punctual && (self.has_log(node) || !self.has_clock_stepped);
+        let has_synced_in_time = is_punctual && (self.has_log(node) || !self.has_clock_stepped);
+        let acknowledged = self.acknowledged.get(&0).cloned().unwrap_or_default();
+
         for (_, copy) in self.copies.range_mut((node, 0)..(node + 1, 0)) {
-            let synced = copy.ageing.drain(..).filter(|(at_ns, _)| is_timely && at_ns + SYNCED_NS < now_ns);
-            for (_, writes) in synced {
-                copy.durable.add(&writes);
+            for (replied_ns, writes) in copy.ageing.drain(..) {
+                if has_synced_in_time && replied_ns + SYNCED_NS < now_ns {
+                    copy.durable.add(&writes);
+                }
             }
-            if is_orderly && is_punctual && saves {
-                copy.durable.add(&acknowledged.within(&copy.has).within(&copy.own));
+            if has_synced_all {
+                copy.note_synced(&acknowledged);
             }
-            (copy.content, copy.has, copy.is_loaded) = Default::default();
+
+            copy.content = None;
+            copy.has = WriteSet::default();
+            copy.is_loaded = false;
         }
+
         self.forget_waiters(node);
         self.paused_until_ns.remove(&node);
     }
 
     /// Judges the promise in a reply that leaves a node.
     pub(super) fn acknowledge(&mut self, execution: &Execution) -> Judged {
-        let Execution { command, place, began, rests_on, required, .. } = execution;
-        let has_timed_out = |spec: &Spec| spec.has(BLOCKING) && command.reply == Reply::Null;
-        let mut promised = rests_on.clone();
-        if self.is_cluster {
-            self.require_answer(*place, *began, || show(&command.args))?;
-            let judged = self.history.require(rests_on, required);
-            judged.map_err(|why| {
-                ("lost-write", format!("a reply misses an acknowledged write; {}: {why}", show(&command.args)))
-            })?;
-        } else if execution.write.is_some()
-            || spec_of(&command.args).is_some_and(|spec| spec.has(WRITE) && !has_timed_out(spec))
-        {
-            promised = promised.within(&self.copy(*place).own);
+        let place = execution.place;
+        let promised = if self.is_cluster {
+            self.judge_reply_in_cluster(execution)?;
+            execution.rests_on.clone()
+        } else if is_reply_to_write(execution) {
+            let own = execution.rests_on.within(&self.copy(place).own);
             if self.has_log(place.node) {
-                self.copy(*place).kept.add(&promised);
-                let is_suspended = self.setting(place.node, "no-appendfsync-on-rewrite") == "yes";
-                match self.setting(place.node, "appendfsync") {
-                    "always" => self.promise_durable(*place, &promised, execution.disk_seq),
-                    policy if policy == "no" || is_suspended => {}
-                    _ => self.copy(*place).ageing.push((now_ns(), promised.clone())),
-                }
-            } else if self.setting(place.node, "save") == "1 1" {
-                self.copy(*place).ageing.push((now_ns() + SYNCED_NS, promised.clone()));
-                if command.args[0] == b"flushall" && execution.write.is_some() && !self.may_refuse {
-                    self.copy(*place).durable.add(&promised);
-                    self.suspects.push(place.node);
-                }
+                self.promise_by_log(execution, &own);
+            } else {
+                self.promise_by_snapshots(execution, &own);
             }
+            own
         } else {
             return Ok(());
-        }
+        };
 
         self.acknowledged.entry(place.group).or_default().add(&promised);
         let now = self.tick();
         self.acknowledgements.push((now, promised));
         Ok(())
+    }
+
+    /// Checks that a leader has heard of another node since the batch began, and had all writes that were acknowledged by then.
+    fn judge_reply_in_cluster(&self, execution: &Execution) -> Judged {
+        let Execution { command, place, began, rests_on, required, .. } = execution;
+        self.require_answer(*place, *began, || show(&command.args))?;
+
+        self.history.require(rests_on, required).map_err(|why| {
+            ("lost-write", format!("a reply misses an acknowledged write; {}: {why}", show(&command.args)))
+        })
+    }
+
+    /// Records the promise about `writes` in the reply of a server with a log.
+    fn promise_by_log(&mut self, execution: &Execution, writes: &WriteSet) {
+        let place = execution.place;
+        self.copy(place).kept.add(writes);
+
+        let may_skip_syncs = self.setting(place.node, "no-appendfsync-on-rewrite") == "yes";
+        match self.setting(place.node, "appendfsync") {
+            "always" => self.promise_durable(place, writes, execution.disk_seq),
+            "no" => {}
+            _ if may_skip_syncs => {}
+            _ => self.copy(place).ageing.push((now_ns(), writes.clone())),
+        }
+    }
+
+    /// Records the promise about `writes` in the reply of a server without a log.
+    fn promise_by_snapshots(&mut self, execution: &Execution, writes: &WriteSet) {
+        let place = execution.place;
+        if self.setting(place.node, "save") != "1 1" {
+            return;
+        }
+        // A snapshot gets twice the time of a sync.
+        self.copy(place).ageing.push((now_ns() + SYNCED_NS, writes.clone()));
+
+        // `FLUSHALL` saves before it replies.
+        let has_flushed = execution.command.args[0] == b"flushall" && execution.write.is_some();
+        if has_flushed && !self.may_refuse {
+            self.copy(place).durable.add(writes);
+            self.suspects.push(place.node);
+        }
     }
 
     /// Checks that another node has answered the leader of a group since a batch `began`. Profile `cluster` counts the majority.
@@ -157,17 +206,21 @@ impl ServerModel {
         self.answered.insert((node, group), now);
     }
 
+    /// Records that `writes` must survive a power loss. They have reached the disk by its operation `disk_seq`.
     fn promise_durable(&mut self, place: Place, writes: &WriteSet, disk_seq: u64) {
         let copy = self.copy(place);
-        let is_new = writes.without(&copy.durable).numbers().next().is_some();
-        let losses = copy.disk_losses;
+        if writes.without(&copy.durable).is_empty() {
+            return;
+        }
         copy.durable.add(writes);
-        let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
-        // A failed sync may have dropped the bytes.
+        let losses_at_start = copy.disk_losses;
+
+        // A failed sync may have dropped the bytes. A power loss tests half of these promises.
         let is_doubtful = self.may_refuse && disk_seq.is_multiple_of(2);
-        if is_new
-            && (is_doubtful || disk(place.node, |disk| disk.losses != losses || disk.has_unsynced(disk_seq, is_log)))
-        {
+        let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
+        let seems_unsynced =
+            disk(place.node, |disk| disk.losses != losses_at_start || disk.has_unsynced(disk_seq, is_log));
+        if is_doubtful || seems_unsynced {
             self.suspects.push(place.node);
         }
     }
@@ -175,42 +228,58 @@ impl ServerModel {
     /// Judges the reply to `WAIT`, or to `WAITAOF` if `is_local` is given. `last` is the session's last write.
     pub(super) fn judge_wait(&mut self, last: &Execution, is_local: Option<bool>, replicas: usize) -> Judged {
         let place = last.place;
-        let mut write = WriteSet::default();
-        let Some(number) = last.write.filter(|number| !self.is_cluster && self.copy(place).own.has(*number)) else {
+        let Some(number) = last.write else { return Ok(()) };
+        if self.is_cluster || !self.copy(place).own.has(number) {
             return Ok(());
-        };
-        write.insert(number);
+        }
+
+        let write = WriteSet::of_one(number);
         if is_local == Some(true) {
             self.promise_durable(place, &write, last.disk_seq);
         }
 
-        let having = self
-            .copies
-            .iter()
-            .filter(|((node, _), copy)| *node != place.node && (copy.ever.has(number) || copy.is_unreadable));
-        let having: Vec<_> = having.map(|((node, _), copy)| (*node, copy.has.has(number), copy.disk_seq)).collect();
-        let why =
-            || format!("a master counts a replica that lacks a write; {replicas} for {}", show(&last.command.args));
-        ensure(having.len() >= replicas, "wait-broken", why)?;
-        for (node, _, disk_seq) in
-            having.iter().filter(|(_, has, _)| *has && is_local.is_some() && having.len() == replicas)
-        {
-            self.promise_durable(Place { node: *node, ..place }, &write, *disk_seq);
+        // The master may count each replica that ever had the write, or whose content is unknown.
+        let mut countable = 0;
+        let mut holders = Vec::new();
+        for (&(node, _), copy) in &self.copies {
+            if node != place.node && (copy.ever.has(number) || copy.is_unreadable) {
+                countable += 1;
+                if copy.has.has(number) {
+                    holders.push((node, copy.disk_seq));
+                }
+            }
+        }
+        ensure(countable >= replicas, "wait-broken", || {
+            format!("a master counts a replica that lacks a write; {replicas} for {}", show(&last.command.args))
+        })?;
+
+        // `WAITAOF` does not name the replicas that have synced. They are known only if it counts all of them.
+        if is_local.is_some() && countable == replicas {
+            for (node, disk_seq) in holders {
+                self.promise_durable(Place { node, ..place }, &write, disk_seq);
+            }
         }
         Ok(())
     }
 
     /// Checks that replicas have all writes of a master that hands over, or that has waited for them before its end.
     pub(crate) fn judge_handover(&self, master: u8) -> Judged {
-        let own = &self.copies[&(master, 0)];
+        let original = &self.copies[&(master, 0)];
         let mut copied = WriteSet::default();
-        for (_, copy) in self.copies.iter().filter(|((node, _), _)| *node != master) {
-            copied.add(if copy.is_unreadable { &own.has } else { &copy.ever });
+        for (&(node, _), copy) in &self.copies {
+            if node != master {
+                // A replica whose content is unknown may have all writes.
+                copied.add(if copy.is_unreadable { &original.has } else { &copy.ever });
+            }
         }
-        let judged = self.history.require(&copied, &own.own.within(&own.has));
-        judged.map_err(|why| ("lost-write", format!("a master leaves while its replicas lag; {why}")))
+
+        let written = original.own.within(&original.has);
+        self.history
+            .require(&copied, &written)
+            .map_err(|why| ("lost-write", format!("a master leaves while its replicas lag; {why}")))
     }
 
+    /// Returns the writes that were acknowledged before a moment, and have no excuse.
     fn acknowledged_before(&self, moment: Time) -> WriteSet {
         let mut all = WriteSet::default();
         for (_, writes) in self.acknowledgements.iter().filter(|(at, _)| *at < moment) {
@@ -221,28 +290,38 @@ impl ServerModel {
 
     /// Records the reply to a `SAVE` that was `requested` at that moment. A power loss tests half of them.
     pub(super) fn note_saved(&mut self, place: Place, requested: Time) {
-        if !self.has_log(place.node) {
-            let saved = self.acknowledged_before(requested);
-            let copy = self.copy(place);
-            copy.durable.add(&saved.within(&copy.has).within(&copy.own));
-            self.suspects.extend(requested.is_multiple_of(2).then_some(place.node));
+        if self.has_log(place.node) {
+            return;
+        }
+
+        let acknowledged = self.acknowledged_before(requested);
+        self.copy(place).note_synced(&acknowledged);
+        if requested.is_multiple_of(2) {
+            self.suspects.push(place.node);
         }
     }
 
-    /// Returns the latest time that any clock has shown.
-    fn horizon(&mut self) -> u64 {
-        self.horizon_ms = self.horizon_ms.max(wall(0).0.max(world().core.borrow().wall_peak_us) / 1000);
+    /// Advances the horizon to the latest time that any clock has shown, and returns it.
+    fn advance_horizon(&mut self) -> u64 {
+        let peak_us = world().core.borrow().wall_peak_us;
+        let latest_us = peak_us.max(wall(0).now_us);
+        self.horizon_ms = self.horizon_ms.max(latest_us / 1000);
         self.horizon_ms
     }
 
     /// Finds the writes in a node's content, which is new.
     pub(super) fn adopt(&mut self, place: Place, when: &str) -> Judged {
-        let horizon_ms = self.horizon();
+        let horizon_ms = self.advance_horizon();
         let copy = self.copies.entry((place.node, place.group)).or_default();
-        let has = self.history.explain(place.group, copy.content.as_ref().expect("it is known"), horizon_ms);
-        copy.has = has.map_err(|why| ("copy-apart", format!("a node has data that no master had, {when}; {why}")))?;
+        let content = copy.content.as_ref().expect("it is known");
+        copy.has = self
+            .history
+            .explain(place.group, content, horizon_ms)
+            .map_err(|why| ("copy-apart", format!("a node has data that no master had, {when}; {why}")))?;
         copy.ever.add(&copy.has);
+        // The node's next write begins a branch on this content.
         copy.branch = None;
+
         let discarded = copy.ever.without(&copy.has);
         if !self.is_cluster && (self.may_discard || !self.has_log(place.node)) {
             self.excused.add(&discarded);
@@ -263,8 +342,8 @@ impl ServerModel {
 
     /// Records that the loads so far are complete, so that client caches must know of them.
     pub(crate) fn end_loads(&mut self) {
-        for (_, ended, _) in self.modified.values_mut() {
-            *ended = self.clock.min(*ended);
+        for modification in self.modified.values_mut() {
+            modification.ended = modification.ended.min(self.clock);
         }
     }
 
@@ -279,58 +358,74 @@ impl ServerModel {
             let is_damaged = self.may_refuse || disk(place.node, |disk| !disk.damage.is_empty());
             ensure(is_damaged, "error-without-cause", || format!("a node cannot read its data; {why}"))?;
         }
+        let copy = self.copy(place);
         if occasion != Occasion::Inspection {
-            self.copy(place).is_unreadable = read.is_err();
+            copy.is_unreadable = read.is_err();
         }
 
+        // A cluster's library is metadata, which a register judges.
         let mut content = read.unwrap_or_default();
-        if self.is_cluster {
-            for content in &mut content {
-                content.remove(&LIBRARY);
-            }
+        if self.is_cluster
+            && let Some(content) = &mut content
+        {
+            content.remove(&LIBRARY);
         }
 
-        let is_cluster = self.is_cluster;
+        // A node of a cluster takes over a content when it is elected, and not when it starts.
+        let is_taken_over = match occasion {
+            Occasion::Start => !self.is_cluster,
+            Occasion::Replacement => true,
+            Occasion::Inspection => false,
+        };
+        if is_taken_over {
+            return self.take_over(place, occasion, content);
+        }
+
+        let Some(found) = content else { return Ok(()) };
+        let Some(expected) = self.content(place.node, place.group) else { return Ok(()) };
+        self.history
+            .compare(&found, expected, self.horizon_ms)
+            .map_err(|why| ("copy-apart", format!("a store differs from its batches; {why}")))
+    }
+
+    /// Gives a copy the content of a start, a load or an election, and checks that it has the writes that the node has promised.
+    fn take_over(&mut self, place: Place, occasion: Occasion, content: Option<Content>) -> Judged {
+        self.touch_watches(|watch| watch.place.node == place.node);
+
         let copy = self.copies.entry((place.node, place.group)).or_default();
-        if occasion == Occasion::Inspection || occasion == Occasion::Start && is_cluster {
-            let judged = content
-                .zip(copy.content.as_ref())
-                .map(|(found, expected)| self.history.compare(&found, expected, self.horizon_ms));
-            return judged
-                .unwrap_or(Ok(()))
-                .map_err(|why| ("copy-apart", format!("a store differs from its batches; {why}")));
-        }
-
-        copy.is_loaded |= occasion == Occasion::Start || is_cluster;
         let mut promised = std::mem::take(&mut copy.has);
         if copy.content.is_some() {
             copy.deposed_ns = now_ns();
         }
-
-        copy.content = content.filter(|_| copy.is_loaded);
-        if let Some((old, new)) = copy.replaced.take().zip(copy.content.as_ref()).filter(|_| !is_cluster) {
-            let keys = differing(&old, new, self.horizon_ms).into_iter().filter(|key| **key != LIBRARY);
-            self.modified.extend(keys.map(|key| ((place.node, key.1.clone()), (self.clock, Time::MAX, 0))));
-        }
-
+        // A load that is part of the start counts only with the start.
+        copy.is_loaded |= occasion == Occasion::Start || self.is_cluster;
+        copy.content = if copy.is_loaded { content } else { None };
         copy.disk_seq = disk(place.node, |disk| disk.seq);
-        for watch in &mut self.watches {
-            watch.is_touched |= watch.place.node == place.node;
+
+        let replaced = copy.replaced.take();
+        let Some(content) = &copy.content else { return Ok(()) };
+        if !self.is_cluster
+            && let Some(replaced) = &replaced
+        {
+            // Client caches must learn of each key that the load has changed.
+            for key in differing(replaced, content, self.horizon_ms) {
+                if *key != LIBRARY {
+                    let modification = Modification { changed: self.clock, ended: Time::MAX, author: 0 };
+                    self.modified.insert((place.node, key.1.clone()), modification);
+                }
+            }
         }
 
-        if copy.content.is_none() {
-            return Ok(());
-        }
         let when = if occasion == Occasion::Start { "after its start" } else { "after a load or an election" };
         self.adopt(place, when)?;
-        let copy = &self.copies[&(place.node, place.group)];
-        if is_cluster {
+        if self.is_cluster {
+            // Each reply of a leader is checked against the acknowledged writes.
             return Ok(());
         }
 
-        for writes in [&copy.kept, &copy.durable] {
-            promised.add(writes);
-        }
+        let copy = &self.copies[&(place.node, place.group)];
+        promised.add(&copy.kept);
+        promised.add(&copy.durable);
         self.history
             .require(&copy.has, &promised)
             .map_err(|why| ("lost-write", format!("a promised write is gone {when}; {why}")))
@@ -338,17 +433,19 @@ impl ServerModel {
 
     /// Judges a backup, or the copy of a follower. It must have the writes that were acknowledged before it was `requested`.
     pub(crate) fn judge_backup(&mut self, mut content: Content, requested: Time) -> Result<(), String> {
-        let horizon_ms = self.horizon();
+        let horizon_ms = self.advance_horizon();
+        if self.is_cluster {
+            content.remove(&LIBRARY);
+        }
+
         let mut has = WriteSet::default();
-        content.retain(|key, _| *key != LIBRARY || !self.is_cluster);
         for group in 0..self.groups {
-            let own = content.extract_if(.., |key, _| part_of(slot(&key.1), self.groups) == group).collect();
-            has.add(
-                &self
-                    .history
-                    .explain(group, &own, horizon_ms)
-                    .map_err(|why| format!("a copy has data that no master had; {why}"))?,
-            );
+            let of_group = content.extract_if(.., |key, _| part_of(slot(&key.1), self.groups) == group).collect();
+            let writes = self
+                .history
+                .explain(group, &of_group, horizon_ms)
+                .map_err(|why| format!("a copy has data that no master had; {why}"))?;
+            has.add(&writes);
         }
 
         self.history
@@ -358,21 +455,25 @@ impl ServerModel {
 
     /// Checks that a master has every acknowledged write without an excuse and no expired key, and that all nodes at its offset have its content.
     pub(crate) fn judge_settled(&mut self, master: u8) -> Judged {
-        let horizon_ms = self.horizon();
-        let own = &self.copies[&(master, 0)];
-        let due = own.content.iter().flatten().find(|(_, value)| value.is_due(wall(master).0 / 1000));
-        due.map_or(Ok(()), |(key, _)| Err(("no-progress", format!("an expired key stays; {}", key.1.escape_ascii()))))?;
+        let horizon_ms = self.advance_horizon();
+        let original = &self.copies[&(master, 0)].content;
+
+        let now_ms = wall(master).now_us / 1000;
+        if let Some(((_, name), _)) = original.iter().flatten().find(|(_, value)| value.is_due(now_ms)) {
+            return Err(("no-progress", format!("an expired key stays; {}", name.escape_ascii())));
+        }
 
         // Writes that have expired or undone each other may count for only one of two equal copies.
         let mut has = WriteSet::default();
         for copy in self.copies.values() {
             has.add(&copy.has);
         }
+        self.history
+            .require(&has, &self.acknowledged_before(Time::MAX))
+            .map_err(|why| ("lost-write", format!("the last master misses an acknowledged write; {why}")))?;
 
-        let judged = self.history.require(&has, &self.acknowledged_before(Time::MAX));
-        judged.map_err(|why| ("lost-write", format!("the last master misses an acknowledged write; {why}")))?;
-        for (found, expected) in self.copies.values().filter_map(|copy| copy.content.as_ref().zip(own.content.as_ref()))
-        {
+        let Some(expected) = original else { return Ok(()) };
+        for found in self.copies.values().filter_map(|copy| copy.content.as_ref()) {
             self.history
                 .compare(found, expected, horizon_ms)
                 .map_err(|why| ("copy-apart", format!("a replica differs from its master; {why}")))?;
@@ -382,19 +483,35 @@ impl ServerModel {
 
     /// Returns the keys of a node's first database in which nothing expires.
     pub(crate) fn lasting_keys(&self, node: u8) -> BTreeMap<Vec<u8>, Rc<KeyValue>> {
-        let all = self.copies.range((node, 0)..(node + 1, 0)).flat_map(|(_, copy)| copy.content.iter().flatten());
-        all.filter(|(key, value)| key.0 == 0 && value.lasts())
-            .map(|(key, value)| (key.1.clone(), value.clone()))
-            .collect()
+        let mut lasting = BTreeMap::new();
+        for (_, copy) in self.copies.range((node, 0)..(node + 1, 0)) {
+            for ((db, name), value) in copy.content.iter().flatten() {
+                if *db == 0 && value.lasts() {
+                    lasting.insert(name.clone(), value.clone());
+                }
+            }
+        }
+        lasting
     }
 
     /// Returns the code of the library in a node's data.
     pub(crate) fn library(&self, node: u8) -> Option<&[u8]> {
-        Some(&self.copies.get(&(node, 0))?.content.as_ref()?.get(&LIBRARY)?.payload)
+        let library = self.content(node, 0)?.get(&LIBRARY)?;
+        Some(&library.payload)
     }
 
     /// Returns whether a node serves the data of a group.
     pub(crate) fn serves(&self, node: u8, group: usize) -> bool {
-        self.copies.get(&(node, group)).is_some_and(|copy| copy.content.is_some())
+        self.content(node, group).is_some()
     }
+}
+
+/// Returns whether a reply is that of a write. A command that has found nothing to change counts, unless it has timed out.
+fn is_reply_to_write(execution: &Execution) -> bool {
+    if execution.write.is_some() {
+        return true;
+    }
+    let Some(spec) = spec_of(&execution.command.args) else { return false };
+    let has_timed_out = spec.has(BLOCKING) && execution.command.reply == Reply::Null;
+    spec.has(WRITE) && !has_timed_out
 }

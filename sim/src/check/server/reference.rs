@@ -5,7 +5,7 @@
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, put};
 use super::{Words, keys_of, views};
-use crate::check::redis::model::{self, Call, Db, Model, Value};
+use crate::check::redis::model::{self, Call, Db, Entry, Model, Value};
 use crate::check::redis::reply::Reply;
 use aidb::command::db::find_command;
 use aidb::command::module_settings::BloomDefaults;
@@ -41,6 +41,7 @@ const SAMPLES: [([&str; 2], &str); 3] = [
     (["srandmember", "sscan"], "smembers"),
     (["zrandmember", "zscan"], "zrange 0 -1 withscores"),
 ];
+/// Commands whose replies may have any order.
 const UNORDERED: [&str; 8] = ["hgetall", "hkeys", "hvals", "keys", "sdiff", "sinter", "smembers", "sunion"];
 
 /// The result of a command.
@@ -78,80 +79,95 @@ impl Reference {
     /// Runs a data command in database `db` of a content, and judges the reply that the server has given.
     pub(super) fn run(&mut self, content: &Content, db: usize, call: Call<'_>, protocol: Protocol) -> Expected {
         let Some((_, spec)) = find_command(&views(call.args)) else { return Expected::default() };
-        let mut names: BTreeSet<&Vec<u8>> = keys_of(spec, call.args).into_iter().collect();
-        if spec.flags & (WHOLE | REACHES | EXCLUSIVE) != 0 {
-            names.extend(content.keys().chain(self.held.keys()).filter(|key| **key != LIBRARY).map(|key| &key.1));
-        }
-
-        let is_local = !spec.has(EXCLUSIVE) && !["copy", "move"].contains(&spec.name);
-        let dbs = if is_local { db..db + 1 } else { 0..DATABASES };
-        let keys: Vec<DbKey> = dbs.flat_map(|db| names.iter().map(move |name| (db, name.to_vec()))).collect();
+        let keys = self.reachable_keys(content, db, spec, call.args);
         for key in &keys {
             self.load(key, content.get(key));
         }
 
-        let popped: Words = leaves(call.given).into_iter().filter(|_| spec.name == "spop").collect();
-        let removal = (!popped.is_empty()).then(|| [vec![b"srem".to_vec(), call.args[1].clone()], popped].concat());
-        let (reply, has_written) =
-            self.execute(db, call.now_ms, &views(removal.as_deref().unwrap_or(call.args)), protocol);
-        let changes = keys.iter().filter(|_| has_written).filter_map(|key| self.read_back(key)).collect();
-        let is_refused = matches!(&reply, Reply::Error(text) if text.starts_with("ERR"));
-
-        // The members of a set have no order among equal weights, unless they are stored.
-        let has_ties = spec.name.starts_with("sort")
-            && !matches!(reply, Reply::Integer(_))
-            && call.args.iter().any(|arg| arg == b"BY")
-            && content.get(&(db, call.args[1].clone())).is_some_and(|value| matches!(value.entry.value, Value::Set(_)));
-        let is_predictable =
-            removal.is_none() && !has_ties && !UNPREDICTABLE.iter().any(|name| spec.name.starts_with(name));
-        let is_equal = match UNORDERED.contains(&spec.name) && !reply.elements().is_empty() {
-            true => leaves(&reply) == leaves(call.given),
-            false => reply.is_like(call.given),
-        };
-        let whole =
-            SAMPLES.iter().find(|(names, _)| names.contains(&spec.name)).filter(|_| reply.error().is_none()).map(
-                |(_, words)| {
-                    let mut args: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
-                    args.insert(1, &call.args[1]);
-                    leaves(&self.execute(db, call.now_ms, &args, protocol).0)
-                },
-            );
-
-        let drawn =
-            if spec.name.ends_with("scan") { call.given.elements().last().unwrap_or(call.given) } else { call.given };
-        let is_foreign =
-            whole.as_ref().is_some_and(|whole| leaves(drawn).iter().any(|leaf| whole.binary_search(leaf).is_err()));
-        let objection = match is_predictable && !is_equal || is_foreign {
-            true => Some(format!("it replies {}, not {reply}", call.given)),
-            // Commands of a master run at time 0 in a replica, where some have other rules.
-            false if is_refused || call.now_ms == 0 => None,
-            false => self.ask_model(content, &keys, (db, spec), call, protocol),
-        };
-
-        Expected {
-            changes,
-            reply: (is_predictable || whole.is_some() || removal.is_some()).then_some(reply),
-            objection,
+        let removal = removal_of_popped(spec, call);
+        let args = removal.as_deref().unwrap_or(call.args);
+        let (reply, has_written) = self.execute(db, call.now_ms, &views(args), protocol);
+        let mut changes = Vec::new();
+        if has_written {
+            for key in &keys {
+                if let Some(change) = self.read_back(key) {
+                    changes.push(change);
+                }
+            }
         }
+
+        let is_predictable = removal.is_none()
+            && !may_have_ties(content, db, spec, call.args, &reply)
+            && !UNPREDICTABLE.iter().any(|name| spec.name.starts_with(name));
+        let is_different = is_predictable && !is_same_reply(spec, &reply, call.given);
+
+        let sampled = if reply.error().is_none() { self.read_sampled(db, spec, call, protocol) } else { None };
+        let is_foreign = sampled.as_ref().is_some_and(|whole| !is_sample_of(whole, spec, call.given));
+
+        let is_refused = reply.error().is_some_and(|text| text.starts_with("ERR"));
+        let objection = if is_different || is_foreign {
+            Some(format!("it replies {}, not {reply}", call.given))
+        } else if is_refused || call.now_ms == 0 {
+            // The model takes only valid requests. Commands of a master run at time 0 in a replica, where some have other rules.
+            None
+        } else {
+            self.ask_model(content, &keys, (db, spec), call, protocol)
+        };
+
+        let is_judged = is_predictable || sampled.is_some() || removal.is_some();
+        Expected { changes, reply: is_judged.then_some(reply), objection }
     }
 
+    /// Lists the keys that a command in database `db` may read or write.
+    fn reachable_keys(&self, content: &Content, db: usize, spec: &Spec, args: &[Vec<u8>]) -> Vec<DbKey> {
+        let mut names: BTreeSet<&Vec<u8>> = keys_of(spec, args).into_iter().collect();
+        if spec.flags & (WHOLE | REACHES | EXCLUSIVE) != 0 {
+            // The command may also see the keys that earlier ones have left in the reference, unless those are removed.
+            let all = content.keys().chain(self.held.keys()).filter(|key| **key != LIBRARY);
+            names.extend(all.map(|(_, name)| name));
+        }
+
+        let crosses_databases = spec.has(EXCLUSIVE) || ["copy", "move"].contains(&spec.name);
+        let dbs = if crosses_databases { 0..DATABASES } else { db..db + 1 };
+        dbs.flat_map(|db| names.iter().map(move |name| (db, name.to_vec()))).collect()
+    }
+
+    /// Returns the sorted strings of the whole collection, if a command replies with a part of one.
+    fn read_sampled(&mut self, db: usize, spec: &Spec, call: Call<'_>, protocol: Protocol) -> Option<Words> {
+        let (_, reader) = SAMPLES.iter().find(|(names, _)| names.contains(&spec.name))?;
+        let mut args: Vec<&[u8]> = reader.split(' ').map(str::as_bytes).collect();
+        args.insert(1, &call.args[1]);
+
+        let (whole, _) = self.execute(db, call.now_ms, &args, protocol);
+        Some(leaves(&whole))
+    }
+
+    /// Runs the product's handler. Returns its reply, and whether it has written.
     fn execute(&mut self, db: usize, now_ms: u64, args: &[&[u8]], protocol: Protocol) -> (Reply, bool) {
         let (run, spec) = find_command(args).expect("a data command");
-        let mut out = Encoder::new(protocol);
         self.plan.clear();
         self.plan.add(spec, args);
         self.plan.add_all();
+
+        let mut out = Encoder::new(protocol);
         let mut batch = self.databases.begin(&mut self.plan, Context { now_ms, seed: 0 });
+        // Ignore the result: an error is in the reply too.
         let _ = batch.execute(db, run, spec, args, &mut out);
         let has_written = batch.commit().expect("memory has no faults").position.is_some();
-        (Reply::read(&mut out.bytes()).expect("a command has a reply"), has_written)
+
+        let reply = Reply::read(&mut out.bytes()).expect("a command has a reply");
+        (reply, has_written)
     }
 
+    /// Gives a key of the reference this value.
     fn load(&mut self, key @ (db, name): &DbKey, value: Option<&Rc<KeyValue>>) {
         let held = put(&mut self.held, key, value.cloned());
-        if held.as_ref().map(|held| (&held.payload, held.entry.expiry))
-            == value.map(|value| (&value.payload, value.entry.expiry))
-        {
+        let is_current = match (&held, value) {
+            (Some(held), Some(value)) => held.is_dumped_as(&value.payload, value.entry.expiry),
+            (None, None) => true,
+            _ => false,
+        };
+        if is_current {
             return;
         }
 
@@ -160,23 +176,27 @@ impl Reference {
             Some(value) => &[b"restore", name, expiry.as_bytes(), &value.payload, b"replace", b"absttl"],
             None => &[b"del", name],
         };
+        // At time 0 nothing has expired, so the reference gets due keys too.
         let (reply, _) = self.execute(*db, 0, request, Protocol::Resp2);
-        assert!(
-            !matches!(reply, Reply::Error(_)),
-            "RESTORE refuses a payload of DUMP: {reply}; {:?}",
-            value.map(|value| &value.entry)
-        );
+        let entry = value.map(|value| &value.entry);
+        assert!(reply.error().is_none(), "RESTORE refuses a payload of DUMP: {reply}; {entry:?}");
     }
 
     /// Returns the new value of a key if it has changed.
-    fn read_back(&mut self, key: &DbKey) -> Option<(DbKey, Option<Rc<KeyValue>>)> {
+    fn read_back(&mut self, key @ (db, name): &DbKey) -> Option<(DbKey, Option<Rc<KeyValue>>)> {
         let mut value = None;
-        let looked = self.databases.look(&mut self.plan, Context::default(), key.0, &key.1, &mut |ctx, name| {
-            KeyValue::read(ctx, name, self.held.get(key)).map(|read| value = read)
+        let looked = self.databases.look(&mut self.plan, Context::default(), *db, name, &mut |ctx, name| {
+            value = KeyValue::read(ctx, name, self.held.get(key))?;
+            Ok(())
         });
         looked.expect("memory has no faults");
+
+        // An unchanged value is read as the same `Rc`.
         let before = put(&mut self.held, key, value.clone());
-        (before.as_ref().map(Rc::as_ptr) != value.as_ref().map(Rc::as_ptr)).then(|| (key.clone(), value))
+        if before.as_ref().map(Rc::as_ptr) == value.as_ref().map(Rc::as_ptr) {
+            return None;
+        }
+        Some((key.clone(), value))
     }
 
     /// Returns the model's objection to a reply, or to the values that the handler has left in `keys`.
@@ -189,37 +209,97 @@ impl Reference {
         protocol: Protocol,
     ) -> Option<String> {
         let args = model::known_form(call.args, call.now_ms)?;
-        let model_of = |content: &Content| {
-            let mut model: Model = vec![Db::default(); DATABASES];
-            for (key, value) in keys.iter().filter_map(|key| content.get_key_value(key)) {
-                let reads_bytes =
-                    matches!(value.entry.value, Value::Sketch(_)) && ["string", "bitmap"].contains(&spec.group.name);
-                (value.is_modelled && !reads_bytes)
-                    .then(|| model[key.0].keys.insert(key.1.clone(), value.entry.clone()))?;
-            }
-            model::expire(&mut model, call.now_ms);
-            Some(model)
-        };
-        let mut model = model_of(before)?;
-        let found = model_of(&self.held)?;
-        let reply = model::run(&mut model, db, Call { args: &args, ..call });
+        let mut expected = model_of(before, keys, spec, call.now_ms)?;
+        let found = model_of(&self.held, keys, spec, call.now_ms)?;
+
+        // The model replies only in the forms of RESP2.
+        let reply = model::run(&mut expected, db, Call { args: &args, ..call });
         if protocol == Protocol::Resp2 && !reply.allows(call.given) {
             return Some(format!("it replies {}, and the model {reply}", call.given));
         }
 
-        model::expire(&mut model, call.now_ms);
-        keys.iter().find_map(|(db, name)| {
-            let [found, expected] = [&found, &model]
-                .map(|model| model[*db].keys.get(name).filter(|entry| entry.value != Value::Hash([].into())));
-            (found != expected)
-                .then(|| format!("it leaves {} as {found:?}, and the model as {expected:?}", name.escape_ascii()))
-        })
+        model::expire(&mut expected, call.now_ms);
+        for key in keys {
+            let found = entry_in(&found, key);
+            let expected = entry_in(&expected, key);
+            if found != expected {
+                return Some(format!("it leaves {} as {found:?}, and the model as {expected:?}", key.1.escape_ascii()));
+            }
+        }
+        None
     }
+}
+
+/// Returns the `keys` of a content as the model has them at `now_ms`; `None` if it cannot judge this command on one of their values.
+fn model_of(content: &Content, keys: &[DbKey], spec: &Spec, now_ms: u64) -> Option<Model> {
+    // The model has the registers of a sketch, and not its bytes.
+    let reads_bytes = ["string", "bitmap"].contains(&spec.group.name);
+
+    let mut model: Model = vec![Db::default(); DATABASES];
+    for key @ (db, name) in keys {
+        let Some(value) = content.get(key) else { continue };
+        let is_sketch = matches!(value.entry.value, Value::Sketch(_));
+        if !value.is_modelled || (is_sketch && reads_bytes) {
+            return None;
+        }
+        model[*db].keys.insert(name.clone(), value.entry.clone());
+    }
+
+    model::expire(&mut model, now_ms);
+    Some(model)
+}
+
+/// Returns the entry of a key. A hash whose fields have all expired counts as absent.
+fn entry_in<'m>(model: &'m Model, (db, name): &DbKey) -> Option<&'m Entry> {
+    let entry = model[*db].keys.get(name)?;
+    match &entry.value {
+        Value::Hash(fields) if fields.is_empty() => None,
+        _ => Some(entry),
+    }
+}
+
+/// Returns the `SREM` of the members that a `SPOP` has replied with. The reference would draw other ones.
+fn removal_of_popped(spec: &Spec, call: Call<'_>) -> Option<Words> {
+    if spec.name != "spop" {
+        return None;
+    }
+    let popped = leaves(call.given);
+    if popped.is_empty() {
+        return None;
+    }
+    Some([vec![b"srem".to_vec(), call.args[1].clone()], popped].concat())
+}
+
+/// Returns whether a command sorts a set by weights. The members have no order among equal weights, unless they are stored.
+fn may_have_ties(content: &Content, db: usize, spec: &Spec, args: &[Vec<u8>], reply: &Reply) -> bool {
+    let is_stored = matches!(reply, Reply::Integer(_));
+    if !spec.name.starts_with("sort") || is_stored || !args.iter().any(|arg| arg == b"BY") {
+        return false;
+    }
+    content.get(&(db, args[1].clone())).is_some_and(|value| matches!(value.entry.value, Value::Set(_)))
+}
+
+fn is_same_reply(spec: &Spec, expected: &Reply, given: &Reply) -> bool {
+    if UNORDERED.contains(&spec.name) && !expected.elements().is_empty() {
+        leaves(expected) == leaves(given)
+    } else {
+        expected.is_like(given)
+    }
+}
+
+/// Returns whether a reply has only strings of the `whole` collection, which is sorted.
+fn is_sample_of(whole: &Words, spec: &Spec, given: &Reply) -> bool {
+    // A scan replies with its cursor first.
+    let sample = if spec.name.ends_with("scan") { given.elements().last().unwrap_or(given) } else { given };
+    leaves(sample).iter().all(|leaf| whole.binary_search(leaf).is_ok())
 }
 
 /// Lists the strings of a reply, sorted.
 fn leaves(reply: &Reply) -> Words {
-    let mut all: Words = reply.elements().iter().flat_map(leaves).chain(reply.bytes().map(<[u8]>::to_vec)).collect();
+    if let Some(bytes) = reply.bytes() {
+        return vec![bytes.to_vec()];
+    }
+    let mut all: Words = reply.elements().iter().flat_map(leaves).collect();
     all.sort();
     all
 }

@@ -12,11 +12,15 @@ use aidb::command::glob::matches;
 use aidb::command::registry::{NO_AUTH, Spec, category_names};
 use std::collections::BTreeMap;
 
+/// The beginnings of the errors that deny a command or a login.
+const DENIALS: [&str; 3] = ["NOPERM", "WRONGPASS", "ERR ACL failure"];
+
 /// The versions of a user. Each is a list of rules, which is empty after `ACL DELUSER`.
 #[derive(Default)]
 struct UserVersions {
     rules: Vec<Vec<String>>,
     register: Register,
+    /// The number of changes that have a reply. One client makes them, so the replies come in their order.
     answered: u32,
 }
 
@@ -25,25 +29,43 @@ struct UserVersions {
 pub(super) struct UserRights(BTreeMap<Vec<u8>, UserVersions>);
 
 impl UserRights {
+    /// Records a request, if it is `ACL SETUSER name reset ..` or `ACL DELUSER name`.
     pub(super) fn note_request(&mut self, args: &Words, now: Time) {
-        if let [name, _, user, rules @ ..] = &args[..]
-            && name == b"acl"
-            && rules.first().is_none_or(|rule| rule == b"reset")
-        {
-            let user = self.0.entry(user.clone()).or_default();
-            user.register.begin(user.rules.len() as u32, now);
-            user.rules.push(rules.iter().map(|rule| String::from_utf8_lossy(rule).into_owned()).collect());
+        let [command, _, name, rules @ ..] = &args[..] else { return };
+        let replaces_all_rules = rules.first().is_none_or(|rule| rule == b"reset");
+        if command != b"acl" || !replaces_all_rules {
+            return;
         }
+
+        let user = self.0.entry(name.clone()).or_default();
+        let version = user.rules.len() as u32;
+        user.register.begin(version, now);
+        user.rules.push(rules.iter().map(|rule| String::from_utf8_lossy(rule).into_owned()).collect());
+    }
+
+    /// Records the reply to a request, if that changes a followed user.
+    fn note_reply(&mut self, args: &Words, reply: &Reply, now: Time) {
+        let [command, _, name, ..] = &args[..] else { return };
+        if command != b"acl" {
+            return;
+        }
+        let Some(user) = self.0.get_mut(name) else { return };
+
+        if reply.error().is_none() {
+            user.register.acknowledge(user.answered, now);
+        }
+        user.answered += 1;
     }
 
     /// Lists the rules that may have applied to a user since a moment.
     fn since(&self, user: &[u8], moment: Time) -> Vec<&[String]> {
         let Some(user) = self.0.get(user) else { return Vec::new() };
-        user.register
-            .allowed(moment)
-            .into_iter()
-            .map(|version| version.map_or(&[][..], |at| &user.rules[at as usize]))
-            .collect()
+        let rules_of = |version: Option<u32>| match version {
+            Some(version) => user.rules[version as usize].as_slice(),
+            // The user did not exist yet.
+            None => &[],
+        };
+        user.register.allowed(moment).into_iter().map(rules_of).collect()
     }
 
     /// Judges the reply to a command of `user` that ran between two moments. Follows logins and changes of users.
@@ -54,49 +76,78 @@ impl UserRights {
         (spec, args): (&Spec, &Words),
         reply: &Reply,
     ) -> Judged {
-        if let Some(changed) = args.get(2).filter(|_| args[0] == b"acl").and_then(|name| self.0.get_mut(name)) {
-            if reply.error().is_none() {
-                changed.register.acknowledge(changed.answered, now);
-            }
-            changed.answered += 1;
-        }
+        self.note_reply(args, reply, now);
 
         let has_run = match reply.error() {
-            Some(text) if ["NOPERM", "WRONGPASS", "ERR ACL failure"].iter().any(|code| text.starts_with(code)) => false,
-            Some(text) if !text.starts_with("WRONGTYPE") => return Ok(()),
-            _ => true,
+            None => true,
+            Some(text) if text.starts_with("WRONGTYPE") => true,
+            Some(text) if DENIALS.iter().any(|code| text.starts_with(code)) => false,
+            // Another error does not show whether the rights were checked.
+            Some(_) => return Ok(()),
         };
+
         let is_login = spec.name == "auth";
-        let Some(name) = (if is_login { args.get(1).cloned() } else { user.clone().filter(|_| !spec.has(NO_AUTH)) })
-        else {
+        let judged_user = if is_login {
+            args.get(1).cloned()
+        } else if spec.has(NO_AUTH) {
+            None
+        } else {
+            user.clone()
+        };
+        let Some(name) = judged_user else {
             return ensure(has_run, "wrong-rights", || format!("the default user is refused; {reply}"));
         };
-        let allows = |rules: &[String]| match is_login {
-            true => rules.iter().any(|rule| rule == "on") && takes_password(rules, &args[2]),
-            false => selectors(rules).any(|selector| permits(&selector, spec, args)),
+
+        let allows = |rules: &[String]| {
+            if is_login {
+                rules.iter().any(|rule| rule == "on") && takes_password(rules, &args[2])
+            } else {
+                selectors(rules).any(|selector| permits(&selector, spec, args))
+            }
         };
         let possible = self.since(&name, began);
-        let why = || format!("a user's rules are not obeyed; {} gets {reply} under {possible:?}", show(args));
-        ensure(possible.is_empty() || possible.iter().any(|rules| allows(rules) == has_run), "wrong-rights", why)?;
-        *user = if has_run { Some(name) } else { user.take() };
+        let is_followed = !possible.is_empty();
+        if is_followed && !possible.iter().any(|rules| allows(rules) == has_run) {
+            let why = format!("a user's rules are not obeyed; {} gets {reply} under {possible:?}", show(args));
+            return Err(("wrong-rights", why));
+        }
+
+        if has_run {
+            *user = Some(name);
+        }
         Ok(())
     }
 
+    /// Returns whether any rules of a user `since` that moment allow a channel or a pattern.
     pub(super) fn may_listen(&self, user: Option<&Vec<u8>>, since: Time, name: &[u8], is_pattern: bool) -> bool {
+        let Some(user) = user else { return true };
         let allows = |rules: &[String]| selectors(rules).any(|selector| permits_channel(&selector, name, is_pattern));
-        user.is_none_or(|user| self.since(user, since).into_iter().any(allows))
+        self.since(user, since).into_iter().any(allows)
     }
 }
 
 fn takes_password(rules: &[String], password: &[u8]) -> bool {
-    let follow = |(takes_any, has_it), rule: &String| match rule.as_bytes() {
-        b"nopass" => (true, false),
-        b"resetpass" => (false, false),
-        [b'>', own @ ..] => (false, has_it || own == password),
-        [b'<', own @ ..] => (takes_any, has_it && own != password),
-        _ => (takes_any, has_it),
-    };
-    rules.iter().fold((false, false), follow) != (false, false)
+    let mut takes_any = false;
+    let mut has_it = false;
+    for rule in rules {
+        match rule.as_bytes() {
+            b"nopass" => {
+                takes_any = true;
+                has_it = false;
+            }
+            b"resetpass" => {
+                takes_any = false;
+                has_it = false;
+            }
+            [b'>', added @ ..] => {
+                takes_any = false;
+                has_it |= added == password;
+            }
+            [b'<', removed @ ..] => has_it &= removed != password,
+            _ => {}
+        }
+    }
+    takes_any || has_it
 }
 
 /// Splits rules into those of the user itself, and those of each pair of brackets after them.
@@ -106,33 +157,56 @@ fn selectors(rules: &[String]) -> impl Iterator<Item = Vec<&str>> {
         .map(|own| own.iter().map(|rule| rule.trim_matches(['(', ')'])).collect())
 }
 
+/// Returns whether one selector allows a command, with all its keys and channels.
 fn permits(rules: &[&str], spec: &Spec, args: &Words) -> bool {
+    permits_command(rules, spec) && permits_keys(rules, spec, args) && permits_channels(rules, spec, args)
+}
+
+/// The last rule about a command or one of its categories decides.
+fn permits_command(rules: &[&str], spec: &Spec) -> bool {
     let is_about = |name: &str| match name.strip_prefix('@') {
         Some(category) => category == "all" || category_names(spec.categories()).any(|own| own == category),
         None => spec.name == name || spec.name.split('|').next() == Some(name),
     };
     let last = rules.iter().rfind(|rule| rule.strip_prefix(['+', '-']).is_some_and(is_about));
-    let mut is_permitted = last.is_some_and(|rule| rule.starts_with('+'));
+    last.is_some_and(|rule| rule.starts_with('+'))
+}
+
+fn permits_keys(rules: &[&str], spec: &Spec, args: &Words) -> bool {
+    let mut is_permitted = true;
     spec.key_uses(&views(args), &mut |at, uses| {
-        let writes = ["insert", "update", "delete"].iter().any(|word| uses.contains(word));
-        is_permitted &= uses == "not_key" || permits_key(rules, &args[at], uses.contains("access"), writes);
+        if uses != "not_key" {
+            let reads = uses.contains("access");
+            let writes = ["insert", "update", "delete"].iter().any(|word| uses.contains(word));
+            is_permitted &= permits_key(rules, &args[at], reads, writes);
+        }
     });
-    let has_channel = ["publish", "spublish", "subscribe", "ssubscribe", "psubscribe"].contains(&spec.name);
-    let mut channels = args[1..].iter().take(if spec.name.ends_with("publish") { 1 } else { args.len() });
-    is_permitted && (!has_channel || channels.all(|channel| permits_channel(rules, channel, spec.name == "psubscribe")))
+    is_permitted
+}
+
+fn permits_channels(rules: &[&str], spec: &Spec, args: &Words) -> bool {
+    let channels = match spec.name {
+        "publish" | "spublish" => &args[1..2],
+        "subscribe" | "ssubscribe" | "psubscribe" => &args[1..],
+        _ => return true,
+    };
+    channels.iter().all(|channel| permits_channel(rules, channel, spec.name == "psubscribe"))
 }
 
 /// One pattern must allow all uses of a key. Rules with the same pattern add up.
 fn permits_key(rules: &[&str], key: &[u8], reads: bool, writes: bool) -> bool {
+    // A rule is `~pattern` for all uses, or `%R~pattern` or `%W~pattern` for one.
     let patterns = || rules.iter().filter_map(|rule| rule.split_once('~'));
-    let grants =
-        |pattern, letter| patterns().any(|(uses, own)| own == pattern && (uses.is_empty() || uses.contains(letter)));
-    patterns().any(|(_, pattern)| {
-        matches(pattern.as_bytes(), key) && (!reads || grants(pattern, 'R')) && (!writes || grants(pattern, 'W'))
-    })
+    let grants = |pattern: &str, letter: char| {
+        patterns().any(|(uses, own)| own == pattern && (uses.is_empty() || uses.contains(letter)))
+    };
+    let grants_all_uses = |pattern: &str| (!reads || grants(pattern, 'R')) && (!writes || grants(pattern, 'W'));
+    patterns().any(|(_, pattern)| matches(pattern.as_bytes(), key) && grants_all_uses(pattern))
 }
 
+/// A subscription to a pattern needs a rule with that very pattern, or one for all channels.
 fn permits_channel(rules: &[&str], name: &[u8], is_pattern: bool) -> bool {
-    let mut patterns = rules.iter().filter_map(|rule| rule.strip_prefix('&')).map(str::as_bytes);
-    patterns.any(|pattern| pattern == b"*" || if is_pattern { pattern == name } else { matches(pattern, name) })
+    let covers = |allowed: &[u8]| if is_pattern { allowed == name } else { matches(allowed, name) };
+    let mut allowed = rules.iter().filter_map(|rule| rule.strip_prefix('&')).map(str::as_bytes);
+    allowed.any(|allowed| allowed == b"*" || covers(allowed))
 }

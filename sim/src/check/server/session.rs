@@ -13,37 +13,77 @@ use aidb::command::db::find_command;
 use aidb::command::registry::{REACHES, READONLY, Spec, WHOLE};
 use std::collections::{BTreeMap, VecDeque};
 
+/// A pause is enforced for half of its time, since the node's clock may be fast.
+const ENFORCED_NS_PER_PAUSE_MS: u64 = 500_000;
+
 /// A command that a batch has run for a session.
 #[derive(Clone)]
 pub(super) struct Execution {
     pub(super) command: RanCommand,
     pub(super) place: Place,
-    /// When its batch had the locks, and its own moment in the order.
+    /// When its batch had the locks.
     pub(super) began: Time,
+    /// Its own moment in the order.
     pub(super) unit: Time,
     /// The number of its write.
     pub(super) write: Option<usize>,
-    /// The writes that the node had after its batch, and those that were acknowledged before it.
+    /// The writes that the node had after its batch.
     pub(super) rests_on: WriteSet,
+    /// The writes that were acknowledged before its batch.
     pub(super) required: WriteSet,
+    /// The last operation of the disk at the node's last write.
     pub(super) disk_seq: u64,
+}
+
+/// A command with the reply that its session sends.
+#[derive(Clone, Copy)]
+struct Answered<'a> {
+    spec: &'a Spec,
+    args: &'a Words,
+    reply: &'a Reply,
+    /// As in [`Execution`]. Without a batch, both are the moment of the request.
+    began: Time,
+    unit: Time,
 }
 
 /// The state of `CLIENT TRACKING`.
 #[derive(Default)]
 struct ClientCache {
     options: Words,
+    /// When tracking began, or when all keys were last invalidated.
     since: Time,
     /// Whether `CLIENT CACHING` has preceded the next command.
     is_flipped: bool,
-    /// When each cached key was read, and when each key was last invalidated.
+    /// When each cached key was read.
     read: BTreeMap<Vec<u8>, Time>,
+    /// When each key was last invalidated.
     invalidated: BTreeMap<Vec<u8>, Time>,
 }
 
 impl ClientCache {
     fn has(&self, option: &str) -> bool {
         self.options.iter().any(|word| word == option.as_bytes())
+    }
+
+    /// Returns whether the server must remember the keys that the next command reads.
+    fn tracks_reads(&self) -> bool {
+        // `CLIENT CACHING` turns tracking on under `OPTIN`, and off otherwise.
+        !self.has("BCAST") && self.has("OPTIN") == self.is_flipped
+    }
+
+    /// Returns whether the server must report each change of a key, whether the client has read it or not.
+    fn is_broadcast(&self, key: &[u8]) -> bool {
+        let mut prefixes = self.options.windows(2).filter(|pair| pair[0] == b"PREFIX").map(|pair| &pair[1]).peekable();
+        self.has("BCAST") && (prefixes.peek().is_none() || prefixes.any(|prefix| key.starts_with(prefix)))
+    }
+
+    /// Returns the moment up to which the client knows the changes of a key; `None` if it does not cache the key.
+    fn known_until(&self, key: &[u8]) -> Option<Time> {
+        if !self.is_broadcast(key) {
+            return self.read.get(key).copied();
+        }
+        let invalidated = self.invalidated.get(key).copied().unwrap_or(0);
+        Some(invalidated.max(self.since))
     }
 }
 
@@ -55,19 +95,23 @@ pub(super) struct SessionModel {
     requests: VecDeque<(Time, Words)>,
     /// The time at which the first of them was sent, or an earlier one.
     asked_ns: u64,
+    /// The commands that batches have run, and whose replies it has not sent yet.
     executions: VecDeque<Execution>,
     last_write: Option<Execution>,
-    /// The bytes on their way to the client, and how many of them it needs for the reply to the last write.
+    /// The bytes on their way to the client.
     unread: Vec<u8>,
+    /// How many of them the client needs for the reply to the last write.
     owed_bytes: usize,
     /// Whether an error has left the outcome of a write open.
     is_in_doubt: bool,
     db: usize,
     /// The databases that a transaction has selected before the storage refused it.
     doubtful_dbs: Vec<usize>,
+    /// The requests of the open transaction.
     queue: Option<Vec<Words>>,
     /// Whether a request of the open transaction was refused.
     is_aborted: bool,
+    /// `None` for the default user.
     pub(super) user: Option<Vec<u8>>,
     pub(super) logged_in: Time,
     cache: Option<ClientCache>,
@@ -75,6 +119,14 @@ pub(super) struct SessionModel {
 }
 
 impl ServerModel {
+    /// Records that a fiber serves the client at the address `peer`.
+    pub(super) fn note_connected(&mut self, place: Place, peer: &str) {
+        let port = peer.rsplit(':').next().unwrap_or(peer);
+        if let Ok(port) = port.parse() {
+            self.ports.insert(place.fiber, port);
+        }
+    }
+
     /// Records a request that the client at `port` begins to send.
     pub(crate) fn note_request(&mut self, port: u16, args: Words) {
         let now = self.tick();
@@ -84,13 +136,18 @@ impl ServerModel {
             self.open_unpauses += 1;
             self.paused_until_ns.clear();
         }
+
         let session = self.sessions.entry(port).or_default();
-        session.asked_ns = if session.requests.is_empty() { now_ns() } else { session.asked_ns };
+        if session.requests.is_empty() {
+            session.asked_ns = now_ns();
+        }
         session.requests.push_back((now, args));
     }
 
     pub(super) fn note_execution(&mut self, place: Place, execution: Execution) {
-        if let Some(session) = self.ports.get(&place.fiber).and_then(|port| self.sessions.get_mut(port)) {
+        if let Some(port) = self.ports.get(&place.fiber)
+            && let Some(session) = self.sessions.get_mut(port)
+        {
             session.executions.push_back(execution);
         }
     }
@@ -100,25 +157,24 @@ impl ServerModel {
         self.sessions.get(&port).is_none_or(|session| session.requests.is_empty() && session.unread.is_empty())
     }
 
+    /// Returns whether a session has logged in, and so may lack rights.
     pub(super) fn is_restricted(&self, place: Place) -> bool {
-        self.ports
-            .get(&place.fiber)
-            .and_then(|port| self.sessions.get(port))
-            .is_some_and(|session| session.user.is_some())
+        let Some(port) = self.ports.get(&place.fiber) else { return false };
+        self.sessions.get(port).is_some_and(|session| session.user.is_some())
     }
 
-    /// Judges the bytes that the client at `port` has received. A node may refuse a connection without a session.
+    /// Judges the bytes that the client at `port` has received.
     pub(crate) fn judge_received(&mut self, port: u16, bytes: &[u8]) -> Judged {
-        let Some(session) = self.sessions.get_mut(&port).filter(|session| session.place.node > 0) else {
+        let Some(session) = self.sessions.get_mut(&port) else { return Ok(()) };
+        if session.place.node == 0 {
+            // No session has sent anything yet. A node may refuse a connection without a session.
             return Ok(());
-        };
-        let why = || {
-            format!(
-                "a client receives other bytes than its session has sent; {:.100}",
-                bytes.escape_ascii().to_string()
-            )
-        };
-        ensure(session.unread.starts_with(bytes), "wrong-reply", why)?;
+        }
+
+        ensure(session.unread.starts_with(bytes), "wrong-reply", || {
+            let received = bytes.escape_ascii().to_string();
+            format!("a client receives other bytes than its session has sent; {received:.100}")
+        })?;
         session.unread.drain(..bytes.len());
         session.owed_bytes = session.owed_bytes.saturating_sub(bytes.len());
         Ok(())
@@ -126,30 +182,39 @@ impl ServerModel {
 
     /// Judges a connection that a server has ended in an orderly way.
     pub(crate) fn judge_closed(&self, port: u16) -> Judged {
-        let Some(session) = self.sessions.get(&port).filter(|session| session.user.is_none()) else { return Ok(()) };
-        let unsent = session.executions.iter().find(|execution| execution.write.is_some());
-        let Some(write) = unsent.or(session.last_write.as_ref().filter(|_| session.owed_bytes > 0)) else {
+        let Some(session) = self.sessions.get(&port) else { return Ok(()) };
+        if session.user.is_some() {
+            // A change of its user may end a connection at any time.
             return Ok(());
-        };
+        }
+
+        let unsent = session.executions.iter().find(|execution| execution.write.is_some());
+        let unread = if session.owed_bytes > 0 { session.last_write.as_ref() } else { None };
+        let Some(write) = unsent.or(unread) else { return Ok(()) };
         Err(("lost-reply", format!("a connection ends without the reply to a write; {}", show(&write.command.args))))
     }
 
     /// Judges the replies and messages that a session is about to send.
     pub(super) fn judge_sent(&mut self, place: Place, bytes: &[u8]) -> Judged {
         self.queueings.remove(&place.fiber);
-        let Some((port, mut session)) = self.ports.get(&place.fiber).and_then(|port| self.sessions.remove_entry(port))
-        else {
-            return Ok(());
-        };
+        let Some(&port) = self.ports.get(&place.fiber) else { return Ok(()) };
+        let Some(mut session) = self.sessions.remove(&port) else { return Ok(()) };
         session.place = place;
-        let mut rest = bytes;
 
-        while let frame @ [kind, ..] = rest {
-            let reply = Reply::read(&mut rest).ok_or(("wrong-reply", "a session sends half a reply".to_owned()))?;
-            session.unread.extend(&frame[..frame.len() - rest.len()]);
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            let from_frame = rest;
+            let Some(reply) = Reply::read(&mut rest) else {
+                return Err(("wrong-reply", "a session sends half a reply".to_owned()));
+            };
+            let frame = &from_frame[..from_frame.len() - rest.len()];
+            session.unread.extend(frame);
             crate::host::log(|| format!("sends to port {port}: {:.100}", reply.to_string()));
-            let is_push = *kind == b'>' || session.subscriber.is_listening();
-            match reply.elements().first().and_then(Reply::bytes).filter(|_| is_push) {
+
+            // RESP2 has no type for pushes, so each array of a subscriber may be one.
+            let may_be_push = frame.starts_with(b">") || session.subscriber.is_listening();
+            let push_kind = if may_be_push { reply.elements().first().and_then(Reply::bytes) } else { None };
+            match push_kind {
                 Some(b"invalidate") => self.invalidate(&mut session, &reply.elements()[1]),
                 Some(b"message" | b"pmessage" | b"smessage") => self.judge_message(&mut session, reply.elements())?,
                 // A node ends the subscriptions of slots that it has lost.
@@ -157,22 +222,22 @@ impl ServerModel {
                 _ => self.judge_reply(&mut session, &reply)?,
             }
         }
+
         self.sessions.insert(port, session);
         Ok(())
     }
 
+    /// Judges the reply to the oldest open request of a session.
     fn judge_reply(&mut self, session: &mut SessionModel, reply: &Reply) -> Judged {
-        let is_garbled = reply
-            .error()
-            .is_some_and(|text| text.starts_with("ERR Protocol") || text.starts_with("ERR unknown command"));
-        let request = session.requests.pop_front().filter(|_| !is_garbled);
-        let (sent, args) = request.ok_or_else(|| ("wrong-reply", format!("a reply belongs to no request; {reply}")))?;
+        let (sent, args) = session.take_request(reply)?;
         self.judge_cache(session, sent)?;
         self.judge_subscriber(session, sent)?;
 
-        // A change of the libraries has an error of its own after a failed sync.
-        session.is_in_doubt |=
-            reply.error().is_some_and(|text| text.starts_with("MISCONF") || self.may_refuse && args[0] == b"FUNCTION");
+        if let Some(text) = reply.error() {
+            // A change of the libraries has an error of its own after a failed sync.
+            session.is_in_doubt |= text.starts_with("MISCONF") || (self.may_refuse && args[0] == b"FUNCTION");
+        }
+
         let name = spec_of(&args).map_or("", |spec| spec.name);
         let is_queued = matches!(reply, Reply::Simple(text) if text == "QUEUED");
         session.judge_queueing(name, is_queued, reply)?;
@@ -182,150 +247,183 @@ impl ServerModel {
         }
 
         self.judge_result(session, sent, &args, reply)?;
-        // Each channel has a reply of its own.
-        if name.ends_with("subscribe") && args.len() > 2 && reply.error().is_none() {
+        let has_succeeded = reply.error().is_none();
+        if has_succeeded && name.ends_with("subscribe") && args.len() > 2 {
+            // Each channel has a reply of its own, so the request stays open for the other ones.
             session.requests.push_front((sent, [&args[..1], &args[2..]].concat()));
         }
 
-        let has_ended =
-            ["exec", "discard"].contains(&name) && reply.error().is_none_or(|text| !text.contains("without MULTI"));
-        if has_ended {
-            let doubtful = session.queue.iter().flatten().filter(|_| session.is_in_doubt && reply.error().is_some());
-            session.doubtful_dbs.extend(doubtful.filter_map(|args| selected(args, &Reply::Null)));
-            for (args, reply) in session.queue.take().unwrap_or_default().iter().zip(reply.elements()) {
-                self.judge_result(session, sent, args, reply)?;
-            }
+        let lacks_multi = reply.error().is_some_and(|text| text.contains("without MULTI"));
+        let ends_transaction = matches!(name, "exec" | "discard") && !lacks_multi;
+        if ends_transaction {
+            self.judge_transaction(session, sent, reply)?;
         }
-
-        if has_ended || ["unwatch", "reset"].contains(&name) && reply.error().is_none() {
+        if ends_transaction || (has_succeeded && matches!(name, "unwatch" | "reset")) {
             self.watches.retain(|watch| watch.place.fiber != session.place.fiber);
         }
-        if name != "multi" {
-            for cache in &mut session.cache {
-                cache.is_flipped = name == "client|caching" && reply.error().is_none();
-            }
+
+        // `CLIENT CACHING` applies to the next command, or to the whole transaction that follows.
+        if name != "multi"
+            && let Some(cache) = &mut session.cache
+        {
+            cache.is_flipped = has_succeeded && name == "client|caching";
         }
-        session.skip(if session.requests.is_empty() { session.executions.len() } else { 0 })
+
+        if session.requests.is_empty() {
+            // No request is left that the remaining executions could answer.
+            session.skip(session.executions.len())?;
+        }
+        Ok(())
+    }
+
+    /// Ends a transaction, and judges each of its requests by its own element of the reply.
+    fn judge_transaction(&mut self, session: &mut SessionModel, sent: Time, reply: &Reply) -> Judged {
+        let queue = session.queue.take().unwrap_or_default();
+        if session.is_in_doubt && reply.error().is_some() {
+            session.doubtful_dbs.extend(queue.iter().filter_map(|args| selected(args, &Reply::Null)));
+        }
+
+        for (args, reply) in queue.iter().zip(reply.elements()) {
+            self.judge_result(session, sent, args, reply)?;
+        }
+        Ok(())
     }
 
     /// Judges the reply to a request that was not queued, or that `EXEC` has run.
     fn judge_result(&mut self, session: &mut SessionModel, sent: Time, args: &Words, reply: &Reply) -> Judged {
         let Some(spec) = spec_of(args) else { return Ok(()) };
-        let is_data = find_command(&views(args)).is_some() || spec.has(REACHES);
-        let is_it = |RanCommand { db, args: ran, reply: given, .. }: &RanCommand| match spec.name {
-            "function|load" => ran.last() == args.last() && reply.error().is_none() && !self.is_cluster,
-            _ => (ran, given) == (args, reply) && (*db == session.db || session.doubtful_dbs.contains(db)),
-        };
-        let mut moment = (sent, sent);
+        let mut answered = Answered { spec, args, reply, began: sent, unit: sent };
+        let has_succeeded = reply.error().is_none();
+        let needs_batch = find_command(&views(args)).is_some() || spec.has(REACHES);
 
         if spec.has(WHOLE) && self.groups > 1 {
             // It runs in each group that the node leads, and has one reply.
             session.executions.retain(|execution| execution.command.args != *args);
-        } else if let Some(at) = session.executions.iter().position(|execution| is_it(&execution.command)) {
+        } else if let Some(at) = self.find_execution(session, answered) {
             session.skip(at)?;
             let execution = session.executions.pop_front().expect("it was found");
-            moment = (execution.began, execution.unit);
-            if reply.error().is_none() {
+            answered.began = execution.began;
+            answered.unit = execution.unit;
+
+            if has_succeeded {
                 self.acknowledge(&execution)?;
             }
             if execution.write.is_some() {
                 session.last_write = Some(execution);
                 session.owed_bytes = session.unread.len();
             }
-        } else if is_data && reply.error().is_none() {
-            return Err((
-                "wrong-reply",
-                format!("no stored batch has given a reply; {reply} to {} in database {}", show(args), session.db),
-            ));
+        } else if needs_batch && has_succeeded {
+            let why =
+                format!("no stored batch has given a reply; {reply} to {} in database {}", show(args), session.db);
+            return Err(("wrong-reply", why));
         }
 
-        session.db = selected(args, reply).unwrap_or(session.db);
-        self.follow(session, moment, (spec, args), reply)?;
-        for (at, call) in script_calls(args).unwrap_or_default().iter().enumerate() {
-            if let Some((spec, reply)) = spec_of(call).zip(reply.elements().get(at)) {
-                self.follow(session, moment, (spec, call), reply)?;
+        if let Some(db) = selected(args, reply) {
+            session.db = db;
+        }
+        self.follow(session, answered)?;
+
+        let calls = script_calls(args).unwrap_or_default();
+        for (args, reply) in calls.iter().zip(reply.elements()) {
+            if let Some(spec) = spec_of(args) {
+                self.follow(session, Answered { spec, args, reply, ..answered })?;
             }
         }
         Ok(())
     }
 
-    /// Judges the rights to a command, and follows its effect on the session. It ran after `began`, at the moment `unit`.
-    fn follow(
-        &mut self,
-        session: &mut SessionModel,
-        (began, unit): (Time, Time),
-        (spec, args): (&Spec, &Words),
-        reply: &Reply,
-    ) -> Judged {
+    /// Returns the position of the first execution that has given a reply.
+    fn find_execution(
+        &self,
+        session: &SessionModel,
+        Answered { spec, args, reply, .. }: Answered<'_>,
+    ) -> Option<usize> {
+        let is_it = |ran: &RanCommand| {
+            if spec.name == "function|load" {
+                // Its batch has no reply, so the code of the library identifies it.
+                return ran.args.last() == args.last() && reply.error().is_none() && !self.is_cluster;
+            }
+            let is_in_selected_db = ran.db == session.db || session.doubtful_dbs.contains(&ran.db);
+            ran.args == *args && ran.reply == *reply && is_in_selected_db
+        };
+        session.executions.iter().position(|execution| is_it(&execution.command))
+    }
+
+    /// Judges the rights to a command, and follows its effect on the session.
+    fn follow(&mut self, session: &mut SessionModel, answered: Answered<'_>) -> Judged {
+        let Answered { spec, args, reply, began, .. } = answered;
         let now = self.tick();
         self.rights.judge(&mut session.user, (began, now), (spec, args), reply)?;
         if let Some(text) = reply.error() {
-            let has_cause = match text.split([' ', ':']).take(2).collect::<Vec<_>>()[..] {
-                ["OOM", _] => !self.setting(session.place.node, "maxmemory").is_empty(),
-                ["ERR", "storage"] => self.may_refuse || self.is_cluster && !text.contains("corruption"),
-                _ => true,
-            };
-            return ensure(has_cause, "error-without-cause", || {
-                format!("{} fails, and no fault explains it; {text}", spec.name)
-            });
+            return self.judge_error(session.place.node, spec, text);
         }
 
-        let count = |reply: &Reply| if let Reply::Integer(count) = reply { *count as usize } else { 0 };
-        match (spec.name, &session.last_write, reply.elements()) {
-            ("wait", Some(last), _) => self.judge_wait(last, None, count(reply))?,
-            ("waitaof", Some(last), [local, replicas]) => {
-                self.judge_wait(last, Some(count(local) == 1), count(replicas))?
+        match spec.name {
+            "wait" => {
+                if let Some(last) = &session.last_write {
+                    self.judge_wait(last, None, count_in(reply))?;
+                }
             }
-            ("watch", ..) if session.doubtful_dbs.is_empty() => {
-                let is_watched =
-                    |key: &Vec<u8>| self.ever_watched.contains(&(session.place.fiber, (session.db, key.clone())));
-                ensure(args[1..].iter().all(is_watched), "wrong-watch", || {
-                    format!("a key is not watched; {}", show(args))
-                })?
+            "waitaof" => {
+                if let Some(last) = &session.last_write
+                    && let [local, replicas] = reply.elements()
+                {
+                    self.judge_wait(last, Some(count_in(local) == 1), count_in(replicas))?;
+                }
             }
-            ("client|unpause", ..) => {
+            "watch" => self.judge_watched(session, args)?,
+            "client|unpause" => {
                 self.open_unpauses -= 1;
                 self.unpaused = now;
             }
-            ("client|pause", ..) if self.open_unpauses == 0 && self.unpaused < began => {
-                // Half of the time, since the node's clock may be fast.
+            "client|pause" if self.open_unpauses == 0 && self.unpaused < began => {
                 let ms: u64 = String::from_utf8_lossy(&args[2]).parse().unwrap_or(0);
-                self.paused_until_ns.insert(session.place.node, session.asked_ns + ms * 500_000);
+                self.paused_until_ns.insert(session.place.node, session.asked_ns + ms * ENFORCED_NS_PER_PAUSE_MS);
             }
-            ("reset", ..) => (session.db, session.user, session.cache, session.subscriber) = Default::default(),
-            ("auth", ..) => session.logged_in = now,
-            ("save", ..) => self.note_saved(session.place, began),
-            ("publish" | "spublish", ..) => self.note_published(session.place, &args[2]),
-            ("client|tracking", ..) => {
-                session.cache = (args[2] == b"on").then(|| ClientCache {
-                    options: args[3..].to_vec(),
-                    since: now,
-                    ..Default::default()
-                });
+            "client|tracking" if args[2] == b"on" => {
+                session.cache = Some(ClientCache { options: args[3..].to_vec(), since: now, ..ClientCache::default() });
             }
-            (name, ..) if name.ends_with("subscribe") => session.subscriber.confirm(reply, now),
+            "client|tracking" => session.cache = None,
+            "reset" => session.reset(),
+            "auth" => session.logged_in = now,
+            "save" => self.note_saved(session.place, began),
+            "publish" | "spublish" => self.note_published(session.place, &args[2]),
+            name if name.ends_with("subscribe") => session.subscriber.confirm(reply, now),
             _ => {}
         }
 
-        // A blocking command that has timed out has read nothing.
-        let has_read = spec.has(READONLY) && !spec.has(REACHES) && (spec.name != "xread" || *reply != Reply::Null);
-        if let Some(cache) = session
-            .cache
-            .as_mut()
-            .filter(|cache| has_read && !cache.has("BCAST") && cache.has("OPTIN") == cache.is_flipped)
-        {
-            for key in keys_of(spec, args) {
-                cache.read.entry(key.clone()).or_insert(unit);
-            }
-        }
+        session.note_cached_keys(answered);
         Ok(())
     }
 
+    /// Checks that an error of memory or of the storage has a cause.
+    fn judge_error(&self, node: u8, spec: &Spec, text: &str) -> Judged {
+        let first_words: Vec<&str> = text.split([' ', ':']).take(2).collect();
+        let has_cause = match first_words[..] {
+            ["OOM", _] => !self.setting(node, "maxmemory").is_empty(),
+            ["ERR", "storage"] => self.may_refuse || (self.is_cluster && !text.contains("corruption")),
+            _ => true,
+        };
+        ensure(has_cause, "error-without-cause", || format!("{} fails, and no fault explains it; {text}", spec.name))
+    }
+
+    /// Checks that the server watches each key of a `WATCH` in the selected database, if that is known.
+    fn judge_watched(&self, session: &SessionModel, args: &Words) -> Judged {
+        if !session.doubtful_dbs.is_empty() {
+            return Ok(());
+        }
+        let is_watched = |key: &Vec<u8>| self.ever_watched.contains(&(session.place.fiber, (session.db, key.clone())));
+        ensure(args[1..].iter().all(is_watched), "wrong-watch", || format!("a key is not watched; {}", show(args)))
+    }
+
+    /// Follows an invalidation of some `keys`; null stands for all.
     fn invalidate(&mut self, session: &mut SessionModel, keys: &Reply) {
-        let (now, Some(cache)) = (self.tick(), &mut session.cache) else { return };
+        let now = self.tick();
+        let Some(cache) = &mut session.cache else { return };
+
         if *keys == Reply::Null {
             cache.since = now;
-            cache.read = BTreeMap::new();
+            cache.read.clear();
         }
         for key in keys.elements().iter().filter_map(Reply::bytes) {
             cache.read.remove(key);
@@ -336,26 +434,55 @@ impl ServerModel {
     /// Checks that a client knows of all changes that were complete when it `sent` a request.
     fn judge_cache(&self, session: &SessionModel, sent: Time) -> Judged {
         let Some(cache) = &session.cache else { return Ok(()) };
-        let prefixes: Vec<_> =
-            cache.options.windows(2).filter(|pair| pair[0] == b"PREFIX").map(|pair| &pair[1]).collect();
-        for ((_, key), (changed, ended, author)) in
-            self.modified.iter().filter(|((node, _), _)| *node == session.place.node)
-        {
-            let is_broadcast =
-                cache.has("BCAST") && (prefixes.is_empty() || prefixes.iter().any(|prefix| key.starts_with(prefix)));
-            let known =
-                if is_broadcast { cache.invalidated.get(key).max(Some(&cache.since)) } else { cache.read.get(key) };
-            let is_stale = known.is_some_and(|known| known < changed) && *ended < sent;
-            let is_own = cache.has("NOLOOP") && *author == session.place.fiber;
-            ensure(!is_stale || is_own, "stale-cache", || {
-                format!("a client is not told of a changed key; {}", key.escape_ascii())
-            })?;
+        for ((node, key), modification) in &self.modified {
+            if *node != session.place.node || modification.ended >= sent {
+                continue;
+            }
+            if cache.has("NOLOOP") && modification.author == session.place.fiber {
+                continue;
+            }
+
+            if cache.known_until(key).is_some_and(|known| known < modification.changed) {
+                return Err(("stale-cache", format!("a client is not told of a changed key; {}", key.escape_ascii())));
+            }
         }
         Ok(())
     }
 }
 
 impl SessionModel {
+    /// Removes the request that a reply answers. Returns it with the moment at which it was sent.
+    fn take_request(&mut self, reply: &Reply) -> Result<(Time, Words), (&'static str, String)> {
+        // Workloads send only well-formed requests of known commands.
+        let is_garbled = |text: &str| text.starts_with("ERR Protocol") || text.starts_with("ERR unknown command");
+        match self.requests.pop_front() {
+            Some(request) if !reply.error().is_some_and(is_garbled) => Ok(request),
+            _ => Err(("wrong-reply", format!("a reply belongs to no request; {reply}"))),
+        }
+    }
+
+    /// Follows `RESET`.
+    fn reset(&mut self) {
+        self.db = 0;
+        self.user = None;
+        self.cache = None;
+        self.subscriber = Subscriber::default();
+    }
+
+    /// Records the keys that the client caches after a reply.
+    fn note_cached_keys(&mut self, Answered { spec, args, reply, unit, .. }: Answered<'_>) {
+        let Some(cache) = &mut self.cache else { return };
+        // A blocking command that has timed out has read nothing.
+        let has_timed_out = spec.name == "xread" && *reply == Reply::Null;
+        let has_read = spec.has(READONLY) && !spec.has(REACHES) && !has_timed_out;
+
+        if has_read && cache.tracks_reads() {
+            for key in keys_of(spec, args) {
+                cache.read.entry(key.clone()).or_insert(unit);
+            }
+        }
+    }
+
     /// Checks that requests are queued exactly between `MULTI` and its end, and that `EXEC` runs all of them or none.
     fn judge_queueing(&mut self, name: &str, is_queued: bool, reply: &Reply) -> Judged {
         let is_open = self.queue.is_some();
@@ -377,12 +504,20 @@ impl SessionModel {
         ensure(is_right, "wrong-reply", || format!("a transaction has a wrong state; {reply} to {name}"))
     }
 
-    /// Drops the first executions, whose results the client has not got.
+    /// Drops the first executions, whose results the client has not got. None may have written, unless an error has left that open.
     fn skip(&mut self, count: usize) -> Judged {
-        let write =
-            self.executions.drain(..count).find(|execution| execution.write.is_some()).filter(|_| !self.is_in_doubt);
-        write.map_or(Ok(()), |write| {
-            Err(("false-refusal", format!("a write is answered as if it had not run; {}", show(&write.command.args))))
-        })
+        let write = self.executions.drain(..count).find(|execution| execution.write.is_some());
+        match write {
+            Some(write) if !self.is_in_doubt => {
+                let why = format!("a write is answered as if it had not run; {}", show(&write.command.args));
+                Err(("false-refusal", why))
+            }
+            _ => Ok(()),
+        }
     }
+}
+
+/// Returns the number in a reply; 0 if it has none.
+fn count_in(reply: &Reply) -> usize {
+    if let Reply::Integer(count) = reply { *count as usize } else { 0 }
 }

@@ -1,0 +1,95 @@
+//! Judges the service of blocked clients.
+//!
+//! **Invariants.** Blocked clients are served in their order, by the batch that fills their key, and never after they have left. They do
+//! not stay at a node that no longer leads.
+
+use super::batch::RanCommand;
+use super::content::{Content, DbKey};
+use super::{Judged, Place, ServerModel, Words, ensure, now_ns, show};
+use crate::check::evidence::Time;
+use crate::check::redis::model::Call;
+use crate::check::redis::reply::Reply;
+use aidb::resp::Protocol;
+use std::rc::Rc;
+
+/// The time in which a deposed leader sends its blocked clients away.
+const REDIRECTED_NS: u64 = 1_500_000_000;
+
+/// A blocked client.
+pub(super) struct Waiter {
+    id: usize,
+    pub(super) place: Place,
+    pub(super) since: Time,
+    /// Its request as it was sent.
+    pub(super) request: RanCommand,
+    /// Its request as the server repeats it.
+    args: Words,
+    keys: Vec<DbKey>,
+}
+
+impl ServerModel {
+    /// Records that the client of a batch's last own command blocks. Its `keys` are positions in `args`.
+    pub(super) fn note_blocked(&mut self, place: Place, id: usize, args: &[Vec<u8>], keys: &[usize]) {
+        let since = self.tick();
+        let request = self.batches.entry(place.fiber).or_default().block();
+        let keys = keys.iter().map(|at| (request.db, args[*at].clone())).collect();
+        self.waiters.push(Rc::new(Waiter { id, place, since, request, args: args.to_vec(), keys }));
+    }
+
+    /// Removes a client that is served, or leaves.
+    pub(super) fn take_waiter(&mut self, id: usize) -> Option<Rc<Waiter>> {
+        self.waiters.extract_if(.., |known| known.id == id).last()
+    }
+
+    pub(super) fn forget_waiters(&mut self, node: u8) {
+        self.waiters.retain(|waiter| waiter.place.node != node);
+    }
+
+    /// Checks that a blocked client has not stayed at a node that no longer leads.
+    pub(super) fn judge_leaving(&mut self, id: usize) -> Judged {
+        let Some(waiter) = self.take_waiter(id) else { return Ok(()) };
+        let must_be_punctual = self.is_cluster && !self.may_be_late;
+
+        let copy = self.copy(waiter.place);
+        let is_deposed = copy.content.is_none();
+        let waited_ns = now_ns() - copy.deposed_ns;
+        let is_late = is_deposed && waited_ns >= REDIRECTED_NS;
+        ensure(!(must_be_punctual && is_late), "wrong-wait", || {
+            format!("a blocked client stays at a node that no longer leads; {}", show(&waiter.args))
+        })
+    }
+
+    /// Records each client that has blocked `before` that moment, and could be served from an offered key of `content`.
+    pub(super) fn note_passed_over(
+        &mut self,
+        place: Place,
+        content: &Content,
+        is_offered: &dyn Fn(&DbKey) -> bool,
+        before: Time,
+        now_ms: u64,
+    ) {
+        for waiter in &self.waiters {
+            let is_in_line = waiter.place.node == place.node && waiter.since < before;
+            if !is_in_line || !waiter.keys.iter().any(is_offered) {
+                continue;
+            }
+            // A client goes on waiting if it has lost its rights, or if its command is refused or fails in the store.
+            if self.is_restricted(waiter.place) || self.may_refuse {
+                continue;
+            }
+
+            // Hide its other keys, so that only an offered one can serve it.
+            let mut content = content.clone();
+            content.retain(|key, _| is_offered(key) || !waiter.keys.contains(key));
+
+            let call = Call { args: &waiter.args, now_ms, given: &Reply::Null };
+            match self.reference.run(&content, waiter.request.db, call, Protocol::Resp2).reply {
+                None | Some(Reply::Null | Reply::Error(_)) => {}
+                Some(reply) => {
+                    let why = format!("a blocked client is passed over; {} could have {reply}", show(&waiter.args));
+                    self.passed_over.insert(place.fiber, why);
+                }
+            }
+        }
+    }
+}

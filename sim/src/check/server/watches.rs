@@ -1,0 +1,83 @@
+//! Judges `WATCH`, and the decision on a transaction.
+//!
+//! **Invariant.** A transaction runs only if its watched keys are unchanged. It is refused only if one of them was written, perhaps with
+//! the value that it had.
+
+use super::content::{Content, DbKey, KeyValue, is_modified};
+use super::{Judged, Place, ServerModel, ensure};
+use std::rc::Rc;
+
+/// A key that a session watches.
+pub(super) struct KeyWatch {
+    pub(super) place: Place,
+    pub(super) key: DbKey,
+    /// The value at the `WATCH`; `None` if the key was absent or had expired.
+    pub(super) value: Option<Rc<KeyValue>>,
+    /// Whether the transaction must be refused.
+    pub(super) is_changed: bool,
+    /// Whether the transaction may be refused.
+    pub(super) is_touched: bool,
+}
+
+impl KeyWatch {
+    /// Returns whether the transaction must be refused, now that its node has this content.
+    fn is_broken(&self, content: &Content, now_ms: u64) -> bool {
+        if self.is_changed {
+            return true;
+        }
+        if self.value.is_none() && !self.is_touched {
+            // A key that had expired before the watch comes back when the clock is set back. That is no change.
+            return false;
+        }
+
+        let current = content.get(&self.key).filter(|value| !value.is_due(now_ms));
+        is_modified(self.value.as_ref(), current)
+    }
+}
+
+impl ServerModel {
+    pub(super) fn note_watch(&mut self, place: Place, key: DbKey, now_ms: u64) {
+        self.ever_watched.insert((place.fiber, key.clone()));
+
+        let watch = match &self.copy(place).content {
+            Some(content) => {
+                let value = content.get(&key).filter(|value| !value.is_due(now_ms)).cloned();
+                KeyWatch { place, key, value, is_changed: false, is_touched: false }
+            }
+            // During a load the value is unknown. A watch without a key allows both outcomes.
+            None => KeyWatch { place, key: DbKey::default(), value: None, is_changed: false, is_touched: true },
+        };
+        self.watches.push(watch);
+    }
+
+    /// Allows the transactions of some watches to be refused.
+    pub(super) fn touch_watches(&mut self, is_touched: impl Fn(&KeyWatch) -> bool) {
+        for watch in &mut self.watches {
+            if is_touched(watch) {
+                watch.is_touched = true;
+            }
+        }
+    }
+
+    /// Judges the decision on a transaction.
+    pub(super) fn judge_watches(&self, place: Place, now_ms: u64, runs: bool) -> Judged {
+        let Some(content) = self.content(place.node, place.group) else { return Ok(()) };
+        let own: Vec<&KeyWatch> = self.watches.iter().filter(|watch| watch.place == place).collect();
+
+        if let Some(broken) = own.iter().find(|watch| watch.is_broken(content, now_ms)) {
+            return ensure(!runs, "wrong-watch", || {
+                format!("EXEC runs although a watched key has changed; {}", broken.key.1.escape_ascii())
+            });
+        }
+        if runs {
+            return Ok(());
+        }
+
+        let is_touched = own.iter().any(|watch| watch.is_touched);
+        let may_watch_elsewhere = self.is_cluster && own.is_empty();
+        ensure(is_touched || may_watch_elsewhere, "wrong-watch", || {
+            let name = own.first().map_or(&[][..], |watch| &watch.key.1);
+            format!("EXEC is refused although no watched key was written; {}", name.escape_ascii())
+        })
+    }
+}
