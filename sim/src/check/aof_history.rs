@@ -8,7 +8,9 @@
 
 pub use super::evidence::{Stop, Time};
 use crate::check::aof_record::{Stamp, StepId, decode, encode};
+use crate::check::text::Text;
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// The known facts about a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +26,7 @@ pub struct Known {
 }
 
 /// A record as a reader received it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Got {
     /// Its id.
     pub id: u64,
@@ -36,6 +38,19 @@ pub struct Got {
     pub tag: u32,
     /// Its bytes.
     pub bytes: Vec<u8>,
+}
+
+impl fmt::Debug for Got {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Got { id, lsn, ts, tag, bytes } = self;
+        f.debug_struct("Got")
+            .field("id", id)
+            .field("lsn", lsn)
+            .field("ts", ts)
+            .field("tag", tag)
+            .field("bytes", &Text(bytes))
+            .finish()
+    }
 }
 
 /// An append with an unknown result: it may be present, once and whole, or absent.
@@ -107,9 +122,9 @@ impl History {
         let (calls, running) = self.pin_calls.entry(name).or_default();
         let alone = *calls == number && *running == 1;
         *running -= 1;
-        match set.filter(|_| alone) {
-            Some(id) => self.pins.insert(name, id),
-            None => self.pins.remove(&name),
+        match set {
+            Some(id) if alone => self.pins.insert(name, id),
+            _ => self.pins.remove(&name),
         };
     }
 

@@ -11,11 +11,13 @@
 
 use super::linear::Call;
 use super::promise::each_frame;
+use super::text::Text;
 use aidb::cluster::format::{Write, writes};
 use aidb::env::NodeId;
 use aidb::raft::format::{Record, decode};
 use aidb::raft::wire::format::{Message, MessageKind};
 use aidb::raft::{GroupId, ReplicaId};
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of terms for which a node's last acknowledgement is kept.
@@ -91,11 +93,18 @@ impl Acknowledged {
 }
 
 /// The last write of a client's commands, as the log of a node shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct LastWrite {
     key: Vec<u8>,
     /// The end of the value.
     end: Vec<u8>,
+}
+
+impl fmt::Debug for LastWrite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LastWrite { key, end } = self;
+        f.debug_struct("LastWrite").field("key", &Text(key)).field("end", &Text(end)).finish()
+    }
 }
 
 impl LastWrite {

@@ -54,8 +54,10 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
     nodes.extend(seen.iter().map(|at| commits.node(*at)));
     let mut hidden_deletes = BTreeSet::new();
     for at in commits.ended(|ending| ending == Ending::Unknown) {
-        let deletes = history.commits[at].writes.iter().filter(|(_, stamp)| stamp.is_none());
-        hidden_deletes.extend(deletes.filter(|_| !seen.contains(&at)).map(|(key, _)| *key));
+        if !seen.contains(&at) {
+            let deletes = history.commits[at].writes.iter().filter(|(_, stamp)| stamp.is_none());
+            hidden_deletes.extend(deletes.map(|(key, _)| *key));
+        }
     }
 
     let keys = keys(history, &nodes, &hidden_deletes)?;
@@ -82,7 +84,9 @@ fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Resu
         for (key, stamp) in node.writes {
             keys.entry(*key).or_default().writers.push(at);
             match stamp {
-                Some(stamp) => drop(writer.insert((*key, *stamp), at)),
+                Some(stamp) => {
+                    writer.insert((*key, *stamp), at);
+                }
                 None => absent.entry(*key).or_default().push(at),
             }
         }

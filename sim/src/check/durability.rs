@@ -77,7 +77,9 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
         return Ok(());
     }
 
-    if let Some(former) = history.former.as_ref().filter(|_| damages > 0 && survivors == 0)
+    if damages > 0
+        && survivors == 0
+        && let Some(former) = &history.former
         && check(former, recovered, stop, damages).is_ok()
     {
         return Ok(());

@@ -187,7 +187,8 @@ impl Fading {
     /// Returns whether a reader between `moments` may find or miss `stamp`, the newest value of `key`.
     pub fn may(&self, key: KeyId, stamp: Stamp, moments: (u64, u64)) -> May {
         let filtered = self.filtered && filtered_step(stamp.step);
-        match self.expiries.get(&(key, stamp.step)).filter(|_| !stamp.is_merged()) {
+        let expiry = if stamp.is_merged() { None } else { self.expiries.get(&(key, stamp.step)) };
+        match expiry {
             None => May { there: true, absent: filtered },
             Some((from, to)) => May { there: *to > moments.0, absent: filtered || *from <= moments.1 },
         }

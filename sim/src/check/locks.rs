@@ -118,7 +118,9 @@ impl Locks {
         if answer == Answer::Given {
             let held = own.held.entry(call.key).or_insert(call.mode);
             *held = call.mode.max(*held);
-        } else if let (true, Some(last)) = (answer != Answer::Failed, own.may.last_mut()) {
+        } else if answer != Answer::Failed
+            && let Some(last) = own.may.last_mut()
+        {
             last.until = Some(now);
         }
         judged

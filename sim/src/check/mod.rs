@@ -78,6 +78,7 @@ pub mod scrub;
 pub mod secrets;
 pub mod serial;
 pub(crate) mod server;
+pub(crate) mod text;
 pub mod txn_history;
 pub mod value;
 

@@ -273,7 +273,8 @@ fn intersect(a: &[Interval], b: &[Interval]) -> Vec<Interval> {
     let mut both = Vec::new();
     for (from, to) in a {
         for (low, high) in b {
-            let (start, end) = (*from.max(low), *to.min(high));
+            let start = *from.max(low);
+            let end = *to.min(high);
             if start <= end {
                 both.push((start, end));
             }

@@ -14,6 +14,7 @@
 //! | a watch | it yields the next write of its prefix, and passes none | `wrong-change` |
 //! | a cache | it has the keys of its revision | `wrong-cache` |
 
+use super::text::Text;
 use aidb::cluster::format::{Write, writes};
 use aidb::raft::Entry;
 use aidb::replicated::format::{USER_KEYS, attached, revision_of, split_number};
@@ -265,7 +266,9 @@ impl MapHistory {
     fn judge_expiry(&mut self, key: &str, removed: Option<ModelKey>, time_ms: u64) -> Result<(), Finding> {
         let Some(removed) = removed else { return Err(("wrong-expiry", format!("{key} expires, and does not exist"))) };
         match (self.lease_of(&removed), removed.deadline_ms) {
-            (Some(lease), _) => _ = self.expired_leases.insert(lease),
+            (Some(lease), _) => {
+                self.expired_leases.insert(lease);
+            }
             (None, Some(deadline_ms)) if deadline_ms <= time_ms => {}
             (None, Some(_)) => return Err(("wrong-expiry", format!("{key} expires before its deadline"))),
             (None, None) => return Err(("wrong-expiry", format!("{key} expires, and has no deadline and no lease"))),
@@ -363,14 +366,17 @@ impl MapHistory {
             .next_change(prefix, after)
             .map(|(write, (key, kind))| (write.revision, key, kind, write.value.clone()));
         if wanted.as_ref() != Some(&yielded) {
-            return Err(("wrong-change", format!("a watch of {prefix:?} yields {yielded:?}, and not {wanted:?}")));
+            let yielded = describe(&yielded);
+            let wanted = wanted.as_ref().map_or("nothing".to_owned(), describe);
+            return Err(("wrong-change", format!("a watch of {prefix:?} yields {yielded}, and not {wanted}")));
         }
 
         let index = |revision: Revision| revision.to_string().split('.').next().map(str::to_owned);
         let ends_entry =
             self.next_revision(prefix, change.revision).is_none_or(|next| index(next) != index(change.revision));
         if change.ends_batch != ends_entry {
-            return Err(("wrong-change", format!("a watch of {prefix:?} has the wrong end of a batch at {yielded:?}")));
+            let yielded = describe(&yielded);
+            return Err(("wrong-change", format!("a watch of {prefix:?} has the wrong end of a batch at {yielded}")));
         }
         Ok(())
     }
@@ -395,4 +401,13 @@ impl MapHistory {
         }
         Ok(())
     }
+}
+
+/// Returns the revision, key, kind and value of a change as text.
+fn describe((revision, key, kind, value): &(Revision, String, ChangeKind, Option<String>)) -> String {
+    let kind = match kind {
+        ChangeKind::DeleteRange { end } => format!("DeleteRange to {:?}", end.as_deref().map(Text)),
+        other => format!("{other:?}"),
+    };
+    format!("({revision}, {key:?}, {kind}, {value:?})")
 }

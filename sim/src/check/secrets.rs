@@ -22,9 +22,11 @@ use std::collections::BTreeMap;
 /// # Errors
 /// A violation, with the name of the file.
 pub fn check(files: &[FileContent], dir: &str, sealed: bool) -> Result<(), String> {
-    for file in files.iter().filter(|_| sealed) {
-        if let Some(at) = (0..file.bytes.len()).find(|at| begins_value(&file.bytes[*at..])) {
-            return Err(format!("{} shows a value at offset {at}", file.path));
+    if sealed {
+        for file in files {
+            if let Some(at) = (0..file.bytes.len()).find(|at| begins_value(&file.bytes[*at..])) {
+                return Err(format!("{} shows a value at offset {at}", file.path));
+            }
         }
     }
 

@@ -140,9 +140,11 @@ impl Search<'_> {
         order.sort_by_key(|item| (item.seq, item.reads_only));
         let mut content = self.commits.history.base.clone();
         for item in order {
-            if let Err(message) = item.node.reads.iter().try_for_each(|sight| same(&content, item, sight)) {
-                self.wrong.get_or_insert(message);
-                return false;
+            for sight in item.node.reads {
+                if let Err(message) = same(&content, item, sight) {
+                    self.wrong.get_or_insert(message);
+                    return false;
+                }
             }
             for (key, stamp) in item.node.writes {
                 match stamp {

@@ -148,7 +148,8 @@ pub(super) mod tests {
         /// Two concurrent transactions, steps 1 and 2. Each reads once, and then puts one key.
         pub(in super::super) fn concurrent(first: (Sight, KeyId), second: (Sight, KeyId)) -> Story {
             let mut story = Story::default();
-            let (a, b) = (story.begin(1, vec![first.0]), story.begin(2, vec![second.0]));
+            let a = story.begin(1, vec![first.0]);
+            let b = story.begin(2, vec![second.0]);
             story.commit(a, &[(first.1, true)]);
             story.commit(b, &[(second.1, true)]);
             story

@@ -64,7 +64,8 @@ fn position(db: &Db, call: Call<'_>) -> Outcome {
     let range = within(db, call, 3)?;
     let found = range.iter().find(|(_, bit)| *bit == wanted).map(|(at, _)| *at);
     // A search for a zero continues past the end, unless the command specified the end.
-    let behind = range.last().filter(|_| !wanted && call.args.len() < 5).map(|(at, _)| at + 1);
+    let passes_end = !wanted && call.args.len() < 5;
+    let behind = if passes_end { range.last().map(|(at, _)| at + 1) } else { None };
     Ok(found.or(behind).map_or(Reply::Integer(-1), Reply::count))
 }
 

@@ -4,18 +4,27 @@
 
 use super::model::{Call, Code, Db, ERR, Outcome, Value, collection, number};
 use super::reply::Reply;
+use crate::check::text::Text;
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// Fields by name.
 pub type Hash = BTreeMap<Vec<u8>, Field>;
 
 /// A field of a hash.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub struct Field {
     /// Its value.
     pub value: Vec<u8>,
     /// When it expires.
     pub expiry: Option<u64>,
+}
+
+impl fmt::Debug for Field {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Field { value, expiry } = self;
+        f.debug_struct("Field").field("value", &Text(value)).field("expiry", expiry).finish()
+    }
 }
 
 collection!(Hash);

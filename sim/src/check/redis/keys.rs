@@ -78,7 +78,8 @@ fn expire(db: &mut Db, call: Call<'_>) -> Outcome {
 }
 
 fn rename(db: &mut Db, only_absent: bool, call: Call<'_>) -> Outcome {
-    let (from, to) = (&call.args[1], &call.args[2]);
+    let from = &call.args[1];
+    let to = &call.args[2];
     let entry = db.keys.get(from).cloned().ok_or(ERR)?;
     if only_absent && db.keys.contains_key(to) {
         return Ok(Reply::Integer(0));
@@ -96,11 +97,14 @@ fn copy(model: &mut Model, at: usize, call: Call<'_>) -> Outcome {
     if from == to && at == to_db {
         return Err(ERR);
     }
+
+    let Some(entry) = model[at].keys.get(from).cloned() else { return Ok(Reply::Integer(0)) };
     let replace = call.word(5) == "replace";
-    let entry = model[at].keys.get(from).cloned();
-    let entry = entry.filter(|_| replace || !model[to_db].keys.contains_key(to));
-    let copied = entry.map(|entry| model[to_db].keys.insert(to.clone(), entry));
-    Ok(Reply::Integer(copied.is_some().into()))
+    if !replace && model[to_db].keys.contains_key(to) {
+        return Ok(Reply::Integer(0));
+    }
+    model[to_db].keys.insert(to.clone(), entry);
+    Ok(Reply::Integer(1))
 }
 
 fn move_to(model: &mut Model, at: usize, call: Call<'_>) -> Outcome {

@@ -111,7 +111,8 @@ fn remove(list: &mut List, call: Call<'_>) -> Outcome {
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`.
 fn lmove(db: &mut Db, call: Call<'_>) -> Outcome {
-    let (from, to) = (&call.args[1], &call.args[2]);
+    let from = &call.args[1];
+    let to = &call.args[2];
     if db.collection(from, |list: &mut List| Ok(list.is_empty()))? {
         return Ok(Reply::Null);
     }

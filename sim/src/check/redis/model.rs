@@ -6,11 +6,13 @@
 use super::reply::Reply;
 use super::stream::Stream;
 use super::{bits, geo, hash, keys, list, set, sketch, stream, string, zset};
+use crate::check::text::{ByText, Text, texts};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::rc::Rc;
 
 /// The value of a key.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub enum Value {
     /// A string.
     String(Vec<u8>),
@@ -26,6 +28,20 @@ pub enum Value {
     Stream(Stream),
     /// A HyperLogLog.
     Sketch(sketch::Sketch),
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Value::String(text) => write!(f, "String({:?})", Text(text)),
+            Value::List(list) => write!(f, "List({:?})", texts(list)),
+            Value::Hash(hash) => write!(f, "Hash({:?})", ByText(hash)),
+            Value::Set(set) => write!(f, "Set({:?})", texts(set)),
+            Value::Zset(zset) => write!(f, "Zset({:?})", ByText(zset)),
+            Value::Stream(stream) => write!(f, "{stream:?}"),
+            Value::Sketch(registers) => write!(f, "Sketch({registers:?})"),
+        }
+    }
 }
 
 /// A key.
@@ -186,55 +202,203 @@ pub fn expire(model: &mut Model, now_ms: u64) {
 }
 
 /// The commands of the model, each with the options that it knows.
-const KNOWN: &str = "get set:NX:XX:GET:PX:KEEPTTL getex:PX:PERSIST getset getdel append strlen incrby incr decr getrange setrange mget mset \
-    msetnx lpush rpush lpushx rpushx lpop rpop llen lrange ltrim lindex lset lrem linsert:BEFORE:AFTER lmove:LEFT:RIGHT blmove:LEFT:RIGHT \
-    blpop brpop hset hsetnx hdel hget hmget hexists hlen hstrlen hkeys hvals hgetall hincrby hpexpire:NX:XX:GT:LT:FIELDS hpersist:FIELDS \
-    hpttl:FIELDS hpexpiretime:FIELDS sadd srem smembers scard sismember smismember srandmember spop smove sinter sunion sdiff sinterstore \
-    sunionstore sdiffstore bzpopmin bzpopmax zadd:NX:XX:GT:LT:CH zincrby zrem zpopmin zpopmax zcard zscore zcount zrank zrevrank \
-    zrange:WITHSCORES zrevrange:WITHSCORES zrangebyscore:WITHSCORES setbit getbit bitcount:BYTE:BIT bitpos:BYTE:BIT bitop:AND:OR:XOR:NOT \
-    xadd:NOMKSTREAM:MAXLEN:MINID xlen xrange:COUNT xrevrange:COUNT xdel xtrim:MAXLEN:MINID xread:COUNT:BLOCK:STREAMS xgroup:MKSTREAM \
-    xreadgroup:GROUP:COUNT:BLOCK:NOACK:STREAMS xack xpending xclaim xautoclaim:COUNT geoadd geopos geodist geosearch:FROMLONLAT:BYRADIUS:KM \
-    pfadd pfcount pfmerge del unlink exists type pexpire:NX:XX:GT:LT persist pttl pexpiretime rename renamenx copy:DB:REPLACE move keys \
-    flushdb:SYNC:ASYNC flushall:SYNC:ASYNC swapdb";
+const KNOWN: &[(&str, &[&str])] = &[
+    // Strings.
+    ("get", &[]),
+    ("set", &["NX", "XX", "GET", "PX", "KEEPTTL"]),
+    ("getex", &["PX", "PERSIST"]),
+    ("getset", &[]),
+    ("getdel", &[]),
+    ("append", &[]),
+    ("strlen", &[]),
+    ("incrby", &[]),
+    ("incr", &[]),
+    ("decr", &[]),
+    ("getrange", &[]),
+    ("setrange", &[]),
+    ("mget", &[]),
+    ("mset", &[]),
+    ("msetnx", &[]),
+    // Lists.
+    ("lpush", &[]),
+    ("rpush", &[]),
+    ("lpushx", &[]),
+    ("rpushx", &[]),
+    ("lpop", &[]),
+    ("rpop", &[]),
+    ("llen", &[]),
+    ("lrange", &[]),
+    ("ltrim", &[]),
+    ("lindex", &[]),
+    ("lset", &[]),
+    ("lrem", &[]),
+    ("linsert", &["BEFORE", "AFTER"]),
+    ("lmove", &["LEFT", "RIGHT"]),
+    ("blmove", &["LEFT", "RIGHT"]),
+    ("blpop", &[]),
+    ("brpop", &[]),
+    // Hashes.
+    ("hset", &[]),
+    ("hsetnx", &[]),
+    ("hdel", &[]),
+    ("hget", &[]),
+    ("hmget", &[]),
+    ("hexists", &[]),
+    ("hlen", &[]),
+    ("hstrlen", &[]),
+    ("hkeys", &[]),
+    ("hvals", &[]),
+    ("hgetall", &[]),
+    ("hincrby", &[]),
+    ("hpexpire", &["NX", "XX", "GT", "LT", "FIELDS"]),
+    ("hpersist", &["FIELDS"]),
+    ("hpttl", &["FIELDS"]),
+    ("hpexpiretime", &["FIELDS"]),
+    // Sets.
+    ("sadd", &[]),
+    ("srem", &[]),
+    ("smembers", &[]),
+    ("scard", &[]),
+    ("sismember", &[]),
+    ("smismember", &[]),
+    ("srandmember", &[]),
+    ("spop", &[]),
+    ("smove", &[]),
+    ("sinter", &[]),
+    ("sunion", &[]),
+    ("sdiff", &[]),
+    ("sinterstore", &[]),
+    ("sunionstore", &[]),
+    ("sdiffstore", &[]),
+    // Sorted sets.
+    ("bzpopmin", &[]),
+    ("bzpopmax", &[]),
+    ("zadd", &["NX", "XX", "GT", "LT", "CH"]),
+    ("zincrby", &[]),
+    ("zrem", &[]),
+    ("zpopmin", &[]),
+    ("zpopmax", &[]),
+    ("zcard", &[]),
+    ("zscore", &[]),
+    ("zcount", &[]),
+    ("zrank", &[]),
+    ("zrevrank", &[]),
+    ("zrange", &["WITHSCORES"]),
+    ("zrevrange", &["WITHSCORES"]),
+    ("zrangebyscore", &["WITHSCORES"]),
+    // Bits.
+    ("setbit", &[]),
+    ("getbit", &[]),
+    ("bitcount", &["BYTE", "BIT"]),
+    ("bitpos", &["BYTE", "BIT"]),
+    ("bitop", &["AND", "OR", "XOR", "NOT"]),
+    // Streams.
+    ("xadd", &["NOMKSTREAM", "MAXLEN", "MINID"]),
+    ("xlen", &[]),
+    ("xrange", &["COUNT"]),
+    ("xrevrange", &["COUNT"]),
+    ("xdel", &[]),
+    ("xtrim", &["MAXLEN", "MINID"]),
+    ("xread", &["COUNT", "BLOCK", "STREAMS"]),
+    ("xgroup", &["MKSTREAM"]),
+    ("xreadgroup", &["GROUP", "COUNT", "BLOCK", "NOACK", "STREAMS"]),
+    ("xack", &[]),
+    ("xpending", &[]),
+    ("xclaim", &[]),
+    ("xautoclaim", &["COUNT"]),
+    // Places.
+    ("geoadd", &[]),
+    ("geopos", &[]),
+    ("geodist", &[]),
+    ("geosearch", &["FROMLONLAT", "BYRADIUS", "KM"]),
+    // HyperLogLogs.
+    ("pfadd", &[]),
+    ("pfcount", &[]),
+    ("pfmerge", &[]),
+    // Keys and databases.
+    ("del", &[]),
+    ("unlink", &[]),
+    ("exists", &[]),
+    ("type", &[]),
+    ("pexpire", &["NX", "XX", "GT", "LT"]),
+    ("persist", &[]),
+    ("pttl", &[]),
+    ("pexpiretime", &[]),
+    ("rename", &[]),
+    ("renamenx", &[]),
+    ("copy", &["DB", "REPLACE"]),
+    ("move", &[]),
+    ("keys", &[]),
+    ("flushdb", &["SYNC", "ASYNC"]),
+    ("flushall", &["SYNC", "ASYNC"]),
+    ("swapdb", &[]),
+];
+
+/// A time in a request that the model takes as milliseconds from now.
+struct TimeForm {
+    unit_ms: i64,
+    /// Whether it counts from 1970.
+    is_absolute: bool,
+    /// The command or option that the model takes instead.
+    becomes: &'static str,
+}
+
+impl TimeForm {
+    /// Returns the form of the time that belongs to a command or an option.
+    fn of(word: &[u8]) -> Option<TimeForm> {
+        let (unit_ms, is_absolute, becomes) = match word {
+            b"EX" => (1000, false, "PX"),
+            b"EXAT" => (1000, true, "PX"),
+            b"PXAT" => (1, true, "PX"),
+            b"expire" => (1000, false, "pexpire"),
+            b"expireat" => (1000, true, "pexpire"),
+            b"pexpireat" => (1, true, "pexpire"),
+            b"hexpire" => (1000, false, "hpexpire"),
+            b"hexpireat" => (1000, true, "hpexpire"),
+            b"hpexpireat" => (1, true, "hpexpire"),
+            _ => return None,
+        };
+        Some(TimeForm { unit_ms, is_absolute, becomes })
+    }
+}
 
 /// Returns a valid request as the model takes it, with times in milliseconds from now; `None` if the model lacks its command or an option.
 /// The name must be in lower case, and the options in capitals.
 pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> {
     let mut args = args.to_vec();
     for at in 0..args.len() {
-        let (unit, is_absolute, becomes) = match &args[at][..] {
-            b"EX" | b"EXAT" | b"PXAT" => (if args[at][0] == b'E' { 1000 } else { 1 }, args[at].len() == 4, "PX"),
-            b"expire" | b"expireat" | b"pexpireat" => {
-                (if args[at][0] == b'e' { 1000 } else { 1 }, args[at].ends_with(b"at"), "pexpire")
-            }
-            b"hexpire" | b"hexpireat" | b"hpexpireat" => {
-                (if args[at][1] == b'e' { 1000 } else { 1 }, args[at].ends_with(b"at"), "hpexpire")
-            }
-            _ => continue,
-        };
-
+        let Some(form) = TimeForm::of(&args[at]) else { continue };
+        // The time follows an option, or the key of a command.
         let time = args.get_mut((at + 1).max(2))?;
-        *time = (number(time).ok()? * unit - if is_absolute { now_ms as i64 } else { 0 }).max(0).to_string().into();
-        args[at] = becomes.into();
+        let origin_ms = if form.is_absolute { now_ms as i64 } else { 0 };
+        let from_now_ms = number(time).ok()? * form.unit_ms - origin_ms;
+        *time = from_now_ms.max(0).to_string().into();
+        args[at] = form.becomes.into();
     }
 
-    let known = KNOWN.split(' ').find(|known| known.split(':').next().map(str::as_bytes) == Some(&args[0]))?;
-    let is_plain = match &args[0][..] {
-        b"zpopmin" | b"zpopmax" => args.len() == 3,
-        b"copy" => args.len() > 4,
-        b"keys" => args[1] == b"*",
-        b"xreadgroup" => args[args.len() - 3] == b"STREAMS",
-        b"xpending" => args.len() <= 6,
-        b"xautoclaim" | b"geosearch" => args.len() == 8,
+    let (name, options) = KNOWN.iter().find(|(name, _)| name.as_bytes() == args[0])?;
+    let is_plain = match *name {
+        "zpopmin" | "zpopmax" => args.len() == 3,
+        "copy" => args.len() > 4,
+        "keys" => args[1] == b"*",
+        "xreadgroup" => args[args.len() - 3] == b"STREAMS",
+        "xpending" => args.len() <= 6,
+        "xautoclaim" | "geosearch" => args.len() == 8,
         _ => true,
     };
-
-    for option in args
-        .iter_mut()
-        .filter(|arg| arg.first().is_some_and(|first| first.is_ascii_uppercase() || b"=~".contains(first)))
-    {
-        known.split(':').find(|known| known.as_bytes() == *option)?;
-        option.make_ascii_lowercase();
+    if !is_plain {
+        return None;
     }
-    is_plain.then_some(args)
+
+    for arg in &mut args {
+        let is_option = arg.first().is_some_and(|first| first.is_ascii_uppercase() || b"=~".contains(first));
+        if !is_option {
+            continue;
+        }
+        if !options.iter().any(|option| option.as_bytes() == arg.as_slice()) {
+            return None;
+        }
+        arg.make_ascii_lowercase();
+    }
+    Some(args)
 }

@@ -1,9 +1,10 @@
 //! A reply as data: parsed from the wire format, or returned by the model, and compared.
 
+use crate::check::text::Text;
 use std::fmt;
 
 /// The reply to a command. Null values and null arrays are equal here.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub enum Reply {
     /// A short status text.
     Simple(String),
@@ -134,6 +135,20 @@ impl Reply {
                 String::from_utf8_lossy(given).parse::<f64>().is_ok_and(|score| score.to_string().as_bytes() == own)
             }
             (expected, given) => expected.is_like(given),
+        }
+    }
+}
+
+impl fmt::Debug for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reply::Simple(text) => write!(f, "Simple({text:?})"),
+            Reply::Error(text) => write!(f, "Error({text:?})"),
+            Reply::Integer(value) => write!(f, "Integer({value})"),
+            Reply::Bulk(bytes) => write!(f, "Bulk({:?})", Text(bytes)),
+            Reply::Null => write!(f, "Null"),
+            Reply::Array(all) => write!(f, "Array({all:?})"),
+            Reply::Unordered(all) => write!(f, "Unordered({all:?})"),
         }
     }
 }

@@ -4,7 +4,9 @@
 
 use super::model::{Call, Code, Db, ERR, Outcome, Value, WRONG_TYPE};
 use super::reply::Reply;
+use crate::check::text::{ByText, Text, texts};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// Milliseconds, and a sequence number within them.
 pub type Id = (u64, u64);
@@ -16,7 +18,7 @@ const MAX: Id = (u64::MAX, u64::MAX);
 const NO_GROUP: Code = "NOGROUP";
 
 /// A stream.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub struct Stream {
     /// Names and values of the fields of each entry, in turn.
     pub entries: BTreeMap<Id, Vec<Vec<u8>>>,
@@ -26,8 +28,20 @@ pub struct Stream {
     pub groups: BTreeMap<Vec<u8>, Group>,
 }
 
+impl fmt::Debug for Stream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Stream { entries, last, groups } = self;
+        let entries: BTreeMap<_, _> = entries.iter().map(|(id, fields)| (id, texts(fields))).collect();
+        f.debug_struct("Stream")
+            .field("entries", &entries)
+            .field("last", last)
+            .field("groups", &ByText(groups))
+            .finish()
+    }
+}
+
 /// A consumer group.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub struct Group {
     /// The id that was delivered last.
     pub last: Id,
@@ -37,8 +51,19 @@ pub struct Group {
     pub pending: BTreeMap<Id, Pending>,
 }
 
+impl fmt::Debug for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Group { last, consumers, pending } = self;
+        f.debug_struct("Group")
+            .field("last", last)
+            .field("consumers", &texts(consumers))
+            .field("pending", pending)
+            .finish()
+    }
+}
+
 /// An entry that was delivered and not acknowledged.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub struct Pending {
     /// The consumer that received it.
     pub consumer: Vec<u8>,
@@ -46,6 +71,17 @@ pub struct Pending {
     pub at_ms: u64,
     /// The number of deliveries.
     pub count: i64,
+}
+
+impl fmt::Debug for Pending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Pending { consumer, at_ms, count } = self;
+        f.debug_struct("Pending")
+            .field("consumer", &Text(consumer))
+            .field("at_ms", at_ms)
+            .field("count", count)
+            .finish()
+    }
 }
 
 /// Parses an id of a reply or a command; `seq` replaces a missing second number.
@@ -296,7 +332,8 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
 fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
     let (_, group) = db.group(&call.args[1], &call.args[2])?;
     if call.args.len() > 3 {
-        let (start, end) = (bound(&call.args[3], 0)?, bound(&call.args[4], u64::MAX)?);
+        let start = bound(&call.args[3], 0)?;
+        let end = bound(&call.args[4], u64::MAX)?;
         let tell = |(id, of): (&Id, &Pending)| {
             let idle = call.now_ms.saturating_sub(of.at_ms) as i64;
             let parts = [told(*id), Reply::Bulk(of.consumer.clone()), Reply::Integer(idle), Reply::Integer(of.count)];

@@ -31,14 +31,9 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     Some(match name {
         "get" => db.string(&args[1]).map(Reply::maybe),
         "set" => set(db, call),
-        "getex" => db.string(&args[1]).map(Reply::maybe).inspect(|_| {
-            let expiry = args.get(3).and_then(|ms| number(ms).ok()).map(|ms| call.now_ms + ms as u64);
-            for entry in db.entry_mut(&args[1]).into_iter().filter(|_| args.len() > 2) {
-                entry.expiry = expiry;
-            }
-        }),
-        "getset" => db.string(&args[1]).map(Reply::maybe).inspect(|_| db.set(&args[1], args[2].clone(), None)),
-        "getdel" => db.string(&args[1]).map(Reply::maybe).inspect(|_| drop(db.keys.remove(&args[1]))),
+        "getex" => getex(db, call),
+        "getset" => getset(db, call),
+        "getdel" => getdel(db, call),
         "append" => db.string(&args[1]).map(|old| [old.map_or(&[][..], |old| old), &args[2]].concat()).map(|new| {
             let length = new.len();
             db.change(&args[1], new);
@@ -97,8 +92,32 @@ fn add(db: &mut Db, key: &[u8], by: i64) -> Outcome {
     Ok(Reply::Integer(new))
 }
 
+/// `GETEX key [PX milliseconds | PERSIST]`.
+fn getex(db: &mut Db, call: Call<'_>) -> Outcome {
+    let old = Reply::maybe(db.string(&call.args[1])?);
+    let has_option = call.args.len() > 2;
+    if has_option && let Some(entry) = db.entry_mut(&call.args[1]) {
+        let ttl_ms = call.args.get(3).and_then(|ms| number(ms).ok());
+        entry.expiry = ttl_ms.map(|ms| call.now_ms + ms as u64);
+    }
+    Ok(old)
+}
+
+fn getset(db: &mut Db, call: Call<'_>) -> Outcome {
+    let old = Reply::maybe(db.string(&call.args[1])?);
+    db.set(&call.args[1], call.args[2].clone(), None);
+    Ok(old)
+}
+
+fn getdel(db: &mut Db, call: Call<'_>) -> Outcome {
+    let old = Reply::maybe(db.string(&call.args[1])?);
+    db.keys.remove(&call.args[1]);
+    Ok(old)
+}
+
 fn getrange(db: &Db, call: Call<'_>) -> Outcome {
-    let (start, end) = (call.number(2)?, call.number(3)?);
+    let start = call.number(2)?;
+    let end = call.number(3)?;
     let value = db.string(&call.args[1])?.cloned().unwrap_or_default();
     let from_end = |at: i64| if at < 0 { at + value.len() as i64 } else { at };
     let inside = |at: &usize| (from_end(start)..=from_end(end)).contains(&(*at as i64));

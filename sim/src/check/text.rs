@@ -1,0 +1,40 @@
+//! [`Text`]: keys and values as violations print them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// Bytes whose `Debug` form is an escaped text in quotes, and not a list of numbers.
+#[derive(Clone, Copy)]
+pub(crate) struct Text<'a>(pub(crate) &'a [u8]);
+
+impl fmt::Debug for Text<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The signature of a violation takes each quote for the end of a text, also an escaped one.
+        let escaped = self.0.escape_ascii().to_string().replace("\\\"", "\\x22");
+        write!(f, "\"{escaped}\"")
+    }
+}
+
+/// Returns a list of keys or values as texts.
+pub(crate) fn texts<'a>(all: impl IntoIterator<Item = &'a Vec<u8>>) -> Vec<Text<'a>> {
+    all.into_iter().map(|bytes| Text(bytes)).collect()
+}
+
+/// A map whose `Debug` form has its keys as texts.
+pub(crate) struct ByText<'a, V>(pub(crate) &'a BTreeMap<Vec<u8>, V>);
+
+impl<V: fmt::Debug> fmt::Debug for ByText<'_, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.0.iter().map(|(key, value)| (Text(key), value))).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_are_printed_as_one_quoted_text() {
+        assert_eq!(format!("{:?}", Text(b"a\"b\\\n\xff")), r#""a\x22b\\\n\xff""#);
+    }
+}
