@@ -221,6 +221,21 @@ impl Salted {
         ((u128::from(self.bits()) * u128::from(n)) >> 64) as u64
     }
 
+    /// Returns true with a chance of one in `n`.
+    pub(crate) fn one_in(&mut self, n: u64) -> bool {
+        self.below(n) == 0
+    }
+
+    /// Returns one of the `choices`, which are equally likely.
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len() as u64) as usize]
+    }
+
+    /// Draws a choice from a table of weights; see [`choose_by`].
+    pub(crate) fn choose<T: Copy>(&mut self, table: &[(T, u64)]) -> T {
+        choose_by(table, |n| self.below(n))
+    }
+
     /// Chooses an index of `weights` with a probability in proportion to its weight; returns the length if all weights are 0.
     pub(crate) fn weighted(&mut self, weights: &[u64]) -> usize {
         let mut at = self.below(weights.iter().sum::<u64>().max(1));
@@ -232,6 +247,23 @@ impl Salted {
         }
         weights.len()
     }
+}
+
+/// Returns a choice of `table` with a probability in proportion to its weight; the last one if all weights are 0.
+///
+/// It draws once, by `below`. So a seed depends on the order of the rows, and on their weights.
+pub(crate) fn choose_by<T: Copy>(table: &[(T, u64)], below: impl FnOnce(u64) -> u64) -> T {
+    let total: u64 = table.iter().map(|(_, weight)| weight).sum();
+    let mut drawn = below(total.max(1));
+    for (choice, weight) in table {
+        if drawn < *weight {
+            return *choice;
+        }
+        drawn -= weight;
+    }
+
+    let (last, _) = table.last().expect("a choice among nothing");
+    *last
 }
 
 /// Depth-first search over all runs of a small program.

@@ -26,6 +26,20 @@ fn apply_some_sectors(durable: &mut Vec<u8>, offset: u64, bytes: &[u8], garbage:
     }
 }
 
+/// The part of an unsynced write that has reached the disk.
+#[derive(Clone, Copy)]
+enum Remains {
+    All,
+    Nothing,
+    /// The length is on the disk, but the data is not.
+    Length,
+    Prefix,
+    SomeSectors,
+}
+
+const REMAINS: [(Remains, u64); 5] =
+    [(Remains::All, 2), (Remains::Nothing, 2), (Remains::Length, 1), (Remains::Prefix, 1), (Remains::SomeSectors, 2)];
+
 /// Applies any part of one change.
 fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &mut Salted) {
     let Change::Write { offset, bytes } = change else {
@@ -35,18 +49,17 @@ fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &
         return;
     };
 
-    match salted.below(8) {
-        0 | 1 => change.apply(durable),
-        2 | 3 => {}
-        // The length is on the disk, but the data is not.
-        4 => {
+    match salted.choose(&REMAINS) {
+        Remains::All => change.apply(durable),
+        Remains::Nothing => {}
+        Remains::Length => {
             let end = *offset as usize + bytes.len();
             if durable.len() < end {
                 durable.resize(end, 0);
             }
         }
-        5 => put(durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]),
-        _ => apply_some_sectors(durable, *offset, bytes, garbage, salted),
+        Remains::Prefix => put(durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]),
+        Remains::SomeSectors => apply_some_sectors(durable, *offset, bytes, garbage, salted),
     }
 }
 

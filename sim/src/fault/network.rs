@@ -44,14 +44,15 @@ impl Cut {
 
     fn drawn(bits: u64, nodes: u8) -> Cut {
         let node = 1 + (bits >> 8) as u8 % nodes;
-        match bits % 8 {
-            0..=2 => Cut::Alone(node),
-            3 => Cut::Mute(node),
-            4 => Cut::Deaf(node),
-            5 => Cut::Halves(node),
-            6 => Cut::Bridge(node),
-            _ => Cut::Ring,
-        }
+        let cuts = [
+            (Cut::Alone(node), 3),
+            (Cut::Mute(node), 1),
+            (Cut::Deaf(node), 1),
+            (Cut::Halves(node), 1),
+            (Cut::Bridge(node), 1),
+            (Cut::Ring, 1),
+        ];
+        crate::chooser::choose_by(&cuts, |total| bits % total)
     }
 }
 

@@ -78,7 +78,8 @@ impl<S: Database> Shared<S> {
     /// attempt.
     pub(super) fn open<T>(&self, env: &SimEnv, open: impl FnMut() -> aidb::Result<T>) -> Option<T> {
         self.with(|state| {
-            (state.trouble, S::kept(&mut state.own).poisoned) = (None, None);
+            state.trouble = None;
+            S::kept(&mut state.own).poisoned = None;
             state.history.opens(state.stop == Some(Stop::Close));
         });
         let opened = self.try_again(env, "open", lasting, open);
@@ -254,7 +255,7 @@ impl<S: Database> Shared<S> {
     pub(super) fn leave(&self, engine: Engine<SimEnv>, close: bool) -> Statistics {
         // The next opening continues from a reading during the close, so a later one would promise too much.
         self.look_at_clock(&engine);
-        let closed = close.then(|| engine.close());
+        let closed = if close { Some(engine.close()) } else { None };
         self.left(closed, |state| {
             let now = state.history.tick();
             state.history.persists.push((now, Promise::Power));

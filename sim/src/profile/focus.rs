@@ -1,6 +1,6 @@
 //! The focus of a seed: most mix everything, some concentrate on one thing.
 //!
-//! Every profile has these ways. A profile adds others under the free numbers.
+//! Each focus gets one seed in ten. Four are common to the profiles that use this file, and a profile may add its own.
 
 use super::steps::Work;
 use crate::{FaultConfig, Rate, Schedule, WorldConfig, roll};
@@ -8,6 +8,43 @@ use std::collections::BTreeSet;
 
 /// A run with more steps counts as a livelock; the longest legal runs take a tenth of it.
 const STEPS_MAX: u64 = 3_000_000;
+/// The number of equal shares into which the seeds are divided.
+const SHARES: usize = 10;
+
+/// The thing on which a seed concentrates.
+#[derive(Clone, Copy)]
+pub(super) enum Focus<Own> {
+    /// Frequent damage at rest, after clean closes.
+    DamageAtRest,
+    /// One power loss after another: most strike a recovery.
+    PowerLosses,
+    /// Only threads, without faults.
+    Threads,
+    /// A disk that often fails in one way, and then loses power.
+    FailingDisk,
+    /// A focus of one profile, which applies it itself.
+    Own(Own),
+    /// Everything is mixed.
+    Mixed,
+}
+
+#[derive(Clone, Copy)]
+enum DamageKind {
+    BitRot,
+    MisdirectedWrite,
+    LostWrite,
+}
+
+const DAMAGES: [DamageKind; 3] = [DamageKind::BitRot, DamageKind::MisdirectedWrite, DamageKind::LostWrite];
+
+#[derive(Clone, Copy)]
+enum FailureKind {
+    Sync,
+    Write,
+    NoSpace,
+}
+
+const FAILURES: [FailureKind; 3] = [FailureKind::Sync, FailureKind::Write, FailureKind::NoSpace];
 
 /// Builds the world of `seed`: a swarm of faults, with these planted bugs.
 pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
@@ -17,56 +54,66 @@ pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
     WorldConfig { planted: planted.clone(), steps_max, ..world }
 }
 
-/// Focuses the world and the workload of `seed` on one thing in four seeds of ten.
-///
-/// Returns the number drawn, below ten: 0 to 3 are handled here, the others are free.
-pub(super) fn focus<W: Work>(seed: u64, world: &mut WorldConfig, workload: &mut W) -> u64 {
-    let drawn = roll(seed, "focus", 0) % 10;
-    match drawn {
-        0 => {
-            // Frequent damage at rest, after clean closes.
-            world.faults = FaultConfig { latency_ns_max: world.faults.latency_ns_max, ..FaultConfig::default() };
+/// Draws the focus of `seed` among the common ones and the profile's `own`. Applies a common one to the world and the workload.
+pub(super) fn focus<W: Work, Own: Copy>(
+    seed: u64,
+    own: &[Own],
+    world: &mut WorldConfig,
+    workload: &mut W,
+) -> Focus<Own> {
+    let mut shares = vec![Focus::DamageAtRest, Focus::PowerLosses, Focus::Threads, Focus::FailingDisk];
+    shares.extend(own.iter().copied().map(Focus::Own));
+    assert!(shares.len() <= SHARES, "each focus has a share of the seeds");
+    shares.resize(SHARES, Focus::Mixed);
+    let focus = pick(seed, 0, &shares);
+
+    let faults = &mut world.faults;
+    match focus {
+        Focus::DamageAtRest => {
+            *faults = FaultConfig { latency_ns_max: faults.latency_ns_max, ..FaultConfig::default() };
             let rate = one_of(seed, [1, 3, 6]);
-            match roll(seed, "focus", 2) % 3 {
-                0 => world.faults.bit_rot = rate,
-                1 => world.faults.misdirected = rate,
-                _ => world.faults.lost_write = rate,
+            match pick(seed, 2, &DAMAGES) {
+                DamageKind::BitRot => faults.bit_rot = rate,
+                DamageKind::MisdirectedWrite => faults.misdirected = rate,
+                DamageKind::LostWrite => faults.lost_write = rate,
             }
             workload.reopen_often(seed);
         }
-        1 => {
-            // One power loss after another: most strike a recovery.
-            world.faults.crash = one_of(seed, [10, 25]);
-            world.faults.crashes_max = 16;
-            world.faults.crash_power_percent = 90;
+        Focus::PowerLosses => {
+            faults.crash = one_of(seed, [10, 25]);
+            faults.crashes_max = 16;
+            faults.crash_power_percent = 90;
         }
-        2 => {
-            // Only threads, without faults.
-            world.faults = FaultConfig { spurious_wakeup: world.faults.spurious_wakeup, ..FaultConfig::default() };
-            world.schedule = Schedule::Random { one_in: [1, 4, 20][roll(seed, "focus", 1) as usize % 3] };
+        Focus::Threads => {
+            *faults = FaultConfig { spurious_wakeup: faults.spurious_wakeup, ..FaultConfig::default() };
+            world.schedule = Schedule::Random { one_in: pick(seed, 1, &[1, 4, 20]) };
         }
-        3 => {
-            // A disk that often fails in one way, and then loses power.
+        Focus::FailingDisk => {
             let rate = one_of(seed, [8, 20, 50]);
-            match roll(seed, "focus", 2) % 3 {
-                0 => world.faults.sync_fail = rate,
-                1 => world.faults.write_fail = rate,
-                _ => {
-                    world.faults.no_space = rate;
-                    world.faults.no_space_ios_max = 20;
+            match pick(seed, 2, &FAILURES) {
+                FailureKind::Sync => faults.sync_fail = rate,
+                FailureKind::Write => faults.write_fail = rate,
+                FailureKind::NoSpace => {
+                    faults.no_space = rate;
+                    faults.no_space_ios_max = 20;
                 }
             }
 
-            world.faults.crash = Rate::one_in(40);
-            world.faults.crashes_max = 8;
-            world.faults.crash_power_percent = 70;
+            faults.crash = Rate::one_in(40);
+            faults.crashes_max = 8;
+            faults.crash_power_percent = 70;
         }
-        _ => {}
+        Focus::Own(_) | Focus::Mixed => {}
     }
-    drawn
+    focus
+}
+
+/// Returns one of the `choices` by the roll with this `index` about the focus of `seed`.
+fn pick<T: Copy>(seed: u64, index: u64, choices: &[T]) -> T {
+    choices[(roll(seed, "focus", index) % choices.len() as u64) as usize]
 }
 
 /// Returns the rate that a focused seed draws.
 pub(super) fn one_of<const N: usize>(seed: u64, rates: [u32; N]) -> Rate {
-    Rate::one_in(rates[roll(seed, "focus", 1) as usize % N])
+    Rate::one_in(pick(seed, 1, &rates))
 }

@@ -137,9 +137,9 @@ pub(super) fn ops_mut<Op, End>(steps: &mut [Step<Op, End>]) -> impl Iterator<Ite
 }
 
 /// Disables some kinds of operations, and favours others.
-pub(super) fn vary(random: &mut Salted, weights: &mut [u64]) {
-    for weight in weights.iter_mut() {
-        *weight *= [0, 4, 1, 1, 1][random.below(5) as usize];
+pub(super) fn vary<T>(random: &mut Salted, table: &mut [(T, u64)]) {
+    for (_, weight) in table {
+        *weight *= random.pick(&[0, 4, 1, 1, 1]);
     }
 }
 

@@ -320,7 +320,9 @@ impl Work for Workload {
         let option = |change: fn(&mut AofOptions)| self.with(|of| change(&mut of.options));
         vec![
             self.with(|of| of.followers.clear()),
-            self.with(|of| _ = of.followers.pop()),
+            self.with(|of| {
+                of.followers.pop();
+            }),
             option(|options| options.key = 0),
             option(|options| options.compression_level = None),
             option(|options| options.archive = false),

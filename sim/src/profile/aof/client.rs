@@ -74,7 +74,9 @@ impl Client {
                 self.done(id, "unpin", self.aof.unpin(&pin_name(*name)).map(drop));
                 self.shared.with(|state| state.history.pin_returned(*name, call, None));
             }
-            Op::Seal => drop(self.done(id, "seal", self.aof.seal().map(drop))),
+            Op::Seal => {
+                self.done(id, "seal", self.aof.seal().map(drop));
+            }
             Op::Flush => self.flush(id),
             Op::Verify => self.shared.verify(&self.aof, &format!("in step {id}")),
             Op::SecondOpen => self.second_open(id),

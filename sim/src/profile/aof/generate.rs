@@ -7,12 +7,116 @@ use crate::check::aof_record::RECORD_BYTES_MIN;
 use crate::chooser::Salted;
 use crate::profile::steps;
 
-/// The kinds of operations, in the order of their weights.
-const KINDS: usize = 15;
+/// The kinds of operations.
+#[derive(Clone, Copy)]
+enum OpKind {
+    AppendOne,
+    AppendBatch,
+    AppendIf,
+    Read,
+    Scan,
+    Truncate,
+    Retain,
+    Pin,
+    Unpin,
+    Seal,
+    Flush,
+    VerifyOrMetrics,
+    SecondOpen,
+    ReadOnly,
+    WaitOrSleep,
+}
+
+/// The usual weights. The appends come first.
+const OPS: [(OpKind, u64); 15] = [
+    (OpKind::AppendOne, 30),
+    (OpKind::AppendBatch, 20),
+    (OpKind::AppendIf, 4),
+    (OpKind::Read, 10),
+    (OpKind::Scan, 12),
+    (OpKind::Truncate, 3),
+    (OpKind::Retain, 1),
+    (OpKind::Pin, 2),
+    (OpKind::Unpin, 2),
+    (OpKind::Seal, 4),
+    (OpKind::Flush, 4),
+    (OpKind::VerifyOrMetrics, 2),
+    (OpKind::SecondOpen, 1),
+    (OpKind::ReadOnly, 2),
+    (OpKind::WaitOrSleep, 6),
+];
+/// The number of rows with appends.
+const APPEND_KINDS: usize = 3;
+
+/// The weights of the uses of a ticket.
+type Waits = &'static [(Wait, u64)];
+
+/// The weights of the mixes of those. A seed takes one mix.
+const WAIT_MIXES: [(Waits, u64); 4] = [
+    (&[(Wait::Drop, 1)], 1),
+    (&[(Wait::Wait, 1), (Wait::Sync, 1)], 1),
+    (&[(Wait::Drop, 1), (Wait::Wait, 1), (Wait::Await, 1), (Wait::Try, 1)], 1),
+    (&[(Wait::Drop, 2), (Wait::Wait, 1), (Wait::Sync, 1), (Wait::Await, 1), (Wait::Try, 1)], 2),
+];
+
+/// The kinds of [`Strategy`].
+#[derive(Clone, Copy)]
+enum StrategyKind {
+    Sync,
+    Async,
+    Batched,
+    Periodic,
+    Both,
+}
+
+const STRATEGIES: [StrategyKind; 5] =
+    [StrategyKind::Sync, StrategyKind::Async, StrategyKind::Batched, StrategyKind::Periodic, StrategyKind::Both];
+
+/// The limits by which a log drops its oldest records.
+#[derive(Clone, Copy)]
+enum Retention {
+    Unlimited,
+    ByAge,
+    ByBytes,
+    ByBoth,
+}
+
+const RETENTIONS: [(Retention, u64); 4] =
+    [(Retention::Unlimited, 2), (Retention::ByAge, 1), (Retention::ByBytes, 1), (Retention::ByBoth, 1)];
+
+/// The kinds of [`Bound`].
+#[derive(Clone, Copy)]
+enum BoundKind {
+    Count,
+    Bytes,
+    Back,
+    None,
+}
+
+const BOUNDS: [(BoundKind, u64); 4] =
+    [(BoundKind::Count, 1), (BoundKind::Bytes, 1), (BoundKind::Back, 1), (BoundKind::None, 3)];
+
+/// The kinds of [`LogPosition`].
+#[derive(Clone, Copy)]
+enum PositionKind {
+    First,
+    Back,
+    TailMinus,
+    TimeOf,
+    LsnOf,
+}
+
+const POSITIONS: [(PositionKind, u64); 5] = [
+    (PositionKind::First, 2),
+    (PositionKind::Back, 1),
+    (PositionKind::TailMinus, 1),
+    (PositionKind::TimeOf, 1),
+    (PositionKind::LsnOf, 1),
+];
 
 struct Mix {
-    weights: [u64; KINDS],
-    waits: [u64; 5],
+    ops: Vec<(OpKind, u64)>,
+    waits: Waits,
     bytes_max: u64,
     /// Some records span several segments.
     huge: bool,
@@ -51,120 +155,121 @@ fn end(random: &mut Salted, tamper_one_in: u64) -> End {
 }
 
 fn options(random: &mut Salted) -> AofOptions {
-    let mut pick = |choices: &[u64]| choices[random.below(choices.len() as u64) as usize];
-    let strategy = match pick(&[0, 1, 2, 3, 4]) {
-        0 => Strategy::Sync,
-        1 => Strategy::Async,
-        2 => Strategy::Batched(pick(&[1, 3, 20, 1000])),
-        3 => Strategy::Periodic(pick(&[1, 20, 500])),
-        _ => Strategy::Both { records: pick(&[2, 10, 1000]), ms: pick(&[1, 50, 500]) },
+    let strategy = match random.pick(&STRATEGIES) {
+        StrategyKind::Sync => Strategy::Sync,
+        StrategyKind::Async => Strategy::Async,
+        StrategyKind::Batched => Strategy::Batched(random.pick(&[1, 3, 20, 1000])),
+        StrategyKind::Periodic => Strategy::Periodic(random.pick(&[1, 20, 500])),
+        StrategyKind::Both => Strategy::Both { records: random.pick(&[2, 10, 1000]), ms: random.pick(&[1, 50, 500]) },
     };
 
-    let segment_bytes = pick(&[8 << 10, 8 << 10, 12 << 10, 32 << 10]);
-    let archive = pick(&[0, 1, 1]) == 1;
-    let (age, bytes) = match pick(&[0, 0, 1, 2, 3]) {
-        1 => (Some(pick(&[1_000, 1_000_000, 3_600_000_000])), None),
-        2 => (None, Some(pick(&[1, 8 << 10, 24 << 10, 100 << 10]))),
-        3 => (Some(pick(&[50_000, 10_000_000])), Some(pick(&[16 << 10, 64 << 10]))),
-        _ => (None, None),
+    let segment_bytes = random.pick(&[8 << 10, 8 << 10, 12 << 10, 32 << 10]);
+    let archive = random.pick(&[false, true, true]);
+    let (retention_age_us, retention_bytes) = match random.choose(&RETENTIONS) {
+        Retention::Unlimited => (None, None),
+        Retention::ByAge => (Some(random.pick(&[1_000, 1_000_000, 3_600_000_000])), None),
+        Retention::ByBytes => (None, Some(random.pick(&[1, 8 << 10, 24 << 10, 100 << 10]))),
+        Retention::ByBoth => (Some(random.pick(&[50_000, 10_000_000])), Some(random.pick(&[16 << 10, 64 << 10]))),
     };
 
     AofOptions {
         segment_bytes,
         strategy,
-        buffer_bytes: pick(&[0, 500, 1 << 20]) as usize,
-        pending_bytes_max: pick(&[4096, 16 << 10, 64 << 20]),
-        unarchived_segments_max: pick(&[0, 0, 1, 4]) as usize,
-        preallocate: pick(&[0, 1]) == 1,
-        spare_segments: pick(&[0, 1, 2]) as usize,
-        open_segments_max: pick(&[1, 2, 64]) as usize,
-        readers_max: pick(&[2, 64, 64]) as usize,
-        retention_age_us: age,
-        retention_bytes: bytes,
-        compression_level: [None, Some(1), Some(3)][pick(&[0, 1, 2]) as usize],
-        key: pick(&[0, 0, 1]) as u32,
+        buffer_bytes: random.pick(&[0, 500, 1 << 20]),
+        pending_bytes_max: random.pick(&[4096, 16 << 10, 64 << 20]),
+        unarchived_segments_max: random.pick(&[0, 0, 1, 4]),
+        preallocate: random.pick(&[false, true]),
+        spare_segments: random.pick(&[0, 1, 2]),
+        open_segments_max: random.pick(&[1, 2, 64]),
+        readers_max: random.pick(&[2, 64, 64]),
+        retention_age_us,
+        retention_bytes,
+        compression_level: random.pick(&[None, Some(1), Some(3)]),
+        key: random.pick(&[0, 0, 1]),
         archive,
-        local_segments: pick(&[0, 1, 3]) as usize,
-        cache_bytes: pick(&[0, 64 << 10, 1 << 20]) as usize,
-        background_us: pick(&[5_000, 20_000, 1_000_000]),
+        local_segments: random.pick(&[0, 1, 3]),
+        cache_bytes: random.pick(&[0, 64 << 10, 1 << 20]),
+        background_us: random.pick(&[5_000, 20_000, 1_000_000]),
     }
 }
 
 fn mix(random: &mut Salted, segment_bytes: u64) -> Mix {
-    // append one, append batch, append_if, read, scan, truncate, retain, pin, unpin, seal, flush, verify or metrics, second open,
-    // read only, wait or sleep
-    let mut weights = [30, 20, 4, 10, 12, 3, 1, 2, 2, 4, 4, 2, 1, 2, 6];
-    steps::vary(random, &mut weights[2..]);
-    let waits = match random.below(5) {
-        0 => [1, 0, 0, 0, 0],
-        1 => [0, 1, 1, 0, 0],
-        2 => [1, 1, 0, 1, 1],
-        _ => [2, 1, 1, 1, 1],
-    };
+    // The two plain appends keep their weights.
+    let mut ops = OPS.to_vec();
+    steps::vary(random, &mut ops[2..]);
 
     Mix {
-        weights,
-        waits,
-        bytes_max: [20, 120, 600, segment_bytes / 3][random.below(4) as usize],
-        huge: random.below(12) == 0,
+        ops,
+        waits: random.choose(&WAIT_MIXES),
+        bytes_max: random.pick(&[20, 120, 600, segment_bytes / 3]),
+        huge: random.one_in(12),
         batch_max: 2 + random.below(8),
-        written_percent: [0, 20, 100][random.below(3) as usize],
-        far: [3, 20, 200][random.below(3) as usize],
+        written_percent: random.pick(&[0, 20, 100]),
+        far: random.pick(&[3, 20, 200]),
     }
 }
 
 fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
-    let from = if reader { 3 } else { 0 };
-    match from + random.weighted(&mix.weights[from..]) {
-        0 => Op::Append { records: vec![bytes(random, mix)], tag: random.below(3) as u32, wait: wait(random, mix) },
-        1 => {
-            let count = 2 + random.below(mix.batch_max);
-            let first = bytes(random, mix);
-            let rest = (1..count).map(|_| if random.below(6) == 0 { 0 } else { bytes(random, mix) });
-            Op::Append { records: [first].into_iter().chain(rest).collect(), tag: 0, wait: wait(random, mix) }
+    let kinds = if reader { &mix.ops[APPEND_KINDS..] } else { &mix.ops[..] };
+    match random.choose(kinds) {
+        OpKind::AppendOne => {
+            let records = vec![bytes(random, mix)];
+            Op::Append { records, tag: random.below(3) as u32, wait: random.choose(mix.waits) }
         }
-        2 => {
-            let behind = if random.below(4) == 0 { 1 + random.below(3) } else { 0 };
+        OpKind::AppendBatch => {
+            let count = 2 + random.below(mix.batch_max);
+            let mut records = vec![bytes(random, mix)];
+            for _ in 1..count {
+                records.push(if random.one_in(6) { 0 } else { bytes(random, mix) });
+            }
+            Op::Append { records, tag: 0, wait: random.choose(mix.waits) }
+        }
+        OpKind::AppendIf => {
+            let behind = if random.one_in(4) { 1 + random.below(3) } else { 0 };
             Op::AppendIf { bytes: bytes(random, mix), fence: random.below(6), behind }
         }
-        3 => Op::Read { back: random.below(mix.far) },
-        4 => Op::Scan {
+        OpKind::Read => Op::Read { back: random.below(mix.far) },
+        OpKind::Scan => Op::Scan {
             from: position(random, mix),
-            until: match random.below(6) {
-                0 => Bound::Count(1 + random.below(mix.far)),
-                1 => Bound::Bytes(random.below(4000)),
-                2 => Bound::Back(random.below(mix.far)),
-                _ => Bound::None,
-            },
+            until: bound(random, mix),
             written: random.below(100) < mix.written_percent,
-            seek: if random.below(4) == 0 { Some(position(random, mix)) } else { None },
-            pause_us: if random.below(3) == 0 { 1 << random.below(18) } else { 0 },
+            seek: if random.one_in(4) { Some(position(random, mix)) } else { None },
+            pause_us: if random.one_in(3) { 1 << random.below(18) } else { 0 },
         },
-        5 => Op::Truncate { keep: random.below(mix.far) },
-        6 => Op::Retain {
-            age_us: (random.below(2) == 0).then(|| 1 + random.below(10_000_000)),
-            bytes: (random.below(2) == 0).then(|| 1 + random.below(64 << 10)),
+        OpKind::Truncate => Op::Truncate { keep: random.below(mix.far) },
+        OpKind::Retain => Op::Retain {
+            age_us: if random.one_in(2) { Some(1 + random.below(10_000_000)) } else { None },
+            bytes: if random.one_in(2) { Some(1 + random.below(64 << 10)) } else { None },
         },
-        7 => Op::Pin { name: random.below(3) as u8, back: random.below(mix.far) },
-        8 => Op::Unpin { name: random.below(3) as u8 },
-        9 => Op::Seal,
-        10 => Op::Flush,
-        11 if random.below(2) == 0 => Op::Verify,
-        11 => Op::Metrics,
-        12 => Op::SecondOpen,
-        13 => Op::ReadOnly,
-        _ if random.below(3) == 0 => Op::WaitDurable { us: 1 << random.below(18) },
-        _ => Op::Sleep { us: 1 << random.below(20) },
+        OpKind::Pin => Op::Pin { name: random.below(3) as u8, back: random.below(mix.far) },
+        OpKind::Unpin => Op::Unpin { name: random.below(3) as u8 },
+        OpKind::Seal => Op::Seal,
+        OpKind::Flush => Op::Flush,
+        OpKind::VerifyOrMetrics if random.one_in(2) => Op::Verify,
+        OpKind::VerifyOrMetrics => Op::Metrics,
+        OpKind::SecondOpen => Op::SecondOpen,
+        OpKind::ReadOnly => Op::ReadOnly,
+        OpKind::WaitOrSleep if random.one_in(3) => Op::WaitDurable { us: 1 << random.below(18) },
+        OpKind::WaitOrSleep => Op::Sleep { us: 1 << random.below(20) },
+    }
+}
+
+fn bound(random: &mut Salted, mix: &Mix) -> Bound {
+    match random.choose(&BOUNDS) {
+        BoundKind::Count => Bound::Count(1 + random.below(mix.far)),
+        BoundKind::Bytes => Bound::Bytes(random.below(4000)),
+        BoundKind::Back => Bound::Back(random.below(mix.far)),
+        BoundKind::None => Bound::None,
     }
 }
 
 fn position(random: &mut Salted, mix: &Mix) -> LogPosition {
-    match random.below(6) {
-        0 | 1 => LogPosition::First,
-        2 => LogPosition::Back(random.below(mix.far)),
-        3 => LogPosition::TailMinus(random.below(mix.far)),
-        4 => LogPosition::TimeOf(random.below(mix.far)),
-        _ => LogPosition::LsnOf(random.below(mix.far)),
+    match random.choose(&POSITIONS) {
+        PositionKind::First => LogPosition::First,
+        PositionKind::Back => LogPosition::Back(random.below(mix.far)),
+        PositionKind::TailMinus => LogPosition::TailMinus(random.below(mix.far)),
+        PositionKind::TimeOf => LogPosition::TimeOf(random.below(mix.far)),
+        PositionKind::LsnOf => LogPosition::LsnOf(random.below(mix.far)),
     }
 }
 
@@ -175,8 +280,4 @@ fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
         return from + random.below(20_000) as u32;
     }
     RECORD_BYTES_MIN + random.below(mix.bytes_max) as u32
-}
-
-fn wait(random: &mut Salted, mix: &Mix) -> Wait {
-    [Wait::Drop, Wait::Wait, Wait::Sync, Wait::Await, Wait::Try][random.weighted(&mix.waits)]
 }

@@ -27,7 +27,7 @@ mod shared;
 #[doc(hidden)]
 pub use crate::check::aof_record as record;
 
-use super::focus::{focus, one_of, world};
+use super::focus::{Focus, focus, one_of, world};
 use super::{Run, Workload, drive};
 use crate::case::Case;
 use crate::{Fault, FaultConfig, FaultEvent, Harness, Rate, WorldConfig, roll};
@@ -35,16 +35,23 @@ use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use case::ManifestOutcome;
 use shared::Shared;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// The focuses of this profile alone.
+#[derive(Clone, Copy)]
+enum AofFocus {
+    Archive,
+    Expiry,
+}
 
 /// Builds the case of `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(seed, planted);
     let mut workload = generate::workload(seed, 100);
     archive_faults(&mut world.faults, seed);
-    match focus(seed, &mut world, &mut workload) {
-        4 => focus_on_archive(seed, &mut world, &mut workload),
-        5 => focus_on_expiry(seed, &mut world, &mut workload),
+    match focus(seed, &[AofFocus::Archive, AofFocus::Expiry], &mut world, &mut workload) {
+        Focus::Own(AofFocus::Archive) => focus_on_archive(seed, &mut world, &mut workload),
+        Focus::Own(AofFocus::Expiry) => focus_on_expiry(seed, &mut world, &mut workload),
         _ => {}
     }
     // Limit a stall to a thousand rounds of the background thread; otherwise these would fill the run.
@@ -132,14 +139,8 @@ fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
     };
     let done = match outcome {
         ManifestOutcome::Kept => return,
-        ManifestOutcome::Lost => files.iter().try_for_each(|file| disk.remove(file)),
-        ManifestOutcome::Renamed => {
-            let aside = dir.with_extension("aside");
-            disk.create_dir_all(&aside).and_then(|()| {
-                let to = |file: &Path| aside.join(file.file_name().unwrap_or_default());
-                files.iter().try_for_each(|file| disk.rename(file, &to(file)))
-            })
-        }
+        ManifestOutcome::Lost => remove_files(disk, &files),
+        ManifestOutcome::Renamed => move_files(disk, &files, &dir.with_extension("aside")),
         ManifestOutcome::Torn => {
             let logs = files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "log"));
             logs.max().map_or(Ok(()), |file| {
@@ -156,6 +157,21 @@ fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
         state.own.manifest_kept = false;
         state.own.manifest_always_kept = false;
     });
+}
+
+fn remove_files(disk: &impl Disk, files: &[PathBuf]) -> std::io::Result<()> {
+    for file in files {
+        disk.remove(file)?;
+    }
+    Ok(())
+}
+
+fn move_files(disk: &impl Disk, files: &[PathBuf], to: &Path) -> std::io::Result<()> {
+    disk.create_dir_all(to)?;
+    for file in files {
+        disk.rename(file, &to.join(file.file_name().unwrap_or_default()))?;
+    }
+    Ok(())
 }
 
 /// Returns how many adjacent bytes an event damages at rest.

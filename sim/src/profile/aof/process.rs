@@ -116,7 +116,8 @@ impl common::Subject for Subject {
         // Damage may look like the torn end of the manifest, which then has its earlier content.
         state.own.manifest_kept &= !damaged;
         state.own.archive_lost = harness.fired().iter().any(super::loses_objects);
-        state.own.unless_damaged.take().filter(|_| !damaged)
+        let violation = state.own.unless_damaged.take();
+        if damaged { None } else { violation }
     }
 
     fn tampered(state: &State) -> bool {
@@ -216,9 +217,12 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
         } else if error.is_corruption() || *error.kind() == ErrorKind::NotFound {
             let lost = env.fired().iter().any(super::loses_objects);
             let behind = aof.segments().into_iter().find(|entry| entry.base_id <= next && next < entry.next_id);
-            let Some(behind) = behind.filter(|_| lost) else {
-                shared.with(|state| state.unavailable = true);
-                return None;
+            let behind = match behind {
+                Some(behind) if lost => behind,
+                _ => {
+                    shared.with(|state| state.unavailable = true);
+                    return None;
+                }
             };
             recovered.unreadable.push((next, behind.next_id));
             from = CursorStart::Id(behind.next_id);
@@ -260,7 +264,8 @@ fn append_once_more(shared: &Shared, aof: &Aof<SimEnv>) {
 
 /// Closes or drops the log; returns whether it was closed.
 fn leave(shared: &Shared, aof: &Aof<SimEnv>, close: bool) -> bool {
-    shared.left(close.then(|| aof.close()), |state| {
+    let closed = if close { Some(aof.close()) } else { None };
+    shared.left(closed, |state| {
         let next = state.history.next_known();
         state.history.promise(next);
     })

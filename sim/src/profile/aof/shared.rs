@@ -126,7 +126,7 @@ impl Shared {
 
     /// Records that an append changed nothing.
     pub(super) fn append_refused(&self, step: StepId) {
-        self.with(|state| drop(state.history.open.remove(&step)));
+        self.with(|state| state.history.open.remove(&step));
     }
 
     /// Records that everything below `next` survives a power loss.

@@ -126,8 +126,12 @@ impl Work for Workload {
             self.with(|of| of.away_ms_max = 0),
             self.with(|of| of.new_disk_percent = 0),
             self.with(|of| of.changes.truncate(of.changes.len() / 2)),
-            self.with(|of| _ = of.changes.pop()),
-            self.with(|of| _ = of.saves.pop()),
+            self.with(|of| {
+                of.changes.pop();
+            }),
+            self.with(|of| {
+                of.saves.pop();
+            }),
         ]
     }
 

@@ -93,7 +93,7 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
             close(&net, shared);
         } else {
             let loss = env.loss(roll(seed, "reopen", index as u64));
-            env.crash_nodes(None, Some(loss).filter(|_| segment.end.power_loss));
+            env.crash_nodes(None, segment.end.power_loss.then_some(loss));
         }
     }
 

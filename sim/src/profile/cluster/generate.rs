@@ -10,6 +10,27 @@ use std::collections::BTreeSet;
 /// A run with more steps counts as a livelock.
 const STEPS_MAX: u64 = 20_000_000;
 
+/// The kinds of [`Call`].
+#[derive(Clone, Copy)]
+enum CallKind {
+    Get,
+    Set,
+    Incr,
+    Append,
+    Del,
+}
+
+/// The weights of the calls. A seed takes one of these mixes.
+const MIXES: [&[(CallKind, u64)]; 4] = {
+    use CallKind::{Append, Del, Get, Incr, Set};
+    [
+        &[(Get, 8), (Set, 4), (Incr, 4), (Append, 4), (Del, 1)],
+        &[(Get, 6), (Set, 1), (Incr, 8)],
+        &[(Get, 6), (Append, 8)],
+        &[(Get, 10), (Set, 5), (Del, 2)],
+    ]
+};
+
 /// Builds the workload of `seed`.
 pub(super) fn workload(seed: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x0063_6c75_7374_6572);
@@ -18,8 +39,7 @@ pub(super) fn workload(seed: u64) -> Workload {
     let pause_ms_max = [10, 100, 400, 1500][random.below(4) as usize];
     let several_percent = [0, 0, 20][random.below(3) as usize];
 
-    // GET, SET, INCR, APPEND, DEL.
-    let kinds = [[8, 4, 4, 4, 1], [6, 1, 8, 0, 0], [6, 0, 0, 8, 0], [10, 5, 0, 0, 2]][random.below(4) as usize];
+    let mix = random.pick(&MIXES);
     let count = 20 + random.below(130);
     let reopen_one_in = [60, u64::MAX, u64::MAX][random.below(3) as usize];
     let mut steps = Vec::with_capacity(count as usize);
@@ -31,14 +51,14 @@ pub(super) fn workload(seed: u64) -> Workload {
 
         let client = random.below(clients) as u8;
         let several = if random.below(100) < several_percent { 1 + random.below(3) } else { 1 };
-        let mut call = |_| match random.weighted(&kinds) {
-            0 => Call::Get,
-            1 => Call::Set(id),
-            2 => Call::Incr,
-            3 => Call::Append(id),
-            _ => Call::Del,
+        let call = |_| match random.choose(mix) {
+            CallKind::Get => Call::Get,
+            CallKind::Set => Call::Set(id),
+            CallKind::Incr => Call::Incr,
+            CallKind::Append => Call::Append(id),
+            CallKind::Del => Call::Del,
         };
-        let calls = (0..several).map(&mut call).collect();
+        let calls = (0..several).map(call).collect();
         let key = random.below(keys) as u8;
         let pause_ms = random.below(pause_ms_max) as u32;
         steps.push(Step::Client { id, client, op: Op { pause_ms, key, calls } });

@@ -214,7 +214,7 @@ impl Opened {
 
         // A command whose read of the disk has failed writes nothing.
         let is_good = !replies.lines().any(|line| line.starts_with('-'));
-        reply.write = LastWrite::of(&key, calls).filter(|_| is_good);
+        reply.write = if is_good { LastWrite::of(&key, calls) } else { None };
         let answer = move |outcome| match outcome {
             Confirmation::Reached => {
                 reply.judge();

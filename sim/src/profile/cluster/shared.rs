@@ -65,7 +65,8 @@ pub(super) struct State {
 
 impl Shared {
     pub(super) fn new(workload: &Workload, seed: u64) -> Rc<Shared> {
-        let (workload, segments) = (workload.clone(), segments(workload));
+        let segments = segments(workload);
+        let workload = workload.clone();
         let promises = Arc::new(Lost::new(workload.nodes.into(), workload.groups.into()));
         let acknowledged = Arc::new(Acknowledged::new(workload.nodes.into(), workload.groups.into()));
         Rc::new(Shared { workload, segments, seed, promises, acknowledged, state: RefCell::default() })

@@ -436,7 +436,10 @@ impl Work for Workload {
 
     fn plainer(&self) -> Vec<Workload> {
         let options = self.options.plainer().into_iter().map(|options| self.with(|of| of.options = options));
-        let values = self.with(|of| steps::ops_mut(&mut of.steps).for_each(smallest_values));
+        let mut values = self.clone();
+        for op in steps::ops_mut(&mut values.steps) {
+            smallest_values(op);
+        }
         [values].into_iter().chain(options).chain([self.with(|of| of.key_shape = KeyShape::Short)]).collect()
     }
 

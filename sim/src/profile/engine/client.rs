@@ -150,7 +150,7 @@ impl Client {
         let names = wanted.iter().map(name);
         let alone = |value| vec![value];
         let called = shared.tick();
-        let held = self.snapshot.as_ref().filter(|_| snapshot);
+        let held = if snapshot { self.snapshot.as_ref() } else { None };
         let (call, result) = match (held.map(|(held, _)| self.opened.view(id, held)), together) {
             (Some(view), true) => ("multi_get", view.and_then(|of| of.multi_get(names))),
             (Some(view), false) => ("get", view.and_then(|of| of.get(name(&wanted[0]))).map(alone)),
@@ -178,7 +178,7 @@ impl Client {
         let shared = self.shared.clone();
         let keys = shared.keys();
         let mut range = (scan.start.min(keys.count()), scan.end.min(keys.count()));
-        let held = self.snapshot.as_ref().filter(|_| snapshot);
+        let held = if snapshot { self.snapshot.as_ref() } else { None };
         let called = shared.tick();
         let iterator = match scan.prefix {
             Some(bytes) if range.0 < keys.count() => {

@@ -13,11 +13,86 @@ use crate::profile::steps::Work;
 const HUGE_BYTES: u32 = 270_000;
 /// The longest operand.
 const MERGE_BYTES_MAX: u32 = VALUE_BYTES_MIN + 60;
-/// The kinds of operations, in the order of their weights.
-const KINDS: usize = 12;
+
+/// The kinds of operations.
+#[derive(Clone, Copy)]
+enum OpKind {
+    Put,
+    Delete,
+    Batch,
+    Get,
+    Scan,
+    SnapshotGet,
+    SnapshotScan,
+    Snapshot,
+    Release,
+    FlushOrCompact,
+    Persist,
+    SleepOrVerify,
+}
+
+/// The usual weights. The writes come first.
+const OPS: [(OpKind, u64); 12] = [
+    (OpKind::Put, 40),
+    (OpKind::Delete, 12),
+    (OpKind::Batch, 15),
+    (OpKind::Get, 15),
+    (OpKind::Scan, 8),
+    (OpKind::SnapshotGet, 6),
+    (OpKind::SnapshotScan, 6),
+    (OpKind::Snapshot, 4),
+    (OpKind::Release, 2),
+    (OpKind::FlushOrCompact, 4),
+    (OpKind::Persist, 3),
+    (OpKind::SleepOrVerify, 2),
+];
+/// The number of rows with writes.
+const WRITE_KINDS: usize = 3;
+
+/// The widths of deleted ranges.
+#[derive(Clone, Copy)]
+enum Width {
+    OpenEnd,
+    Any,
+    Narrow,
+}
+
+const WIDTHS: [(Width, u64); 3] = [(Width::OpenEnd, 1), (Width::Any, 1), (Width::Narrow, 6)];
+
+/// The operations on whole ranges of keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RangeOp {
+    Ingest,
+    Compact,
+}
+
+/// Their weights in a workload that has many of one kind.
+const ONLY_RANGE_OPS: [(RangeOp, u64); 2] = [(RangeOp::Compact, 1), (RangeOp::Ingest, 3)];
+
+/// The changes to a step in a workload with a filter.
+#[derive(Clone, Copy)]
+enum Rewrite {
+    Compact,
+    Snapshot,
+    ReadThroughSnapshot,
+}
+
+const REWRITES: [(Rewrite, u64); 3] =
+    [(Rewrite::Compact, 1), (Rewrite::Snapshot, 1), (Rewrite::ReadThroughSnapshot, 6)];
+
+/// The kinds of [`Walk`].
+#[derive(Clone, Copy)]
+enum WalkKind {
+    Forward,
+    Backward,
+    Inward,
+    Cursor,
+}
+
+const WALKS: [WalkKind; 4] = [WalkKind::Forward, WalkKind::Backward, WalkKind::Inward, WalkKind::Cursor];
 
 struct Mix {
-    weights: [u64; KINDS],
+    ops: Vec<(OpKind, u64)>,
     levels: [u64; 3],
     keys: u64,
     hot_keys: u64,
@@ -74,7 +149,9 @@ fn make_merges(workload: &mut Workload, seed: u64) {
     let percent = [0, 0, 0, 15, 50, 85][random.below(6) as usize];
     for write in writes_mut(&mut workload.steps) {
         // Use short operands: a key with only merges keeps all of them.
-        if let Some(bytes) = write.bytes.as_mut().filter(|_| random.below(100) < percent) {
+        if let Some(bytes) = &mut write.bytes
+            && random.below(100) < percent
+        {
             *bytes = (*bytes).min(MERGE_BYTES_MAX);
             write.merge = true;
         }
@@ -100,10 +177,10 @@ fn delete_ranges(steps: &mut [Step], mix: &Mix, seed: u64) {
 /// Draws a range: most are narrow, some cover half of all keys, a few have an open end.
 fn range(random: &mut Salted, mix: &Mix) -> Write {
     let low = key(random, mix);
-    let len = match random.below(8) {
-        0 => mix.keys,
-        1 => 1 + random.below(mix.keys),
-        _ => 1 + random.below(8),
+    let len = match random.choose(&WIDTHS) {
+        Width::OpenEnd => mix.keys,
+        Width::Any => 1 + random.below(mix.keys),
+        Width::Narrow => 1 + random.below(8),
     };
     let until = (u64::from(low) + len).min(mix.keys) as KeyId;
     let key = if random.below(16) == 0 { 0 } else { low };
@@ -118,9 +195,9 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
         return;
     }
 
-    let mut one = (random.below(3) == 0).then(|| random.below(4) != 0);
+    let mut only = if random.one_in(3) { Some(random.choose(&ONLY_RANGE_OPS)) } else { None };
     if stacked {
-        one = Some(true);
+        only = Some(RangeOp::Ingest);
         let options = &mut workload.options;
         options.levels_max = 7;
         options.l0_compaction_files = 1;
@@ -131,11 +208,11 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
         }
     }
 
-    let more = if one.is_some() { 6 + random.below(20) } else { random.below(8) };
+    let more = if only.is_some() { 6 + random.below(20) } else { random.below(8) };
     let keys = u64::from(workload.keys);
     let longest = [8, 100, 600][random.below(3) as usize];
     let every = [1, 1, 2, 7][random.below(4) as usize];
-    if one == Some(true) && random.below(2) == 0 {
+    if only == Some(RangeOp::Ingest) && random.below(2) == 0 {
         // Ingests require a single keyspace.
         workload.options.twin_memtable_bytes = 0;
     }
@@ -144,9 +221,9 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
         let key = random.below(keys) as KeyId;
         let most = if random.below(3) == 0 { keys } else { 12 };
         let until = (u64::from(key) + 1 + random.below(most)).min(keys) as KeyId;
-        match one.unwrap_or_else(|| random.below(2) == 0) {
-            true => Op::Ingest { key, until, every, bytes: VALUE_BYTES_MIN + random.below(longest) as u32 },
-            false => Op::CompactRange { key, until },
+        match only.unwrap_or_else(|| random.pick(&[RangeOp::Ingest, RangeOp::Compact])) {
+            RangeOp::Ingest => Op::Ingest { key, until, every, bytes: VALUE_BYTES_MIN + random.below(longest) as u32 },
+            RangeOp::Compact => Op::CompactRange { key, until },
         }
     });
     let ops: Vec<Op> = ops.collect();
@@ -196,11 +273,15 @@ pub(super) fn make_copies(workload: &mut Workload, seed: u64) {
     if random.below(2) != 0 {
         return;
     }
-    let kinds = [Op::Checkpoint, Op::Backup, Op::Look];
-    let one = (random.below(4) == 0).then(|| [0, 1, 1, 2][random.below(4) as usize]);
-    let more = if one.is_some() { 8 + random.below(16) } else { random.below(6) };
-    let ops = (0..=more).map(|_| kinds[one.unwrap_or_else(|| random.below(3)) as usize].clone());
-    let ops: Vec<Op> = ops.collect();
+
+    let ops: Vec<Op> = if random.one_in(4) {
+        let only = random.choose(&[(&Op::Checkpoint, 1), (&Op::Backup, 2), (&Op::Look, 1)]).clone();
+        let count = 9 + random.below(16);
+        vec![only; count as usize]
+    } else {
+        let count = 1 + random.below(6);
+        (0..count).map(|_| random.pick(&[&Op::Checkpoint, &Op::Backup, &Op::Look]).clone()).collect()
+    };
     strew(workload, &mut random, ops);
 }
 
@@ -250,7 +331,7 @@ pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
         if expire && write.key % every == 0 {
             // The history cannot represent an operand that is merged onto an expiring value.
             write.merge = false;
-            write.ttl_us = (random.below(4) != 0).then(|| 1 << random.below(longest));
+            write.ttl_us = if random.one_in(4) { None } else { Some(1 << random.below(longest)) };
         }
         write.merge &= expire || !filter;
     }
@@ -267,10 +348,10 @@ pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
 /// Turns some steps into snapshots and compactions, and all other reads into reads through the snapshots.
 fn look_again(workload: &mut Workload, random: &mut Salted) {
     for op in steps::ops_mut(&mut workload.steps) {
-        match random.below(8) {
-            0 => *op = Op::Compact,
-            1 => *op = Op::Snapshot,
-            _ => {
+        match random.choose(&REWRITES) {
+            Rewrite::Compact => *op = Op::Compact,
+            Rewrite::Snapshot => *op = Op::Snapshot,
+            Rewrite::ReadThroughSnapshot => {
                 if let Op::Get { snapshot, .. } | Op::Scan { snapshot, .. } = op {
                     *snapshot = true;
                 }
@@ -321,13 +402,14 @@ pub(in crate::profile) fn options(random: &mut Salted, seed: u64) -> EngineOptio
 }
 
 fn mix(random: &mut Salted, keys: u64, memtable_bytes: u64) -> Mix {
-    // put, delete, batch, get, scan, snapshot get, snapshot scan, snapshot, release, flush or compact, persist, sleep or verify
-    let mut weights = [40, 12, 15, 15, 8, 6, 6, 4, 2, 4, 3, 2];
-    steps::vary(random, &mut weights[1..]);
+    // Puts keep their weight.
+    let mut ops = OPS.to_vec();
+    steps::vary(random, &mut ops[1..]);
+
     let levels = [[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 1]][random.below(5) as usize];
     let value_bytes_max = [20, 120, 120, 600, memtable_bytes / 2][random.below(5) as usize];
     Mix {
-        weights,
+        ops,
         levels,
         keys,
         hot_keys: 1 + random.below(keys),
@@ -339,31 +421,42 @@ fn mix(random: &mut Salted, keys: u64, memtable_bytes: u64) -> Mix {
 }
 
 fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
-    let from = if reader { 3 } else { 0 };
-    let kind = from + random.weighted(&mix.weights[from..]);
-    match kind {
-        0 | 1 => {
-            let write = Write::plain(key(random, mix), (kind == 0).then(|| bytes(random, mix)));
-            Op::Write { writes: vec![write], level: Level::draw(random, &mix.levels) }
-        }
-        2 => {
-            let count = 1 + random.below(mix.batch_max);
-            let writes = (0..count).map(|_| {
-                let delete = random.below(100) < mix.delete_percent;
-                Write::plain(key(random, mix), (!delete).then(|| bytes(random, mix)))
-            });
-            Op::Write { writes: writes.collect(), level: Level::draw(random, &mix.levels) }
-        }
-        3 | 5 => Op::Get { key: key(random, mix), snapshot: kind == 5 },
-        4 | 6 => Op::Scan { scan: scan(random, mix), snapshot: kind == 6 },
-        7 => Op::Snapshot,
-        8 => Op::Release,
-        9 if random.below(3) == 0 => Op::Compact,
-        9 => Op::Flush,
-        10 => Op::Persist { level: Level::draw(random, &mix.levels) },
-        _ if random.below(4) == 0 => Op::Verify,
-        _ => Op::Sleep { us: 1 << random.below(20) },
+    let kinds = if reader { &mix.ops[WRITE_KINDS..] } else { &mix.ops[..] };
+    let commit =
+        |writes: Vec<Write>, random: &mut Salted| Op::Write { writes, level: Level::draw(random, &mix.levels) };
+
+    match random.choose(kinds) {
+        OpKind::Put => commit(vec![write(random, mix, false)], random),
+        OpKind::Delete => commit(vec![write(random, mix, true)], random),
+        OpKind::Batch => commit(batch(random, mix), random),
+        OpKind::Get => Op::Get { key: key(random, mix), snapshot: false },
+        OpKind::Scan => Op::Scan { scan: scan(random, mix), snapshot: false },
+        OpKind::SnapshotGet => Op::Get { key: key(random, mix), snapshot: true },
+        OpKind::SnapshotScan => Op::Scan { scan: scan(random, mix), snapshot: true },
+        OpKind::Snapshot => Op::Snapshot,
+        OpKind::Release => Op::Release,
+        OpKind::FlushOrCompact if random.one_in(3) => Op::Compact,
+        OpKind::FlushOrCompact => Op::Flush,
+        OpKind::Persist => Op::Persist { level: Level::draw(random, &mix.levels) },
+        OpKind::SleepOrVerify if random.one_in(4) => Op::Verify,
+        OpKind::SleepOrVerify => Op::Sleep { us: 1 << random.below(20) },
     }
+}
+
+fn write(random: &mut Salted, mix: &Mix, is_delete: bool) -> Write {
+    let key = key(random, mix);
+    let bytes = if is_delete { None } else { Some(bytes(random, mix)) };
+    Write::plain(key, bytes)
+}
+
+fn batch(random: &mut Salted, mix: &Mix) -> Vec<Write> {
+    let count = 1 + random.below(mix.batch_max);
+    let mut writes = Vec::new();
+    for _ in 0..count {
+        let is_delete = random.below(100) < mix.delete_percent;
+        writes.push(write(random, mix, is_delete));
+    }
+    writes
 }
 
 fn key(random: &mut Salted, mix: &Mix) -> KeyId {
@@ -380,21 +473,27 @@ fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
 
 fn scan(random: &mut Salted, mix: &Mix) -> Scan {
     let whole = random.below(3) == 0;
-    let (a, b) = (random.below(mix.keys + 1), random.below(mix.keys + 1));
+    let a = random.below(mix.keys + 1);
+    let b = random.below(mix.keys + 1);
     let (start, end) = if whole { (0, mix.keys) } else { (a.min(b), a.max(b)) };
-    let walk = match random.below(4) {
-        0 => Walk::Forward,
-        1 => Walk::Backward,
-        2 => Walk::Inward,
-        _ => Walk::Cursor { seek: random.below(mix.keys) as KeyId, moves: random.bits() },
-    };
+    let walk = walk(random, mix.keys);
 
     Scan {
         start: start as KeyId,
         end: end as KeyId,
-        prefix: (random.below(5) == 0).then(|| random.below(6) as u8),
+        prefix: if random.one_in(5) { Some(random.below(6) as u8) } else { None },
         walk,
         limit: if random.below(3) == 0 { 1 + random.below(10) as u16 } else { u16::MAX },
         pause_us: if random.below(3) == 0 { 1 << random.below(18) } else { 0 },
+    }
+}
+
+/// Draws a walk through a range among so many `keys`.
+pub(in crate::profile) fn walk(random: &mut Salted, keys: u64) -> Walk {
+    match random.pick(&WALKS) {
+        WalkKind::Forward => Walk::Forward,
+        WalkKind::Backward => Walk::Backward,
+        WalkKind::Inward => Walk::Inward,
+        WalkKind::Cursor => Walk::Cursor { seek: random.below(keys) as KeyId, moves: random.bits() },
     }
 }

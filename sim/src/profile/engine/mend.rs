@@ -12,6 +12,7 @@
 use super::Shared;
 use super::case::Op;
 use crate::check::durability::Content;
+use crate::check::text::Text;
 use crate::check::value::StepId;
 use crate::profile::shared::ATTEMPTS;
 use crate::profile::steps::Step;
@@ -21,6 +22,7 @@ use aidb::env::{Disk, Env, read_file, write_file_atomic};
 use aidb::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
 use aidb::lsm::{Engine, Options};
 use aidb::{Error, ErrorKind};
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -40,12 +42,20 @@ pub(super) struct Trial {
 type Between = (Option<Vec<u8>>, Option<Vec<u8>>);
 
 /// The data that may be missing or older.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 struct Losses {
     /// All data.
     any: bool,
     /// The keys from one to another.
     between: Vec<Between>,
+}
+
+impl fmt::Debug for Losses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let between: Vec<_> =
+            self.between.iter().map(|(from, to)| (from.as_deref().map(Text), to.as_deref().map(Text))).collect();
+        f.debug_struct("Losses").field("any", &self.any).field("between", &between).finish()
+    }
 }
 
 impl Losses {
@@ -217,14 +227,25 @@ fn choose(env: &SimEnv, step: StepId, dir: &Path) -> aidb::Result<PathBuf> {
     Ok(paths.swap_remove(at))
 }
 
+/// The ways to damage a file.
+#[derive(Clone, Copy)]
+enum FileDamage {
+    Remove,
+    Truncate,
+    FlipBit,
+}
+
+const FILE_DAMAGES: [FileDamage; 4] =
+    [FileDamage::Remove, FileDamage::Truncate, FileDamage::FlipBit, FileDamage::FlipBit];
+
 /// Removes, truncates or changes a file, chosen by the number of the step.
 fn damage(env: &SimEnv, step: StepId, path: &Path) -> std::io::Result<()> {
     let mut bytes = read_file(env.disk(), path)?;
     let at = below(step, 2, bytes.len());
-    match below(step, 3, 4) {
-        0 => return env.disk().remove(path),
-        1 => bytes.truncate(at),
-        _ => bytes[at] ^= 1 << below(step, 4, 8),
+    match FILE_DAMAGES[below(step, 3, FILE_DAMAGES.len())] {
+        FileDamage::Remove => return env.disk().remove(path),
+        FileDamage::Truncate => bytes.truncate(at),
+        FileDamage::FlipBit => bytes[at] ^= 1 << below(step, 4, 8),
     }
     // Replace the file under this name: the engine shares the tables of a checkpoint.
     write_file_atomic(env.disk(), path, &bytes)

@@ -126,7 +126,8 @@ fn answers(seed: u64, planted: &BTreeSet<String>, workload: &Workload) -> Answer
 
 /// Records the clients' answers since the last opening, followed by `behind`, if a comparison needs them.
 pub(super) fn note(state: &mut State, behind: impl FnOnce() -> String) {
-    let (history, Some(answers)) = (&state.history, &mut state.own.answers) else { return };
+    let Some(answers) = &mut state.own.answers else { return };
+    let history = &state.history;
     for commit in &history.commits {
         let told = match commit.ending {
             Ending::Acknowledged { first, last, .. } => format!("got sequence numbers {first} to {last}"),
@@ -178,7 +179,11 @@ impl Difference {
         let mut reducer = Reducer { best: self.clone(), tries: runs_max };
         loop {
             let before = reducer.best.clone();
-            parts(before.log.steps.len(), |range| reducer.change(|of| drop(of.log.steps.drain(range))));
+            parts(before.log.steps.len(), |range| {
+                reducer.change(|of| {
+                    of.log.steps.drain(range);
+                })
+            });
             for at in 0..reducer.best.log.steps.len() {
                 reducer.each(|of| of.smaller(at));
             }

@@ -28,7 +28,7 @@ mod twin;
 pub use crate::check::value;
 
 use super::database::Kept;
-use super::focus::{focus, one_of, world};
+use super::focus::{Focus, focus, one_of, world};
 use super::{Run, Workload, drive, shared as common};
 use crate::case::Case;
 use crate::{Rate, roll};
@@ -56,21 +56,35 @@ struct Own {
     answers: Option<Vec<String>>,
 }
 
+/// The focuses of this profile alone.
+#[derive(Clone, Copy)]
+enum EngineFocus {
+    /// Many ingests that overlap.
+    StackedIngests,
+    /// Ingests beside reads through snapshots.
+    WatchedIngests,
+    /// The process crashes often, and the machine does not lose power.
+    ProcessCrashes,
+}
+
+const FOCUSES: [EngineFocus; 3] =
+    [EngineFocus::StackedIngests, EngineFocus::WatchedIngests, EngineFocus::ProcessCrashes];
+
 /// Builds the case of `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(seed, planted);
     let mut workload = generate::workload(seed, 120);
-    match focus(seed, &mut world, &mut workload) {
-        0 => generate::stay_in_log(&mut workload, seed),
-        5 => generate::watch_ingests(&mut workload),
-        6 => {
-            // The process crashes often, and the machine does not lose power.
+    match focus(seed, &FOCUSES, &mut world, &mut workload) {
+        Focus::DamageAtRest => generate::stay_in_log(&mut workload, seed),
+        Focus::Own(EngineFocus::StackedIngests) => generate::make_ingests(&mut workload, seed, true),
+        Focus::Own(EngineFocus::WatchedIngests) => generate::watch_ingests(&mut workload),
+        Focus::Own(EngineFocus::ProcessCrashes) => {
             world.faults.crash = one_of(seed, [20, 60]);
             world.faults.crashes_max = 16;
             world.faults.crash_power_percent = 0;
             generate::hand_over(&mut workload);
         }
-        drawn => generate::make_ingests(&mut workload, seed, drawn == 4),
+        _ => generate::make_ingests(&mut workload, seed, false),
     }
 
     generate::make_copies(&mut workload, seed);

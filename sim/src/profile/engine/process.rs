@@ -101,7 +101,11 @@ fn leave(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
     let Opened { engine, twin, told } = opened;
     let statistics = shared.leave(engine, close);
     drop(twin);
-    let Some(told) = told.filter(|_| close) else { return };
+    if !close {
+        return;
+    }
+
+    let Some(told) = told else { return };
     for _ in 0..LOOKS_MAX {
         if told.is_closed() {
             if let Err(message) = told.check(&statistics) {
@@ -137,7 +141,9 @@ pub(super) fn read_keyspaces(shared: &Shared, opened: &Opened, backward: bool) -
     // One snapshot for both, so that values expire for both at once.
     let snapshot = opened.engine.snapshot();
     let content = shared.read_once(snapshot.iter(), backward)?;
-    if let (Some(content), Some(twin)) = (&content, &opened.twin) {
+    if let Some(content) = &content
+        && let Some(twin) = &opened.twin
+    {
         let Some(other) = shared.read_once(snapshot.of(twin)?.iter(), !backward)? else { return Ok(None) };
         if *content != other {
             let message = format!("a keyspace holds {other:?}, the default one {content:?}");

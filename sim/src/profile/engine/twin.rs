@@ -83,7 +83,7 @@ impl Opened {
 
     /// Returns the keyspace that step `id` reads; `None` is the default one.
     fn read_by(&self, id: StepId) -> Option<&Keyspace<SimEnv>> {
-        self.twin.as_ref().filter(|_| id % 2 == 1)
+        if id % 2 == 1 { self.twin.as_ref() } else { None }
     }
 
     /// Returns the data of `snapshot` that step `id` reads.

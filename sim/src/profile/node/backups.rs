@@ -14,7 +14,7 @@ use super::data::{COUNTERS, counter_key};
 use super::shared::{Shared, State, world};
 use crate::check::cut::{self, Backup};
 use crate::check::evidence::Time;
-use crate::check::server::read_content;
+use crate::check::server::{Judged, read_content};
 use crate::{Harness, SimEnv};
 use aidb::command::db::find_command;
 use aidb::command::{Context, Databases, MemoryStore, Plan, dump};
@@ -26,9 +26,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The settings of a run with backups.
-pub(super) const FLAGS: [&str; 2] = ["backup-target /backups", "http-port 9121"];
+pub(super) const TARGET_FLAG: &str = "backup-target /backups";
+pub(super) const HTTP_FLAG: &str = "http-port 9121";
 const TARGET: &str = "/backups/";
 const HTTP_PORT: u16 = 9121;
+/// The number of databases of a server.
+const SERVER_DATABASES: usize = 16;
 const CONTEXT: Context = Context { now_ms: 0, seed: 0 };
 
 /// The files of a node's target at one moment.
@@ -45,23 +48,27 @@ pub(super) struct TargetCopy {
 
 impl TargetCopy {
     pub(super) fn of(node: u8, requested: Option<Time>) -> TargetCopy {
-        let all = world().disks[usize::from(node)].borrow().files().into_iter();
-        let files = all.filter_map(|file| Some((file.path.strip_prefix(TARGET)?.to_owned(), file.bytes))).collect();
+        let mut files = Vec::new();
+        for file in world().disks[usize::from(node)].borrow().files() {
+            if let Some(name) = file.path.strip_prefix(TARGET) {
+                files.push((name.to_owned(), file.bytes));
+            }
+        }
         TargetCopy { node, requested, files, rotten: rotten(node), rotten_before: 0 }
     }
 
+    /// Writes the files to `dir`, and opens them there.
     fn open(&self, env: &SimEnv, dir: &str) -> aidb::Result<Repository<SimEnv>> {
         for (name, bytes) in &self.files {
             let path = Path::new(dir).join(name);
-            let created = env.disk().create_dir_all(path.parent().expect("a directory"));
-            created
-                .and_then(|()| write_file_atomic(env.disk(), &path, bytes))
-                .expect("the body of a run meets no faults");
+            env.disk().create_dir_all(path.parent().expect("a directory")).expect("the body of a run meets no faults");
+            write_file_atomic(env.disk(), &path, bytes).expect("the body of a run meets no faults");
         }
         Repository::open(env.clone(), dir, None)
     }
 }
 
+/// Lists the damaged files of a node's target, in the order of their damage.
 fn rotten(node: u8) -> Vec<String> {
     let damage = world().disks[usize::from(node)].borrow().damage.clone();
     damage.iter().filter_map(|damage| Some(damage.path.strip_prefix(TARGET)?.to_owned())).collect()
@@ -72,27 +79,39 @@ impl Client {
     pub(super) fn back_up(&mut self, node: u8, free_bytes: Option<u32>) -> Result<(), String> {
         let requested = self.shared.with(State::tick);
         let rotten_before = rotten(node).len();
+
         let set_quota = |quota| world().disks[usize::from(node)].borrow_mut().quota = quota;
         set_quota(free_bytes.map(|bytes| (TARGET, bytes.into())));
-        let mut outcome = self.ask_node(node, "BACKUP");
+        let outcome = self.request_backup(node);
+        set_quota(None);
+
+        if outcome.is_done() {
+            let copy = TargetCopy { rotten_before, ..TargetCopy::of(node, Some(requested)) };
+            self.shared.with(|state| state.targets.push(copy));
+            Ok(())
+        } else {
+            let copy = TargetCopy::of(node, None);
+            self.shared.with(|state| state.targets.push(copy));
+            Err(format!("no backup succeeds; node {node}, {outcome:?}"))
+        }
+    }
+
+    /// Sends `BACKUP`. If a cluster's last backup is in the target of another node, it accepts this node's target.
+    fn request_backup(&mut self, node: u8) -> Outcome {
+        let outcome = self.ask_node(node, "BACKUP");
         let is_other_target =
             matches!(&outcome, Outcome::Failed(text) | Outcome::Refused(text) if text.contains("BACKUP ANEW"));
-
-        if is_other_target
-            && self.shared.topology().is_cluster()
-            && world().disks[usize::from(node)].borrow().unmounted.is_none()
-        {
-            self.shared.with(|state| state.open_anews += 1);
-            outcome = self.ask_node(node, "BACKUP ANEW");
-            self.shared.with(|state| state.open_anews -= u32::from(!matches!(outcome, Outcome::Open)));
+        let is_mounted = world().disks[usize::from(node)].borrow().unmounted.is_none();
+        if !is_other_target || !is_mounted || !self.shared.topology().is_cluster() {
+            return outcome;
         }
 
-        set_quota(None);
-        let requested = outcome.clone().reply().map(|_| requested);
-        let copy =
-            TargetCopy { rotten_before: requested.map_or(0, |_| rotten_before), ..TargetCopy::of(node, requested) };
-        self.shared.with(|state| state.targets.push(copy));
-        requested.map(drop).ok_or_else(|| format!("no backup succeeds; node {node}, {outcome:?}"))
+        self.shared.with(|state| state.open_anews += 1);
+        let outcome = self.ask_node(node, "BACKUP ANEW");
+        if outcome != Outcome::Open {
+            self.shared.with(|state| state.open_anews -= 1);
+        }
+        outcome
     }
 
     /// Asks a node for a backup, and for another one after a fault of its target.
@@ -101,24 +120,31 @@ impl Client {
         let world = world();
         let disk = || world.disks[usize::from(node)].borrow_mut();
         self.tell(node, || format!("harms its backup-target: {fault:?}"));
+
         match fault {
             TargetFault::Rot(salt) => {
                 disk().rot_below("/backups/pieces/0", salt.into());
-                _ = self.back_up(node, None);
+                // Ignore the result: the copy of the target is judged at the end.
+                let _ = self.back_up(node, None);
             }
             TargetFault::RefuseDeletes(of_manifests) => {
                 disk().undeletable = Some(if of_manifests { "/backups/manifests" } else { TARGET });
                 let outcome = self.back_up(node, None);
                 disk().undeletable = None;
-                if let Some(why) = outcome.err().filter(|why| why.contains("permission denied")) {
+                if let Err(why) = outcome
+                    && why.contains("permission denied")
+                {
                     self.env.violation("lost-backup", format!("a backup depends on a delete; {why}"));
                 }
             }
-            // A server cannot know a target before its first backup.
-            TargetFault::Vanish if !has_backup || self.shared.with(|state| state.open_anews > 0) => {}
             TargetFault::Vanish => {
+                // A server cannot know a target before its first backup, and a late `BACKUP ANEW` would accept the mount point.
+                if !has_backup || self.shared.with(|state| state.open_anews > 0) {
+                    return;
+                }
+
                 disk().unmounted = Some("backups");
-                let is_acknowledged = self.ask_node(node, "BACKUP").reply().is_some();
+                let is_acknowledged = self.ask_node(node, "BACKUP").is_done();
                 let is_unmounted = disk().unmounted.take().is_some();
                 if is_unmounted && is_acknowledged {
                     self.env.violation("lost-backup", format!("a backup has gone to a mount point; node {node}"));
@@ -132,44 +158,56 @@ impl Client {
         self.ask_probe(node, "/readyz")
     }
 
+    /// Asks a node's HTTP port for a probe. A refusal because of the run's `maxmemory` counts as a success.
     pub(super) fn ask_probe(&mut self, node: u8, path: &str) -> Result<(), String> {
-        let until = deadline(self.patience_ms);
-        let mut response = String::new();
-        if let Ok(mut connection) = Connection::open((node, HTTP_PORT), until) {
-            let _ = connection.write_bytes(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes(), until);
-            while let Ok(bytes) = connection.fill(until) {
-                response = String::from_utf8_lossy(bytes).into_owned();
-            }
-        }
-
+        let response = self.http_get(node, path);
         let text = response.lines().last().unwrap_or_default();
         self.tell(node, || format!("gets from {path}: {text}"));
+
         let is_limited = self.shared.workload().flags.iter().any(|flag| flag.text.starts_with("maxmemory "));
-        if response.starts_with("HTTP/1.1 200") || is_limited && text.ends_with("refused by maxmemory") {
-            Ok(())
-        } else {
-            Err(format!("a node is not ready: {text}; node {node}"))
+        let is_full = is_limited && text.ends_with("refused by maxmemory");
+        if response.starts_with("HTTP/1.1 200") || is_full {
+            return Ok(());
         }
+        Err(format!("a node is not ready: {text}; node {node}"))
+    }
+
+    /// Returns all that a node sends for a `GET`, until it closes the connection or the client's patience ends.
+    fn http_get(&self, node: u8, path: &str) -> String {
+        let until = deadline(self.patience_ms);
+        let Ok(mut connection) = Connection::open((node, HTTP_PORT), until) else { return String::new() };
+        let _ = connection.write_bytes(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes(), until);
+
+        let mut response = String::new();
+        while let Ok(bytes) = connection.fill(until) {
+            response = String::from_utf8_lossy(bytes).into_owned();
+        }
+        response
     }
 }
 
 /// Judges the saved files and the targets.
 pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
     let env = harness.env();
-    let mut acknowledged = BTreeMap::new();
-    let (files, targets) =
-        shared.with(|state| (std::mem::take(&mut state.backups), std::mem::take(&mut state.targets)));
+    let files = shared.with(|state| std::mem::take(&mut state.backups));
+    let targets = shared.with(|state| std::mem::take(&mut state.targets));
+
     for (began, file) in &files {
         let databases = empty_databases(&env);
         let path = Path::new("/backup.rdb");
         write_file_atomic(env.disk(), path, file).expect("the body of a run meets no faults");
-        let loaded = dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {});
-        let loaded = loaded.map_err(|error| format!("a backup cannot be loaded: {error}"));
-        if let Err(why) = loaded.and_then(|_| check_cut(shared, &databases, *began)) {
+
+        let judged = match dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {}) {
+            Ok(_) => check_cut(shared, &databases, *began),
+            Err(error) => Err(format!("a backup cannot be loaded: {error}")),
+        };
+        if let Err(why) = judged {
             harness.violation("backup-gap", why);
         }
     }
 
+    // The number of the last acknowledged backup, by node.
+    let mut acknowledged = BTreeMap::new();
     for (at, target) in targets.iter().enumerate() {
         let least = acknowledged.entry(target.node).or_insert(0);
         if let Err((kind, why)) = judge_target(&env, shared, target, &format!("/target{at}"), least) {
@@ -179,85 +217,96 @@ pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
 }
 
 /// Restores each backup of a target, by way of `dir`. `least` is the number of the last acknowledged one.
-fn judge_target(
-    env: &SimEnv,
-    shared: &Shared,
-    target: &TargetCopy,
-    dir: &str,
-    least: &mut u64,
-) -> Result<(), (&'static str, String)> {
+fn judge_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, least: &mut u64) -> Judged {
     let broken = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
+    let gap = |why: String| ("backup-gap", why);
     let repository = target.open(env, dir).map_err(broken)?;
     let listed = repository.catalog().map_err(broken)?;
-    let newest = listed.last().map_or(0, |backup| backup.number);
+
+    // The target goes with a node's disk.
     let is_replaced = shared.node(target.node, |of| of.is_replaced);
-    if newest < (*least).max(target.requested.is_some().into()) && !is_replaced {
+    let is_acknowledged = target.requested.is_some();
+    let newest = listed.last().map_or(0, |backup| backup.number);
+    let is_gone = newest < *least || (is_acknowledged && newest == 0);
+    if is_gone && !is_replaced {
         return Err(("lost-backup", "an acknowledged backup is gone".to_owned()));
     }
-    if target.requested.is_some() {
+    if is_acknowledged {
         *least = newest;
     }
 
     for ListedBackup { number, is_sound, .. } in listed {
         let backup = repository.backup(Some(number)).map_err(broken)?;
         let groups = [empty_databases(env)];
-        let mut excuses =
-            target.rotten.iter().skip(if is_sound || number == newest { target.rotten_before } else { 0 });
+
+        // An acknowledged backup has found all earlier rot. That excuses only older backups which it has marked as unsound.
+        let known_rot = if is_sound || number == newest { target.rotten_before } else { 0 };
+        let mut excuses = target.rotten.iter().skip(known_rot);
         match backup.load(&groups, CONTEXT, Path::new("/scratch"), &mut |_, _| {}) {
             Err(error) if excuses.any(|piece| error.to_string().contains(piece)) => continue,
             loaded => loaded.map_err(broken)?,
         };
 
         // A replica may lag.
-        let began = target.requested.filter(|_| number == newest && !is_replaced && !shared.topology().has_replicas());
-        check_cut(shared, &groups[0], began.unwrap_or(0)).map_err(|why| ("backup-gap", why))?;
-        let judged = began.map(|began| check_metadata(shared, &groups[0], &backup.users, began));
-        judged.transpose().map_err(|why| ("backup-gap", why))?;
+        let must_be_current = number == newest && !is_replaced && !shared.topology().has_replicas();
+        let began = if must_be_current { target.requested } else { None };
+        check_cut(shared, &groups[0], began.unwrap_or(0)).map_err(gap)?;
+        if let Some(began) = began {
+            check_metadata(shared, &groups[0], &backup.users, began).map_err(gap)?;
+        }
     }
     Ok(())
 }
 
 fn empty_databases(env: &SimEnv) -> Databases<SimEnv> {
-    Databases::open(Arc::new(MemoryStore::in_env(env.clone())), 16).expect("memory has no faults")
+    Databases::open(Arc::new(MemoryStore::in_env(env.clone())), SERVER_DATABASES).expect("memory has no faults")
 }
 
+/// Checks that a restored backup is a state of the history, with the writes that were acknowledged before it `began`.
 fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Result<(), String> {
-    let content = read_content(&databases.freeze(0).expect("memory has no faults"))
-        .map_err(|failure| failure.text().into_owned())?;
+    let snapshot = databases.freeze(0).expect("memory has no faults");
+    let content = read_content(&snapshot).map_err(|failure| failure.text().into_owned())?;
+    drop(snapshot);
+    shared.with(|state| state.model.judge_backup(content, began))?;
+
     // The model judges each group by itself, and the counters show whether the groups fit together.
-    if shared.with(|state| state.model.judge_backup(content, began).map(|()| state.model.groups == 1))? {
+    if shared.with(|state| state.model.groups) == 1 {
         return Ok(());
     }
-
-    let read = |counter: u8| {
-        let key = counter_key(counter);
-        let words = [b"INCRBY", key.as_bytes(), b"0"];
-        let (run, spec) = find_command(&words).expect("a command");
-        let mut plan = Plan::new();
-        let mut out = Encoder::new(Protocol::Resp2);
-        plan.add(spec, &words);
-        let _ = databases.begin(&mut plan, CONTEXT).execute(0, run, spec, &words, &mut out);
-        let value = String::from_utf8_lossy(out.bytes()).trim_matches([':', '\r', '\n']).parse();
-        (usize::from(counter), value.expect("a counter is a number"))
-    };
-    let backup = Backup { began, counters: (0..COUNTERS).map(read).collect() };
-    shared.with(|state| cut::check(&backup, &state.increments))
+    let counters = (0..COUNTERS).map(|counter| (usize::from(counter), read_counter(databases, counter))).collect();
+    shared.with(|state| cut::check(&Backup { began, counters }, &state.increments))
 }
 
+fn read_counter(databases: &Databases<SimEnv>, counter: u8) -> u64 {
+    let key = counter_key(counter);
+    let words = [b"INCRBY", key.as_bytes(), b"0"];
+    let (run, spec) = find_command(&words).expect("a command");
+    let mut plan = Plan::new();
+    plan.add(spec, &words);
+
+    let mut out = Encoder::new(Protocol::Resp2);
+    let _ = databases.begin(&mut plan, CONTEXT).execute(0, run, spec, &words, &mut out);
+    String::from_utf8_lossy(out.bytes()).trim_matches([':', '\r', '\n']).parse().expect("a counter is a number")
+}
+
+/// Checks that a restored backup has the library and the user that were acknowledged before it `began`.
 fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], began: Time) -> Result<(), String> {
     // Nodes of the last release have no leases.
     if !shared.workload().old_nodes.is_empty() {
         return Ok(());
     }
-
+    let is_cluster = shared.topology().is_cluster();
     let allowed = |register| shared.with(|state| state.registers.entry(register).or_default().allowed(began));
+
     let libraries = databases.freeze(0).and_then(|data| data.libraries()).expect("memory has no faults").concat();
     let version = super::metadata::version_of(&libraries);
-    if shared.topology().is_cluster() && !allowed((Metadata::Library, 0)).contains(&version) {
+    if is_cluster && !allowed((Metadata::Library, 0)).contains(&version) {
         return Err(format!("a backup has an old library; it is that of step {version:?}"));
     }
 
-    let needs_user = !allowed((Metadata::User, (!shared.topology().is_cluster()).into())).contains(&None);
+    // Outside a cluster, only the backups of a single server are judged here.
+    let owner = if is_cluster { 0 } else { 1 };
+    let needs_user = !allowed((Metadata::User, owner)).contains(&None);
     if needs_user && !String::from_utf8_lossy(users).contains("user app ") {
         return Err("a backup lacks a user".to_owned());
     }

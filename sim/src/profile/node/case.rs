@@ -38,6 +38,11 @@ impl Topology {
         }
     }
 
+    /// Returns the next one of the initial nodes, counted round.
+    pub(super) fn node_after(self, node: u8) -> u8 {
+        node % self.nodes() + 1
+    }
+
     pub(super) fn is_cluster(self) -> bool {
         matches!(self, Topology::Cluster { .. })
     }
@@ -181,10 +186,26 @@ pub enum Action {
 
 impl Action {
     pub(super) fn is_of_operator(&self) -> bool {
-        use Action::{AskReadiness, Ballast, Calls, Change, Count, Extend, Inspect, Lease, Listen, Pop, Probe, Push};
-        !matches!(self, Calls(..) | Count(_) | Extend(_) | Push(_) | Pop(..) | Lease(_) | Listen(_) | Ballast(_))
-            && !matches!(self, Inspect | Change(_) | Probe(_) | AskReadiness)
-            && !matches!(self, Action::Trace | Action::Send(_) | Action::Talk(_) | Action::Tune(_))
+        let is_of_client = matches!(
+            self,
+            Action::Calls(..)
+                | Action::Count(_)
+                | Action::Extend(_)
+                | Action::Trace
+                | Action::Push(_)
+                | Action::Pop(..)
+                | Action::Lease(_)
+                | Action::Listen(_)
+                | Action::Ballast(_)
+                | Action::Send(_)
+                | Action::Talk(_)
+                | Action::Inspect
+                | Action::Change(_)
+                | Action::Probe(_)
+                | Action::Tune(_)
+                | Action::AskReadiness
+        );
+        !is_of_client
     }
 }
 
@@ -295,6 +316,12 @@ pub struct Flag {
     pub text: String,
 }
 
+impl Flag {
+    pub(super) fn for_all(text: &str) -> Flag {
+        Flag { node: None, text: text.to_owned() }
+    }
+}
+
 /// One line of a case. At a barrier all nodes restart.
 pub type Step = steps::Step<Op, End>;
 
@@ -354,8 +381,7 @@ impl Work for Workload {
     steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
-        let change = |change: fn(&mut Op)| self.with_op(at, change);
-        let shorter = |op: &mut Op| match &mut op.action {
+        let shorten = |op: &mut Op| match &mut op.action {
             Action::Calls(_, calls, _) => calls.truncate(1),
             Action::Send(requests) => requests.truncate(requests.len().div_ceil(2)),
             Action::Talk(talk) => talk.rounds.truncate(talk.rounds.len().div_ceil(2)),
@@ -363,19 +389,24 @@ impl Work for Workload {
             Action::Beside(first, ..) => op.action = (**first).clone(),
             _ => {}
         };
-        let mut all = vec![change(shorter), change(|op| op.pause_ms = 0), change(|op| op.pause_ms /= 2)];
+        let mut all = vec![
+            self.with_op(at, shorten),
+            self.with_op(at, |op| op.pause_ms = 0),
+            self.with_op(at, |op| op.pause_ms /= 2),
+        ];
+
         if let Step::Client { op: Op { action: Action::Talk(talk), .. }, .. } = &self.steps[at] {
-            all.extend((0..talk.rounds.len()).map(|round| {
-                let rounds = [&talk.rounds[..round], &talk.rounds[round + 1..]].concat();
-                self.with_op(at, |op| op.action = Action::Talk(Talk { key: talk.key.clone(), rounds }))
-            }));
+            for round in 0..talk.rounds.len() {
+                let mut shorter = talk.clone();
+                shorter.rounds.remove(round);
+                all.push(self.with_op(at, |op| op.action = Action::Talk(shorter)));
+            }
         }
         all
     }
 
     fn plainer(&self) -> Vec<Workload> {
-        let without_flag = (0..self.flags.len()).map(|at| self.with(|of| drop(of.flags.remove(at))));
-        let others = [
+        let mut all = vec![
             self.with(|of| of.has_names = false),
             self.with(|of| of.old_nodes.clear()),
             self.with(|of| of.segment_bytes_max = None),
@@ -383,8 +414,18 @@ impl Work for Workload {
             self.with(|of| of.away_ms_max = 0),
             self.with(|of| of.last_blow = None),
         ];
-        let without_strike = (0..self.strikes.len()).map(|at| self.with(|of| drop(of.strikes.remove(at))));
-        others.into_iter().chain(without_flag).chain(without_strike).collect()
+
+        for at in 0..self.flags.len() {
+            let mut plainer = self.clone();
+            plainer.flags.remove(at);
+            all.push(plainer);
+        }
+        for at in 0..self.strikes.len() {
+            let mut plainer = self.clone();
+            plainer.strikes.remove(at);
+            all.push(plainer);
+        }
+        all
     }
 
     fn subject(&self) -> String {

@@ -41,6 +41,9 @@ const AFTER_LOAD: &str = "it lacks the data that was loaded last";
 /// Errors that are results of commands.
 const RESULTS: [&str; 3] = ["ERR value is not an integer", "ERR Function not found", "WRONGPASS"];
 
+/// The beginning of the outcome of a request that has found no connection.
+pub(super) const NO_CONNECTION: &str = "no connection";
+
 /// The words of one command. Each character stands for one byte.
 pub(super) type Command = Vec<String>;
 
@@ -50,10 +53,10 @@ pub(super) fn command(line: impl AsRef<str>) -> Command {
 }
 
 fn bytes_of(words: &Command) -> Vec<Vec<u8>> {
-    words
-        .iter()
-        .map(|word| if word.is_ascii() { word.clone().into() } else { word.chars().map(|byte| byte as u8).collect() })
-        .collect()
+    let bytes = |word: &String| -> Vec<u8> {
+        if word.is_ascii() { word.clone().into() } else { word.chars().map(|byte| byte as u8).collect() }
+    };
+    words.iter().map(bytes).collect()
 }
 
 pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
@@ -87,18 +90,20 @@ pub(super) enum Outcome {
 
 impl Outcome {
     fn of(reply: Reply) -> Outcome {
-        let is_refusal = |text: &str| REFUSALS.iter().any(|code| text.starts_with(code)) || text.ends_with(AFTER_LOAD);
-        let error = |reply: &Reply| match reply {
-            Reply::Error(text) if !RESULTS.iter().any(|result| text.starts_with(result)) => Some(text.clone()),
-            _ => None,
-        };
-        match (error(&reply), reply.elements().iter().find_map(error)) {
-            (Some(text), _) if is_refusal(&text) => Outcome::Refused(text),
-            // Other commands of its transaction or script may have been executed.
-            (_, Some(text)) if is_refusal(&text) => Outcome::Open,
-            (Some(text), _) | (_, Some(text)) => Outcome::Failed(text),
-            (None, None) => Outcome::Done(reply),
+        if let Some(text) = failure_in(&reply) {
+            return if is_refusal(text) { Outcome::Refused(text.to_owned()) } else { Outcome::Failed(text.to_owned()) };
         }
+
+        match reply.elements().iter().find_map(failure_in) {
+            // Other commands of its transaction or script may have been executed.
+            Some(text) if is_refusal(text) => Outcome::Open,
+            Some(text) => Outcome::Failed(text.to_owned()),
+            None => Outcome::Done(reply),
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        matches!(self, Outcome::Done(_))
     }
 
     pub(super) fn reply(self) -> Option<Reply> {
@@ -109,6 +114,15 @@ impl Outcome {
     pub(super) fn text(self) -> Option<String> {
         Some(String::from_utf8_lossy(self.reply()?.bytes()?).into_owned())
     }
+}
+
+/// Returns the text of an error that is not the result of a command.
+fn failure_in(reply: &Reply) -> Option<&str> {
+    reply.error().filter(|text| !RESULTS.iter().any(|result| text.starts_with(result)))
+}
+
+fn is_refusal(text: &str) -> bool {
+    REFUSALS.iter().any(|code| text.starts_with(code)) || text.ends_with(AFTER_LOAD)
 }
 
 /// Blocks until `future` completes, or the client's clock shows `deadline_ns`.
@@ -135,7 +149,8 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn open((node, port): (u8, u16), deadline_ns: u64) -> io::Result<Connection> {
         let address = SocketAddr::new(world().machines.borrow().address(node), port);
-        Ok(Connection { stream: until(deadline_ns, Stream::connect(address))?, input: Vec::new() })
+        let stream = until(deadline_ns, Stream::connect(address))?;
+        Ok(Connection { stream, input: Vec::new() })
     }
 
     /// Sends requests, whose replies the model judges.
@@ -154,15 +169,22 @@ impl Connection {
 
     /// Reads until each request has its reply.
     pub(super) fn await_replies(&mut self, deadline_ns: u64) -> io::Result<()> {
-        while current().is_some_and(|shared| !shared.with(|state| state.model.is_answered(self.port()))) {
+        while self.lacks_replies() {
             self.fill(deadline_ns)?;
         }
         Ok(())
     }
 
+    fn lacks_replies(&self) -> bool {
+        let Some(shared) = current() else { return false };
+        !shared.with(|state| state.model.is_answered(self.port()))
+    }
+
+    /// Sends bytes that the model does not see.
     pub(super) fn write_bytes(&self, mut rest: &[u8], deadline_ns: u64) -> io::Result<()> {
         while !rest.is_empty() {
-            rest = &rest[until(deadline_ns, poll_fn(|context| self.stream.poll_write(context, rest)))?..];
+            let written = until(deadline_ns, poll_fn(|context| self.stream.poll_write(context, rest)))?;
+            rest = &rest[written..];
         }
         Ok(())
     }
@@ -170,16 +192,21 @@ impl Connection {
     /// Waits for more bytes, and returns all that are not parsed yet.
     pub(super) fn fill(&mut self, deadline_ns: u64) -> io::Result<&[u8]> {
         let mut buffer = [0; 4096];
-        let read = until(deadline_ns, poll_fn(|context| self.stream.poll_read(context, &mut buffer)));
-        let read = read
-            .and_then(|count| if count == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(&buffer[..count]) });
-        match (&read, current()) {
-            (Ok(bytes), Some(shared)) => report(shared.with(|state| state.model.judge_received(self.port(), bytes))),
-            (Err(error), Some(shared)) if error.kind() != io::ErrorKind::TimedOut && !shared.is_rough() => {
-                report(shared.with(|state| state.model.judge_closed(self.port())))
+        let count = until(deadline_ns, poll_fn(|context| self.stream.poll_read(context, &mut buffer)));
+        let read = match count {
+            Ok(0) => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
+            Ok(count) => Ok(&buffer[..count]),
+            Err(error) => Err(error),
+        };
+
+        if let Some(shared) = current() {
+            match &read {
+                Ok(bytes) => report(shared.with(|state| state.model.judge_received(self.port(), bytes))),
+                Err(error) if error.kind() == io::ErrorKind::TimedOut || shared.is_rough() => {}
+                Err(_) => report(shared.with(|state| state.model.judge_closed(self.port()))),
             }
-            _ => {}
         }
+
         self.input.extend_from_slice(read?);
         Ok(&self.input)
     }
@@ -193,6 +220,15 @@ impl Connection {
             }
             self.fill(deadline_ns)?;
         }
+    }
+
+    /// Sends commands, and appends their `replies` up to the first error.
+    fn exchange(&mut self, commands: &[Command], deadline_ns: u64, replies: &mut Vec<Reply>) -> io::Result<()> {
+        self.write(commands, deadline_ns)?;
+        for _ in commands {
+            replies.push(self.read(deadline_ns)?);
+        }
+        Ok(())
     }
 
     /// Returns whether the server has neither closed the connection nor sent anything since its last reply.
@@ -220,18 +256,15 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(env: &SimEnv, shared: &Shared, number: u8) -> Client {
-        let env = env.clone();
-        let patience_ms = shared.workload().patience_ms;
-        let connections = BTreeMap::new();
         Client {
-            env,
+            env: env.clone(),
             shared: shared.clone(),
             number,
-            patience_ms,
+            patience_ms: shared.workload().patience_ms,
             last_node: 1,
             is_quiet: false,
             open_tunings: BTreeSet::new(),
-            connections,
+            connections: BTreeMap::new(),
         }
     }
 
@@ -247,33 +280,47 @@ impl Client {
     }
 
     /// Sends commands together, and returns the outcome of each.
-    pub(super) fn send(&mut self, to: (u8, u16), commands: &[Command]) -> Vec<Outcome> {
+    pub(super) fn send(&mut self, to @ (node, _): (u8, u16), commands: &[Command]) -> Vec<Outcome> {
         let deadline_ns = deadline(self.patience_ms);
-        let kept = self.connections.remove(&to).filter(Connection::is_idle);
-        let mut connection = match kept.map_or_else(|| Connection::open(to, deadline_ns), Ok) {
+        let mut connection = match self.take_connection(to, deadline_ns) {
             Ok(connection) => connection,
-            Err(error) => return vec![Outcome::Refused(format!("no connection: {error}")); commands.len()],
+            Err(error) => return vec![Outcome::Refused(format!("{NO_CONNECTION}: {error}")); commands.len()],
         };
-        self.last_node = to.0;
-        self.tell(to.0, || {
-            format!("sends {}", commands.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join("; "))
+        self.last_node = node;
+
+        self.tell(node, || {
+            let lines: Vec<String> = commands.iter().map(|words| words.join(" ")).collect();
+            format!("sends {}", lines.join("; "))
         });
         let mut replies = Vec::new();
-        let exchanged = connection.write(commands, deadline_ns).and_then(|()| {
-            commands.iter().try_for_each(|_| connection.read(deadline_ns).map(|reply| replies.push(reply)))
+        let exchanged = connection.exchange(commands, deadline_ns, &mut replies);
+        self.tell(node, || {
+            let mut lines: Vec<String> = replies.iter().map(ToString::to_string).collect();
+            lines.extend(exchanged.as_ref().err().map(ToString::to_string));
+            format!("gets {}", lines.join("; "))
         });
-        self.tell(to.0, || {
-            let error = exchanged.as_ref().err().map(ToString::to_string);
-            format!("gets {}", replies.iter().map(ToString::to_string).chain(error).collect::<Vec<_>>().join("; "))
-        });
+
         let mut outcomes: Vec<Outcome> = replies.into_iter().map(Outcome::of).collect();
         match exchanged {
-            Ok(()) => drop(self.connections.insert(to, connection)),
-            Err(error) if error.kind() == io::ErrorKind::TimedOut || self.shared.is_rough() => {}
+            Ok(()) => {
+                self.connections.insert(to, connection);
+            }
+            Err(error) if error.kind() == io::ErrorKind::TimedOut || self.shared.is_rough() => {
+                outcomes.resize(commands.len(), Outcome::Open);
+            }
+            // An orderly stop sends the reply to each committed command.
             Err(error) => outcomes.resize(commands.len(), Outcome::Refused(error.to_string())),
         }
-        outcomes.resize(commands.len(), Outcome::Open);
         outcomes
+    }
+
+    /// Returns the kept connection to a port if that is idle, or else a new one.
+    fn take_connection(&mut self, to: (u8, u16), deadline_ns: u64) -> io::Result<Connection> {
+        let kept = self.connections.remove(&to).filter(Connection::is_idle);
+        match kept {
+            Some(connection) => Ok(connection),
+            None => Connection::open(to, deadline_ns),
+        }
     }
 
     /// Sends one command to the node itself.
@@ -286,15 +333,23 @@ impl Client {
         let mut outcomes = Vec::new();
         for _ in 0..REDIRECTS_MAX {
             outcomes = self.send((node, PORT), commands);
-            let is_atomic = commands[0][0] == "MULTI";
-            let judged = if is_atomic { &outcomes[outcomes.len() - 1..] } else { &outcomes };
-            let is_refused = judged.iter().all(|outcome| matches!(outcome, Outcome::Refused(_)));
-            match outcomes.iter().find_map(|outcome| self.redirect(node, outcome)).filter(|_| is_refused) {
-                Some(next) => node = next,
-                None => break,
+
+            // Only a request without any effect may be repeated. In a transaction, `EXEC` decides that.
+            let is_transaction = commands[0][0] == "MULTI";
+            let deciding = if is_transaction { &outcomes[outcomes.len() - 1..] } else { &outcomes };
+            if !deciding.iter().all(|outcome| matches!(outcome, Outcome::Refused(_))) {
+                break;
             }
+
+            let Some(next) = outcomes.iter().find_map(|outcome| self.redirect(node, outcome)) else { break };
+            node = next;
         }
         outcomes
+    }
+
+    /// As [`route`](Self::route), for one command.
+    pub(super) fn route_one(&mut self, node: u8, command: Command) -> Outcome {
+        self.route(node, &[command]).remove(0)
     }
 
     /// As [`route`](Self::route), for requests that only a failed disk may fail.
@@ -316,12 +371,16 @@ impl Client {
         self.execute(node, commands).pop().expect("a request has a command")
     }
 
+    /// Returns the node to ask after a refusal.
     fn redirect(&self, from: u8, outcome: &Outcome) -> Option<u8> {
         let Outcome::Refused(text) = outcome else { return None };
         if text.starts_with("READONLY") {
-            return Some(from % self.shared.topology().nodes() + 1);
+            return Some(self.shared.topology().node_after(from));
         }
-        let (host, _) = text.strip_prefix("MOVED ")?.rsplit(' ').next()?.rsplit_once(':')?;
+
+        // `MOVED slot host:port`
+        let address = text.strip_prefix("MOVED ")?.rsplit(' ').next()?;
+        let (host, _) = address.rsplit_once(':')?;
         let is_it = |node: &u8| name_of(*node) == host || world().machines.borrow().address(*node).to_string() == host;
         (1..=NODES_MAX as u8).find(is_it)
     }
@@ -330,4 +389,9 @@ impl Client {
 /// Returns a field of `INFO` or `CLUSTER INFO`; an empty text if there is none.
 pub(super) fn field<'i>(info: &'i str, name: &str) -> &'i str {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
+}
+
+/// Returns a field of `INFO` or `CLUSTER INFO` that counts something; 0 if there is none.
+pub(super) fn count_field(info: &str, name: &str) -> u64 {
+    field(info, name).parse().unwrap_or(0)
 }

@@ -12,9 +12,12 @@ use crate::profile::steps::StepId;
 use aidb::env::Env;
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The number of counters.
 pub(super) const COUNTERS: u8 = 6;
+/// The number of keys that hold ballast.
+const BALLAST_KEYS: u32 = 8;
 
 pub(super) fn counter_key(counter: u8) -> String {
     format!("counter{counter}")
@@ -33,11 +36,14 @@ impl Client {
     pub(super) fn calls(&mut self, node: u8, key: u8, calls: &[Call], form: Form) {
         let name = format!("key{key}");
         let commands = calls.iter().map(|call| call.words(&name));
-        let script = ["EVAL", SCRIPT, "1", &name].map(str::to_owned);
         let commands = match form {
             Form::Pipeline => commands.collect(),
             Form::Transaction => transaction(commands),
-            Form::Script => vec![script.into_iter().chain(commands.map(|words| words.join(" "))).collect()],
+            Form::Script => {
+                let mut script = ["EVAL", SCRIPT, "1", &name].map(str::to_owned).to_vec();
+                script.extend(commands.map(|words| words.join(" ")));
+                vec![script]
+            }
         };
         self.execute(node, &commands);
     }
@@ -53,53 +59,84 @@ impl Client {
         });
     }
 
+    /// Appends to the text, and counts that, in one transaction. If it `waits`, it does so for all replicas.
     pub(super) fn extend(&mut self, (step, node): (StepId, u8), waits: bool) {
         let commands = [format!("APPEND {{text}}numbers ,{step}"), "INCR {text}count".to_owned()];
-        if self.ask(node, &transaction(commands.map(command))).reply().is_some() && waits {
-            self.send((self.last_node, PORT), &[command(format!("WAIT {} 300", self.shared.topology().nodes() - 1))]);
+        let is_done = self.ask(node, &transaction(commands.map(command))).is_done();
+
+        if is_done && waits {
+            let replicas = self.shared.topology().nodes() - 1;
+            self.send((self.last_node, PORT), &[command(format!("WAIT {replicas} 300"))]);
         }
+    }
+
+    pub(super) fn trace(&mut self, node: u8) {
+        self.ask(node, &[command("mget {text}numbers {text}count")]);
+    }
+
+    pub(super) fn push(&mut self, (step, node): (StepId, u8), jobs: u8) {
+        let mut request = command("lpush {jobs}waiting");
+        request.extend((0..jobs).map(|job| format!("{step}.{job}")));
+        self.ask(node, &[request]);
     }
 
     pub(super) fn pop(&mut self, node: u8, wait_ms: u32, moves: bool) {
         let line = if moves { "blmove {jobs}waiting {jobs}taken RIGHT LEFT" } else { "brpop {jobs}waiting" };
+        // A timeout of 0 would block for ever.
+        let timeout_seconds = f64::from(wait_ms.max(1)) / 1000.0;
+
         self.patience_ms += wait_ms;
-        self.ask(node, &[command(format!("{line} {}", f64::from(wait_ms.max(1)) / 1000.0))]);
+        self.ask(node, &[command(format!("{line} {timeout_seconds}"))]);
         self.patience_ms -= wait_ms;
+    }
+
+    pub(super) fn lease(&mut self, (step, node): (StepId, u8), is_short: bool) {
+        let ttl_ms = if is_short { 100 } else { 3_600_000 };
+        self.ask(node, &[command(format!("set lease{step} 1 PX {ttl_ms}"))]);
     }
 
     /// Checks that whole scans return each key, and each member of the largest collection, that stays unchanged meanwhile.
     pub(super) fn check_scans(&mut self, node: u8) {
         let before = self.shared.with(|state| state.model.lasting_keys(node));
         let mut missed = self.scan(node, "SCAN", 1 + before.len() / 16, before.keys().cloned().collect());
+
         let collections = before.iter().filter_map(|(key, value)| Some((key, value.scanned()?)));
-        if let Some((key, (name, members))) = collections.max_by_key(|(_, (_, members))| members.len()) {
-            let left = self.scan(node, &format!("{name} {}", key.escape_ascii()), 1 + members.len() / 8, members);
-            missed.extend(left.first().map(|_| key.clone()));
+        let largest = collections.max_by_key(|(_, (_, members))| members.len());
+        if let Some((key, (name, members))) = largest {
+            let head = format!("{name} {}", key.escape_ascii());
+            let missed_members = self.scan(node, &head, 1 + members.len() / 8, members);
+            if !missed_members.is_empty() {
+                missed.insert(key.clone());
+            }
         }
 
         // A node that has just lost a group drops its content a moment later.
-        self.env.sleep(LOOK * u32::from(!missed.is_empty()));
+        self.env.sleep(if missed.is_empty() { Duration::ZERO } else { LOOK });
         let after = self.shared.with(|state| state.model.lasting_keys(node));
-        if let Some(key) = missed.iter().find(|key| after.get(*key).is_some_and(|now| Rc::ptr_eq(now, &before[*key]))) {
-            self.env.violation("wrong-scan", format!("a scan misses a key or its members; {}", key.escape_ascii()));
+        for key in &missed {
+            let is_unchanged = after.get(key).is_some_and(|now| Rc::ptr_eq(now, &before[key]));
+            if is_unchanged {
+                self.env.violation("wrong-scan", format!("a scan misses a key or its members; {}", key.escape_ascii()));
+            }
         }
     }
 
     /// Returns the `expected` names that a scan misses; none if it fails.
     fn scan(&mut self, node: u8, head: &str, count: usize, mut expected: BTreeSet<Vec<u8>>) -> BTreeSet<Vec<u8>> {
         let mut cursor = "0".to_owned();
-        while let Some(reply) = self.route(node, &[command(format!("{head} {cursor} COUNT {count}"))]).remove(0).reply()
-        {
+        loop {
+            let request = command(format!("{head} {cursor} COUNT {count}"));
+            let Some(reply) = self.route_one(node, request).reply() else { return BTreeSet::new() };
             let [Reply::Bulk(next), page] = reply.elements() else { return expected };
             for name in page.elements().iter().filter_map(Reply::bytes) {
                 expected.remove(name);
             }
+
             cursor = next.escape_ascii().to_string();
             if cursor == "0" {
                 return expected;
             }
         }
-        BTreeSet::new()
     }
 
     /// Listens to keyspace events.
@@ -110,11 +147,12 @@ impl Client {
         while connection.read(until).is_ok() {}
     }
 
+    /// Writes a value of so many `bytes`, which compresses badly.
     pub(super) fn ballast(&mut self, (step, node): (StepId, u8), bytes: u32) {
-        let value: String = (0..bytes.div_ceil(16))
-            .map(|at| format!("{:016x}", crate::roll(step.into(), "ballast", at.into())))
-            .collect();
-        self.ask(node, &[vec!["SET".to_owned(), format!("ballast{}", step % 8), value]]);
+        let noise = |at: u32| format!("{:016x}", crate::roll(step.into(), "ballast", at.into()));
+        let value: String = (0..bytes.div_ceil(16)).map(noise).collect();
+        let key = format!("ballast{}", step % BALLAST_KEYS);
+        self.ask(node, &[vec!["SET".to_owned(), key, value]]);
     }
 
     /// Sends requests whose replies may have any form, and waits until the last one is answered.
@@ -123,9 +161,17 @@ impl Client {
         let until = deadline(self.patience_ms);
         let Ok(mut connection) = Connection::open((node, PORT), until) else { return };
         self.tell(node, || format!("sends {}", requests.join("; ")));
+
         let words = |request: &String| command(request).iter().map(|word| word.replace('_', " ")).collect();
-        let commands: Vec<Command> = requests.iter().map(words).chain([command(format!("PING {LAST}"))]).collect();
+        let mut commands: Vec<Command> = requests.iter().map(words).collect();
+        commands.push(command(format!("PING {LAST}")));
         let _ = connection.write_bytes(&encode(&commands), until);
-        while connection.fill(until).is_ok_and(|input| !input.ends_with(format!("{LAST}\r\n").as_bytes())) {}
+
+        let last_reply = format!("{LAST}\r\n");
+        while let Ok(input) = connection.fill(until) {
+            if input.ends_with(last_reply.as_bytes()) {
+                break;
+            }
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::backups::{self, TargetCopy};
 use super::case::{Action, Op, Step, Workload};
-use super::client::{Client, command};
+use super::client::Client;
 use super::observe::write_beside;
 use super::operator::saved_file;
 use super::shared::{Origin, Shared, State, ns_after, world};
@@ -10,7 +10,7 @@ use super::supervisor::{add_node, prepare_disk};
 use crate::host::OUTSIDE;
 use crate::profile::Run;
 use crate::profile::steps::{StepId, segments};
-use crate::{SimEnv, SimJoin, WorldConfig, roll};
+use crate::{SimEnv, WorldConfig, roll};
 use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -21,6 +21,8 @@ const LEAD_TRIPS_MAX: u64 = 4;
 /// How often and how long a client looks for a node that serves, before one step.
 const SERVICE_LOOKS_MAX: u32 = 40;
 const SERVICE_LOOK: Duration = Duration::from_millis(20);
+/// One step in so many does not look.
+const HASTY_STEP_ONE_IN: u32 = 4;
 
 /// Keeps the clients in step with the operators, so that requests are under way when an operator acts, and after it.
 #[derive(Default)]
@@ -37,27 +39,34 @@ impl Pace {
         let mut pace = Pace::default();
         let mut gate = None;
         for step in &workload.steps {
-            match step {
-                Step::Client { op: Op { action: Action::AwaitHealth, .. }, .. } | Step::Reopen(_) => {}
-                Step::Client { id, op, .. } if op.action.is_of_operator() => gate = Some(*id),
-                Step::Client { id, .. } => pace.gates.extend(gate.map(|gate| (*id, gate))),
+            let Step::Client { id, op, .. } = step else { continue };
+            if op.action == Action::AwaitHealth {
+                continue;
+            }
+
+            if op.action.is_of_operator() {
+                gate = Some(*id);
+            } else if let Some(gate) = gate {
+                pace.gates.insert(*id, gate);
             }
         }
         pace
     }
 
-    /// Waits until a step is due.
-    fn await_turn(&self, env: &SimEnv, id: StepId, op: &Op) {
-        let pause = Duration::from_millis(op.pause_ms.into());
-        if op.action.is_of_operator() {
-            env.sleep(pause);
-            self.begun.lock().insert(id);
-            self.changed.notify_all();
-            let latency_ns = world().core.borrow().faults.config.frame_latency_ns_max + 100_000;
-            return env
-                .sleep(Duration::from_nanos(roll(world().seed(), "lead", id.into()) % (LEAD_TRIPS_MAX * latency_ns)));
-        }
+    /// Waits until a step of an operator is due, and wakes the clients.
+    fn await_operation(&self, env: &SimEnv, id: StepId, pause: Duration) {
+        env.sleep(pause);
+        self.begun.lock().insert(id);
+        self.changed.notify_all();
 
+        // The clients get a lead, so that their requests are under way.
+        let latency_ns = world().core.borrow().faults.config.frame_latency_ns_max + 100_000;
+        let lead_ns = roll(world().seed(), "lead", id.into()) % (LEAD_TRIPS_MAX * latency_ns);
+        env.sleep(Duration::from_nanos(lead_ns));
+    }
+
+    /// Waits until a step of a client is due. Its pause ends early when an operator acts.
+    fn await_request(&self, id: StepId, pause: Duration) {
         let mut begun = self.begun.lock();
         let is_early = |begun: &BTreeSet<StepId>| self.gates.get(&id).is_some_and(|gate| !begun.contains(gate));
         if !pause.is_zero() && !is_early(&begun) {
@@ -100,26 +109,12 @@ fn outside(env: &SimEnv, shared: &Shared) {
     if !workload.is_hasty {
         operator.await_health();
     }
-
     let mut subscribers = operator.subscribe_everywhere();
     operator.cache_everywhere();
+
     let segments = segments(workload);
     for (index, segment) in segments.iter().enumerate() {
-        let client = |(number, steps): (u8, &Vec<(StepId, Op)>)| {
-            let mut client = Client::new(env, shared, number);
-            let steps = steps.clone();
-            let pace = pace.clone();
-            let work = move || {
-                for (id, op) in &steps {
-                    step(&mut client, &pace, *id, op);
-                }
-            };
-            env.spawn_local(format!("client {number}"), work)
-        };
-        let clients: Vec<SimJoin> = (0..).zip(&segment.clients).map(client).collect();
-        for client in clients {
-            client.join();
-        }
+        run_clients(env, shared, &pace, &segment.clients);
 
         if index + 1 == segments.len() {
             operator.heal(std::mem::take(&mut subscribers));
@@ -131,34 +126,68 @@ fn outside(env: &SimEnv, shared: &Shared) {
     }
 
     shared.with(|state| {
-        state.backups.extend((1..=state.nodes.len() as u8).filter_map(saved_file).map(|file| (0, file)));
-        state.targets.extend((1..=state.nodes.len() as u8).map(|node| TargetCopy::of(node, None)));
+        for node in 1..=state.nodes.len() as u8 {
+            if let Some(file) = saved_file(node) {
+                state.backups.push((0, file));
+            }
+            state.targets.push(TargetCopy::of(node, None));
+        }
         state.is_over = true;
     });
     env.crash_nodes(None, None);
 }
 
-fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
-    pace.await_turn(&client.env, id, op);
-    if op.action.is_of_operator() {
-        write_beside(&client.shared, &client.env);
-    } else if !id.is_multiple_of(4) {
-        await_service(client);
+/// Runs the steps of each client on a thread of its own, and waits for all of them.
+fn run_clients(env: &SimEnv, shared: &Shared, pace: &Rc<Pace>, clients: &[Vec<(StepId, Op)>]) {
+    let mut threads = Vec::new();
+    for (number, steps) in (0..).zip(clients) {
+        let mut client = Client::new(env, shared, number);
+        let steps = steps.clone();
+        let pace = pace.clone();
+        threads.push(env.spawn_local(format!("client {number}"), move || {
+            for (id, op) in &steps {
+                step(&mut client, &pace, *id, op);
+            }
+        }));
     }
+
+    for thread in threads {
+        thread.join();
+    }
+}
+
+fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
+    let pause = Duration::from_millis(op.pause_ms.into());
+    if op.action.is_of_operator() {
+        pace.await_operation(&client.env, id, pause);
+        write_beside(&client.shared, &client.env);
+    } else {
+        pace.await_request(id, pause);
+        if !id.is_multiple_of(HASTY_STEP_ONE_IN) {
+            await_service(client);
+        }
+    }
+
     let node = client.shared.pick(op.node);
     act(client, (id, node), &op.action);
 }
 
 /// Waits a while until some node takes writes. Otherwise a client would spend all its steps on refused connections.
 fn await_service(client: &Client) {
-    let is_served =
-        |state: &mut State| state.nodes_where(|of| of.master.is_none()).iter().any(|node| state.model.serves(*node, 0));
-    for _ in (0..SERVICE_LOOKS_MAX).take_while(|_| !client.shared.with(is_served)) {
+    let is_served = |state: &mut State| {
+        let masters = state.nodes_where(|of| of.master.is_none());
+        masters.iter().any(|node| state.model.serves(*node, 0))
+    };
+    for _ in 0..SERVICE_LOOKS_MAX {
+        if client.shared.with(is_served) {
+            return;
+        }
         client.env.sleep(SERVICE_LOOK);
     }
 }
 
-fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
+/// Carries out an action. Until the faults end any of them may fail, so their results are ignored.
+fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
     match action {
         Action::Calls(key, calls, form) => client.calls(node, *key, calls, *form),
         Action::Count(counters) => {
@@ -167,26 +196,23 @@ fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
             }
         }
         Action::Extend(waits) => client.extend(at, *waits),
-        Action::Trace => _ = client.ask(node, &[command("mget {text}numbers {text}count")]),
-        Action::Push(count) => {
-            _ = client.ask(
-                node,
-                &[command((0..*count).fold("lpush {jobs}waiting".to_owned(), |line, at| format!("{line} {id}.{at}")))],
-            )
-        }
+        Action::Trace => client.trace(node),
+        Action::Push(count) => client.push(at, *count),
         Action::Pop(wait_ms, moves) => client.pop(node, *wait_ms, *moves),
-        Action::Lease(is_short) => {
-            _ = client.ask(node, &[command(format!("set lease{id} 1 PX {}", if *is_short { 100 } else { 3_600_000 }))])
-        }
+        Action::Lease(is_short) => client.lease(at, *is_short),
         Action::Listen(ms) => client.listen(node, *ms),
         Action::Ballast(bytes) => client.ballast(at, *bytes),
         Action::Send(requests) => client.send_unjudged(node, requests),
         Action::Talk(talk) => client.talk(node, talk),
-        Action::Inspect => _ = client.inspect(node),
+        Action::Inspect => {
+            let _ = client.inspect(node);
+        }
         Action::Change(what) => client.change(at, *what),
         Action::Probe(what) => client.probe(at, *what),
         Action::Tune(count) => client.tune(at, *count),
-        Action::AwaitHealth => _ = client.await_health(),
+        Action::AwaitHealth => {
+            client.await_health();
+        }
         Action::Stop(how, away_ms) => client.stop(node, *how, away_ms.map_or(u64::MAX, ns_after)),
         Action::Cut(others, ms, is_mutual) => client.cut(node, others, *ms, *is_mutual),
         Action::GoBack(how) => client.go_back(node, *how),
@@ -203,24 +229,28 @@ fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
         Action::Move(name_delay_ms) => client.relocate(node, *name_delay_ms),
         Action::StepClock(seconds) => client.step_clock(node, *seconds),
         Action::Save(in_background) => client.save(node, *in_background),
-        Action::Backup(free_bytes) => _ = client.back_up(node, *free_bytes),
+        Action::Backup(free_bytes) => {
+            let _ = client.back_up(node, *free_bytes);
+        }
         Action::HarmTarget(fault) => client.harm_target(node, *fault),
         Action::Ail(fault) => client.ail(at, fault),
         Action::Trouble(trouble) => client.trouble(at, *trouble),
-        Action::AskReadiness => _ = client.ask_readiness(node),
+        Action::AskReadiness => {
+            let _ = client.ask_readiness(node);
+        }
         Action::Reload(goes_back) => client.reload(node, *goes_back),
         Action::Failover => client.fail_over(),
         Action::Arrange(order, is_chain) => client.arrange(order, *is_chain),
         Action::Beside(first, ms, second) => {
             let mut other = Client::new(&client.env, &client.shared, client.number);
-            let ms = *ms;
+            let delay = Duration::from_millis((*ms).into());
             let second = second.clone();
             let later = client.env.spawn_local("second operator", move || {
-                other.env.sleep(Duration::from_millis(ms.into()));
+                other.env.sleep(delay);
                 act(&mut other, at, &second);
             });
             act(client, at, first);
-            _ = later.join();
+            later.join();
         }
     }
 }

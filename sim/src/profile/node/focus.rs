@@ -2,68 +2,98 @@
 //! since a mix rarely brings both together within milliseconds.
 
 use super::case::{FOLLOWER, MASTER};
+use super::kinds::OperationKind::{self, Crash, Cut, Forget, Join, Save, StepClock, Stop, Wipe};
+use super::kinds::RequestKind::{self, Ballast, Calls, Change, Count, Lease, Listen, Pop, Probe, Push, Talk, Tune};
 
-/// The choices that a focused seed does not draw. Kinds are numbered as the arms of `request` and `operation` in `generate.rs`.
+/// The groups of slots in a cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Groups {
+    One,
+    Several,
+}
+
+/// The weights of the groups without a focus.
+pub(super) const ANY_GROUPS: &[(Groups, u64)] = &[(Groups::One, 1), (Groups::Several, 1)];
+const MOSTLY_ONE_GROUP: &[(Groups, u64)] = &[(Groups::One, 3), (Groups::Several, 1)];
+const ONE_GROUP: &[(Groups, u64)] = &[(Groups::One, 1)];
+const SEVERAL_GROUPS: &[(Groups, u64)] = &[(Groups::Several, 1)];
+
+/// The choices that a focused seed does not draw.
 pub(super) struct Focus {
-    /// The weights of a cluster with one group, and with several.
-    pub(super) groups: [u64; 2],
+    pub(super) groups: &'static [(Groups, u64)],
     /// The numbers of initial nodes.
     pub(super) nodes: &'static [u8],
     /// Whether operators stop nodes only in an orderly way, so that no reply may be lost.
     pub(super) is_gentle: bool,
-    /// The kinds of requests, and of operations.
-    pub(super) requests: &'static [usize],
-    pub(super) operations: &'static [usize],
+    /// The weights of the requests, and of the operations.
+    pub(super) requests: &'static [(RequestKind, u64)],
+    pub(super) operations: &'static [(OperationKind, u64)],
     /// The node at which operators act, and in half of the runs the clients too.
     pub(super) role: Option<u8>,
     /// Whether an operation may get a fault of its own beside it.
     pub(super) overlaps: bool,
+    /// Whether its only strike kills the leader while that sends a copy.
+    pub(super) interrupts_copy: bool,
 }
 
 const ANY: Focus = Focus {
-    groups: [1, 1],
+    groups: ANY_GROUPS,
     nodes: &[3],
     is_gentle: false,
-    requests: &[0],
+    requests: &[(Calls, 1)],
     operations: &[],
     role: None,
     overlaps: true,
+    interrupts_copy: false,
 };
 
 /// Upgrades and departures beside workers that wait for jobs.
 const HANDOVERS: Focus = Focus {
-    groups: [3, 1],
+    groups: MOSTLY_ONE_GROUP,
     nodes: &[3, 3, 4],
     is_gentle: true,
-    requests: &[4, 5, 5, 5],
-    operations: &[0, 0, 0, 3],
+    requests: &[(Push, 1), (Pop, 3)],
+    operations: &[(Stop, 3), (Forget, 1)],
     role: Some(MASTER),
     ..ANY
 };
+
 /// The same for nodes that only forward their clients.
-const FORWARDERS: Focus = Focus { groups: [1, 0], nodes: &[5], operations: &[0, 3, 3], role: None, ..HANDOVERS };
+const FORWARDERS: Focus =
+    Focus { groups: ONE_GROUP, nodes: &[5], operations: &[(Stop, 1), (Forget, 2)], role: None, ..HANDOVERS };
+
 /// Backups beside counters in all groups.
-const BACKUPS: Focus = Focus { groups: [0, 1], requests: &[1], operations: &[1], ..ANY };
+const BACKUPS: Focus = Focus { groups: SEVERAL_GROUPS, requests: &[(Count, 1)], operations: &[(Save, 1)], ..ANY };
+
 /// Leaders that are cut off beside subscribers.
-const CUT_LEADERS: Focus = Focus { groups: [3, 1], requests: &[6, 6, 7], operations: &[5], role: Some(MASTER), ..ANY };
+const CUT_LEADERS: Focus = Focus {
+    groups: MOSTLY_ONE_GROUP,
+    requests: &[(Lease, 2), (Listen, 1)],
+    operations: &[(Cut, 1)],
+    role: Some(MASTER),
+    ..ANY
+};
+
 /// Changes of users, functions and settings beside cuts and crashes.
-const METADATA: Focus = Focus { requests: &[10, 11, 11, 12], operations: &[4, 5, 5], ..ANY };
+const METADATA: Focus =
+    Focus { requests: &[(Change, 1), (Probe, 2), (Tune, 1)], operations: &[(Crash, 1), (Cut, 2)], ..ANY };
+
 /// A leader's clock that steps beside leases.
-const CLOCKS: Focus = Focus { requests: &[6], operations: &[11], role: Some(MASTER), ..ANY };
+const CLOCKS: Focus = Focus { requests: &[(Lease, 1)], operations: &[(StepClock, 1)], role: Some(MASTER), ..ANY };
+
 /// Lost directories, also in a cluster that has grown.
-const LOST_DISKS: Focus = Focus { requests: &[0, 8], operations: &[2, 6, 6], ..ANY };
+const LOST_DISKS: Focus = Focus { requests: &[(Calls, 1), (Ballast, 1)], operations: &[(Join, 1), (Wipe, 2)], ..ANY };
+
 /// Nodes that are forgotten while others fail.
-const DEPARTURES: Focus = Focus { nodes: &[4, 5], operations: &[3], ..ANY };
+const DEPARTURES: Focus = Focus { nodes: &[4, 5], operations: &[(Forget, 1)], ..ANY };
+
 /// A move to new machines: some join, and old ones are stopped and forgotten.
-const MOVES: Focus = Focus { groups: [3, 1], operations: &[3], role: Some(FOLLOWER), overlaps: false, ..ANY };
+const MOVES: Focus =
+    Focus { groups: MOSTLY_ONE_GROUP, operations: &[(Forget, 1)], role: Some(FOLLOWER), overlaps: false, ..ANY };
 
 /// Copies for new nodes, whose leader fails meanwhile.
-const COPIES: Focus = Focus { groups: [1, 0], requests: &[13], operations: &[2], ..ANY };
+const COPIES: Focus =
+    Focus { groups: ONE_GROUP, requests: &[(Talk, 1)], operations: &[(Join, 1)], interrupts_copy: true, ..ANY };
 
 pub(super) const ALL: [&Focus; 10] =
     [&COPIES, &HANDOVERS, &FORWARDERS, &BACKUPS, &CUT_LEADERS, &METADATA, &CLOCKS, &LOST_DISKS, &DEPARTURES, &MOVES];
-
-/// Returns how often each kind is in a list.
-pub(super) fn weights<const N: usize>(kinds: &[usize]) -> [u64; N] {
-    std::array::from_fn(|kind| kinds.iter().filter(|of| **of == kind).count() as u64)
-}

@@ -1,6 +1,8 @@
 //! Builds a run from a seed: a topology, settings, and a random subset of the steps of applications, of operators' steps, and of faults.
 //!
 //! A quarter of the runs are gentle. They have no faults, and one operator who stops nodes in an orderly way and waits in between.
+//!
+//! A seed depends on the number and the order of the draws. Some are made although their result may go unused.
 
 use super::backups;
 use super::case::{
@@ -10,7 +12,8 @@ use super::case::{
 use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
 use super::data::COUNTERS;
 use super::draw::Draw;
-use super::focus::{self, Focus};
+use super::focus::{self, ANY_GROUPS, Focus, Groups};
+use super::kinds::{self, APPLICATIONS, OperationKind, REQUESTS, RequestKind};
 use super::talk::{self, Topic};
 use crate::check::linear::Call;
 use crate::check::server::DATABASES;
@@ -24,20 +27,72 @@ use std::collections::BTreeSet;
 const STEPS_MAX: u64 = 100_000_000;
 /// The longest stall of a disk: longer than an election.
 const STALL_NS_MAX: u64 = 3_000_000_000;
-
 /// A change of the members is over after so many of the longest latencies.
 const TRIPS_OF_A_CHANGE: u64 = 8;
-
-/// The kinds of requests of single applications, as the arms of [`Generator::request`] number them: keys, backups, replicated text, a
-/// full queue, an empty one, leases, metadata, settings.
-const APPLICATIONS: [&[usize]; 8] =
-    [&[0], &[1], &[2, 2, 3, 8, 9], &[4, 5], &[4, 5, 5, 5], &[6, 6, 6, 7], &[10, 11, 11], &[10, 12]];
-
 /// The topologies take turns, so that few seeds meet them all. With these shares each gets about a third of the time.
 const CLUSTER_ONE_IN: u64 = 16;
 const REPLICAS_ONE_IN: u64 = 3;
-/// The arm of [`Generator::request`] that draws a talk.
-const TALK: usize = 13;
+/// A focused seed has so many requests of its focus for each talk.
+const FOCUSED_PER_TALK: u64 = 16;
+/// The numbers by which steps name nodes. Up to six nodes get equal shares of them.
+const NODE_NUMBERS: u32 = 60;
+/// The fault that deposes a leader.
+const ISOLATE: Blow = Blow::Isolate(2500);
+
+/// The ways in which a server outside a cluster stores its data.
+const IN_MEMORY_WITH_LOG: &[&str] = &["engine memory", "appendonly yes", "save "];
+const IN_MEMORY_WITH_BOTH: &[&str] = &["engine memory", "appendonly yes", "save 1 5", "aof-use-rdb-preamble no"];
+const IN_MEMORY_WITH_SNAPSHOTS: &[&str] = &["engine memory", "save 1 1"];
+const ON_DISK: &[&str] = &[];
+const EVICTION_POLICIES: [&str; 7] =
+    ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-random", "volatile-ttl", "noeviction"];
+
+/// A topology without its numbers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TopologyKind {
+    Single,
+    Replicas,
+    Cluster,
+}
+
+impl TopologyKind {
+    fn of(profile: Profile, seed: u64) -> TopologyKind {
+        match profile {
+            Profile::Redis => TopologyKind::Single,
+            Profile::Replica => TopologyKind::Replicas,
+            _ if seed % CLUSTER_ONE_IN == 1 && cfg!(target_os = "linux") => TopologyKind::Cluster,
+            _ if seed.is_multiple_of(REPLICAS_ONE_IN) => TopologyKind::Replicas,
+            _ => TopologyKind::Single,
+        }
+    }
+}
+
+/// The marks among which a strike chooses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Marks {
+    /// Those of the server.
+    Server,
+    /// Those that requests pass all the time.
+    Frequent,
+    /// Those of the log and the engine.
+    Storage,
+}
+
+/// The strikes of a run take turns with their marks.
+const MARKS_IN_TURN: [Marks; 4] = [Marks::Server, Marks::Server, Marks::Frequent, Marks::Storage];
+
+/// The state of the target at a backup.
+#[derive(Clone, Copy)]
+enum TargetState {
+    Rotten,
+    Vanished,
+    RefusingDeletes,
+    /// It may still be nearly full.
+    Sound,
+}
+
+const TARGET_STATES: [(TargetState, u64); 4] =
+    [(TargetState::Rotten, 2), (TargetState::Vanished, 1), (TargetState::RefusingDeletes, 1), (TargetState::Sound, 4)];
 
 /// The choices of a seed.
 struct Generator {
@@ -55,62 +110,99 @@ struct Generator {
 
 /// Builds the world and the workload of `seed`, with these planted bugs.
 pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workload) {
-    let mut random = Salted::new(seed ^ 0x6e6f_6465);
-    let kind = match profile {
-        Profile::Redis => 0,
-        Profile::Replica => 1,
-        _ if seed % CLUSTER_ONE_IN == 1 && cfg!(target_os = "linux") => 2,
-        _ => usize::from(seed.is_multiple_of(REPLICAS_ONE_IN)),
-    };
-
-    let turn = (seed / CLUSTER_ONE_IN) as usize;
-    let focus = (kind == 2 && turn % 2 == 1).then(|| focus::ALL[turn / 2 % focus::ALL.len()]);
-    let is_divided = kind == 2 && random.weighted(&focus.map_or([1, 1], |focus| focus.groups)) == 1;
-    let topology = match kind {
-        0 => Topology::Single,
-        1 => Topology::Replicas(random.pick(&[2, 2, 3])),
-        _ => Topology::Cluster {
-            nodes: random.pick(focus.map_or(&[3, 3, 3, 3, 4, 5], |focus| focus.nodes)),
-            groups: if is_divided { random.pick(&[2, 2, 3, 4]) } else { 1 },
-        },
-    };
-
-    let is_gentle = focus.map_or(random.one_in(4), |focus| focus.is_gentle);
-    // The counters that judge the backups of several groups must stay.
-    let draw =
-        Draw::new(random.bits(), if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) }, !is_divided);
-    let latency_ns_max = random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]);
-    let mut topics = topics(&mut random, topology);
-    topics.extend(random.one_in(8).then_some(Topic::Ballast));
-    let is_touring = random.one_in(2);
-    let mut generator = Generator { random, topology, is_gentle, focus, latency_ns_max, draw, topics, is_touring };
+    let mut generator = Generator::new(profile, seed);
     let mut workload = generator.workload();
     let faults = generator.faults(seed);
-    let schedule = generator.one_of(&[0, 0, 2, 10, 100]);
-    if generator.one_in(if kind == 2 { 3 } else { 6 }) {
+    let schedule = match generator.one_of(&[None, None, Some(2), Some(10), Some(100)]) {
+        Some(one_in) => Schedule::Random { one_in },
+        None => Schedule::BySeed,
+    };
+
+    let is_cluster = generator.topology.is_cluster();
+    if generator.one_in(if is_cluster { 3 } else { 6 }) {
         generator.add_backups(&mut workload);
     }
-
-    if focus.is_none() && generator.one_in(if kind == 2 { 3 } else { 16 }) {
+    if generator.focus.is_none() && generator.one_in(if is_cluster { 3 } else { 16 }) {
         super::disks::add_faults(&mut workload, &mut generator.random);
     }
-    let world = WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() };
-    let schedule = if schedule == 0 { Schedule::BySeed } else { Schedule::Random { one_in: schedule } };
-    (WorldConfig { schedule, ..world }, workload)
+
+    let planted = planted.clone();
+    let world = WorldConfig { seed, schedule, faults, planted, steps_max: STEPS_MAX, ..WorldConfig::default() };
+    (world, workload)
+}
+
+/// Returns the focus of a cluster's seed. Every second one has a focus, and those take turns.
+fn focus_of(seed: u64) -> Option<&'static Focus> {
+    let turn = (seed / CLUSTER_ONE_IN) as usize;
+    if turn.is_multiple_of(2) {
+        return None;
+    }
+    Some(focus::ALL[turn / 2 % focus::ALL.len()])
+}
+
+fn cluster(random: &mut Salted, focus: Option<&Focus>) -> Topology {
+    let groups = random.choose(focus.map_or(ANY_GROUPS, |focus| focus.groups));
+    let nodes = random.pick(focus.map_or(&[3, 3, 3, 3, 4, 5], |focus| focus.nodes));
+    let groups = match groups {
+        Groups::One => 1,
+        Groups::Several => random.pick(&[2, 2, 3, 4]),
+    };
+    Topology::Cluster { nodes, groups }
 }
 
 /// Chooses the topics of a seed's talks. A cluster has more of them, since it has few seeds.
 fn topics(random: &mut Salted, topology: Topology) -> Vec<Topic> {
     use Topic::{Block, Cache, Expired, Flood, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
+
     let mut topics = vec![Pipeline; 2];
     topics.extend(vec![Flood; random.pick(&[0, 1, 2])]);
+
+    let weights: &[usize] = if topology.is_cluster() { &[0, 1, 1] } else { &[0, 0, 0, 1, 2] };
     for topic in [Transaction, Script, Watch, Block, Expired, Wait, Cache, Messages, User, Upkeep] {
-        topics.extend(vec![topic; random.pick(if topology.is_cluster() { &[0, 1, 1][..] } else { &[0, 0, 0, 1, 2] })]);
+        topics.extend(vec![topic; random.pick(weights)]);
     }
     topics
 }
 
+fn beside(first: Action, delay_ms: u32, second: Action) -> Action {
+    Action::Beside(Box::new(first), delay_ms, Box::new(second))
+}
+
+fn total_weight<T>(table: &[(T, u64)]) -> u64 {
+    table.iter().map(|(_, weight)| weight).sum()
+}
+
 impl Generator {
+    fn new(profile: Profile, seed: u64) -> Generator {
+        let mut random = Salted::new(seed ^ 0x6e6f_6465);
+        let kind = TopologyKind::of(profile, seed);
+        let focus = if kind == TopologyKind::Cluster { focus_of(seed) } else { None };
+        let topology = match kind {
+            TopologyKind::Single => Topology::Single,
+            TopologyKind::Replicas => Topology::Replicas(random.pick(&[2, 2, 3])),
+            TopologyKind::Cluster => cluster(&mut random, focus),
+        };
+
+        let is_gentle_by_chance = random.one_in(4);
+        let is_gentle = focus.map_or(is_gentle_by_chance, |focus| focus.is_gentle);
+
+        let is_divided = topology.is_cluster() && !topology.has_one_group();
+        let draw_seed = random.bits();
+        let databases = if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) };
+        // The counters that judge the backups of several groups must stay.
+        let may_flush = !is_divided;
+        let draw = Draw::new(draw_seed, databases, may_flush);
+
+        let latency_ns_max = random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]);
+        let mut topics = topics(&mut random, topology);
+        if random.one_in(8) {
+            topics.push(Topic::Ballast);
+        }
+        let is_touring = random.one_in(2);
+
+        Generator { random, topology, is_gentle, focus, latency_ns_max, draw, topics, is_touring }
+    }
+
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
         self.random.pick(choices)
     }
@@ -124,13 +216,23 @@ impl Generator {
     }
 
     fn node(&mut self) -> u8 {
-        1 + self.below(60) as u8
+        1 + self.below(NODE_NUMBERS) as u8
+    }
+
+    /// Returns the node with a `role`, or else any one.
+    fn node_with(&mut self, role: Option<u8>) -> u8 {
+        let any = self.node();
+        role.unwrap_or(any)
     }
 
     /// Switches about half of the weights off, but not all.
-    fn subset<const N: usize>(&mut self, weights: [u64; N]) -> [u64; N] {
-        let kept = self.random.weighted(&weights);
-        std::array::from_fn(|at| if at == kept || self.one_in(2) { weights[at] } else { 0 })
+    fn thin_out<T: Copy + PartialEq>(&mut self, table: &mut [(T, u64)]) {
+        let kept = self.random.choose(table);
+        for (kind, weight) in table {
+            if *kind != kept && !self.one_in(2) {
+                *weight = 0;
+            }
+        }
     }
 
     fn workload(&mut self) -> Workload {
@@ -138,11 +240,32 @@ impl Generator {
         let lengths_ms = if self.topology.is_cluster() { [50, 500, 2000, 5000] } else { [5, 50, 500, 2000] };
         let length_ms = self.one_of(&lengths_ms);
         let clients = self.one_of(&[2, 3, 4, 6]);
-        let mut ops = self.requests(length_ms, clients);
+        let requests = self.requests(length_ms, clients);
         let operations = self.operations(length_ms, clients);
         let has_silence = operations.iter().any(|(_, op)| op.action == Action::Mute);
-        let count = ops.len();
+        let steps = self.steps(requests, operations);
+
+        Workload {
+            topology: self.topology,
+            has_names: self.one_in(5),
+            old_nodes: self.old_nodes(),
+            flags: self.flags(has_silence),
+            segment_bytes_max: self.segment_bytes_max(),
+            is_hasty: !self.is_gentle && self.one_in(5),
+            patience_ms: self.one_of(&[300, 1500, 5000]),
+            away_ms_max: self.one_of(&[20, 500, 4000]),
+            last_blow: self.last_blow(),
+            strikes: self.strikes(),
+            steps,
+        }
+    }
+
+    /// Spreads the operations evenly among the requests, and perhaps adds a restart of all nodes.
+    fn steps(&mut self, requests: Vec<(u8, Op)>, operations: Vec<(u8, Op)>) -> Vec<Step> {
+        let count = requests.len();
         let parts = operations.len() + 1;
+        let mut ops = requests;
+        // The last one goes first, so that the places of the others stay.
         for (at, operation) in operations.into_iter().enumerate().rev() {
             ops.insert(count * (at + 1) / parts, operation);
         }
@@ -150,114 +273,112 @@ impl Generator {
         let mut steps: Vec<Step> = (0..).zip(ops).map(|(id, (client, op))| Step::Client { id, client, op }).collect();
         if !self.is_gentle && self.one_in(4) {
             let end = End { close: self.one_in(3), power_loss: self.one_in(2) };
-            steps.insert(self.below(steps.len() as u32) as usize, Step::Reopen(end));
+            let at = self.below(steps.len() as u32) as usize;
+            steps.insert(at, Step::Reopen(end));
         }
+        steps
+    }
 
-        Workload {
-            topology: self.topology,
-            has_names: self.one_in(5),
-            old_nodes: self.old_nodes(),
-            flags: self.flags(has_silence),
-            segment_bytes_max: self.one_in(4).then(|| {
-                if self.topics.contains(&Topic::Ballast) || self.topology.is_cluster() {
-                    300
-                } else {
-                    self.one_of(&[30, 200])
+    fn old_nodes(&mut self) -> Vec<u8> {
+        let mut old = Vec::new();
+        if self.topology.is_cluster() && self.one_in(8) {
+            for node in 1..=self.topology.nodes() {
+                if !self.one_in(3) {
+                    old.push(node);
                 }
-            }),
-            is_hasty: !self.is_gentle && self.one_in(5),
-            patience_ms: self.one_of(&[300, 1500, 5000]),
-            away_ms_max: self.one_of(&[20, 500, 4000]),
-            last_blow: (self.one_in(3) == self.topology.is_cluster()).then(|| self.node()),
-            strikes: self.strikes(),
-            steps,
+            }
         }
+        old
+    }
+
+    fn segment_bytes_max(&mut self) -> Option<u32> {
+        if !self.one_in(4) {
+            return None;
+        }
+        let sends_much = self.topics.contains(&Topic::Ballast) || self.topology.is_cluster();
+        Some(if sends_much { 300 } else { self.one_of(&[30, 200]) })
+    }
+
+    /// A third of the clusters get a last blow, and two thirds of the other runs.
+    fn last_blow(&mut self) -> Option<u8> {
+        let is_in_third = self.one_in(3);
+        let has_blow = if self.topology.is_cluster() { is_in_third } else { !is_in_third };
+        if has_blow { Some(self.node()) } else { None }
     }
 
     /// Draws faults at marks. A run reaches only some of them.
     fn strikes(&mut self) -> Vec<Strike> {
-        if self.focus.is_some_and(|focus| focus.requests == [TALK]) {
-            return vec![Strike {
-                mark: "raft.snapshot_part_stored".to_owned(),
-                visit: 2 + self.below(4),
-                node: Some(MASTER),
-                blow: Blow::Kill,
-            }];
+        if self.focus.is_some_and(|focus| focus.interrupts_copy) {
+            let mark = "raft.snapshot_part_stored".to_owned();
+            return vec![Strike { mark, visit: 2 + self.below(4), node: Some(MASTER), blow: Blow::Kill }];
         }
 
+        let is_cluster = self.topology.is_cluster();
         let count = if self.is_gentle { 0 } else { self.one_of(&[0, 4, 12]) };
-        let frequent =
-            vec!["server.replying", if self.topology.is_cluster() { "server.confirming" } else { "server.syncing" }];
-        let lists = [super::marks(), super::marks(), frequent, [aidb::aof::MARKS, aidb::lsm::MARKS].concat()];
-        let strike = |at: usize| {
-            let visits = if at % 4 == 2 { 100 } else { self.one_of(&[1, 3, 10]) };
-            let blows = [
-                Blow::Kill,
-                Blow::PowerLoss,
-                Blow::Outage,
-                Blow::Isolate(2500),
-                Blow::Isolate(2500),
-                Blow::Delay(3),
-                Blow::Delay(150),
-                self.disk_error(),
-            ];
-
-            Strike {
-                mark: self.one_of(&lists[at % 4]).to_owned(),
-                visit: 1 + self.below(visits),
-                node: None,
-                blow: self.one_of(&blows),
-            }
-        };
-        let mut strikes: Vec<_> = (0..count).map(strike).collect();
+        let mut strikes = Vec::new();
+        for marks in MARKS_IN_TURN.into_iter().cycle().take(count) {
+            strikes.push(self.strike(marks));
+        }
 
         // A leader is deposed while replies wait for their confirmation.
         for (mark, visits) in [("server.confirming", 20), ("server.confirming", 100), ("cmd.waiter_served", 3)] {
-            let strike =
-                Strike { mark: mark.to_owned(), visit: 1 + self.below(visits), node: None, blow: Blow::Isolate(2500) };
-            strikes.extend((count > 0 && self.topology.is_cluster()).then_some(strike));
+            let visit = 1 + self.below(visits);
+            if is_cluster && count > 0 {
+                strikes.push(Strike { mark: mark.to_owned(), visit, node: None, blow: ISOLATE });
+            }
         }
 
         // A disk fails while clients write. Faults at a rate mostly meet the start of a server.
         for mark in ["server.replying", "server.replying", "server.syncing"] {
-            let strike =
-                Strike { mark: mark.to_owned(), visit: 1 + self.below(100), node: None, blow: self.disk_error() };
-            strikes.extend((count == 4 && !self.topology.is_cluster()).then_some(strike));
+            let visit = 1 + self.below(100);
+            let blow = self.disk_error();
+            if !is_cluster && count == 4 {
+                strikes.push(Strike { mark: mark.to_owned(), visit, node: None, blow });
+            }
         }
         strikes
     }
 
+    fn strike(&mut self, marks: Marks) -> Strike {
+        let names = match marks {
+            Marks::Server => super::marks(),
+            Marks::Frequent if self.topology.is_cluster() => vec!["server.replying", "server.confirming"],
+            Marks::Frequent => vec!["server.replying", "server.syncing"],
+            Marks::Storage => [aidb::aof::MARKS, aidb::lsm::MARKS].concat(),
+        };
+        let visits = if marks == Marks::Frequent { 100 } else { self.one_of(&[1, 3, 10]) };
+        let disk_error = self.disk_error();
+        let blows =
+            [Blow::Kill, Blow::PowerLoss, Blow::Outage, ISOLATE, ISOLATE, Blow::Delay(3), Blow::Delay(150), disk_error];
+
+        let mark = self.one_of(&names).to_owned();
+        let visit = 1 + self.below(visits);
+        Strike { mark, visit, node: None, blow: self.one_of(&blows) }
+    }
+
     fn disk_error(&mut self) -> Blow {
         let salt = self.random.bits();
-        Blow::Disk(self.one_of(&[
-            Fault::SyncFail { no_space: false, salt },
-            Fault::WriteFail { salt },
-            Fault::NoSpace { ios: 1, salt },
-        ]))
+        let faults =
+            [Fault::SyncFail { no_space: false, salt }, Fault::WriteFail { salt }, Fault::NoSpace { ios: 1, salt }];
+        Blow::Disk(self.one_of(&faults))
     }
 
     /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of snapshots.
     fn add_backups(&mut self, workload: &mut Workload) {
-        let drawn =
-            [self.one_of(&["backup-keep 1", "backup-keep 2"]), self.one_of(&["backup-every 0", "backup-every 2s"])];
-        workload
-            .flags
-            .extend(backups::FLAGS.iter().chain(&drawn).map(|text| Flag { node: None, text: (*text).to_owned() }));
+        let keep = self.one_of(&["backup-keep 1", "backup-keep 2"]);
+        let every = self.one_of(&["backup-every 0", "backup-every 2s"]);
+        workload.flags.extend([backups::TARGET_FLAG, backups::HTTP_FLAG, keep, every].map(Flag::for_all));
+
         for step in &mut workload.steps {
             let Step::Client { op: Op { action, .. }, .. } = step else { continue };
             let delay_ms = self.one_of(&[0, 0, 2, 20]);
-            let backup = match self.below(8) {
-                0 | 1 => Action::HarmTarget(TargetFault::Rot(self.below(1000))),
-                2 => Action::HarmTarget(TargetFault::Vanish),
-                3 => Action::HarmTarget(TargetFault::RefuseDeletes(self.one_in(2))),
-                _ => Action::Backup(self.one_in(4).then(|| self.below(2000))),
-            };
+            let backup = self.backup();
 
             match action {
                 Action::Save(_) if self.one_in(2) => *action = backup,
                 Action::Beside(_, _, second) if **second == Action::Save(false) => **second = backup,
                 Action::Save(_) | Action::Stop(..) | Action::Cut(..) | Action::Forget(..) | Action::Reload(_) => {
-                    *action = Action::Beside(Box::new(backup), delay_ms, Box::new(action.clone()));
+                    *action = beside(backup, delay_ms, action.clone());
                 }
                 _ if !action.is_of_operator() && self.one_in(20) => *action = Action::AskReadiness,
                 _ => {}
@@ -265,22 +386,61 @@ impl Generator {
         }
     }
 
-    /// Returns the steps of the applications, each with its client.
-    fn requests(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
-        let mut kinds = self.subset([10, 4, 6, 4, 5, 6, 4, 1, 3, 6, 4, 6, 2, 1, 2]);
-        kinds[TALK] = kinds.iter().sum();
+    fn backup(&mut self) -> Action {
+        match self.random.choose(&TARGET_STATES) {
+            TargetState::Rotten => Action::HarmTarget(TargetFault::Rot(self.below(1000))),
+            TargetState::Vanished => Action::HarmTarget(TargetFault::Vanish),
+            TargetState::RefusingDeletes => Action::HarmTarget(TargetFault::RefuseDeletes(self.one_in(2))),
+            TargetState::Sound => {
+                let free_bytes = if self.one_in(4) { Some(self.below(2000)) } else { None };
+                Action::Backup(free_bytes)
+            }
+        }
+    }
+
+    /// Returns the weights of this seed's requests.
+    fn request_kinds(&mut self) -> Vec<(RequestKind, u64)> {
+        let mut mixed = REQUESTS.to_vec();
+        self.thin_out(&mut mixed);
+
         if let Some(focus) = self.focus {
-            kinds = focus::weights(focus.requests).map(|weight| 16 * weight);
-            kinds[TALK] += focus.requests.len() as u64;
-        } else if self.one_in(6) {
+            let mut kinds: Vec<_> =
+                focus.requests.iter().map(|(kind, weight)| (*kind, FOCUSED_PER_TALK * weight)).collect();
+            kinds.push((RequestKind::Talk, total_weight(focus.requests)));
+            return kinds;
+        }
+        if self.one_in(6) {
             // One application alone meets its rare states more often.
-            kinds = focus::weights(self.one_of(&APPLICATIONS));
+            return self.one_of(&APPLICATIONS).to_vec();
         }
 
+        // About half of a mix are talks.
+        let total = total_weight(&mixed);
+        for (kind, weight) in &mut mixed {
+            if *kind == RequestKind::Talk {
+                *weight = total;
+            }
+        }
+        mixed
+    }
+
+    /// Returns the steps of the applications, each with its client.
+    fn requests(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
+        let kinds = self.request_kinds();
         let keys = self.one_of(&[1, 2, 4]);
-        let count = if 4 * kinds[TALK] > kinds.iter().sum() { 10 + self.below(30) } else { 20 + self.below(100) };
-        let role = self.focus.and_then(|focus| focus.role).filter(|_| self.one_in(2));
-        let request = |id| {
+
+        // A talk has many requests.
+        let talks: u64 = kinds.iter().filter(|(kind, _)| *kind == RequestKind::Talk).map(|(_, weight)| weight).sum();
+        let has_many_talks = 4 * talks > total_weight(&kinds);
+        let count = if has_many_talks { 10 + self.below(30) } else { 20 + self.below(100) };
+
+        let role = match self.focus.and_then(|focus| focus.role) {
+            Some(role) if self.one_in(2) => Some(role),
+            _ => None,
+        };
+
+        let mut ops = Vec::new();
+        for id in 0..count {
             // Half of the requests follow the one before at once.
             let pause_ms = if self.one_in(2) { 0 } else { self.below(3 * length_ms * clients / count) };
             let action = self.request(&kinds, keys, id);
@@ -290,16 +450,84 @@ impl Generator {
                 Action::Push(_) | Action::Lease(_) if self.focus.is_some() => 0,
                 _ => self.below(clients),
             };
-            (client as u8, Op { pause_ms, node: role.unwrap_or(self.node()), action })
-        };
-        (0..count).map(request).collect()
+            let node = self.node_with(role);
+            ops.push((client as u8, Op { pause_ms, node, action }));
+        }
+        ops
+    }
+
+    fn request(&mut self, kinds: &[(RequestKind, u64)], keys: u32, id: u32) -> Action {
+        let metadata = [Metadata::Library, Metadata::Library, Metadata::User, Metadata::User, Metadata::Setting];
+        match self.random.choose(kinds) {
+            RequestKind::Calls => self.calls(keys, id),
+            RequestKind::Count => {
+                let count = 1 + self.below(8);
+                Action::Count((0..count).map(|_| self.below(COUNTERS.into()) as u8).collect())
+            }
+            RequestKind::Extend => Action::Extend(self.one_in(3)),
+            RequestKind::Trace => Action::Trace,
+            RequestKind::Push => Action::Push(self.one_of(&[1, 1, 4])),
+            RequestKind::Pop => Action::Pop(self.one_of(&[10, 300, 4000]), self.one_in(3)),
+            RequestKind::Lease => Action::Lease(self.one_in(3)),
+            RequestKind::Listen => Action::Listen(self.one_of(&[300, 2000])),
+            RequestKind::Ballast => Action::Ballast(self.one_of(&[2_000, 40_000])),
+            RequestKind::Send => Action::Send(self.unjudged_requests(id)),
+            RequestKind::Change => Action::Change(self.one_of(&metadata)),
+            RequestKind::Probe => Action::Probe(self.one_of(&metadata)),
+            RequestKind::Tune => Action::Tune(self.one_of(&[1, 8])),
+            RequestKind::Talk => self.talk(id),
+            RequestKind::Inspect => Action::Inspect,
+        }
+    }
+
+    fn calls(&mut self, keys: u32, id: u32) -> Action {
+        let all = [Call::Get, Call::Get, Call::Incr, Call::Incr, Call::Set(id), Call::Append(id), Call::Del];
+        let count = self.one_of(&[1, 1, 1, 2, 3]);
+        let calls = (0..count).map(|_| self.one_of(&all)).collect();
+        let form = self.one_of(&[Form::Pipeline, Form::Pipeline, Form::Transaction, Form::Script]);
+        let key = self.below(keys) as u8;
+        Action::Calls(key, calls, form)
+    }
+
+    fn unjudged_requests(&mut self, id: u32) -> Vec<String> {
+        if self.one_in(3) {
+            return vec![self.draw.inquiry(), self.draw.inquiry()];
+        }
+
+        let own = if self.topology.is_cluster() { IN_CLUSTER } else { OUTSIDE_CLUSTER };
+        let row = self.one_of(&[ANYWHERE, own].concat()).replace('#', &id.to_string());
+        row.split(';').map(str::to_owned).collect()
+    }
+
+    fn talk(&mut self, id: u32) -> Action {
+        if self.is_touring && self.one_in(2) {
+            self.draw.choose_commands();
+            // The flags of the run depend on its ballast, so that topic stays.
+            self.topics.retain(|topic| *topic == Topic::Ballast);
+            self.topics.extend(topics(&mut self.random, self.topology));
+        }
+        if self.topology.is_cluster() && !self.topology.has_one_group() {
+            self.draw.tag = self.one_of(&["{a}", "{b}"]);
+        }
+        Action::Talk(talk::draw(&mut self.draw, &self.topics, id))
+    }
+
+    /// Returns the weights of this seed's operations.
+    fn operation_kinds(&mut self) -> Vec<(OperationKind, u64)> {
+        if let Some(focus) = self.focus {
+            return focus.operations.to_vec();
+        }
+        let mut table = kinds::operations(self.topology, self.is_gentle);
+        self.thin_out(&mut table);
+        table
     }
 
     /// Returns the steps of the operators, whose numbers follow those of the `clients`.
     fn operations(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
-        let kinds = self.operator_kinds();
+        let kinds = self.operation_kinds();
         let operators = if self.is_gentle { 1 } else { self.one_of(&[1, 1, 2]) };
         let count = u32::from(self.topology.is_cluster()) + self.below(6);
+
         let mut ops = Vec::new();
         for _ in 0..count {
             let operator = (clients + self.below(operators)) as u8;
@@ -310,36 +538,33 @@ impl Generator {
                 ops.push((operator, Op { pause_ms: 0, node: self.node(), action: Action::Intrude }));
             }
 
-            let mut longest_ms = self.one_of(&[1, 100, 3 * length_ms / count, 3 * length_ms / count]);
-            let role =
-                self.focus.and_then(|focus| focus.role).or(self.one_of(&[None, None, Some(MASTER), Some(FOLLOWER)]));
+            let spread_ms = 3 * length_ms / count;
+            let mut pause_ms_max = self.one_of(&[1, 100, spread_ms, spread_ms]);
+            let any_role = self.one_of(&[None, None, Some(MASTER), Some(FOLLOWER)]);
+            let role = self.focus.and_then(|focus| focus.role).or(any_role);
+
             for action in self.procedure(&kinds) {
-                let node = role.unwrap_or(self.node());
-                ops.push((operator, Op { pause_ms: self.below(longest_ms), node, action }));
-                longest_ms = self.one_of(&[1, 1, 200, 2000]);
+                let node = self.node_with(role);
+                ops.push((operator, Op { pause_ms: self.below(pause_ms_max), node, action }));
+                pause_ms_max = self.one_of(&[1, 1, 200, 2000]);
             }
         }
         ops
     }
 
-    /// Returns one operation, or several that belong together. To replace machines, new ones join, and old ones are stopped and forgotten.
-    fn procedure(&mut self, kinds: &[u64]) -> Vec<Action> {
+    /// Returns one operation, or several that belong together.
+    fn procedure(&mut self, kinds: &[(OperationKind, u64)]) -> Vec<Action> {
         let operation = self.operation(kinds);
-        if let Action::Stop(how, Some(_)) = operation
-            && self.topology.is_cluster()
-            && !self.is_gentle
+        let is_rough_cluster = self.topology.is_cluster() && !self.is_gentle;
+
+        if is_rough_cluster
+            && let Action::Stop(how, Some(_)) = operation
             && self.one_in(4)
         {
             return vec![Action::GoBack(how)];
         }
-
-        if matches!(operation, Action::Stop(Stop::Terminate, Some(0))) {
-            // An upgrade restarts one node after the other.
-            return [0; 3]
-                .iter()
-                .flat_map(|_| [operation.clone(), Action::AwaitHealth])
-                .take(self.one_of(&[1, 5]))
-                .collect();
+        if operation == Action::Stop(Stop::Terminate, Some(0)) {
+            return self.upgrade(operation);
         }
 
         let hands_over = matches!(operation, Action::Failover | Action::Stop(Stop::Shutdown, _));
@@ -347,236 +572,234 @@ impl Generator {
             // Replicas lag when it begins.
             return vec![Action::Cut(ALL_NODES.collect(), 500, true), operation];
         }
-
         if operation == Action::Reload(true) {
-            // The server may die before its log has the loaded data.
-            let kill = Action::Stop(Stop::Kill, Some(0));
-            let delay_ms = self.one_of(&[2, 10, 50, 200]);
-            let interrupted = Action::Beside(Box::new(operation.clone()), self.below(delay_ms), Box::new(kill));
-            return vec![Action::Save(false), if self.is_gentle || self.one_in(2) { operation } else { interrupted }];
+            return self.go_back_to_saved_file(operation);
         }
 
-        if self.topology.is_cluster()
-            && !self.is_gentle
-            && self.focus.is_none_or(|focus| focus.overlaps)
+        let may_overlap = is_rough_cluster && self.focus.is_none_or(|focus| focus.overlaps);
+        if may_overlap
             && self.one_in(2)
+            && let Some(actions) = self.with_fault(&operation)
         {
-            let beside = |first, ms, second| vec![Action::Beside(Box::new(first), ms, Box::new(second))];
-            match operation {
-                Action::Save(_) => {
-                    // A slow link delays the question of the backup to one leader.
-                    let slow = Action::Cut(vec![self.node()], self.one_of(&[30, 100]), false);
-                    return beside(slow, 0, Action::Save(false));
-                }
-                Action::Forget(..) => {
-                    let failure = match self.one_in(3) {
-                        true => Action::Stop(Stop::PowerLoss, Some(1000)),
-                        false => Action::Cut(ALL_NODES.collect(), self.one_of(&[2000, 8000, 8000]), true),
-                    };
-                    // It strikes while the request is on its way, or is being committed.
-                    let delay_ms = self.random.below(TRIPS_OF_A_CHANGE * self.latency_ns_max) / 1_000_000;
-                    return beside(operation, delay_ms as u32, failure);
-                }
-                Action::Wipe(_) => return vec![Action::Join(false), Action::AwaitHealth, Action::Wipe(true)],
-                _ => {}
-            }
+            return actions;
         }
 
-        if !matches!(operation, Action::Forget(_, true)) || self.is_gentle {
-            return vec![operation];
+        if matches!(operation, Action::Forget(_, true)) && !self.is_gentle {
+            return self.replace_machines(operation);
         }
+        vec![operation]
+    }
+
+    /// An upgrade restarts one node after the other.
+    fn upgrade(&mut self, restart: Action) -> Vec<Action> {
+        let restarts = self.one_of(&[1, 3]);
+        let mut actions = vec![restart.clone()];
+        for _ in 1..restarts {
+            actions.extend([Action::AwaitHealth, restart.clone()]);
+        }
+        actions
+    }
+
+    /// Saves, and loads the saved file. The server may die before its log has the loaded data.
+    fn go_back_to_saved_file(&mut self, reload: Action) -> Vec<Action> {
+        let delay_ms_max = self.one_of(&[2, 10, 50, 200]);
+        let delay_ms = self.below(delay_ms_max);
+        if self.is_gentle || self.one_in(2) {
+            return vec![Action::Save(false), reload];
+        }
+        vec![Action::Save(false), beside(reload, delay_ms, Action::Stop(Stop::Kill, Some(0)))]
+    }
+
+    /// Returns an operation of a cluster with the fault that endangers it, if there is one.
+    fn with_fault(&mut self, operation: &Action) -> Option<Vec<Action>> {
+        match operation {
+            Action::Save(_) => {
+                // A slow link delays the question of the backup to one leader.
+                let slow = Action::Cut(vec![self.node()], self.one_of(&[30, 100]), false);
+                Some(vec![beside(slow, 0, Action::Save(false))])
+            }
+            Action::Forget(..) => {
+                let failure = if self.one_in(3) {
+                    Action::Stop(Stop::PowerLoss, Some(1000))
+                } else {
+                    Action::Cut(ALL_NODES.collect(), self.one_of(&[2000, 8000, 8000]), true)
+                };
+                // It strikes while the request is on its way, or is being committed.
+                let delay_ms = self.random.below(TRIPS_OF_A_CHANGE * self.latency_ns_max) / 1_000_000;
+                Some(vec![beside(operation.clone(), delay_ms as u32, failure)])
+            }
+            Action::Wipe(_) => Some(vec![Action::Join(false), Action::AwaitHealth, Action::Wipe(true)]),
+            _ => None,
+        }
+    }
+
+    /// To replace machines, new ones join, and old ones are stopped and forgotten.
+    fn replace_machines(&mut self, forget: Action) -> Vec<Action> {
         let joins = vec![Action::Join(false); self.one_of(&[0, 1, 2, 2])];
         let stop = Action::Stop(self.one_of(&[Stop::Terminate, Stop::Kill, Stop::PowerLoss]), None);
         let stops = vec![stop; self.one_of(&[1, 2, 2])];
-        let forgets = vec![operation; self.one_of(&[1, 2])];
+        let forgets = vec![forget; self.one_of(&[1, 2])];
         let waits = vec![Action::AwaitHealth; self.one_of(&[0, 1, 1])];
-        if self.one_in(2) { [joins, waits, stops, forgets].concat() } else { [stops, joins, forgets].concat() }
+
+        let joins_first = self.one_in(2);
+        if joins_first { [joins, waits, stops, forgets].concat() } else { [stops, joins, forgets].concat() }
     }
 
-    fn request(&mut self, kinds: &[u64], keys: u32, id: u32) -> Action {
-        let metadata = [Metadata::Library, Metadata::Library, Metadata::User, Metadata::User, Metadata::Setting];
-        match self.random.weighted(kinds) {
-            0 => {
-                let all = [Call::Get, Call::Get, Call::Incr, Call::Incr, Call::Set(id), Call::Append(id), Call::Del];
-                let calls = (0..self.one_of(&[1, 1, 1, 2, 3])).map(|_| self.one_of(&all)).collect();
-                let form = self.one_of(&[Form::Pipeline, Form::Pipeline, Form::Transaction, Form::Script]);
-                Action::Calls(self.below(keys) as u8, calls, form)
-            }
-            1 => Action::Count((0..1 + self.below(8)).map(|_| self.below(COUNTERS.into()) as u8).collect()),
-            2 => Action::Extend(self.one_in(3)),
-            3 => Action::Trace,
-            4 => Action::Push(self.one_of(&[1, 1, 4])),
-            5 => Action::Pop(self.one_of(&[10, 300, 4000]), self.one_in(3)),
-            6 => Action::Lease(self.one_in(3)),
-            7 => Action::Listen(self.one_of(&[300, 2000])),
-            8 => Action::Ballast(self.one_of(&[2_000, 40_000])),
-            9 if self.one_in(3) => Action::Send(vec![self.draw.inquiry(), self.draw.inquiry()]),
-            9 => {
-                let own = if self.topology.is_cluster() { IN_CLUSTER } else { OUTSIDE_CLUSTER };
-                let row = self.one_of(&[ANYWHERE, own].concat()).replace('#', &id.to_string());
-                Action::Send(row.split(';').map(str::to_owned).collect())
-            }
-            10 => Action::Change(self.one_of(&metadata)),
-            11 => Action::Probe(self.one_of(&metadata)),
-            12 => Action::Tune(self.one_of(&[1, 8])),
-            TALK => {
-                if self.is_touring && self.one_in(2) {
-                    self.draw.choose_commands();
-                    self.topics.retain(|topic| *topic == Topic::Ballast);
-                    self.topics.extend(topics(&mut self.random, self.topology));
-                }
-                if self.topology.is_cluster() && !self.topology.has_one_group() {
-                    self.draw.tag = self.one_of(&["{a}", "{b}"]);
-                }
-                Action::Talk(talk::draw(&mut self.draw, &self.topics, id))
-            }
-            _ => Action::Inspect,
+    fn operation(&mut self, kinds: &[(OperationKind, u64)]) -> Action {
+        let is_cluster = self.topology.is_cluster();
+        let mut away_ms = self.one_of(&[Some(0), Some(1000), Some(4000), None]);
+        if away_ms.is_none() && self.topology == Topology::Single {
+            // No other node would serve the remaining steps.
+            away_ms = Some(0);
         }
-    }
 
-    /// Returns the weights of the arms of [`operation`](Self::operation).
-    fn operator_kinds(&mut self) -> [u64; 12] {
-        let mut weights = match self.topology {
-            Topology::Single => [4, 2, 0, 0, 4, 0, 0, 0, 0, 0, 0, 1],
-            Topology::Replicas(_) => [4, 2, 0, 0, 6, 4, 1, 0, 1, 4, 3, 1],
-            Topology::Cluster { .. } => [4, 3, 4, 4, 6, 4, 2, 1, 2, 0, 0, 1],
-        };
-        if let Some(focus) = self.focus {
-            return focus::weights(focus.operations);
-        }
-        if self.is_gentle {
-            weights[4..9].fill(0);
-            weights[10] = 0;
-        }
-        self.subset(weights)
-    }
-
-    fn operation(&mut self, kinds: &[u64]) -> Action {
-        let away_ms = self.one_of(&[Some(0), Some(1000), Some(4000), None]);
-        // No other node would serve the remaining steps.
-        let away_ms = away_ms.or((self.topology == Topology::Single).then_some(0));
-        match self.random.weighted(kinds) {
-            0 => Action::Stop(
-                self.one_of(&[Stop::Terminate, Stop::Terminate, Stop::Shutdown]),
-                if self.is_gentle { Some(0) } else { away_ms },
-            ),
-            1 if !self.topology.is_cluster() && self.one_in(2) => Action::Reload(self.one_in(2)),
-            1 => Action::Save(self.one_in(3)),
-            2 => Action::Join(self.one_in(4)),
-            3 => Action::Forget(self.node(), !self.one_in(3)),
-            4 => Action::Stop(self.one_of(&[Stop::Kill, Stop::PowerLoss]), away_ms),
-            5 if self.one_in(if self.topology.is_cluster() { 3 } else { 2 }) => Action::Mute,
-            5 => {
-                let some = (0..self.one_of(&[1, 2])).map(|_| self.node()).collect();
+        match self.random.choose(kinds) {
+            OperationKind::Stop => {
+                let how = self.one_of(&[Stop::Terminate, Stop::Terminate, Stop::Shutdown]);
+                Action::Stop(how, if self.is_gentle { Some(0) } else { away_ms })
+            }
+            OperationKind::Save if !is_cluster && self.one_in(2) => Action::Reload(self.one_in(2)),
+            OperationKind::Save => Action::Save(self.one_in(3)),
+            OperationKind::Join => Action::Join(self.one_in(4)),
+            OperationKind::Forget => Action::Forget(self.node(), !self.one_in(3)),
+            OperationKind::Crash => Action::Stop(self.one_of(&[Stop::Kill, Stop::PowerLoss]), away_ms),
+            OperationKind::Cut if self.one_in(if is_cluster { 3 } else { 2 }) => Action::Mute,
+            OperationKind::Cut => {
+                let count = self.one_of(&[1, 2]);
+                let some = (0..count).map(|_| self.node()).collect();
                 let others = if self.one_in(2) { ALL_NODES.collect() } else { some };
                 Action::Cut(others, self.one_of(&[300, 2000, 6000]), !self.one_in(3))
             }
-            6 => Action::Wipe(self.one_in(2)),
-            7 if self.topology.is_cluster() && self.one_in(2) => Action::RollBack,
-            7 => Action::Restore,
-            8 => Action::Move(self.one_of(&[0, 0, 2000])),
-            9 => Action::Failover,
-            10 => {
+            OperationKind::Wipe => Action::Wipe(self.one_in(2)),
+            OperationKind::Restore if is_cluster && self.one_in(2) => Action::RollBack,
+            OperationKind::Restore => Action::Restore,
+            OperationKind::Move => Action::Move(self.one_of(&[0, 0, 2000])),
+            OperationKind::Failover => Action::Failover,
+            OperationKind::Arrange => {
                 let mut order: Vec<u8> = (1..=self.topology.nodes()).collect();
                 order.rotate_left(self.below(self.topology.nodes().into()) as usize);
                 Action::Arrange(order, self.one_in(2))
             }
-            _ => Action::StepClock(self.one_of(&[7200, 7200, -7200])),
+            OperationKind::StepClock => Action::StepClock(self.one_of(&[7200, 7200, -7200])),
         }
     }
 
-    fn old_nodes(&mut self) -> Vec<u8> {
-        let is_upgraded = self.topology.is_cluster() && self.one_in(8);
-        (1..=self.topology.nodes()).filter(|_| is_upgraded && !self.one_in(3)).collect()
-    }
-
+    /// Draws the settings. A run `has_silence` if an operator cuts a node off.
     fn flags(&mut self, has_silence: bool) -> Vec<Flag> {
-        let mut flags = Vec::new();
-        let mut add = |node, text: &str| {
-            flags.extend(text.split(';').filter(|text| !text.is_empty()).map(|text| Flag { node, text: text.into() }))
-        };
-        add(None, self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]));
-        add(None, if self.focus.is_none() && self.one_in(2) { "" } else { "notify-keyspace-events EA" });
-        for _ in 0..self.one_of(&[0, 4, 12]) {
-            add(None, &self.draw.setting(false));
+        let mut flags = vec![Flag::for_all(self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]))];
+        if self.focus.is_some() || !self.one_in(2) {
+            flags.push(Flag::for_all("notify-keyspace-events EA"));
         }
+        for _ in 0..self.one_of(&[0, 4, 12]) {
+            flags.push(Flag::for_all(&self.draw.setting(false)));
+        }
+        flags.extend(self.one_of(&[None, None, None, Some("tracking-table-max-keys 1")]).map(Flag::for_all));
 
-        add(None, self.one_of(&["", "", "", "tracking-table-max-keys 1"]));
-        if let Topology::Cluster { nodes, .. } = self.topology {
-            add(None, self.one_of(&["", "cluster-log-bytes 1048576"]));
-            add(None, self.one_of(&["", "", "cluster-keyspace-events all"]));
-            add(None, if nodes > 3 { self.one_of(&["", "cluster-copies 3", "cluster-copies 3"]) } else { "" });
-            add(None, if nodes > 3 { self.one_of(&["", "cluster-replace-after 2"]) } else { "" });
+        if self.topology.is_cluster() {
+            flags.extend(self.cluster_flags().into_iter().map(Flag::for_all));
             return flags;
         }
 
-        add(None, self.one_of(&["", "", "appendfsync no", "appendfsync always", "appendfsync always"]));
-        add(None, self.one_of(&["repl-timeout 5;repl-ping-replica-period 1", "repl-timeout 15"]));
-        if self.topology.has_replicas() {
-            let needs_replica = has_silence != self.one_in(6);
-            add(None, if needs_replica { "min-replicas-to-write 1;min-replicas-max-lag 1" } else { "" });
-            add(None, self.one_of(&["", "repl-backlog-ttl 1"]));
-        }
-
-        for node in (1..=self.topology.nodes()).map(Some) {
-            let storages = [
-                "engine memory;appendonly yes;save ",
-                "engine memory;appendonly yes;save 1 5;aof-use-rdb-preamble no",
-                "engine memory;save 1 1",
-                "",
-                "",
-            ];
-
-            let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4);
-            add(node, self.one_of(&storages[..if is_cache { 2 } else { 5 }]));
-            if is_cache {
-                let policy = self.random.word(
-                    "allkeys-lru allkeys-lfu allkeys-random volatile-lru volatile-random volatile-ttl noeviction",
-                );
-                add(node, &format!("maxmemory {}kb;maxmemory-policy {policy}", self.one_of(&[150, 300, 600])));
-            }
-
-            add(
-                node,
-                self.one_of(&["", "", "repl-backlog-size 200", "repl-backlog-size 200;repl-backlog-disk-size 0"]),
-            );
-            add(node, self.one_of(&["", "", "", "client-output-buffer-limit replica 300 0 0"]));
+        flags.extend(self.server_flags(has_silence).into_iter().map(Flag::for_all));
+        for node in 1..=self.topology.nodes() {
+            flags.extend(self.own_flags().into_iter().map(|text| Flag { node: Some(node), text }));
         }
         flags
     }
 
-    fn faults(&mut self, seed: u64) -> FaultConfig {
-        let frame_latency_ns_max = self.latency_ns_max;
-        // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes.
-        let grows_in_order = !self.topology.is_cluster();
-        if self.is_gentle || self.one_in(if self.focus.is_some() { 2 } else { 4 }) {
-            let latency_ns_max = self.one_of(&[0, 50_000, 2_000_000]);
-            // Threads of a busy machine are late at times, which excuses nothing.
-            let behind = Rate::one_in(self.one_of(&[0, 300, 300, 1000]));
-            let behind_ns_max = 2 * frame_latency_ns_max + 2_000_000;
-            return FaultConfig {
-                frame_latency_ns_max,
-                latency_ns_max,
-                behind,
-                behind_ns_max,
-                grows_in_order,
-                low_limits: self.one_in(2),
-                ..FaultConfig::default()
-            };
+    /// Draws the settings of all nodes of a cluster.
+    fn cluster_flags(&mut self) -> Vec<&'static str> {
+        let mut flags = Vec::new();
+        flags.extend(self.one_of(&[None, Some("cluster-log-bytes 1048576")]));
+        flags.extend(self.one_of(&[None, None, Some("cluster-keyspace-events all")]));
+        if self.topology.nodes() > 3 {
+            flags.extend(self.one_of(&[None, Some("cluster-copies 3"), Some("cluster-copies 3")]));
+            flags.extend(self.one_of(&[None, Some("cluster-replace-after 2")]));
+        }
+        flags
+    }
+
+    /// Draws the settings of all servers outside a cluster.
+    fn server_flags(&mut self, has_silence: bool) -> Vec<&'static str> {
+        let mut flags = Vec::new();
+        let always = Some("appendfsync always");
+        flags.extend(self.one_of(&[None, None, Some("appendfsync no"), always, always]));
+        if self.one_in(2) {
+            flags.extend(["repl-timeout 5", "repl-ping-replica-period 1"]);
+        } else {
+            flags.push("repl-timeout 15");
         }
 
+        if self.topology.has_replicas() {
+            // A master that is cut off can be judged only if it needs a replica.
+            let is_exception = self.one_in(6);
+            let needs_replica = has_silence != is_exception;
+            if needs_replica {
+                flags.extend(["min-replicas-to-write 1", "min-replicas-max-lag 1"]);
+            }
+            flags.extend(self.one_of(&[None, Some("repl-backlog-ttl 1")]));
+        }
+        flags
+    }
+
+    /// Draws the settings of one server outside a cluster.
+    fn own_flags(&mut self) -> Vec<String> {
+        let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4);
+        let storage = if is_cache {
+            self.one_of(&[IN_MEMORY_WITH_LOG, IN_MEMORY_WITH_BOTH])
+        } else {
+            self.one_of(&[IN_MEMORY_WITH_LOG, IN_MEMORY_WITH_BOTH, IN_MEMORY_WITH_SNAPSHOTS, ON_DISK, ON_DISK])
+        };
+        let mut flags: Vec<String> = storage.iter().copied().map(str::to_owned).collect();
+
+        if is_cache {
+            let policy = self.one_of(&EVICTION_POLICIES);
+            flags.push(format!("maxmemory {}kb", self.one_of(&[150, 300, 600])));
+            flags.push(format!("maxmemory-policy {policy}"));
+        }
+
+        let backlogs: [&[&str]; 4] =
+            [&[], &[], &["repl-backlog-size 200"], &["repl-backlog-size 200", "repl-backlog-disk-size 0"]];
+        flags.extend(self.one_of(&backlogs).iter().copied().map(str::to_owned));
+
+        let limit = self.one_of(&[None, None, None, Some("client-output-buffer-limit replica 300 0 0")]);
+        flags.extend(limit.map(str::to_owned));
+        flags
+    }
+
+    fn faults(&mut self, seed: u64) -> FaultConfig {
+        let is_calm = self.is_gentle || self.one_in(if self.focus.is_some() { 2 } else { 4 });
+        let faults = if is_calm { self.delays() } else { self.all_faults(seed) };
+
+        // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes.
+        let grows_in_order = !self.topology.is_cluster();
+        FaultConfig { frame_latency_ns_max: self.latency_ns_max, grows_in_order, ..faults }
+    }
+
+    /// Draws a world that only delays disks and threads.
+    fn delays(&mut self) -> FaultConfig {
+        FaultConfig {
+            latency_ns_max: self.one_of(&[0, 50_000, 2_000_000]),
+            // Threads of a busy machine are late at times, which excuses nothing.
+            behind: self.rate(&[0, 300, 300, 1000]),
+            behind_ns_max: 2 * self.latency_ns_max + 2_000_000,
+            low_limits: self.one_in(2),
+            ..FaultConfig::default()
+        }
+    }
+
+    fn all_faults(&mut self, seed: u64) -> FaultConfig {
         let faults = FaultConfig::survivable(seed);
-        let mut some = |rates: &[u32]| Rate::one_in(self.one_of(rates));
         FaultConfig {
             // A start alone has hundreds of operations.
-            crash: some(&[0, 0, 200, 1000, 3000]),
-            frame_lost: some(&[0, 0, 300, 3000]),
-            frame_late: some(&[0, 0, 300]),
-            cut: some(&[0, 0, 4, 10]),
-            slow: some(&[0, 0, 10]),
-            pause: some(&[0, 0, 4, 15]),
-            clock: some(&[0, 0, 3]),
-            behind: some(&[0, 0, 20_000, 1000]),
+            crash: self.rate(&[0, 0, 200, 1000, 3000]),
+            frame_lost: self.rate(&[0, 0, 300, 3000]),
+            frame_late: self.rate(&[0, 0, 300]),
+            cut: self.rate(&[0, 0, 4, 10]),
+            slow: self.rate(&[0, 0, 10]),
+            pause: self.rate(&[0, 0, 4, 15]),
+            clock: self.rate(&[0, 0, 3]),
+            behind: self.rate(&[0, 0, 20_000, 1000]),
             // Larger steps are those of operators, whose effect on leases is known.
             wall_step: Rate(0),
             wall_step_us_max: faults.wall_step_us_max.min(10_000_000),
@@ -586,9 +809,12 @@ impl Generator {
             pause_ns_max: self.one_of(&[100_000_000, 3_000_000_000]),
             cut_seconds_max: 1 + self.random.below(5),
             outage_percent: self.one_of(&[0, 10, 100]),
-            frame_latency_ns_max,
-            grows_in_order,
             ..faults
         }
+    }
+
+    /// Draws a rate of one in so many; 0 stands for never.
+    fn rate(&mut self, one_in: &[u32]) -> Rate {
+        Rate::one_in(self.one_of(one_in))
     }
 }

@@ -9,6 +9,7 @@ use super::data::number;
 use super::supervisor::PORT;
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
+use crate::check::register::Register;
 use crate::profile::steps::StepId;
 
 /// The setting that all nodes of a cluster share, and the offset of its values. With them no copies are made anew within a run.
@@ -25,6 +26,8 @@ pub(super) const TUNED: [&str; 8] = [
     "tcp-keepalive",
     "replica-priority",
 ];
+/// Requests that the rules of the user forbid.
+const FORBIDDEN: [&str; 3] = ["DEL nothing", "PUBLISH other text", "TIME"];
 
 /// Returns the step that has written the code of a library.
 pub(super) fn version_of(code: &[u8]) -> Option<u32> {
@@ -32,21 +35,28 @@ pub(super) fn version_of(code: &[u8]) -> Option<u32> {
 }
 
 impl Client {
-    fn register(&self, what: Metadata, node: u8) -> (Metadata, u8) {
-        (what, if what == Metadata::Library || self.shared.topology().is_cluster() { 0 } else { node })
+    /// Returns the key of the register for metadata at a node.
+    fn register_key(&self, what: Metadata, node: u8) -> (Metadata, u8) {
+        let is_common = what == Metadata::Library || self.shared.topology().is_cluster();
+        (what, if is_common { 0 } else { node })
     }
 
+    /// Runs `body` on the register for metadata at a node.
+    fn with_register<R>(&self, what: Metadata, node: u8, body: impl FnOnce(&mut Register) -> R) -> R {
+        let key = self.register_key(what, node);
+        self.shared.with(|state| body(state.registers.entry(key).or_default()))
+    }
+
+    /// Gives metadata the number of this step as its value.
     pub(super) fn change(&mut self, (step, node): (StepId, u8), what: Metadata) {
-        let register = self.register(what, node);
         let is_cluster = self.shared.topology().is_cluster();
         if what == Metadata::Setting && !is_cluster {
             return;
         }
 
-        self.shared.with(|state| {
-            let now = state.tick();
-            state.registers.entry(register).or_default().begin(step, now);
-        });
+        let called = self.shared.with(|state| state.tick());
+        self.with_register(what, node, |register| register.begin(step, called));
+
         let outcomes = match what {
             Metadata::Library => {
                 let function = format!(
@@ -56,20 +66,19 @@ impl Client {
                 self.route(node, &[["FUNCTION", "LOAD", "REPLACE", &code].map(str::to_owned).to_vec()])
             }
             Metadata::User => {
-                let set = command(format!(
-                    "ACL SETUSER app on resetpass >password{step} %R~* resetchannels &news +@all -time"
-                ));
-                let commands: Vec<_> = [set].into_iter().chain((!is_cluster).then(|| command("ACL SAVE"))).collect();
+                let rules = format!("on resetpass >password{step} %R~* resetchannels &news +@all -time");
+                let mut commands = vec![command(format!("ACL SETUSER app {rules}"))];
+                if !is_cluster {
+                    commands.push(command("ACL SAVE"));
+                }
                 self.send((node, PORT), &commands)
             }
             Metadata::Setting => vec![self.ask_node(node, format!("CONFIG SET {COMMON} {}", COMMON_OFFSET + step))],
         };
 
-        if outcomes.iter().all(|outcome| matches!(outcome, Outcome::Done(_))) {
-            self.shared.with(|state| {
-                let now = state.tick();
-                state.registers.entry(register).or_default().acknowledge(step, now);
-            });
+        if outcomes.iter().all(Outcome::is_done) {
+            let answered = self.shared.with(|state| state.tick());
+            self.with_register(what, node, |register| register.acknowledge(step, answered));
         }
     }
 
@@ -78,14 +87,17 @@ impl Client {
         let called = self.shared.with(|state| state.tick());
         match what {
             Metadata::Library => {
-                let version = self.library(node, step);
-                if let Some(version) = version {
+                if let Some(version) = self.library(node, step) {
                     self.judge(what, (node, called), version);
                 }
             }
-            Metadata::User => _ = self.password(node),
-            // A node may show its settings while it is cut off, so they are judged only at the end.
-            Metadata::Setting => _ = self.common_setting(node),
+            Metadata::User => {
+                self.password(node);
+            }
+            Metadata::Setting => {
+                // A node may show its settings while it is cut off, so they are judged only at the end.
+                self.common_setting(node);
+            }
         }
     }
 
@@ -95,45 +107,45 @@ impl Client {
         // Nodes of the last release have no leases.
         let is_upgrading = !self.shared.workload().old_nodes.is_empty() && !self.shared.with(|state| state.is_healed);
         // Outside a cluster the library is data, whose writes the model judges.
-        if !(allowed.contains(&value)
-            || is_upgrading
-            || what == Metadata::Library && !self.shared.topology().is_cluster())
-        {
-            let message = format!(
-                "a node acts on an old {what:?}; node {node} has that of step {value:?}, and not one of {allowed:?}"
-            );
-            self.env.violation("stale-metadata", message);
+        let is_data = what == Metadata::Library && !self.shared.topology().is_cluster();
+        if allowed.contains(&value) || is_upgrading || is_data {
+            return;
         }
+
+        let message = format!(
+            "a node acts on an old {what:?}; node {node} has that of step {value:?}, and not one of {allowed:?}"
+        );
+        self.env.violation("stale-metadata", message);
     }
 
     fn allowed(&self, what: Metadata, node: u8, called: Time) -> Vec<Option<u32>> {
-        let register = self.register(what, node);
-        self.shared.with(|state| state.registers.entry(register).or_default().allowed(called))
+        self.with_register(what, node, |register| register.allowed(called))
     }
 
     /// Calls the function with a key that `salt` chooses. Returns its version, if the node answers.
     pub(super) fn library(&mut self, node: u8, salt: u32) -> Option<Option<u32>> {
-        let reply = self.route(node, &[command(format!("FCALL version 1 key{salt}"))]).remove(0).reply()?;
+        let reply = self.route_one(node, command(format!("FCALL version 1 key{salt}"))).reply()?;
         Some(number(&reply))
     }
 
     /// Returns the common setting, if the node answers.
     pub(super) fn common_setting(&mut self, node: u8) -> Option<Option<u32>> {
         let reply = self.ask_node(node, format!("CONFIG GET {COMMON}")).reply()?;
-        Some(number(reply.elements().get(1)?)?.checked_sub(COMMON_OFFSET))
+        let value = number(reply.elements().get(1)?)?;
+        // A value below the offset is from the start, and not from a step.
+        Some(value.checked_sub(COMMON_OFFSET))
     }
 
     /// Logs in with every password that the user ever had, and judges the result. Returns the one that works, if the node answers.
     pub(super) fn password(&mut self, node: u8) -> Option<Option<u32>> {
-        let register = self.register(Metadata::User, node);
         let until = deadline(self.patience_ms);
-        let (called, values) =
-            self.shared.with(|state| (state.tick(), state.registers.entry(register).or_default().values()));
+        let called = self.shared.with(|state| state.tick());
+        let values = self.with_register(Metadata::User, node, |register| register.values());
         let mut connection = Connection::open((node, PORT), until).ok()?;
 
         // A node without a majority lets operators log in by its last users, and refuses all other commands.
         connection.write(&[command("ACL WHOAMI")], until).ok()?;
-        if matches!(connection.read(until).ok()?, Reply::Error(_)) {
+        if connection.read(until).ok()?.error().is_some() {
             return None;
         }
 
@@ -147,47 +159,58 @@ impl Client {
                 _ => working = Some(value),
             }
             // The operator may have emptied the server since its reply.
-            self.shared.with(|state| state.registers.get(&register)?.values().contains(&value).then_some(()))?;
+            if !self.knows_password(node, value) {
+                return None;
+            }
             self.tell(node, || format!("logs in with the password of step {value}"));
             self.judge(Metadata::User, (node, called), working);
         }
 
-        // Its rules have passed through a file, or through the metadata.
-        for line in ["DEL nothing", "PUBLISH other text", "TIME"].into_iter().filter(|_| working.is_some()) {
-            connection.write(&[command(line)], until).ok()?;
-            if connection.read(until).ok()?.error().is_none() {
-                self.env.violation("wrong-rights", format!("a stored user has gained a right; {line}"));
+        if working.is_some() {
+            // Its rules have passed through a file, or through the metadata.
+            for line in FORBIDDEN {
+                connection.write(&[command(line)], until).ok()?;
+                if connection.read(until).ok()?.error().is_none() {
+                    self.env.violation("wrong-rights", format!("a stored user has gained a right; {line}"));
+                }
             }
-        }
-
-        // While a change is under way, each attempt may meet the other password.
-        if working.is_none() && self.allowed(Metadata::User, node, called).len() == 1 {
+        } else if self.allowed(Metadata::User, node, called).len() == 1 {
+            // No change is under way. During one, each attempt may meet the other password.
             self.judge(Metadata::User, (node, called), None);
         }
         Some(working)
+    }
+
+    /// Returns whether the register of a node's user still has the password of a `step`.
+    fn knows_password(&self, node: u8, step: StepId) -> bool {
+        let key = self.register_key(Metadata::User, node);
+        self.shared.with(|state| state.registers.get(&key).is_some_and(|register| register.values().contains(&step)))
     }
 
     /// Changes this client's own setting of a node, and reads it back on the same connection.
     pub(super) fn tune(&mut self, (step, node): (StepId, u8), count: u8) {
         let Some(name) = TUNED.get(usize::from(self.number)) else { return };
         let values: Vec<u32> = (0..u32::from(count)).map(|at| 1000 + step * 20 + at).collect();
-        let pair = |value: &u32| [format!("CONFIG SET {name} {value}"), format!("CONFIG GET {name}")].map(command);
-        let outcomes = self.send(self.own_port(node), &values.iter().flat_map(pair).collect::<Vec<_>>());
+        let mut commands = Vec::new();
+        for value in &values {
+            commands.push(command(format!("CONFIG SET {name} {value}")));
+            commands.push(command(format!("CONFIG GET {name}")));
+        }
+        let outcomes = self.send(self.own_port(node), &commands);
 
         // A request without a reply may still be executed, on the connection that was given up.
         if self.open_tunings.contains(&node) {
             return;
         }
+        if outcomes.contains(&Outcome::Open) {
+            self.open_tunings.insert(node);
+        }
 
-        self.open_tunings.extend(outcomes.contains(&Outcome::Open).then_some(node));
         for (value, outcomes) in values.iter().zip(outcomes.chunks(2)) {
-            if let [Outcome::Done(_), Outcome::Done(reply)] = outcomes
-                && reply.elements().get(1).and_then(number) != Some(*value)
-            {
-                self.env.violation(
-                    "lost-setting",
-                    format!("a setting is undone; {name} was set to {value}, and then is {reply}"),
-                );
+            let [Outcome::Done(_), Outcome::Done(reply)] = outcomes else { continue };
+            if reply.elements().get(1).and_then(number) != Some(*value) {
+                let why = format!("a setting is undone; {name} was set to {value}, and then is {reply}");
+                self.env.violation("lost-setting", why);
             }
         }
     }

@@ -11,8 +11,9 @@
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
 //! | `releases.rs` | nodes of earlier releases, and their checker |
-//! | `generate.rs`, `focus.rs` | from a seed to a workload and a world |
-//! | `draw.rs`, `talk.rs`, `commands.rs` | requests and settings from the tables; their rounds; requests whose replies are not judged |
+//! | `generate.rs`, `kinds.rs`, `focus.rs` | from a seed to a workload and a world; the weights of steps, in a mix and with a focus |
+//! | `draw.rs`, `habits.rs` | requests and settings from the server's tables; requests that wear large collections |
+//! | `talk.rs`, `commands.rs` | rounds of drawn requests; requests whose replies are not judged |
 //! | `observe.rs` | events for the model, and faults at marks |
 //! | `shared.rs` | the state of the nodes, and the evidence |
 //! | `supervisor.rs` | starts of a node, and its exits |
@@ -50,7 +51,9 @@ mod draw;
 mod drive;
 mod focus;
 mod generate;
+mod habits;
 mod healing;
+mod kinds;
 mod metadata;
 mod observe;
 mod operator;
@@ -99,18 +102,23 @@ const FOUND_BELOW: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commi
 /// Returns the bugs that can be planted.
 pub(super) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)> {
     use aidb::{command, persistence, replication, repository};
+
     let handlers = if command::HAS_HANDLER_BUGS { command::HANDLER_PLANTED_BUGS } else { &[] };
     let single = [command::PLANTED_BUGS, handlers, persistence::PLANTED_BUGS].concat();
-    let replicas = [replication::PLANTED_BUGS, command::FOLLOW_PLANTED_BUGS].concat();
+    let mut replicas = [replication::PLANTED_BUGS, command::FOLLOW_PLANTED_BUGS].concat();
     let server = Program::installed().map_or(&[][..], |program| program.planted_bugs);
-    let mut below = cluster::all_planted_bugs();
-    below.retain(|(bug, _)| FOUND_BELOW.contains(bug) || cluster::BY_SERVERS.contains(bug));
+
     match profile {
         Profile::Redis => single,
         Profile::Replica => {
-            replicas.iter().chain(server.iter().filter(|(bug, _)| *bug == "server_stream_unsynced")).copied().collect()
+            replicas.extend(server.iter().filter(|(bug, _)| *bug == "server_stream_unsynced"));
+            replicas
         }
-        _ => [server, &single, &replicas, repository::PLANTED_BUGS, &below].concat(),
+        _ => {
+            let mut below = cluster::all_planted_bugs();
+            below.retain(|(bug, _)| FOUND_BELOW.contains(bug) || cluster::BY_SERVERS.contains(bug));
+            [server, &single, &replicas, repository::PLANTED_BUGS, &below].concat()
+        }
     }
 }
 

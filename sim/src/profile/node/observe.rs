@@ -22,7 +22,7 @@ use aidb::lsm::GateEvent;
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The most power losses of a run that test a promise. A log may also have unsynced bytes that no write depends on.
@@ -31,7 +31,7 @@ const PROBES_MAX: u32 = 3;
 const READS_MAX: usize = 200;
 /// How seldom a thread hesitates, or a snapshot is taken, in a seed that has them.
 const DRAWN_ONE_IN: u64 = 8;
-/// Parts of the names of marks in copies, rewrites and changes of roles. So many of their first visits meet a burst of writes.
+/// Parts of the names of marks in copies, rewrites and changes of roles.
 const BULK_WORK: [&str; 8] = [
     "server.copy",
     "server.saving",
@@ -42,6 +42,7 @@ const BULK_WORK: [&str; 8] = [
     "failed_over",
     "raft.snapshot",
 ];
+/// So many of the first visits of such a mark meet a burst of writes.
 const BURSTS_MAX: u32 = 3;
 
 /// Asks the observer of the world for the state of its run.
@@ -56,16 +57,21 @@ pub(super) fn current() -> Option<Shared> {
 
 /// Records a violation. The fiber goes on to its next operation, since it may be in a destructor.
 pub(super) fn report(judged: Judged) {
-    judged.unwrap_or_else(|(kind, message)| world().violate(kind, message));
+    if let Err((kind, message)) = judged {
+        world().violate(kind, message);
+    }
 }
 
+/// Makes this run the observer of the world. Clients that a mark starts run in the process `outside`.
 pub(super) fn install(shared: Shared, outside: SimEnv) {
     let observer = move |event: &dyn Any| {
         let node = host::process(&world()).node;
         if let Some(Lookup(found)) = event.downcast_ref() {
             found.set(Some(shared.clone()));
-        } else if let Some(mark) = event.downcast_ref::<&'static str>().filter(|_| node > 0) {
-            reach(&shared, &outside, node, mark);
+        } else if let Some(mark) = event.downcast_ref::<&'static str>() {
+            if node > 0 {
+                reach(&shared, &outside, node, mark);
+            }
         } else if let Some(event) = event.downcast_ref::<GateEvent>() {
             releases::on_gate_event(&shared, node, *event);
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
@@ -85,9 +91,11 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
     use aidb::raft::{GroupId, members::MemberEvent};
 
     if let Some(GroupId(group)) = event.downcast_ref() {
+        // Raft numbers the groups from 1, and the model from 0.
         shared.with(|state| state.model.note_answer(node, *group as usize - 1));
     } else if let Some(stores) = event.downcast_ref::<Vec<Arc<ReplicaStore<SimEnv>>>>() {
-        for store in stores.iter().take(shared.with(|state| state.model.groups)).map(Arc::downgrade) {
+        let groups = shared.with(|state| state.model.groups);
+        for store in stores.iter().take(groups).map(Arc::downgrade) {
             shared.node(node, |of| of.applied.push(Rc::new(move || Some(store.upgrade()?.applied_data()))));
         }
     } else if let Some((group, event)) = event.downcast_ref::<(GroupId, MemberEvent)>() {
@@ -102,10 +110,10 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
     }
 }
 
+/// Passes an event of a node's databases to the model.
 fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     let (Caller::Fiber(world, fiber), Some(shared)) = (caller(), current()) else { return };
     let is_rough = shared.is_rough();
-    let env = SimEnv::RUNNING;
     let group = shared.with(|state| {
         state.model.may_discard |= is_rough;
         state.model.may_refuse |= has_disk_failed();
@@ -113,6 +121,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         part_of(databases.slots().start, state.model.groups)
     });
     let place = Place { node: host::process(&world).node, group, fiber };
+
     if let Observed::Committing(commit) = &event {
         hesitate(&shared);
         if commit.has_changes && !shared.topology().is_cluster() && draw(&shared, "snapshot").is_some() {
@@ -121,7 +130,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     }
 
     match event {
-        Observed::Reached(mark) => env.reached(mark),
+        Observed::Reached(mark) => SimEnv::RUNNING.reached(mark),
         Observed::Shown(occasion, snapshot) => {
             let content = read(snapshot);
             report(shared.with(|state| state.model.judge_content(place, occasion, content)));
@@ -129,25 +138,35 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         event => report(shared.with(|state| state.model.judge(place, event))),
     }
 
-    let suspect = shared.with(|state| {
-        std::mem::take(&mut state.model.suspects).pop().filter(|_| !state.is_healing && state.probes < PROBES_MAX)
-    });
-    if suspect.is_some() {
-        shared.with(|state| {
-            state.is_rough = true;
-            state.probes += 1;
-        });
-        env.tell(|| "promises more than a disk seems to have".to_owned());
-        env.crash_nodes(suspect, Some(Loss::ALL));
+    probe_suspect(&shared);
+}
+
+/// Cuts the power of the last node that seems to have promised more than its disk has, so that its recovery decides.
+fn probe_suspect(shared: &Shared) {
+    let suspects = shared.with(|state| std::mem::take(&mut state.model.suspects));
+    let Some(&suspect) = suspects.last() else { return };
+    if shared.with(|state| state.is_healing || state.probes >= PROBES_MAX) {
+        return;
     }
+
+    shared.roughen();
+    shared.with(|state| state.probes += 1);
+    let env = SimEnv::RUNNING;
+    env.tell(|| "promises more than a disk seems to have".to_owned());
+    env.crash_nodes(Some(suspect), Some(Loss::ALL));
 }
 
 /// Returns random bits at times: in a third of the seeds, until the faults end.
 fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
+    if shared.with(|state| state.is_healing) {
+        return None;
+    }
+    let moment = shared.with(|state| state.tick());
+
     let seed = world().seed();
-    let moment = shared.with(|state| (!state.is_healing).then(|| state.tick()))?;
+    let is_site_active = roll(seed, site, 0).is_multiple_of(3);
     let bits = roll(seed, site, moment);
-    (roll(seed, site, 0).is_multiple_of(3) && bits.is_multiple_of(DRAWN_ONE_IN)).then_some(bits / DRAWN_ONE_IN)
+    (is_site_active && bits.is_multiple_of(DRAWN_ONE_IN)).then_some(bits / DRAWN_ONE_IN)
 }
 
 /// Delays a thread at times, for as long as a request needs to arrive. So other clients get into the gaps around commits and marks.
@@ -167,15 +186,20 @@ fn sleep_trips(trips: u64, bits: u64) {
 /// or a rewrite by chance.
 pub(super) fn write_beside(shared: &Shared, outside: &SimEnv) {
     let bits = roll(world().seed(), "burst", 0);
-    if bits.is_multiple_of(2) || shared.with(|state| std::mem::replace(&mut state.has_burst, true)) {
+    if bits.is_multiple_of(2) || shared.with(|state| state.has_burst) {
         return;
     }
+    shared.with(|state| state.has_burst = true);
+
+    // A cluster with several groups has only one database.
     let db = if shared.with(|state| state.model.groups) == 1 { bits / 2 % 2 } else { 0 };
     let mut client = Client::new(outside, shared, u8::MAX - 1);
     outside.spawn_local("client at a mark", move || {
         client.talk(client.shared.pick(MASTER), &talk::burst(db));
         client.shared.with(|state| state.has_burst = false);
     });
+
+    // The client gets a lead, so that its writes are under way.
     sleep_trips(6, roll(bits, "lead", now_ns()));
 }
 
@@ -183,13 +207,19 @@ pub(super) fn write_beside(shared: &Shared, outside: &SimEnv) {
 fn take_snapshot_beside(shared: &Shared, node: u8) {
     let shared = shared.clone();
     SimEnv::new(host::process(&world())).spawn_local("inspector", move || {
-        let databases = shared.node(node, |of| of.databases.first()?.upgrade());
-        let loads = || shared.with(|state| state.model.serves(node, 0).then_some(state.model.loads));
-        let (Some(databases), Some(before)) = (databases, loads()) else { return };
-        if let Ok(Some(content)) = read(&|| databases.freeze(0))
-            && loads() == Some(before)
-        {
-            report(shared.with(|state| state.model.judge_backup(content, 0)).map_err(|why| ("backup-gap", why)));
+        let Some(databases) = shared.node(node, |of| of.databases.first()?.upgrade()) else { return };
+        let is_serving = || shared.with(|state| state.model.serves(node, 0));
+        let loads = || shared.with(|state| state.model.loads);
+        if !is_serving() {
+            return;
+        }
+
+        let loads_before = loads();
+        let Ok(Some(content)) = read(&|| databases.freeze(0)) else { return };
+        // A load that has begun meanwhile may have replaced a part of the data.
+        if is_serving() && loads() == loads_before {
+            let judged = shared.with(|state| state.model.judge_backup(content, 0));
+            report(judged.map_err(|why| ("backup-gap", why)));
         }
     });
 }
@@ -215,69 +245,103 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 /// Counts the visit of a mark, and deals the blows that wait for it.
 fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     report(judge_giving_up(shared, node, mark));
+    report(judge_mark(shared, node, mark));
+
     let visit = shared.with(|state| {
-        match mark {
-            "server.queued_for_locks" => report(state.model.judge_queueing(world().running().unwrap_or(0))),
-            "server.busy" => state.model.end_queueing(world().running().unwrap_or(0)),
-            "server.failed_over" | "server.replicas_caught_up" => report(state.model.judge_handover(node)),
-            _ => {}
-        }
-        let visit = *state.visits.entry(mark).and_modify(|visits| *visits += 1).or_insert(1);
-        Some(visit).filter(|_| !state.is_healing)
+        let visits = state.visits.entry(mark).or_insert(0);
+        *visits += 1;
+        *visits
     });
+    if shared.with(|state| state.is_healing) {
+        return;
+    }
 
     if mark.starts_with("server.") || mark.starts_with("cmd") {
         hesitate(shared);
     }
-    if visit.is_some_and(|visit| visit <= BURSTS_MAX) && BULK_WORK.iter().any(|word| mark.contains(word)) {
+    if visit <= BURSTS_MAX && BULK_WORK.iter().any(|word| mark.contains(word)) {
         write_beside(shared, outside);
     }
-
-    for Strike { blow, node: target, .. } in
-        shared.workload().strikes.iter().filter(|strike| strike.mark == mark && Some(strike.visit) == visit)
-    {
-        let operator = Client::new(&SimEnv::RUNNING, shared, u8::MAX);
-        let target = target.map_or(node, |target| shared.pick(target));
-        operator.env.tell(|| format!("reaches {mark}, and node {target} gets a blow: {blow:?}"));
-        match *blow {
-            Blow::Kill | Blow::PowerLoss => operator.kill(Some(target), *blow == Blow::PowerLoss),
-            Blow::Outage => operator.kill(None, true),
-            Blow::Isolate(ms) => operator.cut(target, &Vec::from_iter(ALL_NODES), ms, true),
-            Blow::Disk(fault) => world().core.borrow_mut().faults.ordered = Some(fault),
-            Blow::Delay(ms) => operator.env.sleep(Duration::from_millis(ms.into())),
+    for strike in &shared.workload().strikes {
+        if strike.mark == mark && strike.visit == visit {
+            deal(shared, node, strike);
         }
+    }
+}
+
+/// Passes the marks that the model judges to it.
+fn judge_mark(shared: &Shared, node: u8, mark: &str) -> Judged {
+    let fiber = world().running().unwrap_or(0);
+    shared.with(|state| match mark {
+        "server.queued_for_locks" => state.model.judge_queueing(fiber),
+        "server.busy" => {
+            state.model.end_queueing(fiber);
+            Ok(())
+        }
+        "server.failed_over" | "server.replicas_caught_up" => state.model.judge_handover(node),
+        _ => Ok(()),
+    })
+}
+
+/// Deals the blow of a strike whose mark `node` has reached.
+fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Strike) {
+    let operator = Client::new(&SimEnv::RUNNING, shared, u8::MAX);
+    let target = target.map_or(node, |target| shared.pick(target));
+    operator.env.tell(|| format!("reaches {mark}, and node {target} gets a blow: {blow:?}"));
+
+    match *blow {
+        Blow::Kill => operator.kill(Some(target), false),
+        Blow::PowerLoss => operator.kill(Some(target), true),
+        Blow::Outage => operator.kill(None, true),
+        Blow::Isolate(ms) => operator.cut(target, &Vec::from_iter(ALL_NODES), ms, true),
+        Blow::Disk(fault) => world().core.borrow_mut().faults.ordered = Some(fault),
+        Blow::Delay(ms) => operator.env.sleep(Duration::from_millis(ms.into())),
     }
 }
 
 impl Client {
     /// Lets a node show the data of all its groups to the model. Returns the first finding of its own check, which holds only at rest.
     pub(super) fn inspect(&self, node: u8) -> Judged {
-        let process = Process { node, incarnation: world().core.borrow().started[usize::from(node)] };
         if !world().core.borrow().is_alive(node) {
             return Ok(());
         }
+        let process = Process { node, incarnation: world().core.borrow().started[usize::from(node)] };
 
-        let shared = self.shared.clone();
+        // The findings outlive the inspector, which may be killed with its node.
         let findings = Rc::new(RefCell::new(Vec::new()));
         let found = findings.clone();
-        let inspector = SimEnv::new(process).spawn_local("inspector", move || {
-            let (groups, applied) = shared.node(node, |of| (of.databases.clone(), of.applied.clone()));
-            for databases in groups.iter().filter_map(std::sync::Weak::upgrade) {
-                if shared.with(|state| state.model.serves(node, part_of(databases.slots().start, state.model.groups))) {
-                    databases.show(Occasion::Inspection);
-                    let wrong = databases.check().unwrap_or_default();
-                    found.borrow_mut().extend(wrong);
-                }
-            }
-
-            for store in applied.iter().filter_map(|data| data()) {
-                let content = read(&|| DatabaseSnapshot::of(store.clone(), 0));
-                let judged = content
-                    .and_then(|content| shared.with(|state| state.model.judge_backup(content.unwrap_or_default(), 0)));
-                found.borrow_mut().extend(judged.err());
-            }
-        });
+        let shared = self.shared.clone();
+        let inspector = SimEnv::new(process).spawn_local("inspector", move || inspect_within(&shared, node, &found));
         inspector.join();
-        findings.take().first().map_or(Ok(()), |why| Err(("databases-apart", format!("{why}; node {node}"))))
+
+        match findings.take().first() {
+            Some(why) => Err(("databases-apart", format!("{why}; node {node}"))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Checks the groups that a node serves, and the data that it has applied. It runs in the node's process.
+fn inspect_within(shared: &Shared, node: u8, findings: &RefCell<Vec<String>>) {
+    let groups = shared.node(node, |of| of.databases.clone());
+    let applied = shared.node(node, |of| of.applied.clone());
+
+    for databases in groups.iter().filter_map(Weak::upgrade) {
+        let group = shared.with(|state| part_of(databases.slots().start, state.model.groups));
+        if shared.with(|state| state.model.serves(node, group)) {
+            databases.show(Occasion::Inspection);
+            let wrong = databases.check().unwrap_or_default();
+            findings.borrow_mut().extend(wrong);
+        }
+    }
+
+    for store in applied.iter().filter_map(|data| data()) {
+        let judged = match read(&|| DatabaseSnapshot::of(store.clone(), 0)) {
+            Ok(content) => shared.with(|state| state.model.judge_backup(content.unwrap_or_default(), 0)),
+            Err(why) => Err(why),
+        };
+        if let Err(why) = judged {
+            findings.borrow_mut().push(why);
+        }
     }
 }

@@ -4,13 +4,13 @@
 //! and removes no other node until they are complete again.
 
 use super::case::{ALL_NODES, Metadata, Stop, Topology};
-use super::client::{Client, Outcome, command, field};
+use super::client::{Client, NO_CONNECTION, Outcome, command, count_field, field};
 use super::shared::{Origin, has_disk_failed, has_fired, now_ns, ns_after, world};
 use super::supervisor::{DUMP, PORT, RENEWAL_MS, add_node, host_of, is_punctual};
 use crate::disk::DiskState;
 use crate::profile::steps::StepId;
 use crate::scheduler::NODES_MAX;
-use crate::{Fault, Loss, roll};
+use crate::{Fault, roll};
 use aidb::env::Env;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,10 +33,6 @@ impl Client {
         self.env.tell(|| format!("node {node}: operator {}", text()));
     }
 
-    fn roughen(&self) {
-        self.shared.with(|state| state.is_rough = true);
-    }
-
     /// Waits until all is well. Returns false if it is not in time.
     pub(super) fn await_health(&mut self) -> bool {
         let until_ns = ns_after(PATIENCE_MS);
@@ -51,23 +47,21 @@ impl Client {
 
     /// Kills one node or all; with `power_loss` they lose power.
     pub(super) fn kill(&self, node: Option<u8>, power_loss: bool) {
-        self.roughen();
-        let loss: Option<Loss> = power_loss.then(|| self.env.loss(roll(world().seed(), "loss", now_ns())));
+        self.shared.roughen();
+        let loss = if power_loss { Some(self.env.loss(roll(world().seed(), "loss", now_ns()))) } else { None };
         self.env.crash_nodes(node, loss);
     }
 
     /// Ends a node's process, which stays down until `until_ns`.
     pub(super) fn stop(&mut self, node: u8, how: Stop, until_ns: u64) {
         self.note(node, || format!("stops it: {how:?}"));
-        self.shared.with(|state| {
-            // A second node that is missing may be the majority.
-            state.is_rough |= !state.is_well;
-            state.is_well = false;
-            let node = state.node(node);
-            node.down_until_ns = until_ns;
-            node.is_old = false;
-            node.has_gone_back = false;
-            node.is_stopping |= how != Stop::Shutdown;
+        self.shared.with(|state| state.note_interruption());
+        self.shared.node(node, |of| {
+            of.down_until_ns = until_ns;
+            // Its next process is of the current release.
+            of.is_old = false;
+            of.has_gone_back = false;
+            of.is_stopping |= how != Stop::Shutdown;
         });
 
         let handler = world().machines.borrow_mut().get(node).terminate.clone();
@@ -78,20 +72,26 @@ impl Client {
                 self.shared.node(node, |of| of.shutdowns += 1);
                 self.ask_node(node, "SHUTDOWN");
             }
+            // SIGTERM kills a process that has no handler yet.
             (Stop::Kill | Stop::Terminate, _) => self.kill(Some(node), false),
             (Stop::PowerLoss, _) => self.kill(Some(node), true),
         }
     }
 
+    /// Holds the bytes from a node to the `others`, and if the cut `is_mutual` also those in the other direction.
     pub(super) fn cut(&self, node: u8, others: &[u8], ms: u32, is_mutual: bool) {
-        self.roughen();
-        let others: BTreeSet<u8> = others.iter().map(|other| self.shared.pick(*other)).collect();
-        for other in others.into_iter().filter(|other| *other != node) {
-            self.note(node, || {
-                format!("cuts the link to node {other} for {ms} ms{}", if is_mutual { ", both ways" } else { "" })
-            });
-            let links = [(node, other)].into_iter().chain(is_mutual.then_some((other, node)));
-            world().tcp.borrow_mut().cuts.extend(links.map(|link| (link, ns_after(ms))));
+        self.shared.roughen();
+        let mut others: BTreeSet<u8> = others.iter().map(|other| self.shared.pick(*other)).collect();
+        others.remove(&node);
+
+        let ways = if is_mutual { ", both ways" } else { "" };
+        let until_ns = ns_after(ms);
+        for other in others {
+            self.note(node, || format!("cuts the link to node {other} for {ms} ms{ways}"));
+            world().tcp.borrow_mut().cuts.insert((node, other), until_ns);
+            if is_mutual {
+                world().tcp.borrow_mut().cuts.insert((other, node), until_ns);
+            }
         }
     }
 
@@ -100,17 +100,9 @@ impl Client {
         let was_cut = world().tcp.borrow().cuts.values().any(|end| *end > now_ns());
         self.cut(node, &Vec::from_iter(ALL_NODES), NOTICED_MS + 500, true);
         let cuts = world().tcp.borrow().cuts.clone();
+
         self.env.sleep(Duration::from_millis(NOTICED_MS.into()));
-        let counts_on_peers = if self.shared.topology().is_cluster() {
-            let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
-            !["", "0", "1"].contains(&field(&info, "aidb_cluster_nodes_connected"))
-        } else {
-            let writes = self.ask_node(node, "INCR alone").reply().is_some();
-            writes
-                && ["min-replicas-to-write 1", "min-replicas-max-lag 1"]
-                    .iter()
-                    .all(|flag| self.shared.workload().has_flag(flag))
-        };
+        let counts_on_peers = self.counts_on_peers(node);
 
         // Another operator may have added a node, or shortened a cut.
         let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
@@ -123,36 +115,56 @@ impl Client {
         }
     }
 
+    /// Returns whether a node of a cluster reports a peer as connected, or a master that needs a replica takes a write.
+    fn counts_on_peers(&mut self, node: u8) -> bool {
+        if self.shared.topology().is_cluster() {
+            let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
+            // The node counts itself.
+            return count_field(&info, "aidb_cluster_nodes_connected") > 1;
+        }
+
+        let takes_write = self.ask_node(node, "INCR alone").is_done();
+        let workload = self.shared.workload();
+        takes_write && workload.has_flag("min-replicas-to-write 1") && workload.has_flag("min-replicas-max-lag 1")
+    }
+
+    /// Starts a new node of a cluster. It joins by its flag, unless it `is_met`.
     pub(super) fn join(&mut self, is_met: bool) {
         let count = self.shared.with(|state| state.nodes.len());
-        if self.shared.topology().is_cluster() && count < NODES_MAX {
-            self.note(count as u8 + 1, || "adds it".to_owned());
-            add_node(&self.env, &self.shared, if is_met { Origin::Met } else { Origin::JoinedByFlag });
-            self.env.sleep(LOOK);
-            self.introduce(count as u8 + 1);
+        if !self.shared.topology().is_cluster() || count >= NODES_MAX {
+            return;
         }
+
+        let newcomer = count as u8 + 1;
+        self.note(newcomer, || "adds it".to_owned());
+        add_node(&self.env, &self.shared, if is_met { Origin::Met } else { Origin::JoinedByFlag });
+        self.env.sleep(LOOK);
+        self.introduce(newcomer);
     }
 
     /// Introduces a server that waits for `CLUSTER MEET` to the cluster.
     pub(super) fn introduce(&mut self, node: u8) {
-        if self.shared.node(node, |of| of.origin == Origin::Met) {
-            let host = host_of(&self.shared, self.shared.with(|state| state.contact(node, now_ns() / 1_000_000)));
-            self.send((node, PORT), &[command(format!("CLUSTER MEET {host} {PORT}"))]);
+        if self.shared.node(node, |of| of.origin != Origin::Met) {
+            return;
         }
+
+        // The time numbers the attempt, so that later ones may ask other nodes.
+        let attempt = now_ns() / 1_000_000;
+        let contact = self.shared.with(|state| state.contact(node, attempt));
+        let host = host_of(&self.shared, contact);
+        self.send((node, PORT), &[command(format!("CLUSTER MEET {host} {PORT}"))]);
     }
 
     /// Asks `node` to forget another one.
     pub(super) fn forget(&mut self, node: u8, target: u8, prefers_down: bool) {
-        let down =
-            self.shared.with(|state| state.nodes_where(|of| !of.is_running && !of.is_retired && !of.is_forgotten));
-        let down = down.get(usize::from(target) % down.len().max(1)).filter(|_| prefers_down);
-        let target = down.copied().unwrap_or_else(|| self.shared.pick(target));
-        let running = self.shared.with(|state| state.nodes_where(|of| of.is_running));
-        let node = running.iter().copied().find(|other| *other >= node).or(running.first().copied()).unwrap_or(node);
-        let Some(nodes) = self.ask_node(node, "CLUSTER NODES").text() else { return };
-        let host = host_of(&self.shared, target);
-        let is_target = |line: &&str| line.split([' ', ':', ',']).any(|word| word == host);
-        let Some(name) = nodes.lines().find(is_target).and_then(|line| line.split(' ').next()) else { return };
+        let down = self.shared.nodes_where(|of| of.is_member() && !of.is_running);
+        let target = if prefers_down && !down.is_empty() {
+            down[usize::from(target) % down.len()]
+        } else {
+            self.shared.pick(target)
+        };
+        let node = self.running_node_from(node);
+        let Some(name) = self.name_in_cluster(node, target) else { return };
         if self.shared.with(|state| state.is_replacing) {
             return;
         }
@@ -160,32 +172,47 @@ impl Client {
         self.shared.with(|state| {
             state.is_well = false;
             state.removals += 1;
-            state.node(target).open_forgets += 1;
-            name.clone_into(&mut state.node(target).forgotten_name);
+        });
+        self.shared.node(target, |of| {
+            of.open_forgets += 1;
+            of.forgotten_name.clone_from(&name);
         });
 
         self.note(target, || format!("asks node {node} to forget it"));
         self.patience_ms += PATIENCE_MS;
         let outcome = self.ask_node(node, format!("CLUSTER FORGET {name}"));
         self.patience_ms -= PATIENCE_MS;
+
         match outcome {
             Outcome::Done(_) => self.shared.node(target, |of| of.is_forgotten = true),
             Outcome::Failed(text) if !text.contains(OPEN_OUTCOME) => self.take_back_forget(target, &text),
-            Outcome::Refused(text) if text.starts_with("no connection") => self.take_back_forget(target, &text),
+            Outcome::Refused(text) if text.starts_with(NO_CONNECTION) => self.take_back_forget(target, &text),
+            // The request may have been carried out.
             _ => {}
         }
     }
 
+    /// Returns the first running node from `node` on, counted round; `node` if none runs.
+    fn running_node_from(&self, node: u8) -> u8 {
+        let running = self.shared.nodes_where(|of| of.is_running);
+        let later = running.iter().find(|other| **other >= node);
+        later.or(running.first()).copied().unwrap_or(node)
+    }
+
+    /// Asks `node` for the name under which it knows `other`.
+    fn name_in_cluster(&mut self, node: u8, other: u8) -> Option<String> {
+        let nodes = self.ask_node(node, "CLUSTER NODES").text()?;
+        let host = host_of(&self.shared, other);
+        let line = nodes.lines().find(|line| line.split([' ', ':', ',']).any(|word| word == host))?;
+        line.split(' ').next().map(str::to_owned)
+    }
+
+    /// Records that a `CLUSTER FORGET` was refused. Its target must not have left, unless another request explains that.
     fn take_back_forget(&self, target: u8, why: &str) {
-        let (open, is_retired) = self.shared.node(target, |of| {
-            of.open_forgets -= 1;
-            (of.open_forgets, of.is_retired)
-        });
-        if open == 0 && is_retired {
-            self.env.violation(
-                "false-refusal",
-                format!("node {target} has left, although CLUSTER FORGET was refused; {why}"),
-            );
+        self.shared.node(target, |of| of.open_forgets -= 1);
+        if self.shared.node(target, |of| of.is_retired && of.open_forgets == 0) {
+            let why = format!("node {target} has left, although CLUSTER FORGET was refused; {why}");
+            self.env.violation("false-refusal", why);
         }
     }
 
@@ -193,7 +220,7 @@ impl Client {
     pub(super) fn wipe(&mut self, node: u8, with_outage: bool) {
         if self.await_health() && self.replace_disk(node, None) {
             self.note(node, || "gives it an empty directory".to_owned());
-            self.kill(Some(node).filter(|_| !with_outage), true);
+            self.kill(if with_outage { None } else { Some(node) }, true);
         }
     }
 
@@ -211,14 +238,13 @@ impl Client {
     /// Copies the directory of a running node, and puts the copy back at the worst time: another node has missed writes, and the rest is
     /// down. The manual promises that this one refuses the copy, if it has met the node long enough after the copy was made.
     pub(super) fn roll_back(&mut self, at @ (_, node): (StepId, u8)) {
-        let has_old_nodes = self.shared.with(|state| !state.nodes_where(|of| of.is_old || of.has_gone_back).is_empty());
+        let has_old_nodes = !self.shared.nodes_where(|of| of.is_old || of.has_gone_back).is_empty();
         if has_old_nodes || !self.await_health() {
             return;
         }
 
-        let removals = |client: &Client| client.shared.with(|state| state.removals);
         let copy = world().disks[usize::from(node)].borrow().clone();
-        let before = removals(self);
+        let removals_before = self.shared.with(|state| state.removals);
         self.note(node, || "copies its directory".to_owned());
 
         // The node renews its start, reports it, and the others record it.
@@ -229,18 +255,23 @@ impl Client {
             }
         }
 
-        let members = self.shared.with(|state| state.members());
+        let members = self.shared.members();
         let Some(lagging) = members.iter().copied().rfind(|other| *other != node) else { return };
-        if has_disk_failed() || removals(self) != before || !self.replace_disk(node, Some(copy)) {
+        if has_disk_failed() || self.shared.with(|state| state.removals) != removals_before {
+            return;
+        }
+        if !self.replace_disk(node, Some(copy)) {
             return;
         }
 
+        // The lagging node misses a write.
         self.stop(lagging, Stop::Kill, u64::MAX);
         self.env.sleep(2 * LOOK);
         self.extend(at, false);
+
         self.note(node, || format!("puts the copy back; only node {lagging} starts with it"));
         for other in members {
-            let until_ns = if [node, lagging].contains(&other) { 0 } else { ns_after(OUTAGE_MS) };
+            let until_ns = if other == node || other == lagging { 0 } else { ns_after(OUTAGE_MS) };
             self.shared.node(other, |of| of.down_until_ns = until_ns);
         }
         self.kill(None, false);
@@ -248,57 +279,57 @@ impl Client {
 
     /// Gives the next process of a node a `copy` of its directory, or else an empty one. Returns false if the operator's rule forbids that.
     pub(super) fn replace_disk(&self, node: u8, copy: Option<DiskState>) -> bool {
-        let is_cluster = self.shared.topology().is_cluster();
-        if self.shared.topology() == Topology::Single {
+        if !self.may_replace_disk(node) {
             return false;
         }
 
-        self.shared.with(|state| {
-            // A request to forget a node may still arrive.
-            let is_forgetting =
-                !state.nodes_where(|of| of.open_forgets > 0 && !of.is_forgotten && !of.is_retired).is_empty();
-            let is_member = state.members().contains(&node);
-            let is_older = copy.is_some();
-            let disk = copy.or_else(|| state.blank_disk.clone());
-            if state.is_replacing || !state.is_well || is_forgetting || !is_member {
-                return false;
-            }
+        let initial_members = self.shared.nodes_where(|of| of.origin == Origin::Initial && of.is_member());
+        let is_last_listed = self.shared.topology().is_cluster() && initial_members == [node];
+        let is_older = copy.is_some();
+        let disk = copy.or_else(|| self.shared.with(|state| state.blank_disk.clone()));
 
+        self.shared.with(|state| {
             state.is_replacing = true;
             state.is_well = false;
             state.removals += 1;
+            // The file of its users is on that disk.
             state.registers.remove(&(Metadata::User, node));
-            let first_ones = state.nodes_where(|of| of.origin == Origin::Initial && !of.is_forgotten && !of.is_retired);
-            let is_last_listed = is_cluster && first_ones == [node];
-            let node = state.node(node);
-            node.next_disk = disk;
-            node.is_replaced = true;
-            node.is_restored = is_older;
-            node.has_served = false;
+        });
+        self.shared.node(node, |of| {
+            of.next_disk = disk;
+            of.is_replaced = true;
+            of.is_restored = is_older;
+            of.has_served = false;
             if is_last_listed {
-                node.origin = Origin::JoinedByFlag;
+                // No other node of its list is left.
+                of.origin = Origin::JoinedByFlag;
             }
-            true
-        })
+        });
+        true
+    }
+
+    fn may_replace_disk(&self, node: u8) -> bool {
+        let has_other_copies = self.shared.topology() != Topology::Single;
+        let are_copies_complete = self.shared.with(|state| state.is_well && !state.is_replacing);
+        // A request to forget a node may still arrive.
+        let is_forgetting = !self.shared.nodes_where(|of| of.is_member() && of.open_forgets > 0).is_empty();
+        has_other_copies && are_copies_complete && !is_forgetting && self.shared.members().contains(&node)
     }
 
     /// Restarts a node under another address. A newcomer stays until it knows of its admission, or it would leave an entry to forget.
     pub(super) fn relocate(&mut self, node: u8, name_delay_ms: u32) {
         let is_admitted = world().disks[usize::from(node)].borrow().content(ADMISSION.as_ref()).is_some();
-        if self.shared.workload().has_names
-            && (is_admitted || self.shared.node(node, |of| of.origin == Origin::Initial))
-        {
-            self.note(node, || format!("moves it; its name follows after {name_delay_ms} ms"));
-            let world = world();
-            let named_from_ns = ns_after(name_delay_ms);
-            {
-                let mut machines = world.machines.borrow_mut();
-                let machine = machines.get(node);
-                machine.moves += 1;
-                machine.named_from_ns = named_from_ns;
-            }
-            self.kill(Some(node), true);
+        let is_joining = !is_admitted && self.shared.node(node, |of| of.origin != Origin::Initial);
+        if !self.shared.workload().has_names || is_joining {
+            return;
         }
+
+        self.note(node, || format!("moves it; its name follows after {name_delay_ms} ms"));
+        let named_from_ns = ns_after(name_delay_ms);
+        let world = world();
+        world.machines.borrow_mut().get(node).moves += 1;
+        world.machines.borrow_mut().get(node).named_from_ns = named_from_ns;
+        self.kill(Some(node), true);
     }
 
     pub(super) fn step_clock(&self, node: u8, seconds: i32) {
@@ -311,17 +342,22 @@ impl Client {
         world().core.borrow_mut().faults.clocks[usize::from(node)].ahead_us += i64::from(seconds) * 1_000_000;
     }
 
+    /// Asks a node to save, and keeps the file if it is new.
     pub(super) fn save(&mut self, node: u8, in_background: bool) {
-        let began = self.shared.with(|state| state.tick());
+        let requested = self.shared.with(|state| state.tick());
         let before = saved_file(node);
         let outcome = self.send((node, PORT), &[command(if in_background { "BGSAVE" } else { "SAVE" })]).remove(0);
+
+        let Some(file) = saved_file(node) else { return };
+        if before.as_ref() == Some(&file) {
+            return;
+        }
+
         // A replica may lag, and with one group another node may have written the file.
         let topology = self.shared.topology();
-        let is_current = !in_background && !topology.has_replicas() && !topology.has_one_group();
-        if let Some(file) = saved_file(node).filter(|file| Some(file) != before.as_ref()) {
-            let began = if is_current && outcome.reply().is_some() { began } else { 0 };
-            self.shared.with(|state| state.backups.push((began, file)));
-        }
+        let is_current = outcome.is_done() && !in_background && !topology.has_replicas() && !topology.has_one_group();
+        let began = if is_current { requested } else { 0 };
+        self.shared.with(|state| state.backups.push((began, file)));
     }
 
     pub(super) fn reload(&mut self, node: u8, goes_back: bool) {
@@ -331,52 +367,68 @@ impl Client {
 
     /// Asks the master to hand over to a replica, and notes the new roles for later starts.
     pub(super) fn fail_over(&mut self) {
-        let masters = self.shared.with(|state| state.nodes_where(|of| of.master.is_none()));
-        let Some(master) = masters.first().copied().filter(|_| self.shared.topology().has_replicas()) else { return };
-        self.shared.with(|state| {
-            state.is_rough |= !state.is_well;
-            state.is_well = false;
-        });
-        self.send((master, PORT), &["INCR last", "FAILOVER TIMEOUT 2000"].map(command));
-        let until_ns = ns_after(PATIENCE_MS);
+        if !self.shared.topology().has_replicas() {
+            return;
+        }
+        let masters = self.shared.nodes_where(|of| of.master.is_none());
+        let Some(&master) = masters.first() else { return };
 
-        while let Some(info) = self.ask_node(master, "INFO replication").text().filter(|_| now_ns() < until_ns) {
+        self.shared.with(|state| state.note_interruption());
+        self.send((master, PORT), &["INCR last", "FAILOVER TIMEOUT 2000"].map(command));
+
+        let until_ns = ns_after(PATIENCE_MS);
+        while let Some(info) = self.ask_node(master, "INFO replication").text()
+            && now_ns() < until_ns
+        {
             if field(&info, "master_failover_state") == "no-failover" {
-                let ip = field(&info, "master_host").parse().ok();
-                if let Some(next) = ip.and_then(|ip| world().machines.borrow().owner(ip, master)) {
-                    self.shared.with(|state| {
-                        // Another operator may have named a master meanwhile.
-                        for of in &mut state.nodes {
-                            of.master = of.master.or(Some(next));
-                        }
-                        (state.node(master).master, state.node(next).master) = (Some(next), None);
-                    });
-                }
+                self.note_successor(master, field(&info, "master_host"));
                 return;
             }
             self.env.sleep(LOOK);
         }
-        self.roughen();
+        // The roles are unknown now.
+        self.shared.roughen();
+    }
+
+    /// Records that a `former` master follows the node at `host`. After a failover that was given up, `host` is empty.
+    fn note_successor(&self, former: u8, host: &str) {
+        let Ok(ip) = host.parse() else { return };
+        let Some(successor) = world().machines.borrow().owner(ip, former) else { return };
+
+        self.shared.with(|state| {
+            // Another operator may have named a master meanwhile.
+            for of in &mut state.nodes {
+                of.master.get_or_insert(successor);
+            }
+            state.node(former).master = Some(successor);
+            state.node(successor).master = None;
+        });
     }
 
     /// Makes the first node of `order` the master. The others follow it, or each other in a chain.
     pub(super) fn arrange(&mut self, order: &[u8], is_chain: bool) {
-        self.shared.with(|state| {
-            state.is_rough = true;
-            for (at, node) in order.iter().enumerate() {
-                state.node(*node).master = at.checked_sub(1).map(|before| order[if is_chain { before } else { 0 }]);
-            }
-        });
-        for node in order.iter() {
+        self.shared.roughen();
+        for (at, node) in order.iter().enumerate() {
+            let master = match at {
+                0 => None,
+                _ if is_chain => Some(order[at - 1]),
+                _ => Some(order[0]),
+            };
+            self.shared.node(*node, |of| of.master = master);
+        }
+
+        for node in order {
             self.assign_role(*node);
         }
     }
 
     /// Tells a server whom it is to follow. Returns whether it has replied.
     pub(super) fn assign_role(&mut self, node: u8) -> bool {
-        let master =
-            self.shared.node(node, |of| of.master).map(|master| format!("{} {PORT}", host_of(&self.shared, master)));
-        self.ask_node(node, format!("REPLICAOF {}", master.as_deref().unwrap_or("NO ONE"))).reply().is_some()
+        let request = match self.shared.node(node, |of| of.master) {
+            Some(master) => format!("REPLICAOF {} {PORT}", host_of(&self.shared, master)),
+            None => "REPLICAOF NO ONE".to_owned(),
+        };
+        self.ask_node(node, request).is_done()
     }
 }
 

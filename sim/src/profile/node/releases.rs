@@ -22,11 +22,15 @@ const VERSION_LIMIT: &str = "cluster_version";
 
 /// Gives the next process of `node` the version of its release.
 pub(super) fn install(shared: &Shared, node: u8) {
-    let version = match shared.node(node, |of| (of.is_old, of.has_gone_back)) {
-        (true, _) => OLDEST_VERSION,
-        (_, true) => FORMER.protocol(),
-        _ => Release::CURRENT.protocol(),
-    };
+    let version = shared.node(node, |of| {
+        if of.is_old {
+            OLDEST_VERSION
+        } else if of.has_gone_back {
+            FORMER.protocol()
+        } else {
+            Release::CURRENT.protocol()
+        }
+    });
     world().machines.borrow_mut().get(node).limits.insert(VERSION_LIMIT, version.into());
 }
 
@@ -71,7 +75,7 @@ impl Client {
     /// Restarts a node with the former release.
     pub(super) fn go_back(&mut self, node: u8, how: Stop) {
         // A node that is refused ends at once, whatever its clients wait for.
-        self.shared.with(|state| state.is_rough = true);
+        self.shared.roughen();
         self.stop(node, how, u64::MAX);
         self.shared.node(node, |of| {
             of.has_gone_back = true;

@@ -78,6 +78,23 @@ pub(super) struct NodeState {
 
 type AppliedData = dyn Fn() -> Option<Arc<dyn Store>>;
 
+impl NodeState {
+    /// Returns whether the operator counts on it.
+    pub(super) fn is_member(&self) -> bool {
+        !self.is_retired && !self.is_forgotten
+    }
+
+    /// Returns whether it was forgotten, and has not ended for good yet.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.is_forgotten && !self.is_retired
+    }
+
+    /// Returns whether it is a newcomer that may still wait for its admission.
+    pub(super) fn may_wait_to_join(&self) -> bool {
+        self.origin != Origin::Initial && !self.has_served
+    }
+}
+
 /// The mutable state of a run.
 #[derive(Default)]
 pub(super) struct State {
@@ -100,8 +117,9 @@ pub(super) struct State {
     pub(super) is_over: bool,
     /// Whether the faults have ended.
     pub(super) is_healing: bool,
-    /// Counts the visits of each mark, and the power losses that have tested a promise.
+    /// Counts the visits of each mark.
     pub(super) visits: BTreeMap<&'static str, u32>,
+    /// Counts the power losses that have tested a promise.
     pub(super) probes: u32,
     /// Whether a client writes because of a mark or an operator.
     pub(super) has_burst: bool,
@@ -143,26 +161,35 @@ impl State {
         others.retain(|node| *node != newcomer);
         let first = attempt as usize % others.len();
         others.rotate_left(first);
+
         let doubts = |node: &u8| {
             let of = &self.nodes[usize::from(*node) - 1];
             // A newcomer may wait itself, and a `CLUSTER FORGET` without a reply may have removed a node.
-            (of.origin != Origin::Initial && !of.has_served, of.open_forgets > 0)
+            (of.may_wait_to_join(), of.open_forgets > 0)
         };
         others.into_iter().min_by_key(doubts).expect("a cluster has another node")
     }
 
     /// Lists the nodes that the operator counts on.
     pub(super) fn members(&self) -> Vec<u8> {
-        self.nodes_where(|node| !node.is_retired && !node.is_forgotten)
+        self.nodes_where(NodeState::is_member)
+    }
+
+    /// Records that an operator takes a node out of service. That is rough unless all are well: a second missing node may be the majority.
+    pub(super) fn note_interruption(&mut self) {
+        self.is_rough |= !self.is_well;
+        self.is_well = false;
     }
 }
 
 impl Shared {
     pub(super) fn new(workload: &Workload) -> Shared {
+        let groups = match workload.topology {
+            Topology::Cluster { groups, .. } => Some(groups.into()),
+            Topology::Single | Topology::Replicas(_) => None,
+        };
         let mut state = State::default();
-        let topology = workload.topology;
-        let groups = if let Topology::Cluster { groups, .. } = topology { Some(groups.into()) } else { None };
-        state.model.configure(groups, topology.has_replicas());
+        state.model.configure(groups, workload.topology.has_replicas());
         Shared(Rc::new((workload.clone(), RefCell::new(state))))
     }
 
@@ -184,6 +211,26 @@ impl Shared {
         self.with(|state| body(state.node(node)))
     }
 
+    /// Lists the nodes for which `holds` is true.
+    pub(super) fn nodes_where(&self, holds: impl Fn(&NodeState) -> bool) -> Vec<u8> {
+        self.with(|state| state.nodes_where(holds))
+    }
+
+    /// Lists the nodes that the operator counts on.
+    pub(super) fn members(&self) -> Vec<u8> {
+        self.with(|state| state.members())
+    }
+
+    /// Returns the number of a node's starts, which identifies its process.
+    pub(super) fn starts(&self, node: u8) -> u64 {
+        self.node(node, |of| of.starts)
+    }
+
+    /// Returns whether a node still runs the process that it had after so many `starts`.
+    pub(super) fn still_runs(&self, node: u8, starts: u64) -> bool {
+        self.node(node, |of| of.is_running && of.starts == starts)
+    }
+
     /// Returns the node that a step means by `number`.
     pub(super) fn pick(&self, number: u8) -> u8 {
         let has_role = |node: &NodeState| match number {
@@ -191,17 +238,21 @@ impl Shared {
             FOLLOWER => node.has_copies && !node.leads && node.down_until_ns <= now_ns(),
             _ => true,
         };
-        let mut nodes = self.with(|state| state.nodes_where(|node| !node.is_retired && has_role(node)));
+        let mut nodes = self.nodes_where(|node| !node.is_retired && has_role(node));
         if nodes.is_empty() {
-            nodes = self.with(|state| state.nodes_where(|node| !node.is_retired));
+            nodes = self.nodes_where(|node| !node.is_retired);
         }
         nodes[usize::from(number.saturating_sub(1)) % nodes.len()]
     }
 
+    /// Records that an operator does something abrupt.
+    pub(super) fn roughen(&self) {
+        self.with(|state| state.is_rough = true);
+    }
+
     /// Returns whether anything abrupt has happened, so that a reply may be lost.
     pub(super) fn is_rough(&self) -> bool {
-        self.with(|state| state.is_rough)
-            || has_fired(|fault| !matches!(fault, Fault::ReadShort { .. } | Fault::Behind { .. }))
+        self.with(|state| state.is_rough) || has_rough_fault_fired()
     }
 }
 
@@ -217,6 +268,16 @@ pub(super) fn ns_after(ms: u32) -> u64 {
 
 pub(super) fn has_fired(is_it: impl Fn(&Fault) -> bool) -> bool {
     world().core.borrow().faults.fired.iter().any(|FaultEvent { fault, .. }| is_it(fault))
+}
+
+/// Returns whether a fault has fired that excuses anything. Short reads and late threads do not.
+pub(super) fn has_rough_fault_fired() -> bool {
+    has_fired(|fault| !matches!(fault, Fault::ReadShort { .. } | Fault::Behind { .. }))
+}
+
+/// Returns whether a disk has stalled, or a machine has paused.
+pub(super) fn has_stalled() -> bool {
+    has_fired(|fault| matches!(fault, Fault::Stall { .. } | Fault::Pause { .. }))
 }
 
 /// Returns whether an operation of any disk has failed so far.

@@ -6,34 +6,40 @@ use aidb::cluster::bus::format::{FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, de
 use aidb::env::NodeId;
 
 const LINK_PORT: u16 = PORT + 10_000;
+/// How long a stranger listens to a node.
+const LISTEN_MS: u32 = 500;
 
 impl Client {
     /// Connects to a node as each kind of stranger.
     pub(super) fn intrude(&mut self, node: u8) {
-        let other = NodeId(u64::from(node % self.shared.topology().nodes()) + 1);
+        let other = NodeId(self.shared.topology().node_after(node).into());
+        let is_well = self.await_health();
+
+        // The node's answer to a first hello shows its own identity, and that of the other node.
         let nobody =
             Hello { version: VERSION, node: other, list: 0, identity: 0, is_new: false, receiver: 0, clock_ms: 0 };
+        let Some(known) = self.greet(node, Some(nobody)) else { return };
         // A node without data takes any peer's word for their identities.
-        let is_well = self.await_health();
-        let Some(known) =
-            self.greet(node, Some(nobody)).filter(|known| is_well && !known.is_new && known.receiver != 0)
-        else {
+        if !is_well || known.is_new || known.receiver == 0 {
             return;
-        };
-        let like = Hello { node: other, identity: known.receiver, receiver: known.identity, ..known };
-        let starts = self.shared.node(node, |of| of.starts);
+        }
 
-        for hello in [
+        // Each stranger differs from the other node in one field, or sends no hello.
+        let genuine = Hello { node: other, identity: known.receiver, receiver: known.identity, ..known };
+        let strangers = [
             None,
-            Some(Hello { version: VERSION + 1, ..like }),
-            Some(Hello { node: known.node, ..like }),
-            Some(Hello { node: NodeId(0), ..like }),
-            Some(Hello { node: NodeId(u64::MAX), ..like }),
-            Some(Hello { list: !like.list, ..like }),
-            Some(Hello { identity: !like.identity, ..like }),
-            Some(Hello { receiver: !like.receiver, ..like }),
-        ] {
-            if self.shared.node(node, |of| of.is_running && of.starts == starts) {
+            Some(Hello { version: VERSION + 1, ..genuine }),
+            Some(Hello { node: known.node, ..genuine }),
+            Some(Hello { node: NodeId(0), ..genuine }),
+            Some(Hello { node: NodeId(u64::MAX), ..genuine }),
+            Some(Hello { list: !genuine.list, ..genuine }),
+            Some(Hello { identity: !genuine.identity, ..genuine }),
+            Some(Hello { receiver: !genuine.receiver, ..genuine }),
+        ];
+
+        let starts = self.shared.starts(node);
+        for hello in strangers {
+            if self.shared.still_runs(node, starts) {
                 self.greet(node, hello);
             }
         }
@@ -41,18 +47,22 @@ impl Client {
 
     /// Sends a stranger's hello, and a keep-alive. Returns the node's hello, after which it must send nothing.
     fn greet(&self, node: u8, hello: Option<Hello>) -> Option<Hello> {
-        let until = deadline(500);
-        let mut answer = Vec::new();
+        let until = deadline(LISTEN_MS);
         let mut connection = Connection::open((node, LINK_PORT), until).ok()?;
+
         let frame = |kind, body: &[u8]| [&frame_head(kind, body), body].concat();
         let first = hello.map_or(Vec::new(), |hello| frame(FrameKind::Hello, &hello.encode()));
-        connection.write_bytes(&[first, frame(FrameKind::Raft, &[])].concat(), until).ok()?;
+        let keep_alive = frame(FrameKind::Raft, &[]);
+        connection.write_bytes(&[first, keep_alive].concat(), until).ok()?;
+
+        let mut answer = Vec::new();
         while let Ok(input) = connection.fill(until) {
             input.clone_into(&mut answer);
         }
 
         let (head, rest) = answer.split_first_chunk::<FRAME_HEAD_BYTES>()?;
-        if rest.len() > decode_frame_head(head)?.1 {
+        let (_, hello_bytes) = decode_frame_head(head)?;
+        if rest.len() > hello_bytes {
             self.env.violation("stranger-admitted", format!("a node talks to a stranger; node {node} to {hello:?}"));
         }
         Hello::decode(rest)

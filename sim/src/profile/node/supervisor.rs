@@ -3,10 +3,10 @@
 use super::Program;
 use super::case::{Action, Step, Topology};
 use super::releases;
-use super::shared::{NodeState, Origin, Shared, has_disk_failed, has_fired, now_ns, ns_after, world};
+use super::shared::{NodeState, Origin, Shared, has_disk_failed, has_stalled, now_ns, ns_after, world};
 use crate::host::name_of;
 use crate::scheduler::Process;
-use crate::{Exit, Fault, SimEnv, roll};
+use crate::{Exit, SimEnv, roll};
 use aidb::env::{Disk, Env, write_file_atomic};
 use std::cell::RefCell;
 use std::path::Path;
@@ -19,6 +19,8 @@ pub(super) const PORT: u16 = 6379;
 pub(super) const DUMP: &str = "/data/dump.rdb";
 const SECRET: &str = "/etc/secret";
 const USERS: &str = "/etc/users";
+/// The settings of every node. The trace leaves them out.
+const COMMON_FLAGS: [&str; 4] = ["dir /data", "bind *", "protected-mode no", "enable-debug-command yes"];
 /// The interval of the checks whether a node is to start.
 const LOOK: Duration = Duration::from_millis(20);
 /// The pause after an exit with an error.
@@ -33,16 +35,16 @@ const LOW_LIMITS: [(&str, u64); 5] = [
     ("cmd.scan_tombstones", 2),
     ("server.expiry_step", 1),
 ];
+/// With these limits, the copy of a group has many parts, which are sent one by one.
+const SMALL_PARTS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)];
 
 /// Prepares the disk that each new node gets. Call it in the body of the run, where disks have no faults.
 pub(super) fn prepare_disk(shared: &Shared) {
     let env = SimEnv::new(Process { node: 1, incarnation: 0 });
-    let write = |path: &str, text: &str| write_file_atomic(env.disk(), Path::new(path), text.as_bytes());
-    let written = env.disk().create_dir_all(Path::new("/etc"));
-    written
-        .and_then(|()| write(SECRET, "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n"))
-        .and_then(|()| write(USERS, ""))
-        .expect("no faults");
+    env.disk().create_dir_all(Path::new("/etc")).expect("no faults");
+    for (path, text) in [(SECRET, "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n"), (USERS, "")] {
+        write_file_atomic(env.disk(), Path::new(path), text.as_bytes()).expect("no faults");
+    }
     shared.with(|state| state.blank_disk = Some(world().disks[1].borrow().clone()));
 }
 
@@ -53,61 +55,90 @@ pub(super) fn host_of(shared: &Shared, node: u8) -> String {
 
 /// Adds a node to the run, and starts it.
 pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
-    let is_chain = roll(world().seed(), "chain", 0).is_multiple_of(3);
-    let node = shared.with(|state| {
-        let last = state.nodes.len() as u8;
-        let master = (shared.topology().has_replicas() && last > 0).then_some(if is_chain { last } else { 1 });
-        state.nodes.push(NodeState { origin, master, next_disk: state.blank_disk.clone(), ..NodeState::default() });
-        state.nodes.len() as u8
+    let node = shared.with(|state| state.nodes.len() as u8 + 1);
+    let master = first_master(shared, node);
+    let is_old = shared.workload().old_nodes.contains(&node);
+    shared.with(|state| {
+        let next_disk = state.blank_disk.clone();
+        state.nodes.push(NodeState { origin, master, is_old, next_disk, ..NodeState::default() });
     });
-    shared.node(node, |of| of.is_old = shared.workload().old_nodes.contains(&node));
-    let machines = &world().machines;
-    machines.borrow_mut().nodes = node;
-    if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
-        machines.borrow_mut().get(node).limits.insert("cluster_groups", groups.into());
-    }
 
-    if !roll(world().seed(), "packing", node.into()).is_multiple_of(4) {
-        machines.borrow_mut().get(node).limits.extend(LOW_LIMITS);
-    }
-    if shared.workload().strikes.iter().any(|strike| strike.mark == "raft.snapshot_part_stored") {
-        machines.borrow_mut().get(node).limits.extend([("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)]);
-    }
+    world().machines.borrow_mut().nodes = node;
+    set_limits(shared, node);
 
     let mine = env.clone();
     let shared = shared.clone();
     env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &shared, node));
 }
 
-fn arguments(shared: &Shared, node: u8) -> Vec<String> {
+/// Returns the node that a replica follows at first: node 1, or in a third of the runs the one before it.
+fn first_master(shared: &Shared, node: u8) -> Option<u8> {
+    if !shared.topology().has_replicas() || node == 1 {
+        return None;
+    }
+    let is_chain = roll(world().seed(), "chain", 0).is_multiple_of(3);
+    Some(if is_chain { node - 1 } else { 1 })
+}
+
+/// Gives a node's machine the limits that no flag can set.
+fn set_limits(shared: &Shared, node: u8) {
+    let world = world();
+    let has_low_limits = !roll(world.seed(), "packing", node.into()).is_multiple_of(4);
+    let mut machines = world.machines.borrow_mut();
+    let limits = &mut machines.get(node).limits;
+
+    if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
+        limits.insert("cluster_groups", groups.into());
+    }
+    if has_low_limits {
+        limits.extend(LOW_LIMITS);
+    }
+    if shared.workload().strikes.iter().any(|strike| strike.mark == "raft.snapshot_part_stored") {
+        limits.extend(SMALL_PARTS);
+    }
+}
+
+/// Returns the settings for the next start of a node, each with its name and its value.
+fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
     let workload = shared.workload();
     let address = |node| format!("{}:{PORT}", host_of(shared, node));
-    let mut flags =
-        ["dir /data", "bind *", "protected-mode no", "enable-debug-command yes"].map(str::to_owned).to_vec();
-    let (origin, master, starts) = shared.node(node, |of| (of.origin, of.master, of.starts));
-    match (workload.topology, origin) {
+    let mut flags = COMMON_FLAGS.map(str::to_owned).to_vec();
+
+    match (workload.topology, shared.node(node, |of| of.origin)) {
         (Topology::Cluster { nodes, .. }, Origin::Initial) => {
-            flags.push(format!("cluster-nodes {}", (1..=nodes).map(address).collect::<Vec<_>>().join(",")));
+            let addresses: Vec<String> = (1..=nodes).map(address).collect();
+            flags.push(format!("cluster-nodes {}", addresses.join(",")));
         }
         (Topology::Cluster { .. }, Origin::JoinedByFlag) => {
-            flags.push(format!("cluster-join {}", address(shared.with(|state| state.contact(node, starts)))));
+            let attempt = shared.starts(node);
+            let contact = shared.with(|state| state.contact(node, attempt));
+            flags.push(format!("cluster-join {}", address(contact)));
         }
         (Topology::Cluster { .. }, Origin::Met) => flags.push("cluster-enabled yes".to_owned()),
         _ => flags.push(format!("aclfile {USERS}")),
     }
 
-    flags.extend(workload.topology.has_one_group().then(|| "cluster-groups 1".to_owned()));
-    flags.extend(
-        (workload.has_names && workload.topology.is_cluster()).then(|| format!("cluster-secret-file {SECRET}")),
-    );
-    flags.extend(master.map(|master| format!("replicaof {} {PORT}", host_of(shared, master))));
+    if workload.topology.has_one_group() {
+        flags.push("cluster-groups 1".to_owned());
+    }
+    if workload.has_names && workload.topology.is_cluster() {
+        flags.push(format!("cluster-secret-file {SECRET}"));
+    }
+    if let Some(master) = shared.node(node, |of| of.master) {
+        flags.push(format!("replicaof {} {PORT}", host_of(shared, master)));
+    }
     let own = workload.flags.iter().filter(|flag| flag.node.is_none_or(|only| only == node));
     flags.extend(own.map(|flag| flag.text.clone()));
-    let words = |flag: &String| {
+
+    let split = |flag: &String| {
         let (name, value) = flag.split_once(' ').unwrap_or((flag, ""));
-        [format!("--{name}"), value.to_owned()]
+        (name.to_owned(), value.to_owned())
     };
-    flags.iter().flat_map(words).collect()
+    flags.iter().map(split).collect()
+}
+
+fn command_line(settings: &[(String, String)]) -> Vec<String> {
+    settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.clone()]).collect()
 }
 
 /// Returns whether a step of the run has this action, also beside another one.
@@ -119,8 +150,8 @@ fn has_action(shared: &Shared, wanted: &Action) -> bool {
     shared.workload().steps.iter().any(|step| matches!(step, Step::Client { op, .. } if has(&op.action)))
 }
 
+/// Starts a node again and again, until it has left its cluster or the run is over.
 fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
-    let main = Program::installed().expect("this profile runs in the program sim-node").main;
     let keeps_copies = has_action(shared, &Action::Restore);
     if has_action(shared, &Action::RollBack) {
         world().machines.borrow_mut().get(node).limits.insert("cluster_renewal_ms", RENEWAL_MS);
@@ -132,53 +163,8 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
             continue;
         }
 
-        let disk = &world().disks[usize::from(node)];
-        if shared.node(node, |of| of.next_disk.is_some()) {
-            shared.with(|state| state.model.excuse_disk(node));
-        }
-
-        let starts = shared.node(node, |of| {
-            (of.databases, of.applied) = Default::default();
-            match of.next_disk.take() {
-                Some(mut next) => {
-                    // A copy has the files, and not the passing faults of its backup-target.
-                    next.unmounted = None;
-                    next.undeletable = None;
-                    (*disk.borrow_mut(), of.older_disk) = (next, None);
-                }
-                None => of.older_disk = keeps_copies.then(|| disk.borrow().clone()),
-            }
-
-            of.starts += 1;
-            of.is_running = true;
-            of.is_stopping = false;
-            of.starts
-        });
-
-        releases::install(shared, node);
-        let arguments = arguments(shared, node);
-        let status = Rc::new(RefCell::new(None));
-        env.tell(|| format!("node {node}: starts as {} with {}", host_of(shared, node), arguments[8..].join(" ")));
-        let settings = arguments.chunks(2).map(|pair| (pair[0][2..].to_owned(), pair[1].clone())).collect();
-        shared.with(|state| state.model.start_node(node, settings));
-        let own_status = status.clone();
-        let exit = env.run_node(node, move |env| {
-            *own_status.borrow_mut() = Some(main(&arguments));
-            // The other threads end with the process.
-            env.crash_nodes(Some(node), None);
-        });
-        let away_ms = roll(world().seed(), "away", starts << 8 | u64::from(node))
-            % (u64::from(shared.workload().away_ms_max) + 1);
-        shared.with(|state| state.model.end_node(node, *status.borrow() == Some(Ok(())), is_punctual()));
-        let pause_ms = match status.take() {
-            Some(Ok(())) => ended(env, shared, node),
-            Some(Err(why)) => failed(env, shared, node, why),
-            None => {
-                let how = if exit == (Exit::Crashed { power: true }) { "loses power" } else { "is killed" };
-                env.tell(|| format!("node {node}: {how}"));
-                away_ms as u32
-            }
-        };
+        prepare_start(shared, node, keeps_copies);
+        let pause_ms = run_process(env, shared, node);
 
         shared.with(|state| state.model.counts.recoveries += 1);
         shared.node(node, |of| {
@@ -188,22 +174,88 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
     }
 }
 
+/// Gives a node the disk and the release for its next process, and records the start.
+fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
+    let world = world();
+    let disk = &world.disks[usize::from(node)];
+    if let Some(mut next) = shared.node(node, |of| of.next_disk.take()) {
+        shared.with(|state| state.model.excuse_disk(node));
+        // A copy has the files, and not the passing faults of its backup-target.
+        next.unmounted = None;
+        next.undeletable = None;
+        *disk.borrow_mut() = next;
+        shared.node(node, |of| of.older_disk = None);
+    } else if keeps_copies {
+        shared.node(node, |of| of.older_disk = Some(disk.borrow().clone()));
+    }
+
+    shared.node(node, |of| {
+        of.databases.clear();
+        of.applied.clear();
+        of.starts += 1;
+        of.is_running = true;
+        of.is_stopping = false;
+    });
+    releases::install(shared, node);
+}
+
+/// Runs one process of a node, and judges its exit. Returns the milliseconds until the next start.
+fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
+    let main = Program::installed().expect("this profile runs in the program sim-node").main;
+    let settings = settings(shared, node);
+    let arguments = command_line(&settings);
+    env.tell(|| {
+        let own = command_line(&settings[COMMON_FLAGS.len()..]).join(" ");
+        format!("node {node}: starts as {} with {own}", host_of(shared, node))
+    });
+    shared.with(|state| state.model.start_node(node, settings.into_iter().collect()));
+
+    // The status stays `None` if the process is killed.
+    let status = Rc::new(RefCell::new(None));
+    let own_status = status.clone();
+    let exit = env.run_node(node, move |env| {
+        *own_status.borrow_mut() = Some(main(&arguments));
+        // The other threads end with the process.
+        env.crash_nodes(Some(node), None);
+    });
+
+    let status = status.take();
+    let is_orderly = status == Some(Ok(()));
+    shared.with(|state| state.model.end_node(node, is_orderly, is_punctual()));
+    match status {
+        Some(Ok(())) => ended(env, shared, node),
+        Some(Err(why)) => failed(env, shared, node, why),
+        None => killed(env, shared, node, exit),
+    }
+}
+
+/// Returns the milliseconds until the next start of a node that was killed.
+fn killed(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
+    let how = if exit == (Exit::Crashed { power: true }) { "loses power" } else { "is killed" };
+    env.tell(|| format!("node {node}: {how}"));
+
+    let process = (shared.starts(node) << 8) | u64::from(node);
+    let away_ms = roll(world().seed(), "away", process) % (u64::from(shared.workload().away_ms_max) + 1);
+    away_ms as u32
+}
+
 /// Returns whether nothing has failed or held up a sync so far.
 pub(super) fn is_punctual() -> bool {
     let has_hung = world().disks.iter().any(|disk| disk.borrow().ailments.has_delayed());
-    !has_hung && !has_disk_failed() && !has_fired(|fault| matches!(fault, Fault::Stall { .. } | Fault::Pause { .. }))
+    !has_hung && !has_disk_failed() && !has_stalled()
 }
 
 /// Judges an exit with status 0. Returns the milliseconds until the next start.
 fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     env.tell(|| format!("node {node}: ends with status 0"));
-    let was_asked = shared.node(node, |of| {
-        let shutdowns = of.shutdowns;
-        // After a signal, a `SHUTDOWN` may still be on its way to the next process.
-        of.shutdowns = shutdowns.saturating_sub((!of.is_stopping).into());
-        of.is_stopping || shutdowns > 0
-    });
-    if !was_asked {
+    if shared.node(node, |of| of.is_stopping) {
+        // After a signal, a `SHUTDOWN` may still be on its way to the next process, so it stays counted.
+        return 0;
+    }
+
+    if shared.node(node, |of| of.shutdowns > 0) {
+        shared.node(node, |of| of.shutdowns -= 1);
+    } else {
         retire(env, shared, node, "it has ended with status 0");
     }
     0
@@ -216,35 +268,40 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     let may_fail =
         shared.node(node, |of| of.origin != Origin::Initial || of.is_replaced) || shared.workload().has_names;
     let is_restored = shared.node(node, |of| of.is_restored);
-    let wipe = || shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
 
+    // The operator has only the text of the error, as at a real server.
     if why.contains("has let this node go") {
         retire(env, shared, node, &why);
     } else if releases::is_refused(&why) {
         releases::on_refusal(shared, node, &why);
     } else if is_restored && why.to_lowercase().contains("start it with an empty") {
-        wipe();
+        shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
     } else if has_disk_failed() {
         // After a failed sync an append-only file may lack earlier appends and have later ones. The operator cuts those off.
-        let place = why
-            .split_once("cannot load ")
-            .and_then(|(_, rest)| rest.split_once(':')?.0.split_once(".incr.aof, at offset "));
-        if let Some((stem, Ok(offset))) = place.map(|(stem, offset)| (stem, offset.parse())) {
-            world().disks[usize::from(node)].borrow_mut().cut_off(format!("{stem}.incr.aof").as_ref(), offset);
+        if let Some((path, offset)) = damaged_append_only_file(&why) {
+            world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
         }
     } else if !may_fail {
         env.violation("error-without-cause", format!("node {node} has ended, and no fault explains it: {why}"));
     }
+
     shared.node(node, |of| of.last_error = Some(why));
     RESTART_MS
 }
 
+/// Returns the path and the offset in an error `cannot load PATH, at offset N: ..` about an append-only file.
+fn damaged_append_only_file(why: &str) -> Option<(String, u64)> {
+    let (_, rest) = why.split_once("cannot load ")?;
+    let (place, _) = rest.split_once(':')?;
+    let (stem, offset) = place.split_once(".incr.aof, at offset ")?;
+    Some((format!("{stem}.incr.aof"), offset.parse().ok()?))
+}
+
+/// Records that a node has left its cluster for good, which only a `CLUSTER FORGET` explains.
 fn retire(env: &SimEnv, shared: &Shared, node: u8, why: &str) {
     if shared.node(node, |of| of.open_forgets == 0) {
-        env.violation(
-            "false-refusal",
-            format!("node {node} has left, although no CLUSTER FORGET was accepted for it; {why}"),
-        );
+        let why = format!("node {node} has left, although no CLUSTER FORGET was accepted for it; {why}");
+        env.violation("false-refusal", why);
     }
     shared.node(node, |of| of.is_retired = true);
 }

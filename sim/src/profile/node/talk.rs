@@ -34,14 +34,94 @@ pub(super) enum Topic {
 }
 
 const CONNECTIONS: u64 = 4;
-/// For each type: the requests that prepare a key and fill it, then those that block on it. `@` begins its name.
-const CROWDS: [&str; 3] = [
-    "del @l;rpush @l a b;blpop @l 0.05;blmove @l @l LEFT RIGHT 0.05;blmove @l @x LEFT LEFT 0.05;bzpopmin @l 0.05",
-    "del @z;zadd @z 1 a 2 b;bzpopmin @z 0.05;bzmpop 0.05 1 @z MAX COUNT 2;blpop @z 0.05",
-    "xgroup create @x g $ MKSTREAM;xadd @x 9-* f 1;xread BLOCK 50 STREAMS @x $;xreadgroup GROUP g c BLOCK 50 STREAMS @x >",
+/// A talk waits so much longer than its client, so that the longest of [`WAITS`] can time out.
+const EXTRA_PATIENCE_MS: u32 = 1200;
+const CHANNELS: [&str; 4] = ["news", "news", "night", "day"];
+const PATTERNS: [&str; 3] = ["n*", "n?ws", "__keyevent*"];
+const WAITS: [&str; 7] =
+    ["wait 1 50", "wait 2 50", "wait 1 1100", "wait 0 1", "waitaof 1 0 50", "waitaof 1 0 50", "waitaof 0 1 1100"];
+const UPKEEP: [&str; 9] = [
+    "bgrewriteaof",
+    "bgrewriteaof",
+    "save",
+    "bgsave",
+    "client kill type replica",
+    "client pause 20 write",
+    "client pause 200 write",
+    "client pause 40 all",
+    "client unpause",
 ];
-const CHANNELS: &str = "news news night day";
-const PATTERNS: &str = "n* n?ws __keyevent*";
+/// The rules under which a user can log in with the password `one`, and those under which it cannot.
+const OPEN_LOGINS: [&str; 5] =
+    ["on >one", "on nopass >one", "on >two >one <two", "on >two resetpass >one", "on nopass"];
+const CLOSED_LOGINS: [&str; 2] = ["on >two", "off >one"];
+
+/// The rounds of a client that caches keys.
+#[derive(Clone, Copy)]
+enum CacheRound {
+    /// It begins to track anew, with other options.
+    Retrack,
+    /// It reads after `CLIENT CACHING`.
+    FlippedRead,
+    Read,
+}
+
+const CACHE_ROUNDS: [(CacheRound, u64); 3] =
+    [(CacheRound::Retrack, 1), (CacheRound::FlippedRead, 2), (CacheRound::Read, 3)];
+
+#[derive(Clone, Copy)]
+enum SubscriptionKind {
+    ShardChannel,
+    Pattern,
+    Channel,
+}
+
+const SUBSCRIPTIONS: [(SubscriptionKind, u64); 3] =
+    [(SubscriptionKind::ShardChannel, 1), (SubscriptionKind::Pattern, 2), (SubscriptionKind::Channel, 3)];
+
+/// The requests of several clients that block on one key.
+struct Crowd {
+    prepare: String,
+    /// Each client sends one of these.
+    blocking: Vec<String>,
+    fill: String,
+}
+
+/// Returns a crowd for each type that clients can block on. The names of the keys begin with `stem`.
+fn crowds(stem: &str) -> [Crowd; 3] {
+    let list = format!("{stem}l");
+    let zset = format!("{stem}z");
+    let stream = format!("{stem}x");
+    [
+        Crowd {
+            prepare: format!("del {list}"),
+            blocking: vec![
+                format!("blpop {list} 0.05"),
+                format!("blmove {list} {list} LEFT RIGHT 0.05"),
+                format!("blmove {list} {stream} LEFT LEFT 0.05"),
+                format!("bzpopmin {list} 0.05"),
+            ],
+            fill: format!("rpush {list} a b"),
+        },
+        Crowd {
+            prepare: format!("del {zset}"),
+            blocking: vec![
+                format!("bzpopmin {zset} 0.05"),
+                format!("bzmpop 0.05 1 {zset} MAX COUNT 2"),
+                format!("blpop {zset} 0.05"),
+            ],
+            fill: format!("zadd {zset} 1 a 2 b"),
+        },
+        Crowd {
+            prepare: format!("xgroup create {stream} g $ MKSTREAM"),
+            blocking: vec![
+                format!("xread BLOCK 50 STREAMS {stream} $"),
+                format!("xreadgroup GROUP g c BLOCK 50 STREAMS {stream} >"),
+            ],
+            fill: format!("xadd {stream} 9-* f 1"),
+        },
+    ]
+}
 
 /// Draws a talk of step `id`, with each topic as often as it is in the list.
 pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
@@ -49,15 +129,8 @@ pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
     if topics.contains(&Topic::User) {
         talk.change_user();
     }
-
     for connection in 1..CONNECTIONS as u8 {
-        let mut requests = Vec::new();
-        let is_pushed = topics.contains(&Topic::Cache) || topics.contains(&Topic::Messages);
-        requests.extend((is_pushed || talk.draw.random.one_in(8)).then(|| "hello 3".to_owned()));
-        requests.extend(topics.contains(&Topic::Cache).then(|| talk.tracking()));
-        requests.extend((topics.contains(&Topic::User) && connection > 1).then(|| format!("auth user{id} one")));
-        requests.extend(topics.contains(&Topic::Messages).then(|| talk.subscription("")));
-        talk.rounds.extend((!requests.is_empty()).then_some(Round { connection, requests, waits: false, pause_ms: 0 }));
+        talk.greet(connection);
     }
 
     let fillings = [talk.draw.filling(), talk.draw.filling()].concat();
@@ -69,22 +142,32 @@ pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
     for _ in 0..talk.draw.random.pick(&[3, 8, 20]) {
         talk.round();
     }
-    let key = (!talk.draw.random.one_in(6)).then(|| format!("{}nothing", talk.draw.tag));
+
+    let goes_anywhere = talk.draw.random.one_in(6);
+    let key = if goes_anywhere { None } else { Some(format!("{}nothing", talk.draw.tag)) };
     Talk { key, rounds: talk.rounds }
 }
 
 /// Returns writes to database `db` that show if they are lost, repeated or torn, with the promises about them.
 pub(super) fn burst(db: u64) -> Talk {
-    let select = format!("select {db}");
-    let rounds =
-        [&select, "incr {b}one", "multi;incr {b}two;rpush {b}list 1;exec", "wait 1 1", "incr {b}one;get {b}two"];
-    let round = |line: &&str, connection| Round {
-        connection,
-        requests: line.split(';').map(str::to_owned).collect(),
-        waits: false,
-        pause_ms: 0,
+    const WRITES: [&[&str]; 4] = [
+        &["incr {b}one"],
+        &["multi", "incr {b}two", "rpush {b}list 1", "exec"],
+        &["wait 1 1"],
+        &["incr {b}one", "get {b}two"],
+    ];
+
+    let mut rounds = Vec::new();
+    let mut send_twice = |requests: &[&str]| {
+        for connection in [0, 1] {
+            let requests = requests.iter().copied().map(str::to_owned).collect();
+            rounds.push(Round { connection, requests, waits: false, pause_ms: 0 });
+        }
     };
-    let rounds = rounds.iter().chain(&rounds[1..]).flat_map(|line| [round(line, 0), round(line, 1)]).collect();
+    send_twice(&[&format!("select {db}")]);
+    for requests in WRITES.repeat(2) {
+        send_twice(requests);
+    }
     Talk { key: Some("{b}nothing".to_owned()), rounds }
 }
 
@@ -106,14 +189,44 @@ impl Talker<'_> {
         self.topics.contains(&topic) && self.draw.random.one_in(one_in)
     }
 
+    /// Adds the first requests of a connection, if the topics need any.
+    fn greet(&mut self, connection: u8) {
+        let caches = self.topics.contains(&Topic::Cache);
+        let subscribes = self.topics.contains(&Topic::Messages);
+
+        let mut requests = Vec::new();
+        if caches || subscribes || self.draw.random.one_in(8) {
+            requests.push("hello 3".to_owned());
+        }
+        if caches {
+            requests.push(self.tracking());
+        }
+        if self.topics.contains(&Topic::User) && connection > 1 {
+            requests.push(format!("auth user{} one", self.id));
+        }
+        if subscribes {
+            requests.push(self.subscription(true));
+        }
+
+        if !requests.is_empty() {
+            self.rounds.push(Round { connection, requests, waits: false, pause_ms: 0 });
+        }
+    }
+
+    /// Adds a round, or several that belong together.
     fn round(&mut self) {
         let connection = self.draw.random.below(CONNECTIONS) as u8;
         let topic = self.draw.random.pick(self.topics);
         let requests = match topic {
-            Topic::Transaction | Topic::Watch => return self.transaction(connection, topic == Topic::Watch),
+            Topic::Transaction => return self.transaction(connection),
+            Topic::Watch => {
+                self.watch(connection);
+                return self.transaction(connection);
+            }
             Topic::User if connection == 0 => return self.change_user(),
             Topic::User if self.draw.random.one_in(4) => {
-                vec![format!("auth user{} {}", self.id, self.draw.random.word("one one two"))]
+                let password = self.draw.random.pick(&["one", "one", "two"]);
+                vec![format!("auth user{} {password}", self.id)]
             }
             Topic::User | Topic::Cache | Topic::Messages if connection > 0 && self.draw.random.one_in(12) => {
                 vec!["reset".to_owned(), "hello 3".to_owned(), self.draw.request(0)]
@@ -123,141 +236,147 @@ impl Talker<'_> {
             Topic::Expired => return self.meet_expired(connection),
             Topic::Block if self.draw.random.one_in(3) => return self.crowd(),
             Topic::Block => vec![self.draw.request(BLOCKING)],
-            Topic::Wait => {
-                if self.draw.random.one_in(2) {
-                    self.transaction(connection, false);
-                } else {
-                    let write = self.draw.request(WRITE);
-                    self.push(connection, vec![write]);
-                }
-
-                let wait = [
-                    "wait 1 50",
-                    "wait 2 50",
-                    "wait 1 1100",
-                    "wait 0 1",
-                    "waitaof 1 0 50",
-                    "waitaof 1 0 50",
-                    "waitaof 0 1 1100",
-                ];
-                vec![self.draw.random.pick(&wait).to_owned()]
-            }
-            Topic::Cache if connection > 0 => match self.draw.random.below(6) {
-                0 => vec!["client tracking off".to_owned(), self.tracking()],
-                1 | 2 => {
-                    vec![format!("client caching {}", self.draw.random.word("yes no")), self.draw.request(READONLY)]
-                }
-                _ => vec![self.draw.request(READONLY)],
-            },
+            Topic::Wait => return self.write_and_wait(connection),
+            Topic::Cache if connection > 0 => self.cache_requests(),
             Topic::Messages if connection > 0 => {
-                let negation = self.draw.random.pick(&["", "un"]);
-                vec![self.subscription(negation)]
+                let begins = self.draw.random.one_in(2);
+                vec![self.subscription(begins)]
             }
             Topic::Upkeep if self.draw.random.one_in(3) => vec![format!("config set {}", self.draw.setting(true))],
-            Topic::Upkeep if self.draw.random.one_in(2) => {
-                let upkeep = [
-                    "bgrewriteaof",
-                    "bgrewriteaof",
-                    "save",
-                    "bgsave",
-                    "client kill type replica",
-                    "client pause 20 write",
-                    "client pause 200 write",
-                    "client pause 40 all",
-                    "client unpause",
-                ];
-                vec![self.draw.random.pick(&upkeep).to_owned()]
+            Topic::Upkeep if self.draw.random.one_in(2) => vec![self.draw.random.pick(&UPKEEP).to_owned()],
+            Topic::Ballast => {
+                let key = self.draw.random.below(40);
+                let expiry = self.draw.random.pick(&["", " EX 9000"]);
+                vec![format!("set {}big{key} b*30000{expiry}", self.draw.tag)]
             }
-            Topic::Ballast => vec![format!(
-                "set {}big{} b*30000{}",
-                self.draw.tag,
-                self.draw.random.below(40),
-                self.draw.random.pick(&["", " EX 9000"])
-            )],
-            _ => self.requests(true),
+            Topic::Pipeline | Topic::User | Topic::Cache | Topic::Messages | Topic::Upkeep => self.requests(true),
         };
         self.push(connection, requests);
     }
 
+    fn write_and_wait(&mut self, connection: u8) {
+        if self.draw.random.one_in(2) {
+            self.transaction(connection);
+        } else {
+            let write = self.draw.request(WRITE);
+            self.push(connection, vec![write]);
+        }
+
+        let wait = self.draw.random.pick(&WAITS).to_owned();
+        self.push(connection, vec![wait]);
+    }
+
+    fn cache_requests(&mut self) -> Vec<String> {
+        match self.draw.random.choose(&CACHE_ROUNDS) {
+            CacheRound::Retrack => vec!["client tracking off".to_owned(), self.tracking()],
+            CacheRound::FlippedRead => {
+                let answer = self.draw.random.pick(&["yes", "no"]);
+                vec![format!("client caching {answer}"), self.draw.request(READONLY)]
+            }
+            CacheRound::Read => vec![self.draw.request(READONLY)],
+        }
+    }
+
+    /// Adds two requests whose keys have just expired.
     fn meet_expired(&mut self, connection: u8) {
         let requests = vec![self.draw.request(WRITE), self.draw.request(0)];
-        let keys = requests.iter().filter_map(|request| self.draw.key_in(request));
-        let expiries = keys.flat_map(|key| [format!("set {key} 1 NX"), format!("pexpire {key} 1")]).collect();
+        let mut expiries = Vec::new();
+        for request in &requests {
+            if let Some(key) = self.draw.key_in(request) {
+                expiries.extend([format!("set {key} 1 NX"), format!("pexpire {key} 1")]);
+            }
+        }
+
         self.push(connection, expiries);
         self.rounds.push(Round { connection, requests, waits: false, pause_ms: 2 });
     }
 
     /// Lets all other connections block on one key, which the first one then fills.
     fn crowd(&mut self) {
-        let lines = self.draw.random.pick(&CROWDS).replace('@', &format!("{}crowd{}", self.draw.tag, self.id % 3));
-        let lines = Vec::from_iter(lines.split(';'));
-        for (connection, waits, pause_ms) in [(0, true, 0), (1, false, 0), (2, false, 0), (3, false, 0), (0, false, 10)]
-        {
-            let line = if connection > 0 { self.draw.random.pick(&lines[2..]) } else { lines[usize::from(!waits)] };
-            self.rounds.push(Round { connection, requests: vec![line.to_owned()], waits, pause_ms });
+        let crowds = crowds(&format!("{}crowd{}", self.draw.tag, self.id % 3));
+        let Crowd { prepare, blocking, fill } = self.draw.random.pick(&crowds.each_ref());
+
+        self.rounds.push(Round { connection: 0, requests: vec![prepare.clone()], waits: true, pause_ms: 0 });
+        for connection in 1..CONNECTIONS as u8 {
+            let request = self.draw.random.pick(&Vec::from_iter(blocking)).clone();
+            self.rounds.push(Round { connection, requests: vec![request], waits: false, pause_ms: 0 });
         }
+        self.rounds.push(Round { connection: 0, requests: vec![fill.clone()], waits: false, pause_ms: 10 });
     }
 
+    /// Draws a few requests. They include scripts only if they `may_nest`.
     fn requests(&mut self, may_nest: bool) -> Vec<String> {
         let count = self.draw.random.pick(&[1, 1, 2, 3, 6]);
-        let request = |_| {
-            self.draw.serial += 1;
-            match () {
-                () if let Some(select) = self.selection(8) => select,
-                () if may_nest && self.adds(Topic::Script, 5) => self.script(),
-                () if self.adds(Topic::Messages, 12) => {
-                    format!("spublish {}news text{}", self.draw.tag, self.draw.serial)
-                }
-                () if self.adds(Topic::Messages, 3) => {
-                    format!("publish {} text{}", self.draw.random.word(CHANNELS), self.draw.serial)
-                }
-                () => self.draw.request(0),
-            }
-        };
-        (0..count).map(request).collect()
+        (0..count).map(|_| self.request(may_nest)).collect()
     }
 
+    fn request(&mut self, may_nest: bool) -> String {
+        self.draw.serial += 1;
+        if let Some(select) = self.selection(8) {
+            return select;
+        }
+        if may_nest && self.adds(Topic::Script, 5) {
+            return self.script();
+        }
+        if self.adds(Topic::Messages, 12) {
+            return format!("spublish {}news text{}", self.draw.tag, self.draw.serial);
+        }
+        if self.adds(Topic::Messages, 3) {
+            return format!("publish {} text{}", self.draw.random.pick(&CHANNELS), self.draw.serial);
+        }
+        self.draw.request(0)
+    }
+
+    /// Returns a `SELECT` at times, if the seed has several databases.
     fn selection(&mut self, one_in: u64) -> Option<String> {
-        let Draw { databases, random, .. } = self.draw;
-        (*databases > 1 && random.one_in(one_in)).then(|| format!("select {}", random.below(*databases)))
+        let databases = self.draw.databases;
+        if databases == 1 || !self.draw.random.one_in(one_in) {
+            return None;
+        }
+        Some(format!("select {}", self.draw.random.below(databases)))
     }
 
     fn script(&mut self) -> String {
         let mut calls = self.requests(false);
         for (call, one_in) in [("fail", 6), ("spin", 12), ("keys *", 12)] {
             if self.draw.random.one_in(one_in) {
-                calls.insert(self.draw.random.below(calls.len() as u64 + 1) as usize, call.to_owned());
+                let at = self.draw.random.below(calls.len() as u64 + 1) as usize;
+                calls.insert(at, call.to_owned());
             }
         }
-        format!(
-            "{} {};{}",
-            if self.draw.random.one_in(10) { "LUA_RO" } else { "LUA" },
-            self.draw.key("generic"),
-            calls.join(";")
-        )
+
+        let kind = if self.draw.random.one_in(10) { "LUA_RO" } else { "LUA" };
+        let key = self.draw.key("generic");
+        format!("{kind} {key};{}", calls.join(";"))
+    }
+
+    /// Watches a key, which may expire soon. At times it also watches another key, or the same one in another database.
+    fn watch(&mut self, connection: u8) {
+        let key = self.draw.key("generic");
+        let mut requests = Vec::new();
+        if self.draw.random.one_in(4) {
+            requests.push(format!("pexpire {key} {}", self.draw.random.pick(&[1, 4, 20])));
+        }
+        requests.push(format!("watch {key}"));
+        if self.draw.random.one_in(3) {
+            requests.push(format!("watch {}", self.draw.key("generic")));
+        }
+        if let Some(select) = self.selection(4) {
+            requests.extend([select, format!("watch {key}")]);
+        }
+        self.push(connection, requests);
+
+        // A rival watches the same key, and gives up before it writes.
+        if self.draw.random.one_in(4) {
+            let rival = vec![format!("watch {key}"), "unwatch".to_owned(), format!("pexpire {key} 900000")];
+            self.push((connection + 1) % CONNECTIONS as u8, rival);
+        }
     }
 
     /// Adds a transaction. Another connection may write, or change the user, before its end.
-    fn transaction(&mut self, connection: u8, watches: bool) {
-        if watches {
-            let key = self.draw.key("generic");
-            let expiry =
-                self.draw.random.one_in(4).then(|| format!("pexpire {key} {}", self.draw.random.word("1 4 20")));
-            let other = self.draw.random.one_in(3).then(|| format!("watch {}", self.draw.key("generic")));
-            let elsewhere = self.selection(4).into_iter().flat_map(|select| [select, format!("watch {key}")]);
-            self.push(
-                connection,
-                expiry.into_iter().chain([format!("watch {key}")]).chain(other).chain(elsewhere).collect(),
-            );
-
-            // A rival watches the same key, and gives up before it writes.
-            if self.draw.random.one_in(4) {
-                let rival = vec![format!("watch {key}"), "unwatch".to_owned(), format!("pexpire {key} 900000")];
-                self.push((connection + 1) % CONNECTIONS as u8, rival);
-            }
-        }
-
-        let mut requests = [vec!["multi".to_owned()], self.requests(true)].concat();
+    fn transaction(&mut self, connection: u8) {
+        let mut requests = vec!["multi".to_owned()];
+        requests.extend(self.requests(true));
         // A script may make the transaction start again, after it has changed the session.
         if let Some(select) = self.selection(4) {
             requests.extend([select, self.script()]);
@@ -266,136 +385,176 @@ impl Talker<'_> {
         if connection > 0 && self.draw.random.one_in(2) {
             self.push(connection, std::mem::take(&mut requests));
             let write = self.draw.request(WRITE);
-            if self.adds(Topic::User, 2) { self.change_user() } else { self.push(0, vec![write]) }
+            if self.adds(Topic::User, 2) {
+                self.change_user();
+            } else {
+                self.push(0, vec![write]);
+            }
         }
-        requests.push(if self.draw.random.one_in(12) { "discard" } else { "exec" }.to_owned());
+
+        let end = if self.draw.random.one_in(12) { "discard" } else { "exec" };
+        requests.push(end.to_owned());
         self.push(connection, requests);
     }
 
     fn tracking(&mut self) -> String {
-        let prefix = format!(" BCAST PREFIX {} PREFIX big", self.draw.key("generic"));
-        format!(
-            "client tracking on{}",
-            self.draw.random.pick(&["", "", "", " OPTIN", " OPTOUT", " BCAST", " BCAST NOLOOP", &prefix])
-        )
+        let prefixes = format!(" BCAST PREFIX {} PREFIX big", self.draw.key("generic"));
+        let options = self.draw.random.pick(&["", "", "", " OPTIN", " OPTOUT", " BCAST", " BCAST NOLOOP", &prefixes]);
+        format!("client tracking on{options}")
     }
 
-    fn subscription(&mut self, negation: &str) -> String {
-        let count = self.draw.random.pick(&[1, 1, 2]);
-        let [patterns, channels] =
-            [PATTERNS, CHANNELS].map(|names| [names; 2].map(|names| self.draw.random.word(names))[..count].join(" "));
-        match self.draw.random.below(6) {
-            0 if negation.is_empty() => format!("ssubscribe {}news", self.draw.tag),
-            1 | 2 => format!("p{negation}subscribe {patterns}"),
-            _ => format!("{negation}subscribe {channels}"),
+    /// Draws a request that `begins` one or two subscriptions, or else ends them.
+    fn subscription(&mut self, begins: bool) -> String {
+        let random = &mut self.draw.random;
+        let count = random.pick(&[1, 1, 2]);
+        let patterns = [random.pick(&PATTERNS), random.pick(&PATTERNS)][..count].join(" ");
+        let channels = [random.pick(&CHANNELS), random.pick(&CHANNELS)][..count].join(" ");
+
+        let verb = if begins { "subscribe" } else { "unsubscribe" };
+        match random.choose(&SUBSCRIPTIONS) {
+            SubscriptionKind::ShardChannel if begins => format!("ssubscribe {}news", self.draw.tag),
+            SubscriptionKind::Pattern => format!("p{verb} {patterns}"),
+            SubscriptionKind::ShardChannel | SubscriptionKind::Channel => format!("{verb} {channels}"),
         }
     }
 
+    /// Draws rights to commands, keys and channels.
     fn selector(&mut self) -> String {
-        let name = self.draw.request(0).split(' ').next().unwrap_or_default().to_lowercase();
+        let request = self.draw.request(0);
+        let name = request.split(' ').next().unwrap_or_default().to_lowercase();
         let granted = format!("+@pubsub +{name}");
         let revoked = format!("+@all -{name}");
+
         let random = &mut self.draw.random;
         let commands =
             random.pick(&["+@all", "+@all", "+@all", "+@all -@write", "+@read +@scripting", &granted, &revoked]);
         let keys = random.pick(&["~*", "~*0", "%R~*", "%W~*", "%R~* ~*0", "%W~*1 %R~*0", "%R~*0 %W~*0", "%R~* %W~*0"]);
-        format!("{commands} {keys} {}", random.pick(&["&*", "&n*", "&news &day"]))
+        let channels = random.pick(&["&*", "&n*", "&news &day"]);
+        format!("{commands} {keys} {channels}")
     }
 
+    /// Creates, changes or deletes the talk's user.
     fn change_user(&mut self) {
         let is_first = self.rounds.is_empty();
-        let id = self.id;
-        let logins = [
-            "on >one",
-            "on nopass >one",
-            "on >two >one <two",
-            "on >two resetpass >one",
-            "on nopass",
-            "on >two",
-            "off >one",
-        ];
-        let login = self.draw.random.pick(&logins[..if is_first { 5 } else { 7 }]);
+        let mut logins = OPEN_LOGINS.to_vec();
+        if !is_first {
+            logins.extend(CLOSED_LOGINS);
+        }
+        let login = self.draw.random.pick(&logins);
         let undone = self.draw.random.pick(&["", "allkeys allchannels allcommands resetkeys resetchannels nocommands"]);
         let further = if self.draw.random.one_in(4) { format!(" ({})", self.selector()) } else { String::new() };
-        let request = match !is_first && self.draw.random.one_in(5) {
-            true => format!("acl deluser user{id}"),
-            false => {
-                format!(
-                    "acl setuser user{id} reset {login} {undone} {} +@transaction +@connection{further}",
-                    self.selector()
-                )
-            }
+
+        let id = self.id;
+        let request = if !is_first && self.draw.random.one_in(5) {
+            format!("acl deluser user{id}")
+        } else {
+            let rights = self.selector();
+            format!("acl setuser user{id} reset {login} {undone} {rights} +@transaction +@connection{further}")
         };
         self.push(0, vec![request]);
+        // The user must exist before the other connections log in.
         self.rounds[0].waits = true;
     }
 }
 
 /// Expands the notations of [`Round::requests`].
 fn expand(request: &str) -> Command {
-    let word = |word: &str| match word.split_once('*').map(|(unit, length)| (unit, length.parse::<usize>())) {
-        Some((unit, Ok(length))) if unit.starts_with(char::is_alphabetic) => unit.repeat(length.div_ceil(unit.len())),
-        _ if word == "PAYLOAD" && !request.starts_with("LUA") => {
-            let mut payload = b"\0\x017".to_vec();
-            aidb::persistence::rdb::end_payload(&mut payload);
-            payload.into_iter().map(char::from).collect()
-        }
-        _ => word.to_owned(),
+    // A script splits its calls at blanks, so it cannot take binary words.
+    let takes_payloads = !request.starts_with("LUA");
+    let words_of = |line: &str| -> Command {
+        line.split_ascii_whitespace().map(|word| expand_word(word, takes_payloads)).collect()
     };
-    let words = |line: &str| line.split_ascii_whitespace().map(word).collect::<Vec<_>>();
-    let Some((kind @ ("LUA" | "LUA_RO"), script)) = request.split_once(' ') else { return words(request) };
-    [if kind == "LUA" { "eval" } else { "eval_ro" }, SCRIPT, "1"]
-        .map(str::to_owned)
-        .into_iter()
-        .chain(script.split(';').map(|call| words(call).join(" ")))
-        .collect()
+
+    let (name, script) = match request.split_once(' ') {
+        Some(("LUA", script)) => ("eval", script),
+        Some(("LUA_RO", script)) => ("eval_ro", script),
+        _ => return words_of(request),
+    };
+    let mut words = vec![name.to_owned(), SCRIPT.to_owned(), "1".to_owned()];
+    words.extend(script.split(';').map(|call| words_of(call).join(" ")));
+    words
+}
+
+fn expand_word(word: &str, takes_payloads: bool) -> String {
+    if let Some((unit, length)) = word.split_once('*')
+        && let Ok(length) = length.parse::<usize>()
+        && unit.starts_with(char::is_alphabetic)
+    {
+        return unit.repeat(length.div_ceil(unit.len()));
+    }
+
+    if word == "PAYLOAD" && takes_payloads {
+        // The string "7".
+        let mut payload = b"\0\x017".to_vec();
+        aidb::persistence::rdb::end_payload(&mut payload);
+        return payload.into_iter().map(char::from).collect();
+    }
+    word.to_owned()
 }
 
 impl Client {
     /// Sends the rounds of a talk. A connection that has failed takes no further request.
     pub(super) fn talk(&mut self, node: u8, Talk { key, rounds }: &Talk) {
         self.last_node = node;
-        for key in key {
+        if let Some(key) = key {
+            // The redirects of this write lead to the node for the key.
             self.route(node, &[command(format!("DEL {key}"))]);
         }
-
         let node = self.last_node;
-        let patience_ms = self.patience_ms + 1200;
-        let mut connections = BTreeMap::new();
+        let patience_ms = self.patience_ms + EXTRA_PATIENCE_MS;
+
         // All connections reach the same process, which has the talk's user.
-        let starts = self.shared.node(node, |of| of.starts);
+        let process = (node, self.shared.starts(node));
+        let mut connections = BTreeMap::new();
         for round in rounds {
             connections
                 .entry(round.connection)
                 .or_insert_with(|| Connection::open((node, PORT), deadline(self.patience_ms)).ok());
         }
 
-        for Round { connection: number, requests, waits, pause_ms } in
-            rounds.iter().take_while(|_| self.shared.node(node, |of| of.starts) == starts)
-        {
-            let slot = connections.entry(*number).or_default();
-            let until = deadline(patience_ms + pause_ms);
-            *slot = slot.take().and_then(|connection| {
-                let connection = self.await_or_keep(connection, (node, starts), until)?;
-                (*pause_ms > 0).then(|| self.env.sleep(Duration::from_millis((*pause_ms).into())));
-                self.tell(node, || format!("sends on connection {number}: {}", requests.join("; ")));
-                connection.write(&Vec::from_iter(requests.iter().map(|request| expand(request))), until).ok()?;
-                if *waits { self.await_or_keep(connection, (node, starts), until) } else { Some(connection) }
-            });
+        for round in rounds {
+            if process != (node, self.shared.starts(node)) {
+                break;
+            }
+            let until = deadline(patience_ms + round.pause_ms);
+            let slot = connections.entry(round.connection).or_default();
+            if let Some(connection) = slot.take() {
+                *slot = self.send_round(connection, process, round, until);
+            }
+        }
+
+        let until = deadline(patience_ms);
+        for connection in connections.values_mut().flatten() {
+            // Ignore the result: the last request and its wait handle a failure.
+            let _ = connection.await_replies(until);
         }
 
         // The reply to a last request comes after all messages that are owed.
-        let until = deadline(patience_ms);
-        for connection in connections.values_mut().flatten() {
-            connection.await_replies(until);
+        for slot in connections.values_mut() {
+            if let Some(connection) = slot
+                && connection.write(&[command("ping")], until).is_err()
+            {
+                *slot = None;
+            }
+        }
+        for connection in connections.into_values().flatten() {
+            self.await_or_keep(connection, process, until);
+        }
+    }
+
+    /// Sends a round, once its connection has all earlier replies. Returns the connection, unless that has failed.
+    fn send_round(&self, connection: Connection, process: (u8, u64), round: &Round, until: u64) -> Option<Connection> {
+        let connection = self.await_or_keep(connection, process, until)?;
+        if round.pause_ms > 0 {
+            self.env.sleep(Duration::from_millis(round.pause_ms.into()));
         }
 
-        connections.retain(|_, slot| {
-            slot.as_ref().is_some_and(|connection| connection.write(&[command("ping")], until).is_ok())
-        });
-        for connection in connections.into_values().flatten() {
-            self.await_or_keep(connection, (node, starts), until);
-        }
+        let (node, _) = process;
+        self.tell(node, || format!("sends on connection {}: {}", round.connection, round.requests.join("; ")));
+        let commands: Vec<Command> = round.requests.iter().map(|request| expand(request)).collect();
+        connection.write(&commands, until).ok()?;
+
+        if round.waits { self.await_or_keep(connection, process, until) } else { Some(connection) }
     }
 
     /// Waits for the replies of a `process`. If they are late, half of the clients keep the connection for the end of the run.

@@ -5,7 +5,7 @@
 
 use super::case::{Action, MASTER, Step, Stop, Topology, Trouble, Workload};
 use super::client::{Client, command, field};
-use super::disks::SECOND;
+use super::disks::{BALLAST_BYTES, SECOND, SHORT_PATIENCE_MS};
 use super::operator::LOOK;
 use super::shared::{Shared, now_ns, ns_after, world};
 use crate::check::server::Judged;
@@ -65,7 +65,7 @@ pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
 
     // Files that are set aside can come back.
     let is_final = !has_copy && mark != "server.engine_set_aside";
-    let peers = shared.with(|state| state.nodes_where(|of| !of.is_retired));
+    let peers = shared.nodes_where(|of| !of.is_retired);
     let known_ns = now_ns().saturating_sub(GOSSIP_NS);
     let is_better =
         |peer: &u8| *peer != node && !world.disks[usize::from(*peer)].borrow().has_damage_known_at(known_ns);
@@ -76,6 +76,7 @@ pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
 }
 
 impl Client {
+    /// Writes a table, waits until all is well, and begins a trouble.
     pub(super) fn trouble(&mut self, (step, node): (StepId, u8), trouble: Trouble) {
         let has_table = self.fill_table(step);
         self.env.sleep(SECOND);
@@ -83,7 +84,7 @@ impl Client {
             return;
         }
 
-        self.shared.with(|state| state.is_rough = true);
+        self.shared.roughen();
         match trouble {
             Trouble::ReadErrors(restarts) => self.cast_on_all(Spell::ReadsFail, restarts),
             Trouble::GarbledReads(restarts) => self.cast_on_all(Spell::OneReadGarbled, restarts),
@@ -104,19 +105,16 @@ impl Client {
         }
 
         let master = self.shared.pick(MASTER);
-        let is_written = self.ask(master, &[request]).reply().is_some();
+        let is_written = self.ask(master, &[request]).is_done();
+        // More writes fill the memtable, so that it is flushed.
         for more in 0..2 {
-            self.ballast((step + more, master), 40_000);
+            self.ballast((step + more, master), BALLAST_BYTES);
         }
         is_written
     }
 
-    fn members(&self) -> Vec<u8> {
-        self.shared.with(|state| state.members())
-    }
-
     fn cast_on_all(&mut self, spell: Spell, restarts: bool) {
-        for node in self.members() {
+        for node in self.shared.members() {
             self.env.cast(node, spell, 5 * SECOND);
         }
         if restarts {
@@ -125,6 +123,7 @@ impl Client {
         self.env.sleep(5 * SECOND);
     }
 
+    /// Checks that a node becomes unready while its reads hang.
     fn hang_reads(&mut self, node: u8) {
         let before = self.env.delayed_syncs(node);
         self.env.cast(node, Spell::ReadsHang, 10 * SECOND);
@@ -146,29 +145,35 @@ impl Client {
             }
             self.kill(Some(node), true);
         }
-        for node in self.members().into_iter().filter(|node| Some(*node) != empty) {
-            self.env.harm_text(node, VALUE_START.as_bytes(), 250 * u16::from(node));
+
+        for node in self.shared.members().into_iter().filter(|node| Some(*node) != empty) {
+            // Each node loses other keys.
+            let thousandths = 250 * u16::from(node);
+            self.env.harm_text(node, VALUE_START.as_bytes(), thousandths);
         }
         self.env.sleep(4 * SECOND);
     }
 
     /// Checks that a write stall at all nodes only slows the writer.
     fn import(&mut self, step: StepId) {
-        for node in self.members() {
+        for node in self.shared.members() {
             self.env.cast(node, Spell::WritesCrawl, 12 * SECOND);
         }
         let leader = self.shared.pick(MASTER);
         let until_ns = ns_after(12_000);
-        let patience_ms = std::mem::replace(&mut self.patience_ms, 500);
-        let mut unready_rounds = 0;
+        let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_PATIENCE_MS);
 
-        for more in (0..).take_while(|_| now_ns() < until_ns) {
-            self.ballast((step + more, leader), 40_000);
-            let is_ready = self.members().into_iter().any(|node| self.ask_probe(node, "/readyz?reads").is_ok());
-            unready_rounds += u32::from(!is_ready);
+        let mut rounds = 0;
+        let mut unready_rounds = 0;
+        while now_ns() < until_ns {
+            self.ballast((step + rounds, leader), BALLAST_BYTES);
+            let is_ready = self.shared.members().into_iter().any(|node| self.ask_probe(node, "/readyz?reads").is_ok());
+            if !is_ready {
+                unready_rounds += 1;
+            }
+            rounds += 1;
             self.env.sleep(LOOK);
         }
-
         self.patience_ms = patience_ms;
 
         if unready_rounds > 1 && self.is_calm() {
@@ -178,50 +183,57 @@ impl Client {
 
     /// Checks that two of three copies serve without the other nodes.
     fn scale_down(&mut self) {
-        let spares = self.shared.with(|state| state.nodes_where(|of| !of.has_copies));
-        let holders = self.shared.with(|state| state.nodes_where(|of| of.has_copies));
+        let spares = self.shared.nodes_where(|of| !of.has_copies);
+        let holders = self.shared.nodes_where(|of| of.has_copies);
         let [stopped, asked, _] = holders[..] else { return };
+
         // The voters of the meta group follow the copies.
         self.env.sleep(3 * SECOND);
         for node in spares {
             self.stop(node, Stop::Kill, ns_after(13_000));
         }
-
         self.env.sleep(SECOND);
-
         self.stop(stopped, Stop::Kill, ns_after(12_000));
+
         self.env.sleep(6 * SECOND);
-        if self.write_for(asked, 5000).is_none() && self.is_calm() {
+        let is_served = self.write_for(asked, 5000).is_some();
+        if !is_served && self.is_calm() {
             self.env.violation("no-progress", "two of three copies run, and nothing is served");
         }
     }
 
     /// Checks that replicas keep their later writes, until the operator names their master again.
     fn restore_master(&mut self, step: StepId) {
+        // The backup is a copy of the master's disk with the file that a restore leaves.
         let master = self.shared.pick(MASTER);
         let mut backup = world().disks[usize::from(master)].borrow().clone();
-        backup.put(&format!("/data/{RESTORE_FILE}"), format!("{:016x}\n", roll(step.into(), "restore", 0)).as_bytes());
+        let restore_id = format!("{:016x}\n", roll(step.into(), "restore", 0));
+        backup.put(&format!("/data/{RESTORE_FILE}"), restore_id.as_bytes());
+
         self.ask_node(master, format!("SET later{step} 1"));
         self.env.sleep(SECOND);
         if !self.replace_disk(master, Some(backup)) {
             return;
         }
-
         self.stop(master, Stop::Kill, ns_after(1000));
         self.env.sleep(LOOK);
-        let has_write = |client: &mut Client, node| client.ask_node(node, format!("GET later{step}")).text().is_some();
-        let mut replicas = self.shared.with(|state| state.nodes_where(|of| of.master == Some(master)));
-        replicas.retain(|node| has_write(self, *node));
-        self.env.sleep(5 * SECOND);
 
-        for node in replicas {
+        let mut newer_replicas = Vec::new();
+        for node in self.shared.nodes_where(|of| of.master == Some(master)) {
+            if self.ask_node(node, format!("GET later{step}")).text().is_some() {
+                newer_replicas.push(node);
+            }
+        }
+
+        self.env.sleep(5 * SECOND);
+        for node in newer_replicas {
             let info = self.ask_node(node, "INFO replication").text().unwrap_or_default();
             if field(&info, "master_link_status") == "up" && self.is_calm() {
                 self.env.violation("data-given-up", format!("a replica goes back to a backup unasked; node {node}"));
             }
         }
 
-        for node in self.members() {
+        for node in self.shared.members() {
             self.assign_role(node);
         }
     }

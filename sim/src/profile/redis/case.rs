@@ -114,7 +114,8 @@ pub fn words(line: &str) -> Vec<Vec<u8>> {
 
 fn expand(word: &str) -> Vec<Vec<u8>> {
     if let Some((unit, length)) = word.split_once('*')
-        && let (false, Ok(length)) = (unit.is_empty(), length.parse::<usize>())
+        && !unit.is_empty()
+        && let Ok(length) = length.parse::<usize>()
     {
         return vec![unit.bytes().cycle().take(length).collect()];
     }
@@ -165,8 +166,13 @@ impl Work for Workload {
         if let Any::Client { op, .. } = &self.steps[at] {
             let count = op.clone().commands().map_or(0, |commands| commands.len());
             if count > 1 {
-                let remove = |number: usize| change(&|op| drop(op.commands().map(|all| all.remove(number))));
-                all.extend((0..count).map(remove));
+                for number in 0..count {
+                    all.push(change(&|op| {
+                        if let Some(commands) = op.commands() {
+                            commands.remove(number);
+                        }
+                    }));
+                }
             }
         }
         all

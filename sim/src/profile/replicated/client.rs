@@ -25,6 +25,44 @@ const LOCK: &str = "lock";
 /// The pause between two looks of a holder at its lease.
 const HOLD_PAUSE: Duration = Duration::from_millis(40);
 
+/// The ways to read a key.
+#[derive(Clone, Copy)]
+enum ReadKind {
+    Plain,
+    ThroughSnapshot,
+    Versioned,
+}
+
+const READS: [(ReadKind, u64); 3] = [(ReadKind::Plain, 1), (ReadKind::ThroughSnapshot, 1), (ReadKind::Versioned, 2)];
+
+/// The kinds of [`Condition`].
+#[derive(Clone, Copy)]
+enum ConditionKind {
+    Exists,
+    Value,
+    Modified,
+    UnchangedSince,
+    Created,
+}
+
+const CONDITIONS: [ConditionKind; 5] = [
+    ConditionKind::Exists,
+    ConditionKind::Value,
+    ConditionKind::Modified,
+    ConditionKind::UnchangedSince,
+    ConditionKind::Created,
+];
+
+/// The ways to take the lock.
+#[derive(Clone, Copy)]
+enum LockKind {
+    Try,
+    Campaign,
+    Wait,
+}
+
+const LOCKS: [(LockKind, u64); 3] = [(LockKind::Try, 1), (LockKind::Campaign, 1), (LockKind::Wait, 2)];
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -92,7 +130,7 @@ struct StepDraws {
 
 impl StepDraws {
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.random.below(choices.len() as u64) as usize]
+        self.random.pick(choices)
     }
 
     fn millis(&mut self, choices: &[u64]) -> Duration {
@@ -227,10 +265,10 @@ impl MapClient {
     fn read(&self, draws: &mut StepDraws) -> Result<()> {
         let key = draws.one_of(&KEYS);
         let began = self.now();
-        let value = match draws.random.below(4) {
-            0 => self.db().get(key)?,
-            1 => self.db().snapshot()?.get(key)?,
-            _ => return self.read_versioned(key).map(drop),
+        let value = match draws.random.choose(&READS) {
+            ReadKind::Plain => self.db().get(key)?,
+            ReadKind::ThroughSnapshot => self.db().snapshot()?.get(key)?,
+            ReadKind::Versioned => return self.read_versioned(key).map(drop),
         };
         self.require_value(key, began, value.as_ref());
         Ok(())
@@ -267,16 +305,14 @@ impl MapClient {
         let seen = self.read_versioned(key)?;
         self.node.env().sleep(draws.millis(&[0, 0, 200]));
 
-        // Values are unique, so the last put is the one that was seen exactly if the value is.
-        let kind = draws.random.below(5);
+        let kind = draws.one_of(&CONDITIONS);
         let condition = match (&seen, kind) {
-            (None, _) | (_, 0) => Condition::exists(key),
-            (Some(seen), 1) => Condition::value(key, &seen.value),
-            (Some(seen), 2) => Condition::modified(key, seen.modified),
-            (Some(seen), 3) => Condition::unchanged_since(key, seen.modified),
-            (Some(seen), _) => Condition::created(key, seen.created),
+            (None, _) | (_, ConditionKind::Exists) => Condition::exists(key),
+            (Some(seen), ConditionKind::Value) => Condition::value(key, &seen.value),
+            (Some(seen), ConditionKind::Modified) => Condition::modified(key, seen.modified),
+            (Some(seen), ConditionKind::UnchangedSince) => Condition::unchanged_since(key, seen.modified),
+            (Some(seen), ConditionKind::Created) => Condition::created(key, seen.created),
         };
-
         let is_negated = draws.one_of(&[false, true]);
 
         let values = [(); 3].map(|()| self.new_value(draws, Lifetime::Lasting));
@@ -300,9 +336,14 @@ impl MapClient {
 
         let history = self.run.history.borrow();
         let holds = |model: Option<&ModelKey>| match (&seen, kind) {
-            (None, _) | (_, 0) => model.is_some(),
-            (Some(seen), 1..=3) => model.is_some_and(|model| model.value == text(&seen.value)),
-            (Some(seen), _) => model.is_some_and(|model| history.shows(model.created, seen.created)),
+            (None, _) | (_, ConditionKind::Exists) => model.is_some(),
+            // Values are unique, so the last put is the one that was seen exactly if the value is.
+            (Some(seen), ConditionKind::Value | ConditionKind::Modified | ConditionKind::UnchangedSince) => {
+                model.is_some_and(|model| model.value == text(&seen.value))
+            }
+            (Some(seen), ConditionKind::Created) => {
+                model.is_some_and(|model| history.shows(model.created, seen.created))
+            }
         };
         let is_right =
             history.may_have_seen(&written[0], key, |model| (holds(model) != is_negated) == outcome.succeeded);
@@ -362,10 +403,10 @@ impl MapClient {
     fn lock(&self, draws: &mut StepDraws) -> Result<()> {
         let ttl = draws.millis(&[500, 1000, 2000]);
         let calls = self.db().to_async().with_timeout(draws.millis(&[100, 500, 4000]));
-        let lock = match draws.random.below(4) {
-            0 => calls.try_lock(LOCK, ttl).wait()?,
-            1 => Some(self.node.block_on(calls.election(LOCK).campaign("candidate", ttl))?),
-            _ => Some(calls.lock(LOCK, ttl).wait()?),
+        let lock = match draws.random.choose(&LOCKS) {
+            LockKind::Try => calls.try_lock(LOCK, ttl).wait()?,
+            LockKind::Campaign => Some(self.node.block_on(calls.election(LOCK).campaign("candidate", ttl))?),
+            LockKind::Wait => Some(calls.lock(LOCK, ttl).wait()?),
         };
         let Some(lock) = lock else { return Ok(()) };
 
@@ -394,12 +435,17 @@ impl MapClient {
             return Ok(());
         }
 
-        let former = handles.watch.take().filter(|_| !is_anew);
+        let mut former = handles.watch.take();
+        if is_anew {
+            former = None;
+        }
         let mut watch = former.unwrap_or_else(|| self.db().watch(handles.prefix, self.watched()));
 
         let mut outcome = self.take_changes(&mut watch, count);
         match &outcome {
-            Ok(()) => drop(handles.watch.replace(Some(watch))),
+            Ok(()) => {
+                handles.watch.replace(Some(watch));
+            }
             Err(error) if *error.kind() == ErrorKind::NotFound => {
                 outcome = self.db().snapshot().map(|view| self.note_watched(view.revision()));
             }

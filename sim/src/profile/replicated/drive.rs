@@ -98,7 +98,9 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
         run_until_done(&env, own.seed, own.workload.nodes, program);
         own.insist(&env, Ok(()));
     };
-    let outcome = crate::run(config, |harness| _ = harness.run_process(outside));
+    let outcome = crate::run(config, |harness| {
+        harness.run_process(outside);
+    });
     Run { outcome, counts: Counts { operations: run.begun.get(), ..Counts::default() }, unavailable: false }
 }
 

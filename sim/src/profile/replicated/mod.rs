@@ -114,8 +114,9 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 }
 
 fn workload(random: &mut Salted) -> Workload {
-    let mut weights = ACTIONS.map(|(_, weight)| weight);
-    vary(random, &mut weights);
+    let mut actions = ACTIONS;
+    vary(random, &mut actions);
+    let weights = actions.map(|(_, weight)| weight);
     let clients = u64::from(NODES) * (1 + random.below(2));
     let pause_ms_max = [10, 100, 500][random.below(3) as usize];
 

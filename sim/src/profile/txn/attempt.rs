@@ -109,7 +109,9 @@ impl<'a> Attempt<'a> {
     pub(super) fn act(&mut self, act: &Act) -> Result<(), Over> {
         let count = self.shared.keys().count();
         match act {
-            Act::Get { key, lock } => drop(self.get(*key, *lock)?),
+            Act::Get { key, lock } => {
+                self.get(*key, *lock)?;
+            }
             Act::Scan(scan) => {
                 let range = (scan.start.min(count), scan.end.min(count));
                 for part in self.opened.parts(range) {
@@ -314,7 +316,7 @@ impl<'a> Attempt<'a> {
         }
         self.write(key, Some(VALUE_BYTES_MIN))?;
         if let Some((key, Some(stamp))) = self.did.own.last().copied() {
-            self.shared.with(|state| _ = state.own.amounts.insert((key, stamp), amount));
+            self.shared.with(|state| state.own.amounts.insert((key, stamp), amount));
         }
         Ok(())
     }
@@ -414,8 +416,11 @@ impl<'a> Attempt<'a> {
         let writes: BTreeMap<KeyId, Option<Stamp>> = self.did.own.drain(..).collect();
         let mut reads = std::mem::take(&mut self.did.reads);
         reads.extend(self.did.locked.iter().map(|read| read.sight.clone()));
-        let index = (!writes.is_empty())
-            .then(|| shared.commit_called(id, writes.into_iter().collect(), operations, level.promise()));
+        let index = if writes.is_empty() {
+            None
+        } else {
+            Some(shared.commit_called(id, writes.into_iter().collect(), operations, level.promise()))
+        };
 
         if let Some(index) = index {
             shared.with(|state| {

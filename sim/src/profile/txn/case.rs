@@ -207,8 +207,12 @@ impl Work for Workload {
         };
         let without = |part| {
             self.with_op(at, |op| match op {
-                Op::Transaction { acts, .. } => _ = acts.remove(part),
-                Op::Write { writes, .. } => _ = writes.remove(part),
+                Op::Transaction { acts, .. } => {
+                    acts.remove(part);
+                }
+                Op::Write { writes, .. } => {
+                    writes.remove(part);
+                }
                 _ => {}
             })
         };

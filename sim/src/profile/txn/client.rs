@@ -49,7 +49,13 @@ impl Client {
         let mut written = 0;
         for _ in 0..=tries {
             let mut attempt = Attempt::begin(&self.env, &self.opened, &self.shared, of, &mut written);
-            let done = acts.iter().try_for_each(|act| attempt.act(act));
+            let mut done = Ok(());
+            for act in acts {
+                done = attempt.act(act);
+                if done.is_err() {
+                    break;
+                }
+            }
             if self.shared.failed() {
                 return;
             }

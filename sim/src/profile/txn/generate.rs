@@ -4,18 +4,73 @@ use super::case::{Act, Close, Lock, Manner, Op, Step, Workload};
 use super::counter::Way;
 use crate::check::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
 use crate::chooser::Salted;
-use crate::profile::engine::case::{End, Level, Scan, Walk, Write};
-use crate::profile::engine::generate::options;
+use crate::profile::engine::case::{End, Level, Scan, Write};
+use crate::profile::engine::generate::{options, walk};
 use crate::profile::steps;
 
-/// The kinds of operations of a client, in the order of their weights: transaction, batch, audit, flush, compact, persist, sleep.
-const OPS: [u64; 7] = [60, 10, 6, 4, 1, 3, 4];
-/// The kinds of operations of a transaction: get, scan, put, delete, move, collect, settle, savepoint, roll back, sleep.
-const ACTS: [u64; 10] = [20, 15, 15, 6, 20, 6, 4, 4, 4, 6];
+/// The kinds of operations of a client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OpKind {
+    Transaction,
+    Batch,
+    Audit,
+    Flush,
+    Compact,
+    Persist,
+    Sleep,
+}
+
+const OPS: [(OpKind, u64); 7] = [
+    (OpKind::Transaction, 60),
+    (OpKind::Batch, 10),
+    (OpKind::Audit, 6),
+    (OpKind::Flush, 4),
+    (OpKind::Compact, 1),
+    (OpKind::Persist, 3),
+    (OpKind::Sleep, 4),
+];
+
+/// The kinds of operations of a transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ActKind {
+    Get,
+    Scan,
+    Put,
+    Delete,
+    Move,
+    Collect,
+    Settle,
+    Savepoint,
+    RollBack,
+    Sleep,
+}
+
+const ACTS: [(ActKind, u64); 10] = [
+    (ActKind::Get, 20),
+    (ActKind::Scan, 15),
+    (ActKind::Put, 15),
+    (ActKind::Delete, 6),
+    (ActKind::Move, 20),
+    (ActKind::Collect, 6),
+    (ActKind::Settle, 4),
+    (ActKind::Savepoint, 4),
+    (ActKind::RollBack, 4),
+    (ActKind::Sleep, 6),
+];
+
+/// The kinds of [`Way`].
+#[derive(Clone, Copy)]
+enum WayKind {
+    Transact,
+    FetchUpdate,
+    CompareAndSet,
+}
+
+const WAYS: [WayKind; 3] = [WayKind::Transact, WayKind::FetchUpdate, WayKind::CompareAndSet];
 
 struct Mix {
-    ops: Vec<u64>,
-    acts: Vec<u64>,
+    ops: Vec<(OpKind, u64)>,
+    acts: Vec<(ActKind, u64)>,
     levels: [u64; 3],
     keys: u64,
     acts_max: u64,
@@ -51,10 +106,10 @@ fn count_instead(seed: u64, steps: &mut [Step]) {
 
     for op in steps::ops_mut(steps) {
         if random.below(3) == 0 {
-            let way = match random.below(3) {
-                0 => Way::Transact { pessimistic: random.below(2) == 0 },
-                1 => Way::FetchUpdate,
-                _ => Way::CompareAndSet,
+            let way = match random.pick(&WAYS) {
+                WayKind::Transact => Way::Transact { pessimistic: random.one_in(2) },
+                WayKind::FetchUpdate => Way::FetchUpdate,
+                WayKind::CompareAndSet => Way::CompareAndSet,
             };
             *op = Op::Count { way };
         }
@@ -66,7 +121,10 @@ fn mix(random: &mut Salted, keys: u64) -> Mix {
     let mut acts = ACTS.to_vec();
     steps::vary(random, &mut ops);
     steps::vary(random, &mut acts);
-    (ops[0], acts[4]) = (ops[0].max(20), acts[4].max(1));
+    // Every seed has transactions, and moves between accounts.
+    raise_weight(&mut ops, OpKind::Transaction, 20);
+    raise_weight(&mut acts, ActKind::Move, 1);
+
     let levels = [[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 1]][random.below(5) as usize];
     Mix {
         ops,
@@ -82,71 +140,99 @@ fn mix(random: &mut Salted, keys: u64) -> Mix {
     }
 }
 
-fn op(random: &mut Salted, mix: &Mix) -> Op {
-    match random.weighted(&mix.ops) {
-        0 => {
-            let acts = (0..1 + random.below(mix.acts_max)).flat_map(|_| act(random, mix)).collect();
-            let close = match random.below(100) {
-                draw if draw < mix.commit_percent => Close::Commit(Level::draw(random, &mix.levels)),
-                draw if draw % 2 == 0 => Close::RollBack,
-                _ => Close::Drop,
-            };
-            let manner = match random.below(100) < mix.pessimistic_percent {
-                true => Manner::Pessimistic { timeout_us: mix.timeout_us },
-                false => Manner::Optimistic,
-            };
-            Op::Transaction { manner, acts, close, tries: random.below(mix.tries_max) as u8 }
+/// Gives a kind at least the weight `least`.
+fn raise_weight<T: PartialEq>(table: &mut [(T, u64)], wanted: T, least: u64) {
+    for (kind, weight) in table {
+        if *kind == wanted {
+            *weight = least.max(*weight);
         }
-        1 => {
-            let writes = (0..1 + random.below(4)).map(|_| {
-                let bytes = (random.below(4) != 0).then(|| bytes(random, mix));
-                let key = 3 * (random.below(mix.keys / 3) as KeyId);
-                let until = (bytes.is_none() && random.below(2) == 0).then_some(key + 1);
-                Write { key, bytes, merge: false, until, ttl_us: None }
-            });
-            Op::Write { writes: writes.collect(), level: Level::draw(random, &mix.levels) }
-        }
-        2 => Op::Audit { back: random.below(2) == 0 },
-        3 => Op::Flush,
-        4 => Op::Compact,
-        5 => Op::Persist { level: Level::draw(random, &mix.levels) },
-        _ => Op::Sleep { us: 1 << random.below(14) },
     }
+}
+
+fn op(random: &mut Salted, mix: &Mix) -> Op {
+    match random.choose(&mix.ops) {
+        OpKind::Transaction => transaction(random, mix),
+        OpKind::Batch => {
+            let count = 1 + random.below(4);
+            let writes = (0..count).map(|_| write(random, mix)).collect();
+            Op::Write { writes, level: Level::draw(random, &mix.levels) }
+        }
+        OpKind::Audit => Op::Audit { back: random.one_in(2) },
+        OpKind::Flush => Op::Flush,
+        OpKind::Compact => Op::Compact,
+        OpKind::Persist => Op::Persist { level: Level::draw(random, &mix.levels) },
+        OpKind::Sleep => Op::Sleep { us: 1 << random.below(14) },
+    }
+}
+
+fn transaction(random: &mut Salted, mix: &Mix) -> Op {
+    let count = 1 + random.below(mix.acts_max);
+    let acts = (0..count).flat_map(|_| act(random, mix)).collect();
+
+    let percentile = random.below(100);
+    let close = if percentile < mix.commit_percent {
+        Close::Commit(Level::draw(random, &mix.levels))
+    } else if percentile.is_multiple_of(2) {
+        Close::RollBack
+    } else {
+        Close::Drop
+    };
+
+    let is_pessimistic = random.below(100) < mix.pessimistic_percent;
+    let manner = if is_pessimistic { Manner::Pessimistic { timeout_us: mix.timeout_us } } else { Manner::Optimistic };
+    Op::Transaction { manner, acts, close, tries: random.below(mix.tries_max) as u8 }
+}
+
+/// Draws a write of a batch. Half of the deletes are ranges with one key.
+fn write(random: &mut Salted, mix: &Mix) -> Write {
+    let is_delete = random.one_in(4);
+    let bytes = if is_delete { None } else { Some(bytes(random, mix)) };
+    let key = plain_key(random, mix);
+    let until = if is_delete && random.one_in(2) { Some(key + 1) } else { None };
+    Write { key, bytes, merge: false, until, ttl_us: None }
 }
 
 /// Draws an operation, or several that belong together.
 fn act(random: &mut Salted, mix: &Mix) -> Vec<Act> {
-    let key = |random: &mut Salted| random.below(mix.keys) as KeyId;
-    let plain = |random: &mut Salted| 3 * (random.below(mix.keys / 3) as KeyId);
+    let any_key = |random: &mut Salted| random.below(mix.keys) as KeyId;
     let sleep = |random: &mut Salted| Act::Sleep { us: 1 << random.below(12) };
-    let one = match random.weighted(&mix.acts) {
-        0 if random.below(4) == 0 => {
+
+    let one = match random.choose(&mix.acts) {
+        ActKind::Get if random.one_in(4) => {
             // Read a key under a shared lock, then write it: the transactions wait for each other, or one upgrades its lock.
-            let key = plain(random);
+            let key = plain_key(random, mix);
             let read = Act::Get { key, lock: Lock::Share };
             let write = Act::Put { key, bytes: bytes(random, mix) };
             return vec![read, sleep(random), write];
         }
-        0 => {
-            let lock = [Lock::None, Lock::Share, Lock::Update][random.below(3) as usize];
-            Act::Get { key: key(random), lock }
+        ActKind::Get => {
+            let lock = random.pick(&[Lock::None, Lock::Share, Lock::Update]);
+            Act::Get { key: any_key(random), lock }
         }
-        1 => Act::Scan(scan(random, mix)),
-        2 => Act::Put { key: plain(random), bytes: bytes(random, mix) },
-        3 => Act::Delete { key: plain(random), as_range: random.below(2) == 0 },
-        4 => Act::Move { from: account(random, mix), to: account(random, mix), amount: 1 + random.below(3) as u8 },
-        5 => {
-            let (a, b) = (key(random), key(random));
-            let back = random.below(2) == 0;
-            let clear = random.below(2) == 0;
+        ActKind::Scan => Act::Scan(scan(random, mix)),
+        ActKind::Put => Act::Put { key: plain_key(random, mix), bytes: bytes(random, mix) },
+        ActKind::Delete => Act::Delete { key: plain_key(random, mix), as_range: random.one_in(2) },
+        ActKind::Move => {
+            Act::Move { from: account(random, mix), to: account(random, mix), amount: 1 + random.below(3) as u8 }
+        }
+        ActKind::Collect => {
+            let a = any_key(random);
+            let b = any_key(random);
+            let back = random.one_in(2);
+            let clear = random.one_in(2);
             Act::Collect { start: a.min(b), end: a.max(b) + 1, into: account(random, mix), back, clear }
         }
-        6 => Act::Settle { key: account(random, mix), back: random.below(2) == 0 },
-        7 => Act::Savepoint,
-        8 => Act::RollBack { to: random.below(2) as u8 },
-        _ => sleep(random),
+        ActKind::Settle => Act::Settle { key: account(random, mix), back: random.one_in(2) },
+        ActKind::Savepoint => Act::Savepoint,
+        ActKind::RollBack => Act::RollBack { to: random.below(2) as u8 },
+        ActKind::Sleep => sleep(random),
     };
     vec![one]
+}
+
+/// Draws a key that is no account. Every third key is such a one.
+fn plain_key(random: &mut Salted, mix: &Mix) -> KeyId {
+    3 * (random.below(mix.keys / 3) as KeyId)
 }
 
 fn account(random: &mut Salted, mix: &Mix) -> KeyId {
@@ -160,12 +246,7 @@ fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
 fn scan(random: &mut Salted, mix: &Mix) -> Scan {
     let a = random.below(mix.keys + 1) as KeyId;
     let b = random.below(mix.keys + 1) as KeyId;
-    let walk = match random.below(4) {
-        0 => Walk::Forward,
-        1 => Walk::Backward,
-        2 => Walk::Inward,
-        _ => Walk::Cursor { seek: random.below(mix.keys) as KeyId, moves: random.bits() },
-    };
+    let walk = walk(random, mix.keys);
     let limit = if random.below(3) == 0 { 1 + random.below(5) as u16 } else { u16::MAX };
     let pause_us = if random.below(4) == 0 { 1 << random.below(12) } else { 0 };
     Scan { start: a.min(b), end: a.max(b), prefix: None, walk, limit, pause_us }

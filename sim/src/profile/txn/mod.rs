@@ -58,7 +58,8 @@ struct Own {
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(seed, planted);
     let mut workload = generate::workload(seed, 60);
-    focus(seed, &mut world, &mut workload);
+    let own_focuses: [(); 0] = [];
+    focus(seed, &own_focuses, &mut world, &mut workload);
     Case::new(world, Workload::Txn(workload))
 }
 

@@ -27,7 +27,7 @@ impl Opened {
 
     /// Returns the keyspace that a key is in; `None` is the default one.
     pub(super) fn of(&self, key: KeyId) -> Option<&Keyspace<SimEnv>> {
-        self.second.as_ref().filter(|_| key >= self.border)
+        if key >= self.border { self.second.as_ref() } else { None }
     }
 
     /// Adds a put, or a delete, to a batch.

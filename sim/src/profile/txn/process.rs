@@ -50,7 +50,9 @@ impl common::Subject for Subject {
             return true;
         }
         nothing_is_locked(shared, &opened);
-        shared.end_opening(|close| drop(shared.leave(opened.engine, close)))
+        shared.end_opening(|close| {
+            shared.leave(opened.engine, close);
+        })
     }
 
     fn same_process(state: &State) -> bool {
@@ -110,9 +112,12 @@ fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
         let no_cycle = || cycles::check(history, txns).map_err(wrong("cycle"));
 
         // Both checkers may find the same violation. Alternate which one runs first, so that either can report it.
-        match history.commits.len() % 2 {
-            0 => replay().and_then(|()| no_cycle())?,
-            _ => no_cycle().and_then(|()| replay())?,
+        if history.commits.len().is_multiple_of(2) {
+            replay()?;
+            no_cycle()?;
+        } else {
+            no_cycle()?;
+            replay()?;
         }
 
         let found = content.iter().map(|(key, stamp)| (*key, *stamp));

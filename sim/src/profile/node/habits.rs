@@ -1,0 +1,149 @@
+//! Habits: a few requests that are repeated on large collections, until their pages wear and their caches age.
+
+use crate::chooser::Salted;
+use Word::{Consumer, Count, Element, Key, LargeValue, OneOfManyKeys, OneOfTwoKeys, RepeatCount, Repeated, Text};
+
+/// How often a [`Repeated`] list is drawn.
+const REPEATS: u64 = 100;
+const ELEMENTS: u64 = 2 * REPEATS;
+/// The largest [`Count`].
+const COUNT_MAX: u64 = 12;
+
+/// The forms of a habit's requests. All are equally likely.
+pub(super) type Habit = &'static [&'static [Word]];
+
+/// A part of a request.
+#[derive(Clone, Copy)]
+pub(super) enum Word {
+    /// These words, as they are.
+    Text(&'static str),
+    /// The key with this name.
+    Key(&'static str),
+    /// A key with this name, and 0 or 1.
+    OneOfTwoKeys(&'static str),
+    /// A key with this name, and a count.
+    OneOfManyKeys(&'static str),
+    /// This prefix, and a number below [`ELEMENTS`].
+    Element(&'static str),
+    /// This prefix, and a number from 1 to [`COUNT_MAX`].
+    Count(&'static str),
+    /// One of two consumers of a stream.
+    Consumer,
+    /// A value of some thousand bytes.
+    LargeValue,
+    /// These words, drawn [`REPEATS`] times.
+    Repeated(&'static [Word]),
+    /// The number [`REPEATS`].
+    RepeatCount,
+}
+
+const NUMBER: Word = Element("");
+const MEMBER: Word = Element("m");
+const COUNT: Word = Count("");
+
+pub(super) const HABITS: [Habit; 7] = [SORTED_SETS, SETS, LISTS, HASHES, STREAMS, STRINGS, QUEUES];
+
+const SORTED_SETS: Habit = &[
+    &[Text("zadd"), OneOfTwoKeys("sort"), Repeated(&[NUMBER, MEMBER])],
+    &[Text("zadd"), OneOfTwoKeys("sort"), NUMBER, MEMBER],
+    &[Text("zpopmin"), OneOfTwoKeys("sort"), COUNT],
+    &[Text("zpopmax"), OneOfTwoKeys("sort"), COUNT],
+    &[Text("zrem"), OneOfTwoKeys("sort"), MEMBER, MEMBER, MEMBER],
+    &[Text("zrank"), OneOfTwoKeys("sort"), MEMBER],
+    &[Text("zrange"), OneOfTwoKeys("sort"), Text("0"), COUNT],
+    &[Text("zcount"), OneOfTwoKeys("sort"), NUMBER, NUMBER],
+    &[Text("zremrangebyrank"), OneOfTwoKeys("sort"), COUNT, NUMBER],
+];
+
+const SETS: Habit = &[
+    &[Text("sadd"), OneOfTwoKeys("set"), Repeated(&[MEMBER])],
+    &[Text("spop"), OneOfTwoKeys("set")],
+    &[Text("spop"), OneOfTwoKeys("set")],
+    &[Text("srandmember"), OneOfTwoKeys("set")],
+    &[Text("srem"), OneOfTwoKeys("set"), Repeated(&[MEMBER])],
+    &[Text("sadd"), OneOfTwoKeys("set"), Repeated(&[MEMBER])],
+    &[Text("spop"), OneOfTwoKeys("set"), COUNT],
+];
+
+const LISTS: Habit = &[
+    &[Text("rpush"), OneOfTwoKeys("list"), Repeated(&[MEMBER])],
+    &[Text("lrange"), OneOfTwoKeys("list"), Text("0"), COUNT],
+    &[Text("lrange"), OneOfTwoKeys("list"), Count("-"), Text("-1")],
+    &[Text("lpop"), OneOfTwoKeys("list"), COUNT],
+    &[Text("lset"), OneOfTwoKeys("list"), COUNT, Text("x")],
+    &[Text("lrem"), OneOfTwoKeys("list"), Text("1"), MEMBER],
+    &[Text("ltrim"), OneOfTwoKeys("list"), COUNT, Text("200")],
+    &[Text("linsert"), OneOfTwoKeys("list"), Text("BEFORE"), MEMBER, Text("x")],
+];
+
+const HASHES: Habit = &[
+    &[Text("hset"), OneOfTwoKeys("hash"), Repeated(&[MEMBER, COUNT])],
+    &[Text("hpexpire"), OneOfTwoKeys("hash"), NUMBER, Text("FIELDS"), RepeatCount, Repeated(&[MEMBER])],
+    &[Text("hlen"), OneOfTwoKeys("hash")],
+    &[Text("hincrbyfloat"), OneOfTwoKeys("hash"), MEMBER, Text("1.5")],
+    &[Text("hpersist"), OneOfTwoKeys("hash"), Text("FIELDS 1"), MEMBER],
+    &[Text("hdel"), OneOfTwoKeys("hash"), MEMBER],
+];
+
+const STREAMS: Habit = &[
+    &[Text("xgroup create"), OneOfTwoKeys("stre"), Text("g 0 MKSTREAM")],
+    &[Text("xadd"), OneOfTwoKeys("stre"), Text("9-* f"), NUMBER],
+    &[Text("xadd"), OneOfTwoKeys("stre"), Text("9-* f"), NUMBER],
+    &[Text("xreadgroup GROUP g"), Consumer, Text("COUNT"), COUNT, Text("STREAMS"), OneOfTwoKeys("stre"), Text(">")],
+    &[Text("xack"), OneOfTwoKeys("stre"), Text("g"), Repeated(&[Element("9-")])],
+    &[Text("xpending"), OneOfTwoKeys("stre"), Text("g - +"), COUNT],
+    &[Text("xdel"), OneOfTwoKeys("stre"), Count("9-"), Count("9-")],
+    &[Text("xautoclaim"), OneOfTwoKeys("stre"), Text("g"), Consumer, Text("0 0")],
+];
+
+const STRINGS: Habit = &[
+    &[Text("set"), OneOfTwoKeys("stri"), NUMBER],
+    &[Text("set"), OneOfTwoKeys("stri"), LargeValue, Text("keepttl")],
+    &[Text("get"), OneOfTwoKeys("stri")],
+    &[Text("get"), OneOfTwoKeys("stri")],
+    &[Text("append"), OneOfTwoKeys("stri"), NUMBER],
+    &[Text("pexpire"), OneOfTwoKeys("stri"), COUNT],
+    &[Text("set"), OneOfManyKeys("big"), NUMBER, Text("PX"), NUMBER],
+    &[Text("persist"), OneOfManyKeys("big")],
+    &[Text("del"), OneOfManyKeys("big"), OneOfTwoKeys("stri")],
+];
+
+const QUEUES: Habit = &[
+    &[Text("rpush"), OneOfTwoKeys("list"), MEMBER],
+    &[Text("blmove"), Key("list0"), Key("list1"), Text("LEFT RIGHT 0.02")],
+    &[Text("blmove"), Key("list1"), Key("list2"), Text("RIGHT LEFT 0.02")],
+    &[Text("blpop"), Key("list2"), OneOfTwoKeys("list"), Text("0.02")],
+];
+
+/// Draws a request of a habit. Its keys begin with the hash `tag`.
+pub(super) fn draw(habit: Habit, tag: &str, random: &mut Salted) -> String {
+    let form = random.pick(habit);
+    draw_words(form, tag, random)
+}
+
+fn draw_words(words: &[Word], tag: &str, random: &mut Salted) -> String {
+    let drawn: Vec<String> = words.iter().map(|word| draw_word(*word, tag, random)).collect();
+    drawn.join(" ")
+}
+
+fn draw_word(word: Word, tag: &str, random: &mut Salted) -> String {
+    match word {
+        Text(text) => text.to_owned(),
+        Key(name) => format!("{tag}{name}"),
+        OneOfTwoKeys(name) => format!("{tag}{name}{}", random.below(2)),
+        OneOfManyKeys(name) => format!("{tag}{name}{}", draw_count(random)),
+        Element(prefix) => format!("{prefix}{}", random.below(ELEMENTS)),
+        Count(prefix) => format!("{prefix}{}", draw_count(random)),
+        Consumer => format!("c{}", random.below(2)),
+        LargeValue => format!("v*{}", 1000 * draw_count(random)),
+        Repeated(words) => {
+            let drawn: Vec<String> = (0..REPEATS).map(|_| draw_words(words, tag, random)).collect();
+            drawn.join(" ")
+        }
+        RepeatCount => REPEATS.to_string(),
+    }
+}
+
+fn draw_count(random: &mut Salted) -> u64 {
+    1 + random.below(COUNT_MAX)
+}

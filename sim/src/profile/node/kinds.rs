@@ -1,0 +1,133 @@
+//! The kinds of steps that the generator draws, with their usual weights.
+//!
+//! A seed depends on the order of the rows in each table, also on rows with the weight 0.
+
+use super::case::Topology;
+
+/// The kinds of steps of applications. Each becomes the [`Action`](super::case::Action) of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    Calls,
+    Count,
+    Extend,
+    Trace,
+    Push,
+    Pop,
+    Lease,
+    Listen,
+    Ballast,
+    Send,
+    Change,
+    Probe,
+    Tune,
+    Talk,
+    Inspect,
+}
+
+pub(super) const REQUESTS: [(RequestKind, u64); 15] = [
+    (RequestKind::Calls, 10),
+    (RequestKind::Count, 4),
+    (RequestKind::Extend, 6),
+    (RequestKind::Trace, 4),
+    (RequestKind::Push, 5),
+    (RequestKind::Pop, 6),
+    (RequestKind::Lease, 4),
+    (RequestKind::Listen, 1),
+    (RequestKind::Ballast, 3),
+    (RequestKind::Send, 6),
+    (RequestKind::Change, 4),
+    (RequestKind::Probe, 6),
+    (RequestKind::Tune, 2),
+    (RequestKind::Talk, 1),
+    (RequestKind::Inspect, 2),
+];
+
+/// The requests of single applications.
+pub(super) const APPLICATIONS: [&[(RequestKind, u64)]; 8] = {
+    use RequestKind::{Ballast, Calls, Change, Count, Extend, Lease, Listen, Pop, Probe, Push, Send, Trace, Tune};
+    [
+        // Keys.
+        &[(Calls, 1)],
+        // The counters that judge backups.
+        &[(Count, 1)],
+        // A replicated text.
+        &[(Extend, 2), (Trace, 1), (Ballast, 1), (Send, 1)],
+        // A full queue.
+        &[(Push, 1), (Pop, 1)],
+        // An empty queue.
+        &[(Push, 1), (Pop, 3)],
+        // Leases.
+        &[(Lease, 3), (Listen, 1)],
+        // Metadata.
+        &[(Change, 1), (Probe, 2)],
+        // Settings.
+        &[(Change, 1), (Tune, 1)],
+    ]
+};
+
+/// The kinds of steps of operators.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OperationKind {
+    /// SIGTERM or `SHUTDOWN`.
+    Stop,
+    /// A save or a reload.
+    Save,
+    Join,
+    Forget,
+    /// SIGKILL or a power loss.
+    Crash,
+    /// A cut of some links, or of all.
+    Cut,
+    Wipe,
+    /// An older copy of a directory.
+    Restore,
+    Move,
+    Failover,
+    Arrange,
+    StepClock,
+}
+
+/// The weights at a single server, at a master with replicas, and in a cluster.
+const OPERATIONS: [(OperationKind, [u64; 3]); 12] = [
+    (OperationKind::Stop, [4, 4, 4]),
+    (OperationKind::Save, [2, 2, 3]),
+    (OperationKind::Join, [0, 0, 4]),
+    (OperationKind::Forget, [0, 0, 4]),
+    (OperationKind::Crash, [4, 6, 6]),
+    (OperationKind::Cut, [0, 4, 4]),
+    (OperationKind::Wipe, [0, 1, 2]),
+    (OperationKind::Restore, [0, 0, 1]),
+    (OperationKind::Move, [0, 1, 2]),
+    (OperationKind::Failover, [0, 4, 0]),
+    (OperationKind::Arrange, [0, 3, 0]),
+    (OperationKind::StepClock, [1, 1, 1]),
+];
+
+impl OperationKind {
+    /// Returns whether it may cost a reply, so that gentle runs do without it.
+    fn is_rough(self) -> bool {
+        use OperationKind::{Arrange, Crash, Cut, Move, Restore, Wipe};
+        matches!(self, Crash | Cut | Wipe | Restore | Move | Arrange)
+    }
+}
+
+/// Returns the weights of the operations of a run.
+pub(super) fn operations(topology: Topology, is_gentle: bool) -> Vec<(OperationKind, u64)> {
+    let mut table = weights_in(topology, &OPERATIONS);
+    for (kind, weight) in &mut table {
+        if is_gentle && kind.is_rough() {
+            *weight = 0;
+        }
+    }
+    table
+}
+
+/// Returns the column for a topology of a table with weights at a single server, at a master with replicas, and in a cluster.
+pub(super) fn weights_in<T: Copy>(topology: Topology, table: &[(T, [u64; 3])]) -> Vec<(T, u64)> {
+    let column = |&(kind, [single, replicas, cluster]): &(T, [u64; 3])| match topology {
+        Topology::Single => (kind, single),
+        Topology::Replicas(_) => (kind, replicas),
+        Topology::Cluster { .. } => (kind, cluster),
+    };
+    table.iter().map(column).collect()
+}
