@@ -57,7 +57,9 @@ impl Voter {
             // A random pause lets one candidate come first.
             match net.receive(Duration::from_millis(self.node.env().rand_u64() % 500)) {
                 Some(request) if request.bytes == REQUEST => self.answer(request)?,
-                Some(answer) => _ = answers.insert(answer.from, answer.bytes == YES),
+                Some(answer) => {
+                    answers.insert(answer.from, answer.bytes == YES);
+                }
                 None => {
                     for to in (1..=count).filter(|to| !answers.contains_key(to)) {
                         net.send(to, REQUEST);

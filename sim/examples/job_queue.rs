@@ -24,9 +24,10 @@ impl<E: Env> JobQueue<E> {
         let mut waiting = BTreeMap::new();
         for record in log.cursor(CursorStart::First)? {
             let record = record?;
-            match record.tag {
-                JOB => drop(waiting.insert(record.id, record.bytes.to_vec())),
-                _ => drop(waiting.remove(&number(&record.bytes))),
+            if record.tag == JOB {
+                waiting.insert(record.id, record.bytes.to_vec());
+            } else {
+                waiting.remove(&number(&record.bytes));
             }
         }
         Ok(JobQueue { env, log, waiting })

@@ -68,14 +68,18 @@ impl ArchiveState {
                 self.landed_late.insert(key.clone());
                 self.objects.entry(key).or_insert(bytes);
             }
-            Late::Delete(key) => drop(self.objects.remove(&key)),
+            Late::Delete(key) => {
+                self.objects.remove(&key);
+            }
         }
     }
 
     /// Applies the permanent effect of a fault on an object.
     fn meet(&mut self, key: &str, fault: Option<Fault>) {
         match fault {
-            Some(Fault::RemoteGone) => drop(self.objects.remove(key)),
+            Some(Fault::RemoteGone) => {
+                self.objects.remove(key);
+            }
             Some(Fault::RemoteRot { salt }) => {
                 if let Some(bytes) = self.objects.get_mut(key) {
                     damage(bytes, salt);
@@ -128,7 +132,8 @@ fn operate<S, T>(
         Caller::Fiber(world, me) => (world, me),
     };
     world.switch_point(me);
-    let mutation = matches!(kind, RemoteOp::Put | RemoteOp::Delete).then(|| world.core.borrow_mut().faults.begin_io());
+    let is_mutation = matches!(kind, RemoteOp::Put | RemoteOp::Delete);
+    let mutation = if is_mutation { Some(world.core.borrow_mut().faults.begin_io()) } else { None };
     let crash = mutation.and_then(|(io, crash)| Some((io, crash?)));
     let sent = prepare()?;
     let (op, delay) = world.core.borrow_mut().faults.begin_remote();
@@ -207,17 +212,17 @@ impl SimArchive {
 
     /// Applies all late requests.
     pub fn land_all(self) {
-        self.with(|state| _ = state.land(u64::MAX));
+        self.with(|state| state.land(u64::MAX));
     }
 
     /// Stores an object without any client, replacing an existing one.
     pub fn plant(self, key: &str, bytes: Vec<u8>) {
-        self.with(|state| drop(state.objects.insert(key.to_owned(), bytes)));
+        self.with(|state| state.objects.insert(key.to_owned(), bytes));
     }
 
     /// Removes an object without any client.
     pub fn lose(self, key: &str) {
-        self.with(|state| drop(state.objects.remove(key)));
+        self.with(|state| state.objects.remove(key));
     }
 
     /// Damages an object without any client.

@@ -308,11 +308,12 @@ pub fn enumerate(
         if number >= single + doubles {
             let io = (number - single - doubles) / 3;
             let salt = crate::roll(seed, "enum fail", number);
-            let fault = match number % 3 {
-                0 => Fault::SyncFail { no_space: salt.is_multiple_of(4), salt },
-                1 => Fault::WriteFail { salt },
-                _ => Fault::NoSpace { ios: 1 + salt % 8, salt },
-            };
+            let faults = [
+                Fault::SyncFail { no_space: salt.is_multiple_of(4), salt },
+                Fault::WriteFail { salt },
+                Fault::NoSpace { ios: 1 + salt % 8, salt },
+            ];
+            let fault = faults[(number % 3) as usize];
             return with(vec![FaultEvent { at: At::Io(io), fault }]);
         }
 

@@ -122,7 +122,12 @@ impl FaultConfig {
             config.crashes_max = 1 + draw(6);
             config.crash_power_percent = [0, 50, 70, 100][draw(4) as usize];
             let modes = [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage, LossMode::Nothing];
-            config.loss_modes = modes.into_iter().filter(|_| draw(2) == 0).collect();
+            config.loss_modes.clear();
+            for mode in modes {
+                if draw(2) == 0 {
+                    config.loss_modes.push(mode);
+                }
+            }
         }
 
         let mut some = |one_in: u64, rates: [u32; 3]| {

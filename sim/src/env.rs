@@ -52,7 +52,11 @@ pub(crate) fn clock_shown() -> Shown {
 /// # Errors
 /// Since the last reading, the clock has not advanced by the time that has passed.
 pub(crate) fn clock_seen(time: u64) -> Result<(), String> {
-    let Some(world) = world::current().filter(|_| time > 0) else { return Ok(()) };
+    if time == 0 {
+        return Ok(());
+    }
+    let Some(world) = world::current() else { return Ok(()) };
+
     let mut core = world.core.borrow_mut();
     core.expiry_seen_us = core.expiry_seen_us.max(time);
     let now = core.uptime_us();

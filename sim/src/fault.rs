@@ -575,7 +575,10 @@ impl Faults {
     /// Returns the delay of a thread at switch point `point`.
     #[inline]
     pub(crate) fn falls_behind(&mut self, point: u64) -> Option<u64> {
-        let ns = self.behind.at(point).filter(|_| self.faults_on)?;
+        let ns = self.behind.at(point)?;
+        if !self.faults_on {
+            return None;
+        }
         self.fire(At::Point(point), Fault::Behind { ns });
         Some(ns)
     }

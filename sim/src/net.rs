@@ -64,7 +64,8 @@ impl SimNet {
     /// There is no such node.
     #[track_caller]
     pub fn send(&self, to: u8, message: impl Into<Bytes>) {
-        let (Caller::Fiber(world, _), message) = (caller(), message.into()) else { return };
+        let Caller::Fiber(world, _) = caller() else { return };
+        let message: Bytes = message.into();
         let nodes = world.network.borrow().nodes;
         assert!((1..=nodes).contains(&to), "a message to node {to}, and the nodes are 1 to {nodes}");
         let crash = world.core.borrow().faults.crash_of_sender((self.address, to));
@@ -91,7 +92,8 @@ impl SimNet {
     pub(crate) fn post(&self, to: u8, bytes: Bytes) {
         let Caller::Fiber(world, me) = caller() else { return };
         {
-            let (core, network) = (&mut *world.core.borrow_mut(), &mut *world.network.borrow_mut());
+            let core = &mut *world.core.borrow_mut();
+            let network = &mut *world.network.borrow_mut();
             let arrivals = if to == self.address {
                 vec![0]
             } else {
@@ -122,7 +124,8 @@ impl SimNet {
         let until = timeout.map(|timeout| world.core.borrow().now_ns + timeout.as_nanos() as u64);
         loop {
             {
-                let (core, network) = (&mut *world.core.borrow_mut(), &mut *world.network.borrow_mut());
+                let core = &mut *world.core.borrow_mut();
+                let network = &mut *world.network.borrow_mut();
                 let other = network.receivers.remove(&self.address).filter(|other| *other != me);
                 let is_shared = other.is_some_and(|other| core.live.contains(&other));
                 assert!(!is_shared, "two threads of node {} wait for messages: let one receive them", self.address);

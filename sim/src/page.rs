@@ -69,7 +69,8 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
     let violation = outcome.violation.as_ref().map(ToString::to_string);
     let mut run = Run { title, violation: violation.clone(), story: story(&outcome.trace), ..Run::default() };
     // A checker that judges the whole run gives its verdict after the last event.
-    let verdict = violation.filter(|_| !outcome.trace.iter().any(|event| event.event == Event::Violation));
+    let is_in_trace = outcome.trace.iter().any(|event| event.event == Event::Violation);
+    let verdict = if is_in_trace { None } else { violation };
     let verdict = verdict.map(|note| TraceEvent {
         index: outcome.events,
         ns: outcome.sim_ns,
@@ -121,10 +122,15 @@ fn story(trace: &[TraceEvent]) -> Vec<usize> {
     for (at, event) in trace.iter().enumerate() {
         match kind(event) {
             Kind::Told if event.fiber.is_some() => told = Some(at),
-            Kind::Write | Kind::Sync => drop(struck.insert(event.fiber, at)),
+            Kind::Write | Kind::Sync => {
+                struck.insert(event.fiber, at);
+            }
             Kind::Fault | Kind::Violation => {
                 story.extend(told.take());
-                story.extend(struck.remove(&event.fiber).filter(|_| event.event == Event::Fault));
+                let last_change = struck.remove(&event.fiber);
+                if event.event == Event::Fault {
+                    story.extend(last_change);
+                }
                 story.push(at);
                 if event.event == Event::Violation {
                     break;

@@ -197,13 +197,20 @@ impl<T: Trial> Shrinker<T> {
                 FaultPlan::Explicit(events) => events.len(),
                 FaultPlan::Seeded => 0,
             },
-            |of, range| match &mut of.world_mut().plan {
-                FaultPlan::Explicit(events) => drop(events.drain(range)),
-                FaultPlan::Seeded => {}
+            |of, range| {
+                if let FaultPlan::Explicit(events) = &mut of.world_mut().plan {
+                    events.drain(range);
+                }
             },
             false,
         );
-        self.remove(|of| of.world().also.len(), |of, range| drop(of.world_mut().also.drain(range)), false);
+        self.remove(
+            |of| of.world().also.len(),
+            |of, range| {
+                of.world_mut().also.drain(range);
+            },
+            false,
+        );
     }
 
     /// Lets power losses discard all unsynced data, which is the simplest case.

@@ -343,7 +343,8 @@ impl World {
             let me = core.current.expect("a fiber crashes");
             core.threads[me as usize].node
         };
-        self.begin_crash(Crash { node: Some(node).filter(|_| !is_everywhere), loss });
+        let node = if is_everywhere { None } else { Some(node) };
+        self.begin_crash(Crash { node, loss });
         fiber::suspend(self);
         unreachable!("a crashed fiber is only resumed to be killed");
     }

@@ -20,7 +20,8 @@ pub(crate) struct Command {
 
 impl Command {
     pub(crate) fn run(self) -> Result<bool, String> {
-        let (a, b) = (self.events(&self.a)?, self.events(&self.b)?);
+        let a = self.events(&self.a)?;
+        let b = self.events(&self.b)?;
         let common = a.iter().zip(&b).take_while(|(a, b)| a == b).count();
         if common == a.len() && common == b.len() {
             println!("the runs are the same: {common} events");

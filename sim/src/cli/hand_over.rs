@@ -28,7 +28,8 @@ pub(super) fn if_needed() -> Result<(), String> {
     let own = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
     let is_run_by_cargo = std::env::var_os("CARGO_BIN_EXE_sim").is_none()
         && std::env::var_os("CARGO_MANIFEST_DIR").is_some_and(|dir| dir == env!("CARGO_MANIFEST_DIR"));
-    let mut command = match std::env::var_os("CARGO").filter(|_| is_run_by_cargo) {
+    let cargo = if is_run_by_cargo { std::env::var_os("CARGO") } else { None };
+    let mut command = match cargo {
         // The caller of `cargo run` expects the current source.
         Some(cargo) => {
             let mut command = Command::new(cargo);

@@ -169,7 +169,9 @@ impl World {
     pub(super) fn delay_sync(&self, process: Process, me: Option<u32>) {
         let Ailments { sync_ns, until_ns, .. } = self.disk(process).borrow().ailments;
         let ns = sync_ns.min(until_ns.saturating_sub(self.core.borrow().now_ns));
-        if let Some(me) = me.filter(|_| ns > 0) {
+        if ns > 0
+            && let Some(me) = me
+        {
             self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
             self.block_for(me, ns, Reason::Disk);
         }

@@ -17,7 +17,9 @@ fn passes(config: WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
 
 /// Like [`passes`], for a single process.
 fn process(config: WorldConfig, main: impl FnOnce(SimEnv) + 'static) -> Outcome {
-    passes(config, |harness| _ = harness.run_process(main))
+    passes(config, |harness| {
+        harness.run_process(main);
+    })
 }
 
 fn calm() -> WorldConfig {

@@ -159,7 +159,9 @@ impl Runtime for Fibers {
 
     fn signals() -> io::Result<mpsc::UnboundedReceiver<Signal>> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        host::on_terminate(move || _ = sender.send(Signal::Terminate));
+        host::on_terminate(move || {
+            let _ = sender.send(Signal::Terminate);
+        });
         Ok(receiver)
     }
 

@@ -55,7 +55,7 @@ impl Machines {
     pub(crate) fn prepare(&mut self, count: u8) {
         self.nodes = count;
         // Otherwise a world with low limits would let them pose as an earlier release.
-        for machine in self.all.iter_mut() {
+        for machine in &mut self.all {
             machine.limits.insert("cluster_version", u64::MAX);
         }
     }

@@ -78,7 +78,9 @@ impl Socket {
     }
 
     fn wake(&mut self) {
-        [self.reader.take(), self.writer.take()].into_iter().flatten().for_each(Waker::wake);
+        for waker in [self.reader.take(), self.writer.take()].into_iter().flatten() {
+            waker.wake();
+        }
     }
 
     /// Lets a reset arrive at `at_ns`, or after the segments before it.
@@ -188,7 +190,8 @@ impl World {
     /// Switches a machine on. It knows none of its earlier connections, and tells their peers so unless its address has changed.
     pub(crate) fn boot(&self, node: u8) {
         self.machines.borrow_mut().get(node).is_on = true;
-        let (tcp, ip) = (&mut *self.tcp.borrow_mut(), self.machines.borrow().address(node));
+        let ip = self.machines.borrow().address(node);
+        let tcp = &mut *self.tcp.borrow_mut();
         for socket in tcp.of_node(node, SocketState::Dark) {
             if tcp.sockets[socket].address.ip() == ip {
                 tcp.refuse(self, socket);
@@ -291,8 +294,9 @@ impl Stream {
     /// Completes a handshake; `None` if no machine answers.
     fn open(address: SocketAddr) -> Option<io::Result<Stream>> {
         let world = world();
-        let (from, tcp, machines) =
-            (process(&world).node, &mut *world.tcp.borrow_mut(), &mut *world.machines.borrow_mut());
+        let from = process(&world).node;
+        let tcp = &mut *world.tcp.borrow_mut();
+        let machines = &mut *world.machines.borrow_mut();
         let to = machines.owner(address.ip(), from).filter(|to| machines.get(*to).is_on)?;
         let local = SocketAddr::new(machines.address(from), tcp.free_port());
         let socket = tcp.sockets.len();
@@ -301,7 +305,9 @@ impl Stream {
         };
         tcp.sockets.extend([Socket::new(from, local), Socket::new(to, address)]);
         backlog.waiting.push_back(socket + 1);
-        backlog.acceptor.take().into_iter().for_each(Waker::wake);
+        if let Some(acceptor) = backlog.acceptor.take() {
+            acceptor.wake();
+        }
         Some(Ok(Stream { socket }))
     }
 
@@ -317,7 +323,8 @@ impl Stream {
     pub fn poll_read(&self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let Caller::Fiber(world, me) = caller() else { return Poll::Ready(Ok(0)) };
         world.switch_point(me);
-        let (tcp, now_ns) = (&mut *world.tcp.borrow_mut(), world.core.borrow().now_ns);
+        let now_ns = world.core.borrow().now_ns;
+        let tcp = &mut *world.tcp.borrow_mut();
         let own = &mut tcp.sockets[self.socket];
         let due_ns = own.segments.front().map(|(at_ns, _)| *at_ns).or(own.ends_ns).or(own.resets_ns);
         if due_ns.is_none_or(|due_ns| due_ns > now_ns) {
@@ -352,7 +359,9 @@ impl Stream {
         }
 
         own.bytes -= count;
-        tcp.sockets[self.socket ^ 1].writer.take().into_iter().for_each(Waker::wake);
+        if let Some(writer) = tcp.sockets[self.socket ^ 1].writer.take() {
+            writer.wake();
+        }
         Poll::Ready(Ok(count))
     }
 
@@ -363,7 +372,8 @@ impl Stream {
     pub fn poll_write(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Caller::Fiber(world, me) = caller() else { return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())) };
         world.switch_point(me);
-        let (tcp, now_ns) = (&mut *world.tcp.borrow_mut(), world.core.borrow().now_ns);
+        let now_ns = world.core.borrow().now_ns;
+        let tcp = &mut *world.tcp.borrow_mut();
         let own = self.socket;
         let peer = self.socket ^ 1;
         let resets_ns = tcp.sockets[own].resets_ns;
@@ -410,7 +420,9 @@ impl Stream {
                 peer.last_ns = at_ns.max(peer.last_ns);
                 peer.bytes += bytes.len();
                 peer.segments.push_back((peer.last_ns, bytes.to_vec()));
-                peer.reader.take().into_iter().for_each(Waker::wake);
+                if let Some(reader) = peer.reader.take() {
+                    reader.wake();
+                }
             }
         }
         Poll::Ready(Ok(bytes.len()))

@@ -31,7 +31,10 @@ fn summary(outcome: &Outcome) -> String {
 
 /// Returns the node that a line is about, and the rest of the line.
 fn split(event: &TraceEvent) -> Option<(usize, &str)> {
-    let (node, text) = event.note.strip_prefix("node ").filter(|_| event.event == Event::Told)?.split_once(": ")?;
+    if event.event != Event::Told {
+        return None;
+    }
+    let (node, text) = event.note.strip_prefix("node ")?.split_once(": ")?;
     Some((node.parse().ok().filter(|node| *node > 0)?, text))
 }
 
@@ -53,10 +56,12 @@ fn escape(text: &str) -> String {
 
 /// Returns a line as HTML. The flags of a start are folded.
 fn cell(text: &str) -> String {
-    match text.split_once(" with --").filter(|_| text.starts_with("starts ")) {
-        Some((start, flags)) => format!("<details><summary>{}</summary>--{}</details>", escape(start), escape(flags)),
-        None => escape(text),
+    if text.starts_with("starts ")
+        && let Some((start, flags)) = text.split_once(" with --")
+    {
+        return format!("<details><summary>{}</summary>--{}</details>", escape(start), escape(flags));
     }
+    escape(text)
 }
 
 /// Returns the page of a run whose trace was recorded.
@@ -90,7 +95,7 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     }
     page.push_str("</p>\n<table><thead><tr><th>seconds");
     for node in 1..=nodes {
-        write!(page, "<th>node {node}");
+        let _ = write!(page, "<th>node {node}");
     }
 
     page.push_str("<tbody>\n");

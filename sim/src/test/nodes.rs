@@ -105,7 +105,9 @@ impl NodesTest {
                     env.violation("check", error.to_string());
                 }
             };
-            crate::run(world, |harness| _ = harness.run_process(outside))
+            crate::run(world, |harness| {
+                harness.run_process(outside);
+            })
         };
         test.search(&run, page::nodes::VIEW);
     }

@@ -123,11 +123,15 @@ fn buggify_sites_are_active_in_a_quarter_of_the_runs() {
     let mut active = 0;
     let mut fired = 0;
     for seed in 0..400 {
-        let count = Rc::new(Cell::new(0));
+        let count = Rc::new(Cell::new(0_usize));
         let theirs = Rc::clone(&count);
         let faults = FaultConfig { buggify: true, ..FaultConfig::default() };
         process(&WorldConfig { faults, ..WorldConfig::calm(seed) }, move |env| {
-            theirs.set((0..100).filter(|_| env.buggify("site")).count());
+            for _ in 0..100 {
+                if env.buggify("site") {
+                    theirs.set(theirs.get() + 1);
+                }
+            }
         });
         active += usize::from(count.get() > 0);
         fired += count.get();

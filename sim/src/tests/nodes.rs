@@ -52,7 +52,9 @@ fn two_nodes(event: FaultEvent) -> (Outcome, [Seen; 2]) {
         harness.run_process(move |env| {
             let start = |(node, seen): (u8, Rc<RefCell<Seen>>)| {
                 let mine = env.clone();
-                env.spawn_local("keeper", move || _ = mine.run_node(node, move |env| chat(&env, node, &seen)))
+                env.spawn_local("keeper", move || {
+                    mine.run_node(node, move |env| chat(&env, node, &seen));
+                })
             };
             let supervisors: Vec<_> = (1..).zip(theirs).map(start).collect();
             for supervisor in supervisors {

@@ -187,6 +187,22 @@ fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     }
 }
 
+/// The steps that follow an append.
+#[derive(Clone, Copy)]
+enum AfterAppend {
+    Sync,
+    WriteOut,
+    Mark,
+    Truncate,
+    Yield,
+}
+
+/// Each is as often in the list as its weight.
+const AFTER_APPEND: [AfterAppend; 8] = {
+    use AfterAppend::{Mark, Sync, Truncate, WriteOut, Yield};
+    [Sync, Sync, Sync, Sync, WriteOut, Mark, Truncate, Yield]
+};
+
 fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan: Plan) -> Result<(), Error> {
     for _ in 0..plan.steps {
         oracle.borrow_mut().next += 1;
@@ -199,21 +215,21 @@ fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan:
         oracle.borrow_mut().in_flight.remove(&number);
         oracle.borrow_mut().issued.insert(end.0, number);
 
-        match env.below(8) {
-            0..=3 => {
+        match AFTER_APPEND[env.below(AFTER_APPEND.len() as u64) as usize] {
+            AfterAppend::Sync => {
                 log.sync_to(end)?;
                 let mut oracle = oracle.borrow_mut();
                 oracle.acknowledged = oracle.acknowledged.max(end.0);
                 // Acknowledgements follow positions: every frame that the log reports as durable counts.
                 oracle.acknowledged = oracle.acknowledged.max(log.durable().0);
             }
-            4 => {
+            AfterAppend::WriteOut => {
                 log.write_out()?;
                 let mut oracle = oracle.borrow_mut();
                 oracle.handed_over = oracle.handed_over.max(end.0);
             }
-            5 => log.mark()?,
-            6 => {
+            AfterAppend::Mark => log.mark()?,
+            AfterAppend::Truncate => {
                 let durable = log.durable().0;
                 let before = durable - env.below(durable + 1) / 2;
                 let mut lock = oracle.borrow_mut();
@@ -221,7 +237,7 @@ fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan:
                 drop(lock);
                 log.truncate_before(Lsn(before))?;
             }
-            _ => env.yield_point(),
+            AfterAppend::Yield => env.yield_point(),
         }
     }
     Ok(())

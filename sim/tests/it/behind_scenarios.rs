@@ -43,7 +43,8 @@ fn scans_beside_ingests(env: &SimEnv, db: &Db) {
             assert!((1..4).any(is_legal), "a scan sees {found:?}");
         }
     });
-    (2..4).for_each(write);
+    write(2);
+    write(3);
     assert!(reader.join(), "the reader ends well");
 }
 

@@ -269,7 +269,12 @@ fn large_values_that_become_small_give_their_space_back_beside_a_writer() {
 fn counters_among_large_values_cause_no_flushes() {
     let flushes = figure(None, None, |env| {
         let db = Engine::open_in(env.clone(), DIR, Options { separated_value_bytes_min: Some(1000), ..options() })?;
-        let count = |round: u8| (0..600).try_for_each(|number| db.put(format!("counter {number}"), [round]));
+        let count = |round: u8| -> aidb::Result<()> {
+            for number in 0..600 {
+                db.put(format!("counter {number}"), [round])?;
+            }
+            Ok(())
+        };
         for number in 0..100 {
             db.put(format!("{number:06}"), [7; 60_000])?;
         }

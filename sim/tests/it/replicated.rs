@@ -115,6 +115,23 @@ fn text(reply: Vec<u8>) -> String {
     String::from_utf8(reply).unwrap()
 }
 
+/// The kinds of steps of a client.
+#[derive(Clone, Copy)]
+enum StepKind {
+    Get,
+    SnapshotGet,
+    Set,
+    Swap,
+    Order,
+    Append,
+}
+
+/// Each is as often in the list as its weight.
+const STEP_KINDS: [StepKind; 9] = {
+    use StepKind::{Append, Get, Order, Set, SnapshotGet, Swap};
+    [Get, Get, SnapshotGet, Set, Swap, Order, Append, Append, Append]
+};
+
 impl Evidence {
     fn tick(&self) -> u32 {
         self.clock.replace(self.clock.get() + 1)
@@ -132,7 +149,9 @@ impl Evidence {
     fn end(&self, call: (&'static str, u32), outcome: Result<String>) -> Result<()> {
         let mut calls = self.calls.borrow_mut();
         match outcome {
-            Ok(reply) => _ = calls.get_mut(&call).unwrap().answer.get_or_insert((self.tick().into(), reply)),
+            Ok(reply) => {
+                calls.get_mut(&call).unwrap().answer.get_or_insert((self.tick().into(), reply));
+            }
             Err(error) if *error.kind() == ErrorKind::Unknown => {}
             Err(error) => {
                 calls.remove(&call);
@@ -199,19 +218,19 @@ impl Evidence {
         env.sleep(Duration::from_millis(draw(plan.pause_ms_max)));
         let text = TEXTS[draw(2) as usize];
         let any = [TEXTS[0], TEXTS[1], REGISTER][draw(3) as usize];
-        match draw(9) {
-            0 | 1 => self.read(any, || db.get(any)).map(drop),
-            2 => self.read(any, || db.snapshot()?.get(any)).map(drop),
-            3 => {
+        match STEP_KINDS[draw(STEP_KINDS.len() as u64) as usize] {
+            StepKind::Get => self.read(any, || db.get(any)).map(drop),
+            StepKind::SnapshotGet => self.read(any, || db.snapshot()?.get(any)).map(drop),
+            StepKind::Set => {
                 let number = self.begin(REGISTER, Call::Set);
                 self.end((REGISTER, number), db.put(REGISTER, number.to_string()).map(|()| "+OK\r\n".to_owned()))
             }
-            4 => self.swap(db, text),
-            5 if !plan.is_forgetful => {
+            StepKind::Swap => self.swap(db, text),
+            StepKind::Order if !plan.is_forgetful => {
                 self.order(db);
                 Ok(())
             }
-            _ => self.append(db, text, 1 + draw(3)),
+            StepKind::Order | StepKind::Append => self.append(db, text, 1 + draw(3)),
         }
     }
 
@@ -284,7 +303,7 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
         _ => Cluster::join(&addresses[at], &addresses[usize::from(plan.forgetting.unwrap().1 % NODES)]),
     };
 
-    let has_stalled = Some(plan.has_stalled.clone()).filter(|_| plan.is_restless);
+    let has_stalled = if plan.is_restless { Some(plan.has_stalled.clone()) } else { None };
     let append =
         move |data: &mut Data, argument: &[u8]| append(data, argument).inspect(|_| stall_once(has_stalled.as_deref()));
     let cluster =

@@ -314,7 +314,12 @@ fn updates_are_compacted_after_a_long_pause_and_deletions_after_a_short_one() {
     calmly(|env| {
         let db =
             Engine::open_in(env.clone(), "/db", Options { l0_compaction_files: 4, table_bytes: 1 << 20, ..options() })?;
-        let put_all = || (0..KEYS).try_for_each(|number| db.put(key(number), "value").map(drop));
+        let put_all = || -> aidb::Result<()> {
+            for number in 0..KEYS {
+                db.put(key(number), "value")?;
+            }
+            Ok(())
+        };
         let level_0_after = |seconds| {
             db.flush().expect("there are no faults");
             env.sleep(Duration::from_secs(seconds));

@@ -267,10 +267,10 @@ impl Command {
     fn next_command(&self, rest: &[(Profile, Range<u64>)], planted: &BTreeSet<String>) -> String {
         let last = rest.iter().map(|(profile, _)| *profile).max().unwrap_or_default();
         let mut line = format!("{} sweep --profile {}", last.command(), names(rest));
-        for time in &self.time {
+        if let Some(time) = self.time {
             line.push_str(&format!(" --time {}s", time.as_secs()));
         }
-        for jobs in &self.jobs {
+        if let Some(jobs) = self.jobs {
             line.push_str(&format!(" --jobs {jobs}"));
         }
         for bug in planted {

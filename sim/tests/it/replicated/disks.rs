@@ -50,7 +50,9 @@ struct Stage {
 impl Stage {
     fn open(&mut self, node: u8) -> Result<()> {
         let (env, cluster) = self.places[&node].clone();
-        Replicated::open_in(env, "/db", cluster, self.options.clone()).map(|db| drop(self.nodes.insert(node, db)))
+        let db = Replicated::open_in(env, "/db", cluster, self.options.clone())?;
+        self.nodes.insert(node, db);
+        Ok(())
     }
 
     /// Opens a node that founds the cluster anew, with the help of `other` directories on its disk.
@@ -114,6 +116,13 @@ fn has_keys(db: &Map, count: u64) -> Result<()> {
     let view = current_view(db)?;
     for key in 0..count {
         view.get(key.to_string()).map(|found| assert!(found.as_deref() == Some(&value(key)), "key {key} is lost"))?;
+    }
+    Ok(())
+}
+
+fn all_have_keys<'a>(nodes: impl IntoIterator<Item = &'a Map>) -> Result<()> {
+    for db in nodes {
+        has_keys(db, KEYS)?;
     }
     Ok(())
 }
@@ -326,7 +335,7 @@ fn a_node_whose_repair_by_hand_loses_entries_takes_a_copy() {
             stage.open(node)?;
         }
         stage.until("it has a copy", || stage.is(leader, HealthState::Healthy));
-        stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+        all_have_keys(stage.nodes.values())
     });
 }
 
@@ -480,7 +489,7 @@ fn a_further_directory_fills_the_damage_of_the_survivor() {
             stage.open(node)?;
         }
         stage.until("a write succeeds", || stage.nodes[&first].put("key", "value").is_ok());
-        stage.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+        all_have_keys(stage.nodes.values())
     });
 }
 
@@ -634,6 +643,20 @@ struct Ward {
     patients: RefCell<Vec<u8>>,
 }
 
+/// The faults that a node gives its own disk.
+#[derive(Clone, Copy)]
+enum Ailment {
+    SlowSyncs,
+    DamagedManifest,
+    DamagedTable,
+}
+
+/// Each is as often in the list as its weight.
+const AILMENTS: [Ailment; 6] = {
+    use Ailment::{DamagedManifest, DamagedTable, SlowSyncs};
+    [SlowSyncs, DamagedManifest, DamagedTable, DamagedTable, DamagedTable, DamagedTable]
+};
+
 fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
     let env = node.env();
     let number = node.number();
@@ -653,10 +676,16 @@ fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
 
         if next > KEYS / 2 && ward.patients.borrow().len() < 2 && !ward.patients.borrow().contains(&number) {
             ward.patients.borrow_mut().push(number);
-            match env.below(6) {
-                0 => env.delay_syncs(number, [SECOND / 3, 6 * SECOND][env.below(2) as usize], 6 * SECOND),
-                1 if env.harm(number, "MANIFEST", harm, 0) => return Err(Error::not_found("it restarts")),
-                _ => _ = env.harm(number, TABLE, harm, env.below(1000) as u16),
+            match AILMENTS[env.below(AILMENTS.len() as u64) as usize] {
+                Ailment::SlowSyncs => {
+                    env.delay_syncs(number, [SECOND / 3, 6 * SECOND][env.below(2) as usize], 6 * SECOND)
+                }
+                Ailment::DamagedManifest if env.harm(number, "MANIFEST", harm, 0) => {
+                    return Err(Error::not_found("it restarts"));
+                }
+                Ailment::DamagedManifest | Ailment::DamagedTable => {
+                    env.harm(number, TABLE, harm, env.below(1000) as u16);
+                }
             }
         }
 
@@ -674,6 +703,6 @@ fn disks_heal_beside_crashes_and_partitions() {
     aidb_sim::test(seeds(0..scaled(2, 300))).shrink_runs(0).nodes(3).run(write_and_ail, |disks, ward| {
         let open = |(env, cluster): (&SimEnv, Cluster)| Replicated::open_in(env.clone(), "/db", cluster, options());
         let nodes: Vec<Map> = disks.iter().zip(ward.clusters.take().into_values()).map(open).collect::<Result<_>>()?;
-        nodes.iter().try_for_each(|db| has_keys(db, KEYS))
+        all_have_keys(&nodes)
     });
 }
