@@ -300,6 +300,33 @@ fn leftovers(source: &Source) -> Vec<String> {
         .collect()
 }
 
+/// One statement has one thought: effects use `for`, conditions use `if`, and one `let` binds a pair at most.
+fn dense_statements(source: &Source) -> Vec<String> {
+    let mut offences = Vec::new();
+    for (number, line) in source.text.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
+        let advice = if line.contains("filter(|_|") {
+            "write the condition as an `if`"
+        } else if line.contains(".for_each(") || line.contains(".try_for_each(") {
+            "write the effect as a `for`"
+        } else if values_of_tuple_let(line) > 2 {
+            "give each value its own `let`"
+        } else {
+            continue;
+        };
+        offences.push(format!("{}:{}: {advice}", source.path, number + 1));
+    }
+    offences
+}
+
+/// Returns how many values a line binds, if it builds a tuple only to take it apart.
+fn values_of_tuple_let(line: &str) -> usize {
+    let Some(rest) = line.trim_start().strip_prefix("let (") else { return 0 };
+    match rest.split_once(") = (") {
+        Some((names, _)) if !names.contains('(') => names.split(", ").count(),
+        _ => 0,
+    }
+}
+
 /// Returns the comments of `text` as paragraphs, each with the number of its first line. Tables and code are left out.
 fn paragraphs(text: &str) -> Vec<(usize, String)> {
     let mut found: Vec<(usize, String)> = Vec::new();
@@ -520,6 +547,11 @@ fn raw_codecs_live_in_formats() {
 }
 
 #[test]
+fn one_statement_has_one_thought() {
+    hold(&["src", "sim"], dense_statements);
+}
+
+#[test]
 fn nothing_is_left_over() {
     hold(CODE, leftovers);
 }
@@ -690,6 +722,9 @@ fn rules_bite() {
     let around = "use tokio::time::sleep;\nselect! {\n// First.\nbiased;\n}\nselect! {\n() = end => {}\n}";
     assert_eq!(around_the_host(&planted("src/server/x.rs", around)).len(), 2);
     assert_eq!(leftovers(&planted("src/x.rs", concat!("// FIX", "ME later"))).len(), 1);
+    let dense =
+        "let (a, b, c) = (1, 2, 3);\nlet (low, high) = (0, 9);\nall.iter().for_each(drop);\none.filter(|_| is_on)";
+    assert_eq!(dense_statements(&planted("src/x.rs", dense)).len(), 3);
     let rules = "//! - **R1** First.\n//! - **R2** Second.\n    (\"aof_first\", \"a first thing (R1)\"),";
     assert_eq!(rules_without_bugs(rules), ["no planted bug breaks R2"]);
     let format = planted("src/lsm/parts/cold/format.rs", "");

@@ -61,7 +61,7 @@ pub fn entry(input: &[u8]) {
 pub fn message(input: &[u8]) {
     if let Some(messages) = decode_messages(input) {
         let mut again = Vec::new();
-        for (group, message) in messages.iter() {
+        for (group, message) in &messages {
             put_message(&mut again, *group, message);
         }
         assert!(again.len() <= input.len(), "zeros may be left out");

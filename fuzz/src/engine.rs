@@ -262,7 +262,7 @@ impl Client {
         for _ in 0..count {
             let key = self.key();
             let kind = self.byte();
-            if kind % 4 == 0 {
+            if kind.is_multiple_of(4) {
                 batch.delete(&key);
                 next.remove(&key);
             } else {

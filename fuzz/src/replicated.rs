@@ -14,7 +14,7 @@ pub fn call(input: &[u8]) {
         assert_eq!(Attempt::decode(&body), Some(attempt));
     }
     if let Some(answer) = Answer::decode(input) {
-        for reply in answer.replies.iter() {
+        for reply in &answer.replies {
             decode_reply(reply);
         }
         assert_eq!(Answer::decode(&answer.encode()), Some(answer));

@@ -50,7 +50,7 @@ fn written(requests: &[Vec<Vec<u8>>]) -> Vec<u8> {
     let mut encoder = Encoder::new(Protocol::Resp3);
     for request in requests {
         encoder.array(request.len());
-        for argument in request.iter() {
+        for argument in request {
             encoder.bulk(argument);
         }
     }

@@ -12,7 +12,7 @@ impl Scratch {
     pub fn with(name: &str, files: &[(&str, &[u8])]) -> Scratch {
         let dir = std::env::temp_dir().join(format!("aidb-fuzz-{name}-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("a temporary directory");
-        for (name, bytes) in files.iter() {
+        for (name, bytes) in files {
             fs::write(dir.join(name), bytes).expect("a temporary file");
         }
         Scratch(dir)

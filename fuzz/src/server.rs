@@ -55,7 +55,7 @@ pub fn ask(requests: &[&[&[u8]]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut replies = Vec::new();
     let end = format!("${}\r\n{END}\r\n", END.len());
-    for request in requests.iter() {
+    for request in requests {
         put_command(&mut bytes, request);
     }
     put_command(&mut bytes, &["ECHO", END]);

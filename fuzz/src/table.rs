@@ -101,7 +101,7 @@ pub fn filter(input: &[u8]) {
         }
     }
     let mut builder = FilterBuilder::default();
-    for hash in keys.iter() {
+    for hash in &keys {
         builder.add(*hash);
     }
     let bits_per_key = 1 + input.first().map_or(14, |byte| byte % 30);

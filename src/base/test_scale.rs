@@ -21,7 +21,8 @@ pub fn sampled(all: Range<u64>, part: u64) -> impl Iterator<Item = u64> {
     let part = if is_whole() { len } else { part.min(len) };
     // The number's place differs from range to range. Otherwise patterns that repeat at regular distances would be missed.
     (0..part).map(move |at| {
-        let (from, to) = (at * len / part, (at + 1) * len / part);
+        let from = at * len / part;
+        let to = (at + 1) * len / part;
         all.start + from + at.wrapping_mul(0x9E37_79B9_7F4A_7C15) % (to - from)
     })
 }

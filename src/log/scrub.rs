@@ -62,7 +62,7 @@ impl<E: Env> Log<E> {
             .and_then(|reader| verify_sealed(self.env(), &Paced(&reader, pace), end.0, &mut report));
         let problem =
             report.faults.first().map(|problem| Error::corruption(&segment.path, problem.offset, &problem.what));
-        for error in &problem.or(verified.err()) {
+        if let Some(error) = &problem.or(verified.err()) {
             self.note_damage(segment.number, error);
         }
     }

@@ -288,7 +288,7 @@ impl<E: Env> Upload<E> {
     ) -> Result<Vec<(String, Vec<StoredPiece>)>> {
         let mut written = Vec::new();
         let mut buffer = Vec::new();
-        files.for_each(|file| {
+        files.visit(|file| {
             written.push(self.write_file(&file, shared, &mut buffer)?);
             Ok(())
         })?;

@@ -14,7 +14,7 @@ fn appending_and_reading_records_allocates_nothing_a_record() {
     let (aof, _) = Aof::open(StdEnv, dir.path(), config).unwrap();
     let append = || {
         for _ in 0..COUNT {
-            let _ = aof.append(&[7; 64]).unwrap();
+            drop(aof.append(&[7; 64]).unwrap());
         }
     };
     append();

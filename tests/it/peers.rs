@@ -64,7 +64,7 @@ fn start(variable: &str) -> Redis {
 
 fn send_all(connection: &mut Connection, requests: &str) {
     for request in requests.split(';') {
-        ask(connection, &request.split(' ').collect::<Vec<_>>());
+        drop(ask(connection, &request.split(' ').collect::<Vec<_>>()));
     }
 }
 

@@ -101,7 +101,7 @@ fn write_integer(number: i64, out: &mut Vec<u8>) {
 fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
     let mut len = 0;
     let mut highest = Some(0);
-    stack.for_each(|stack, key| {
+    stack.visit_keys(|stack, key| {
         len += 1;
         highest = highest.and_then(|highest| Some(stack.get(key).integer().filter(|key| *key > 0)?.max(highest)));
     });
@@ -114,7 +114,7 @@ fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
     }
 
     if !is_array {
-        return stack.for_each(|stack, key| {
+        return stack.visit_keys(|stack, key| {
             for index in key..key + 2 {
                 write(stack, index, out, depth);
             }

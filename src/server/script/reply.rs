@@ -128,14 +128,14 @@ impl ReplyWriter<'_> {
             self.out.double(number);
         } else if let Item::Table = stack.field(table, "map") {
             self.out.map(count_entries(stack));
-            stack.for_each(|stack, key| {
+            stack.visit_keys(|stack, key| {
                 for index in key..=key + 1 {
                     self.write(stack, index, depth);
                 }
             });
         } else if let Item::Table = stack.field(table, "set") {
             self.out.set(count_entries(stack));
-            stack.for_each(|stack, key| self.write(stack, key, depth));
+            stack.visit_keys(|stack, key| self.write(stack, key, depth));
         } else if let Item::Text(digits) = stack.field(table, "big_number") {
             self.out.big_number(&String::from_utf8_lossy(digits));
         } else if let Some((format, text)) = verbatim(stack, table) {
@@ -164,7 +164,7 @@ impl ReplyWriter<'_> {
 
 fn count_entries(stack: &mut Stack) -> usize {
     let mut count = 0;
-    stack.for_each(|_, _| count += 1);
+    stack.visit_keys(|_, _| count += 1);
     count
 }
 

@@ -174,7 +174,7 @@ impl Stack {
     }
 
     /// Calls `visit` for each entry of the topmost table, with the index of its key. Its value lies above.
-    pub(super) fn for_each(&mut self, mut visit: impl FnMut(&mut Stack, c_int)) {
+    pub(super) fn visit_keys(&mut self, mut visit: impl FnMut(&mut Stack, c_int)) {
         let table = self.len();
         self.push_nil();
         while self.next_entry() {

@@ -63,7 +63,7 @@ fn the_log() {
         let log = open();
         costs.linear("append", || {
             for _ in 0..size {
-                let _ = log.append(&[7; 200]).unwrap();
+                drop(log.append(&[7; 200]).unwrap());
             }
         });
         costs.linear("append_batch", || drop(log.append_batch(&vec![[7]; size as usize / 10]).unwrap()));

@@ -277,7 +277,9 @@ fn every_fuzz_seed_holds_the_properties_of_its_target() {
         log_v2_seeds();
         record_seeds();
         #[cfg(target_os = "linux")]
-        super::golden_cluster::lines().iter().for_each(|(target, name, bytes)| seed(target, name, bytes));
+        for (target, name, bytes) in &super::golden_cluster::lines() {
+            seed(target, name, bytes);
+        }
         value_seeds();
         rdb_seeds();
         let manifest = golden("MANIFEST-000003");

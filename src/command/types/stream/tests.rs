@@ -293,7 +293,7 @@ fn pieces_that_do_not_go_together_are_refused() {
 
     let run: CommandFn = |ctx, args, _| {
         let mut parts = Parts::default();
-        for piece in CASES[args[1].len()].0.iter() {
+        for piece in CASES[args[1].len()].0 {
             parts.gather(*piece);
         }
         parts.put(ctx, b"k")

@@ -47,7 +47,7 @@ impl<E: Env> PinnedFiles<'_, E> {
         self.live.seq
     }
 
-    pub(crate) fn for_each(&self, mut visit: impl FnMut(PinnedFile<'_>) -> Result<()>) -> Result<()> {
+    pub(crate) fn visit(&self, mut visit: impl FnMut(PinnedFile<'_>) -> Result<()>) -> Result<()> {
         for table in self.live.tables() {
             let verify = &|| table.verify().map(drop);
             visit(PinnedFile { path: table.path(), bytes: table.info().file_bytes, verify })?;
