@@ -467,6 +467,12 @@ impl<E: Env> Databases<E> {
         self.common.collected_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
+    /// Sets how much memory one command may take for its undo and for the changed pieces of a Bloom filter; 0 for any amount.
+    #[doc(hidden)]
+    pub fn set_changed_bytes_max(&self, bytes_max: u64) {
+        self.common.changed_bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
     /// Sets the function that measures the space for further data, on the disk or in memory. Only the first call has an effect.
     #[doc(hidden)]
     pub fn measure_free_bytes(&self, measure: impl Fn() -> u64 + Send + Sync + 'static) {

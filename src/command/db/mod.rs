@@ -215,6 +215,8 @@ pub struct Common {
     expiry_paused_until_ms: AtomicU64,
     /// The most memory for the elements of one command; 0 for any amount.
     collected_bytes_max: AtomicU64,
+    /// The same for its unwritten changes and their undo.
+    changed_bytes_max: AtomicU64,
     /// The version of the protocol that all nodes understand; 0 if it is unknown, or there is no cluster.
     cluster_version: AtomicU32,
     /// The release that has to read all data.

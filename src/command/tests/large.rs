@@ -179,7 +179,7 @@ fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
 
     let in_place = Counted { databases: memory().databases, ..Counted::new() };
     for mut client in [Counted::new(), in_place] {
-        client.databases.set_collected_bytes_max(20_000);
+        client.databases.set_changed_bytes_max(20_000);
         assert_eq!(client.run_as(REPEAT, &split("SET k v")).0, b"$3\r\n499\r\n");
     }
 }
@@ -188,7 +188,7 @@ fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
 fn the_undo_of_a_command_counts_against_its_limit() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
-    client.databases.set_collected_bytes_max(100_000);
+    client.databases.set_changed_bytes_max(100_000);
     // The second command replaces 50 pieces that only its batch has.
     let fill = format!("SETRANGE k 0 {}", "x".repeat(50 << 12));
     let change = (0..50).fold("BITFIELD k".to_owned(), |line, piece| line + &format!(" SET u8 #{} 1", piece << 12));

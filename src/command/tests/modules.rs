@@ -177,7 +177,7 @@ fn an_add_costs_the_same_in_a_megabyte_and_in_a_gigabyte() {
 fn a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = engine(&dir);
-    client.databases.set_collected_bytes_max(100_000);
+    client.databases.set_changed_bytes_max(100_000);
     client.expect("BF.RESERVE small 0.001 5000 => +OK\nBF.RESERVE large 0.001 5000000 => +OK");
     assert_eq!(client.reply(&numbered("BF.MADD small", 1000, "#")).into_array().len(), 1000);
     // These change 220 pieces with 55 KB, which count once.
@@ -185,6 +185,17 @@ fn a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory() {
     assert_eq!(client.reply(&numbered("BF.MADD sparse", 20, "#")).into_array().len(), 20);
     assert!(flat(&client.reply(&numbered("BF.MADD large", 1000, "#"))).starts_with("-OOM"));
     client.expect("BF.CARD small => :1000\nBF.CARD large => :0\nBF.MEXISTS small 0 999 1000 => (:1 :1 :0)");
+}
+
+#[test]
+fn a_batch_of_adds_is_not_refused_for_maxmemory() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = engine(&dir);
+    client.databases.set_collected_bytes_max(100_000);
+    client.databases.set_changed_bytes_max(10 << 20);
+    client.expect("BF.RESERVE large 0.001 5000000 => +OK");
+    assert_eq!(client.reply(&numbered("BF.MADD large", 300, "#")).into_array().len(), 300);
+    client.expect("BF.CARD large => :300");
 }
 
 #[test]

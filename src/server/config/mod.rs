@@ -417,6 +417,15 @@ impl Config {
         bound.map_or(0, |bytes| bytes.max(COLLECTED_BYTES_MIN))
     }
 
+    /// Returns the most memory for the changes of one command and their undo: half of what the process is `allowed`. The commit needs as
+    /// much again.
+    pub(super) fn changed_bytes_max(&self, allowed: Option<u64>) -> u64 {
+        match allowed {
+            Some(allowed) if self.engine == EngineKind::Aidb => allowed / 2,
+            _ => 0,
+        }
+    }
+
     /// Returns how long clients wait for keys that a script has locked.
     pub fn busy_threshold(&self) -> Duration {
         Duration::from_millis(self.value(setting::BUSY_REPLY_THRESHOLD))

@@ -414,7 +414,9 @@ impl Backend {
         } else {
             MaxMemory { bytes: 0, ..config.max_memory() }
         });
-        databases.set_collected_bytes_max(config.collected_bytes_max(system_memory::allowed_bytes(&HostEnv)));
+        let allowed_bytes = system_memory::allowed_bytes(&HostEnv);
+        databases.set_collected_bytes_max(config.collected_bytes_max(allowed_bytes));
+        databases.set_changed_bytes_max(config.changed_bytes_max(allowed_bytes));
         self.appending.adopt(config);
         if let Some(engine) = self.engine()
             && let Err(error) = engine.set_scrub_every(config.value(setting::SCRUB_EVERY).time())

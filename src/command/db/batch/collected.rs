@@ -1,9 +1,13 @@
-//! [`Collected`]: the limit for the elements that one command holds in memory.
+//! [`Collected`]: the limits for the elements that one command holds in memory.
 //!
 //! A collection on disk may be larger than the memory. A command that returns all of it, or builds another one from it, would get the process
 //! killed, and then each replica. Such a command counts the elements that it reads, and fails at the limit. Commands that only pass over
-//! elements count nothing. The values that a command keeps for its undo count too. A replica has no limit: it has to apply what its master
-//! has executed.
+//! elements count nothing.
+//!
+//! The changed pieces of a Bloom filter and the values for an undo have a second, higher limit. A client has no other way to make such a
+//! change atomic, so it is refused only if the process would not survive it.
+//!
+//! A replica has no limits: it has to apply what its master has executed.
 
 use crate::base::{Error, Result};
 use crate::command::Failure;
@@ -24,6 +28,9 @@ pub(in crate::command) struct Collected {
     /// The limit in bytes; 0 for none.
     pub(in crate::command::db) bytes_max: u64,
     bytes: Cell<u64>,
+    /// The limit for changes and their undo; 0 for none.
+    pub(in crate::command::db) changed_bytes_max: u64,
+    changed_bytes: Cell<u64>,
     /// How often each element counts.
     copies: u64,
     /// Whether its arguments ask for several elements.
@@ -35,6 +42,7 @@ impl Collected {
     #[inline]
     pub(in crate::command::db) fn begin(&mut self, writes: bool) {
         self.bytes = Cell::new(0);
+        self.changed_bytes = Cell::new(0);
         self.copies = if writes { COPIES_OF_WRITES } else { 1 };
         self.is_asked = false;
     }
@@ -45,17 +53,18 @@ impl Collected {
     /// The limit is exceeded. The command has to pass the error on, and [`explain`](Self::explain) makes it a reply.
     #[inline]
     pub(in crate::command) fn add(&self, bytes: usize) -> Result<()> {
-        self.add_exactly((bytes as u64 + ELEMENT_BYTES) * self.copies)
+        self.bytes.set(self.bytes.get() + (bytes as u64 + ELEMENT_BYTES) * self.copies);
+        self.check()
     }
 
-    /// Counts memory that the command holds once, whether it writes or not.
+    /// Counts memory for a change that the command has not written yet.
     ///
     /// # Errors
     /// As [`add`](Self::add).
     #[inline]
-    pub(in crate::command) fn add_exactly(&self, bytes: u64) -> Result<()> {
-        self.bytes.set(self.bytes.get() + bytes);
-        if self.is_exceeded() { Err(Error::invalid_argument("too many elements for the memory")) } else { Ok(()) }
+    pub(in crate::command) fn add_changed(&self, bytes: usize) -> Result<()> {
+        self.changed_bytes.set(self.changed_bytes.get() + bytes as u64);
+        self.check()
     }
 
     /// Returns whether elements of so many `bytes` would take at most half of the memory that is left.
@@ -64,18 +73,34 @@ impl Collected {
         self.bytes_max == 0 || self.bytes.get() + 2 * bytes as u64 * self.copies <= self.bytes_max
     }
 
-    /// Checks that the values for an undo, of so many `bytes`, fit beside the counted elements.
+    /// Checks that the values for an undo, of so many `bytes`, fit beside the changes.
     ///
     /// # Errors
     /// As [`add`](Self::add).
     #[inline]
     pub(in crate::command::db) fn check_undo(&self, bytes: usize) -> Result<()> {
-        let fits = self.bytes_max == 0 || bytes == 0 || self.bytes.get() + bytes as u64 <= self.bytes_max;
-        if fits { Ok(()) } else { self.add(bytes) }
+        let fits = self.changed_bytes_max == 0 || self.changed_bytes.get() + bytes as u64 <= self.changed_bytes_max;
+        if fits { Ok(()) } else { self.add_changed(bytes) }
     }
 
-    fn is_exceeded(&self) -> bool {
-        self.bytes_max != 0 && self.bytes.get() > self.bytes_max
+    #[inline]
+    fn check(&self) -> Result<()> {
+        match self.exceeded_limit() {
+            Some(_) => Err(Error::invalid_argument("too many elements for the memory")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the limit that the command has exceeded.
+    #[inline]
+    fn exceeded_limit(&self) -> Option<u64> {
+        if self.bytes_max != 0 && self.bytes.get() > self.bytes_max {
+            return Some(self.bytes_max);
+        }
+        if self.changed_bytes_max != 0 && self.changed_bytes.get() > self.changed_bytes_max {
+            return Some(self.changed_bytes_max);
+        }
+        None
     }
 
     /// Returns the size of its reply at which one call of a scan ends, whatever its `COUNT` is.
@@ -89,13 +114,10 @@ impl Collected {
     /// Returns the reply to a command that has failed.
     #[cold]
     pub(in crate::command) fn explain(&self, command: &str, failure: Failure) -> Failure {
-        if !self.is_exceeded() || !matches!(failure, Failure::Store(_)) {
-            return failure;
-        }
+        let (Some(bytes_max), Failure::Store(_)) = (self.exceeded_limit(), &failure) else { return failure };
         Failure::Message(format!(
-            "OOM '{command}' would hold more than {} bytes in memory: work on parts, by ranges or a scan, or give the \
-             server more memory; see maxmemory",
-            self.bytes_max
+            "OOM '{command}' would hold more than {bytes_max} bytes in memory: work on parts, by ranges or a scan, or give the \
+             server more memory; see maxmemory"
         ))
     }
 }

@@ -106,6 +106,7 @@ impl<'d, E: Env> Batch<'d, E> {
 
         plan.work.output.changes.all = databases.common.records_all_events.load(Ordering::Relaxed);
         plan.work.collected.bytes_max = databases.common.collected_bytes_max.load(Ordering::Relaxed);
+        plan.work.collected.changed_bytes_max = databases.common.changed_bytes_max.load(Ordering::Relaxed);
         plan.work.output.changes.may_merge = databases.common.has_no_events.load(Ordering::Relaxed);
 
         Batch {

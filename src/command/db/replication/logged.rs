@@ -220,6 +220,7 @@ impl<E: Env> Batch<'_, E> {
     pub(in crate::command) fn admit_logged(&mut self) {
         self.plan.work.refusal = Refusal::None;
         self.plan.work.collected.bytes_max = 0;
+        self.plan.work.collected.changed_bytes_max = 0;
         self.admit_all();
     }
 

@@ -120,9 +120,15 @@ impl BloomFilter {
         if self.chain.options == FIXED {
             return Err(Failure::Text("ERR non scaling filter is full"));
         }
+        if self.chain.layers.len() >= LAYERS_MAX {
+            return Err(TOO_LARGE);
+        }
+
         let next = Layer::new(full.capacity.saturating_mul(self.chain.expansion.into()), full.error_rate / 2.0);
-        let next = next.filter(|_| self.chain.layers.len() < LAYERS_MAX).ok_or(TOO_LARGE)?;
-        check_space(ctx, next.bits / 8).map(|()| self.chain.layers.push(next))
+        let next = next.ok_or(TOO_LARGE)?;
+        check_space(ctx, next.bits / 8)?;
+        self.chain.layers.push(next);
+        Ok(())
     }
 
     /// Adds a new item to the last layer. `is_alone` states that the command has no other item.
@@ -154,13 +160,13 @@ impl BloomFilter {
                         continue;
                     }
                     // This copy moves on to the batch, which keeps no other.
-                    ctx.collected().add_exactly((CHANGED_PIECE_BYTES + stored.len()) as u64)?;
+                    ctx.collected().add_changed(CHANGED_PIECE_BYTES + stored.len())?;
                     unchanged.insert(stored.into_vec())
                 }
             };
 
             if piece.len() <= at {
-                ctx.collected().add_exactly((at + 1 - piece.len()) as u64)?;
+                ctx.collected().add_changed(at + 1 - piece.len())?;
                 piece.reserve_exact(at + 1 - piece.len());
                 piece.resize(at + 1, 0);
             }
