@@ -48,6 +48,8 @@ pub use sync::{Condvar, EnvCondvar, EnvJoin, Mutex, MutexGuard, RwLock};
 pub use time::{Mono, Wall};
 #[doc(hidden)]
 pub use underway::Underway;
+#[cfg(feature = "runtime")]
+pub(crate) use wait_hook::set_read_hook;
 pub use wait_hook::{WaitHook, set_wait_hook, take_device_reads};
 
 use ::std::io;

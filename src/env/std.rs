@@ -29,6 +29,8 @@ pub(super) mod marks {
     std::thread_local! {
         /// See [`set_wait_hook`](crate::env::set_wait_hook).
         pub(in crate::env) static ASIDE: std::cell::Cell<Option<crate::env::WaitHook>> = const { std::cell::Cell::new(None) };
+        /// The same for reads of the device, if they have a hook of their own.
+        pub(in crate::env) static READ_HOOK: std::cell::Cell<Option<crate::env::WaitHook>> = const { std::cell::Cell::new(None) };
         /// See [`take_device_reads`](crate::env::take_device_reads).
         pub(in crate::env) static DEVICE_READS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
         /// See [`Env::mark_thread`](super::Env::mark_thread).

@@ -4,7 +4,7 @@
 //! with [`set_wait_hook`], which lets another thread take over its work. [`StdEnv`](super::StdEnv) then waits inside the hook. Other
 //! threads wait in place.
 
-use super::std::marks::{ASIDE, DEVICE_READS};
+use super::std::marks::{ASIDE, DEVICE_READS, READ_HOOK};
 
 /// Calls its argument once, while another thread continues the calling thread's other work.
 pub type WaitHook = fn(&mut dyn FnMut());
@@ -12,6 +12,12 @@ pub type WaitHook = fn(&mut dyn FnMut());
 /// Sets the hook for the calling thread.
 pub fn set_wait_hook(aside: WaitHook) {
     ASIDE.set(Some(aside));
+}
+
+/// Replaces that hook for reads of the device. They end without the help of any other thread, so this hook may let them wait in place.
+#[cfg(feature = "runtime")]
+pub(crate) fn set_read_hook(hook: WaitHook) {
+    READ_HOOK.set(Some(hook));
 }
 
 /// Returns true if the calling thread has a hook.
@@ -22,17 +28,21 @@ pub(super) fn has_wait_hook() -> bool {
 
 /// Runs blocking work inside the hook, if there is one.
 pub(super) fn wait<R>(work: impl FnOnce() -> R) -> R {
-    let Some(aside) = ASIDE.get() else { return work() };
+    wait_in(ASIDE.get(), work)
+}
+
+fn wait_in<R>(hook: Option<WaitHook>, work: impl FnOnce() -> R) -> R {
+    let Some(hook) = hook else { return work() };
     let mut work = Some(work);
     let mut done = None;
-    aside(&mut || done = work.take().map(|work| work()));
-    done.expect("what waits was done")
+    hook(&mut || done = work.take().map(|work| work()));
+    done.expect("the hook has run the work")
 }
 
 /// As [`wait`], for a read of a file.
 pub(super) fn wait_for_read<R>(read: impl FnOnce() -> R) -> R {
     DEVICE_READS.set(DEVICE_READS.get().saturating_add(1));
-    wait(read)
+    wait_in(READ_HOOK.get().or(ASIDE.get()), read)
 }
 
 /// Returns how many reads of the calling thread have waited inside its hook since the last call.

@@ -12,8 +12,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::descriptors::{raise_file_limit, takes_reserved};
+use super::threads::POOL;
 use super::{ListenOptions, Listener, Network, Runtime, Signal};
-use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_wait_hook};
+use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_read_hook, set_wait_hook};
 
 /// Name and stack size of each thread. Matching a script's patterns may need a deep stack; the system provides only the pages that are
 /// used.
@@ -23,6 +24,8 @@ const STACK_BYTES: usize = 16 << 20;
 const STACK_BYTES_DEFAULT: usize = 2 << 20;
 /// How long a task waits for another thread to take over. The runtime may have no thread left.
 const PATIENCE: Duration = Duration::from_millis(10);
+/// How long a thread without work stays. While too many exist, reads wait in place.
+const IDLE_THREAD_TIME: Duration = Duration::from_secs(1);
 /// How long the process waits at exit for the remaining tasks, on which nothing depends.
 const LAST_TASKS_TIME: Duration = Duration::from_millis(200);
 /// Unanswered keep-alive probes after which a connection ends.
@@ -35,6 +38,13 @@ pub struct Tokio(Handle);
 /// Returns the runtime of this thread, if another thread can take over its tasks.
 fn shared_runtime() -> Option<Handle> {
     Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
+/// Prepares a thread of the runtime, so that its waits block no other task.
+fn start_thread() {
+    POOL.thread_starts();
+    set_wait_hook(|work| Tokio::block_in_place(work));
+    set_read_hook(|read| POOL.read(read, |read| Tokio::block_in_place(read)));
 }
 
 fn socket_for(ip: IpAddr) -> io::Result<TcpSocket> {
@@ -52,7 +62,9 @@ impl Runtime for Tokio {
             builder.worker_threads(threads);
         }
         builder.enable_all().thread_name(THREAD).thread_stack_size(STACK_BYTES);
-        let runtime = builder.on_thread_start(|| set_wait_hook(|work| Tokio::block_in_place(work))).build()?;
+        builder.thread_keep_alive(IDLE_THREAD_TIME).on_thread_start(start_thread).on_thread_stop(|| POOL.thread_ends());
+
+        let runtime = builder.build()?;
         let output = runtime.block_on(main);
         // A thread may still be loading data. It ends with the process.
         runtime.shutdown_timeout(LAST_TASKS_TIME);
@@ -86,6 +98,10 @@ impl Runtime for Tokio {
 
     fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
         if shared_runtime().is_some() { tokio::task::block_in_place(work) } else { work() }
+    }
+
+    fn limit_threads(spare_threads_max: usize, prepare_thread: fn()) {
+        POOL.limit(Tokio::threads(), spare_threads_max, prepare_thread);
     }
 
     fn yield_thread() {

@@ -13,15 +13,19 @@ use tikv_jemallocator::Jemalloc;
 static JEMALLOC: Jemalloc = Jemalloc;
 
 /// The options of jemalloc, as a C string: all its memory may get huge pages. Redis avoids them because it forks, which `aikv` never does.
+///
+/// By default there are four arenas for each core of the machine, however small the container is. Each keeps partly used pages, and with
+/// 256 arenas a container of 128 MiB was killed.
 // SAFETY: jemalloc declares this symbol as a weak pointer to a string, for programs to define.
 #[expect(unsafe_code, reason = "jemalloc reads its options before `main`")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 11] = b"thp:always\0";
+static OPTIONS: &[u8; 21] = b"thp:always,narenas:8\0";
 
 /// Describes jemalloc to the server, and forbids huge pages until the server allows them.
 pub(crate) fn register() {
     allocator::set_allocator(Allocator { name: "jemalloc", figures: || figures().ok() });
     allocator::set_thrift_switch(shorten_decay);
+    allocator::set_thread_thrift_switch(shrink_thread_cache);
     if disable_transparent_huge_pages(true).is_ok() {
         allocator::set_huge_pages_switch(|allows| {
             // Ignore the result: the system has accepted this call at the start.
@@ -40,6 +44,20 @@ fn shorten_decay() {
         // Ignore the result: an arena that no thread has used yet does not exist.
         let _ = unsafe { raw::write(name.as_bytes(), DECAY_MS) };
     }
+}
+
+/// Lets the calling thread cache only a few small blocks. A full cache has several megabytes.
+fn shrink_thread_cache() {
+    const BLOCK_BYTES_MAX: usize = 1024;
+    const BLOCKS_OF_EACH_SIZE: &[u8] = b"1-1024:32\0";
+
+    // Ignore the results: jemalloc refuses both if the environment has switched the caches off.
+    // SAFETY: the option has the type `size_t`.
+    #[expect(unsafe_code, reason = "no safe function sets this option")]
+    let _ = unsafe { raw::write(b"thread.tcache.max\0", BLOCK_BYTES_MAX) };
+    // SAFETY: the option has the type `char *`, and the text ends with a zero.
+    #[expect(unsafe_code, reason = "no safe function sets this option")]
+    let _ = unsafe { raw::write_str(b"thread.tcache.ncached_max.write\0", BLOCKS_OF_EACH_SIZE) };
 }
 
 fn figures() -> Result<Figures> {

@@ -64,6 +64,21 @@ pub(crate) fn be_thrifty() {
     }
 }
 
+static THREAD_THRIFT: OnceLock<fn()> = OnceLock::new();
+
+/// Registers a function after which the allocator keeps little memory for the calling thread.
+#[doc(hidden)]
+pub fn set_thread_thrift_switch(switch: fn()) {
+    let _ = THREAD_THRIFT.set(switch);
+}
+
+/// Makes the allocator keep little memory for the calling thread, which is one of many in a small container.
+pub(crate) fn be_thrifty_in_thread() {
+    if let Some(switch) = THREAD_THRIFT.get() {
+        switch();
+    }
+}
+
 static HUGE_PAGES: OnceLock<fn(bool)> = OnceLock::new();
 
 /// Registers a function that allows or forbids huge pages for the process.

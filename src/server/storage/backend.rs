@@ -117,15 +117,17 @@ impl Backend {
         }
 
         let budget = engine.as_ref().and_then(|store| store.engine().memory_budget());
+        let allowed_bytes = budget.and_then(|_| system_memory::allowed_bytes(&HostEnv));
         if let Some(bytes) = budget {
             budget::announce(config, Some(bytes as usize));
+            budget::limit_threads(allowed_bytes);
             databases.limit_companions(Some(budget::companion_bytes_max(bytes)));
         }
 
         Ok(Backend {
             groups,
             compaction: ManualCompaction::default(),
-            allowed_bytes: budget.and_then(|_| system_memory::allowed_bytes(&HostEnv)),
+            allowed_bytes,
             raft_log_bytes: AtomicU64::new(0),
             aside: Mutex::new(aside.filter(|aside| aside.bytes().is_some()).map(Arc::new)),
             engine,
@@ -449,9 +451,9 @@ impl Backend {
         let Some(store) = &self.engine else { return };
         if store.engine().memory_budget().is_some() {
             self.raft_log_bytes.store(cluster.map_or(0, Replicated::log_memory_bytes), Ordering::Relaxed);
-            let allocated = allocator::figures().map(|figures| figures.allocated);
+            let active = allocator::figures().map(|figures| figures.active);
             let parts = self.parts_with(store, &store.engine().statistics());
-            store.engine().charge_memory(parts.charge(beside, allocated, self.allowed_bytes));
+            store.engine().charge_memory(parts.charge(beside, active, self.allowed_bytes));
         }
         self.fit_caches(store);
     }

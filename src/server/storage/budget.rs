@@ -4,11 +4,12 @@
 //! the program and for the page cache, without which every read of a log or a table would wait for the device.
 //!
 //! Each second the server charges its other memory, and the engine's cache gives way: companions, buffers of clients, Lua, the Raft log,
-//! and all that the allocator counts beyond these.
+//! and all pages that the allocator uses beyond these. In a small container the threads have a limit too.
 
 use crate::lsm::{MEMORY_BYTES_MIN, Statistics};
 use crate::server::config::Config;
 use crate::server::error::{ServerError, failure};
+use crate::server::host::{Host, Runtime};
 use crate::server::os::allocator;
 
 /// The least memory that a process must be allowed.
@@ -17,6 +18,9 @@ const ALLOWED_BYTES_MIN: u64 = 32 << 20;
 const PROGRAM_BYTES: u64 = 16 << 20;
 /// Below this budget the allocator returns free pages quickly.
 const THRIFTY_BYTES_MAX: usize = 1 << 30;
+/// Below this limit of the process, it gets a spare thread for each [`ALLOWED_BYTES_PER_THREAD`]. A thread takes about an eighth of that.
+const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
+const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
 /// Companions may take this part of the budget.
 const COMPANION_PART: u64 = 6;
 
@@ -50,6 +54,15 @@ pub(super) fn announce(config: &Config, budget: Option<usize>) {
     if (1..MEMORY_BYTES_MIN as u64).contains(&config.max_memory().bytes) {
         let least = MEMORY_BYTES_MIN >> 20;
         tracing::warn!("maxmemory counts as {least}mb, which is the least for data on disk");
+    }
+}
+
+/// Limits the threads of a process that is `allowed` little memory.
+pub(super) fn limit_threads(allowed: Option<u64>) {
+    if let Some(bytes) = allowed
+        && bytes < SMALL_PROCESS_BYTES_MAX
+    {
+        Host::limit_threads((bytes / ALLOWED_BYTES_PER_THREAD) as usize, allocator::be_thrifty_in_thread);
     }
 }
 
@@ -92,11 +105,11 @@ impl MemoryParts {
         self.memtables + self.blocks + self.indexes + self.compactions + self.records + self.companions + self.raft_log
     }
 
-    /// Returns the memory to charge to the engine. Clients and Lua take `beside` bytes, and the allocator counts `allocated` ones.
-    pub(super) fn charge(self, beside: u64, allocated: Option<u64>, allowed: Option<u64>) -> u64 {
+    /// Returns the memory to charge to the engine. Clients and Lua take `beside` bytes, and the allocator uses pages of `active` bytes.
+    pub(super) fn charge(self, beside: u64, active: Option<u64>, allowed: Option<u64>) -> u64 {
         // Memtables are mapped, so the allocator does not count them.
         let known = self.total() - self.memtables + beside;
-        let unknown = allocated.map_or(0, |allocated| allocated.saturating_sub(known));
+        let unknown = active.map_or(0, |active| active.saturating_sub(known));
         let tolerated = allowed.map_or(u64::MAX, |allowed| allowed.saturating_sub(self.budget) / 4);
         self.companions + self.raft_log + beside + unknown.saturating_sub(tolerated)
     }

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Reads that wait for the disk therefore run in parallel, one for each session, and no work is repeated for them. While they are frequent,
-//! sessions avoid most of these waits ([`prefetch`]).
+//! sessions avoid most of these waits ([`prefetch`]). A small container limits their threads; see `Runtime::limit_threads`.
 //!
 //! **Tried, and no better:** a runtime with one thread for each core, whose sessions stay there. It uses as much processor time, because
 //! each thread sleeps and wakes for fewer requests.

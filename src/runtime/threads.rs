@@ -1,0 +1,114 @@
+//! [`ThreadPool`]: bounds the threads that [`Tokio`](super::Tokio) starts for reads of the device.
+//!
+//! A task that waits for the device hands the other tasks of its thread to another thread. Each thread needs memory for its stack and its
+//! allocator's cache, and a small container has no room for hundreds. Beyond the limit a read therefore waits in place. That cannot
+//! deadlock, since no read depends on another task. Other waits always hand over.
+//!
+//! The runtime starts more threads than reads wait, because a woken thread may not have run yet when the next one is needed. So the reads
+//! get half of the limit, and at the full limit all reads wait in place until idle threads have ended.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The threads of the process's runtime.
+pub(super) static POOL: ThreadPool = ThreadPool::new();
+
+/// See the module.
+pub(super) struct ThreadPool {
+    threads: AtomicUsize,
+    /// The reads that have handed over their thread's tasks.
+    reads: AtomicUsize,
+    limit: OnceLock<ThreadLimit>,
+}
+
+#[derive(Clone, Copy)]
+struct ThreadLimit {
+    /// The threads that run tasks while nothing waits.
+    workers: usize,
+    spare_threads_max: usize,
+    prepare_thread: fn(),
+}
+
+impl ThreadPool {
+    const fn new() -> ThreadPool {
+        ThreadPool { threads: AtomicUsize::new(0), reads: AtomicUsize::new(0), limit: OnceLock::new() }
+    }
+
+    /// Sets the limit. Only the first call has an effect.
+    pub(super) fn limit(&self, workers: usize, spare_threads_max: usize, prepare_thread: fn()) {
+        self.limit.get_or_init(|| ThreadLimit { workers, spare_threads_max, prepare_thread });
+    }
+
+    /// Called by each thread of the runtime as it starts.
+    pub(super) fn thread_starts(&self) {
+        self.threads.fetch_add(1, Ordering::Relaxed);
+        if let Some(limit) = self.limit.get() {
+            (limit.prepare_thread)();
+        }
+    }
+
+    /// Called by each thread of the runtime as it ends.
+    pub(super) fn thread_ends(&self) {
+        self.threads.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Runs a `read` of the device: inside `hand_over` if the limit allows that, and otherwise in place.
+    pub(super) fn read(&self, read: &mut dyn FnMut(), hand_over: impl FnOnce(&mut dyn FnMut())) {
+        let Some(limit) = self.limit.get() else { return hand_over(read) };
+        let spare_threads = self.threads.load(Ordering::Relaxed).saturating_sub(limit.workers);
+        let reads = self.reads.load(Ordering::Relaxed);
+        if spare_threads >= limit.spare_threads_max || reads >= limit.spare_threads_max / 2 {
+            return read();
+        }
+
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        hand_over(read);
+        self.reads.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Begins `count` reads, each while the earlier ones wait. Returns how many have handed over.
+    fn overlapping_reads(pool: &ThreadPool, count: usize) -> usize {
+        if count == 0 {
+            return 0;
+        }
+        let mut later = 0;
+        let mut has_handed_over = false;
+        pool.read(&mut || later = overlapping_reads(pool, count - 1), |read| {
+            has_handed_over = true;
+            read();
+        });
+        later + usize::from(has_handed_over)
+    }
+
+    #[test]
+    fn reads_beyond_half_of_the_limit_wait_in_place() {
+        let pool = ThreadPool::new();
+        assert_eq!(overlapping_reads(&pool, 20), 20);
+
+        pool.limit(2, 8, || ());
+        assert_eq!(overlapping_reads(&pool, 20), 4);
+        assert_eq!(overlapping_reads(&pool, 3), 3);
+    }
+
+    #[test]
+    fn no_read_hands_over_until_a_thread_beyond_the_limit_has_ended() {
+        static PREPARED: AtomicUsize = AtomicUsize::new(0);
+        let pool = ThreadPool::new();
+        pool.limit(2, 8, || {
+            PREPARED.fetch_add(1, Ordering::Relaxed);
+        });
+        for _ in 0..10 {
+            pool.thread_starts();
+        }
+        assert_eq!(PREPARED.load(Ordering::Relaxed), 10);
+        assert_eq!(overlapping_reads(&pool, 1), 0);
+
+        pool.thread_ends();
+        assert_eq!(overlapping_reads(&pool, 1), 1);
+    }
+}
