@@ -98,6 +98,7 @@ pub mod dose {
     pub use crate::test_scale::{is_whole, sampled as spread, scaled as dose};
 }
 mod env;
+mod excuses;
 mod fault;
 mod fault_words;
 mod fiber;

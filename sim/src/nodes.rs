@@ -7,6 +7,7 @@
 
 use crate::config::Violation;
 use crate::env::SimEnv;
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::fault::Loss;
 use crate::harness::Exit;
 use crate::scheduler::{Reason, State};
@@ -21,8 +22,13 @@ impl World {
             let mut core = self.core.borrow_mut();
             let process = core.start(node);
             core.event(Event::Start, process.incarnation, u64::from(node));
+            let now_ns = core.now_ns;
+            core.excuses.note_start(node, now_ns);
             process
         };
+        if self.disks[usize::from(node)].borrow().has_wounded_file() {
+            excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
+        }
         self.disks[usize::from(node)].borrow_mut().begin_incarnation(process.incarnation);
         self.boot(node);
         SimEnv::new(process)

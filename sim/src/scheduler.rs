@@ -7,6 +7,7 @@
 
 use crate::chooser::{Chooser, Stream, roll, roll_at};
 use crate::config::{Schedule, Switch, WorldConfig};
+use crate::excuses::Excuses;
 use crate::fault::Faults;
 use crate::fiber::Fiber;
 use crate::trace::{Event, Trace};
@@ -126,6 +127,7 @@ pub(crate) struct Core {
     pub(crate) trace: Trace,
     pub(crate) chooser: Chooser,
     pub(crate) faults: Faults,
+    pub(crate) excuses: Excuses,
     pub(crate) threads: Vec<Thread>,
     /// The threads that have not ended, in the order of their start. A server starts thousands of short ones.
     pub(crate) live: Vec<u32>,
@@ -223,6 +225,13 @@ impl Core {
             self.faults_traced += 1;
             let text = || fired.to_string();
             self.trace.add(self.now_ns, self.current, Event::Fault, (self.faults_traced as u64, fired.hash()), text);
+
+            // Only programs on several nodes have rules with excuses.
+            let started: Vec<u8> = self.nodes().collect();
+            if !started.is_empty() {
+                let node = self.current.map_or(0, |fiber| self.threads[fiber as usize].node);
+                self.excuses.add_fault(fired.fault, node, &started, self.now_ns);
+            }
         }
     }
 

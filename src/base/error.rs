@@ -4,6 +4,7 @@
 //! and, for damage, the byte offset. An error is shared between the writers of a commit group and between a background thread and the
 //! callers it fails, so it is reference counted and never mutated.
 
+use super::template::Template;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -118,9 +119,13 @@ impl Error {
         Error::new(ErrorKind::Corruption { file: file.to_path_buf(), offset }, message)
     }
 
+    /// The text of [`persistence`](Self::persistence).
+    #[doc(hidden)]
+    pub const CANNOT_LOAD: Template = Template("cannot load {}, at offset {}: {}");
+
     /// Reports that `file`, a file of Redis, cannot be loaded; `what` describes the content at byte `offset`, and the remedy.
     pub fn persistence(file: &Path, offset: u64, what: impl fmt::Display) -> Error {
-        let message = format!("cannot load {}, at offset {offset}: {what}", file.display());
+        let message = Error::CANNOT_LOAD.fill(&[&file.display(), &offset, &what]);
         Error::new(ErrorKind::Persistence { file: file.to_path_buf(), offset }, message)
     }
 

@@ -13,6 +13,8 @@ pub mod limits;
 pub(crate) mod panics;
 pub(crate) mod prefetch;
 pub mod release;
+#[doc(hidden)]
+pub mod template;
 #[cfg(test)]
 #[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
 pub(crate) mod test_scale;

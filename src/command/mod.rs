@@ -26,6 +26,8 @@ pub use db::{Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Database
 pub use model::failure::Failure;
 #[doc(hidden)]
 pub use model::module_settings;
+#[doc(hidden)]
+pub use model::refusals;
 pub use model::{eviction, format, glob, limits, long_double, number, slot};
 pub use store::{EngineStore, MemoryStore, Store};
 pub use transfer::replay::Replayer;

@@ -16,6 +16,7 @@
 //! | `recovery` | one survivor founds its cluster anew |
 //! | `addresses` | the place of a node after a restart or a move |
 //! | `bus/` | connections to the other nodes, checks of their identity, and their common clock |
+//! | `exits` | the errors with which a node ends, and that ask for a step of its operator |
 //! | `signatures` | the methods that all TLS verifiers share |
 //! | `address`, `node_list`, `node_dir` | one address; the nodes with theirs; the files of this one |
 //!
@@ -24,6 +25,8 @@
 
 pub mod address;
 mod error;
+#[doc(hidden)]
+pub mod exits;
 pub mod node_dir;
 mod signatures;
 

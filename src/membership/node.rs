@@ -452,10 +452,7 @@ impl<P: Platform> Membership<P> {
         if self.links.is_outdated() {
             let dir = &self.dir;
             let empty = self.links.members().program.names().dir;
-            return Some(failure!(
-                "{dir} was put back from an older copy: others have met a later state of this node, and it has forgotten what it \
-                 acknowledged since. Start it with an empty {empty}: it gets all data from the others"
-            ));
+            return Some(super::exits::PUT_BACK.fill(&[dir, &empty]).into());
         }
 
         if let Some(dismissal) = self.links.dismissal() {

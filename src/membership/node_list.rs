@@ -133,9 +133,7 @@ impl NodeList {
     pub(crate) fn farewell(&self, node: NodeId) -> Option<String> {
         let day = day_of(*self.gone.get(&node)?);
         let dir = self.program.names().dir;
-        Some(format!(
-            "the cluster has let this node go on {day}, and its data is out of date: an empty {dir} makes it a new node"
-        ))
+        Some(super::exits::LET_GO.fill(&[&day, &dir]))
     }
 
     /// Returns an address that is reached from other machines, if the list has one. Those of other nodes come first.

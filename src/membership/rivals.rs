@@ -54,11 +54,7 @@ const RECOVERED: &str = " recovered";
 fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, address: &str) -> Failure {
     let names = program.names();
     let finding = match rival {
-        Rival::Elder => format!(
-            "this node has founded a second cluster: its address belongs to the cluster of {address}. Start it with an empty {} and {} \
-             {address}",
-            names.dir, names.seed
-        ),
+        Rival::Elder => super::exits::SECOND_CLUSTER.fill(&[&address, &names.dir, &names.seed, &address]),
         Rival::Successor => format!(
             "this node has the data from before a recovery: the cluster of {address} has taken over. Start it with an empty {}",
             names.dir

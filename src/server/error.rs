@@ -30,9 +30,7 @@ impl AsRef<[u8]> for ReplyError {
     fn as_ref(&self) -> &[u8] {
         match self {
             ReplyError::Refused(text) => text,
-            ReplyError::UnknownOutcome => {
-                b"ERR the outcome is unknown: the change may still take effect when a majority of the nodes runs"
-            }
+            ReplyError::UnknownOutcome => crate::command::refusals::UNKNOWN_OUTCOME.0.as_bytes(),
         }
     }
 }

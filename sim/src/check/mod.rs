@@ -46,7 +46,7 @@
 //! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
 //!
 //! Profile `node` has its tables in `server/mod.rs` and `profile/node/mod.rs`.
-//! Quiescence, errors and asserts apply to all profiles.
+//! Its rules take their excuses from `sim/src/excuses.rs`. Quiescence, errors and asserts apply to all profiles.
 
 pub mod aof_history;
 pub mod aof_recovery;

@@ -3,6 +3,7 @@
 use super::DiskState;
 use super::state::SECTOR_BYTES;
 use crate::SimEnv;
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::host::world;
 use crate::scheduler::{Process, Reason};
 use crate::world::World;
@@ -63,10 +64,6 @@ pub(crate) struct Ailments {
 }
 
 impl Ailments {
-    pub(crate) fn has_delayed(&self) -> bool {
-        self.delayed_syncs > 0
-    }
-
     pub(crate) fn has_harmed(&self) -> bool {
         !self.harmed.is_empty()
     }
@@ -117,6 +114,12 @@ impl Ailments {
 }
 
 impl DiskState {
+    /// Returns whether the disk still has a file that was damaged on purpose.
+    pub(crate) fn has_wounded_file(&self) -> bool {
+        let is_wounded = |inode| self.ailments.harmed.iter().any(|wound| wound.inode == inode);
+        self.ailments.has_harmed() && self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
+    }
+
     /// Returns whether the disk still has damage that was read before `time_ns`.
     pub(crate) fn has_damage_known_at(&self, time_ns: u64) -> bool {
         let is_known = |wound: &Wound| wound.met_ns.as_ref().is_some_and(|met_ns| met_ns.start < time_ns);
@@ -148,6 +151,7 @@ impl World {
         {
             self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
             let ns = if spell == Spell::WritesCrawl { left_ns.min(CRAWLING_WRITE_NS) } else { left_ns };
+            excuse(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
             self.block_for(me, ns, Reason::Disk);
         }
     }
@@ -173,6 +177,7 @@ impl World {
             && let Some(me) = me
         {
             self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
+            excuse(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
             self.block_for(me, ns, Reason::Disk);
         }
     }
@@ -240,6 +245,7 @@ impl SimEnv {
         };
         disk.ailments.harmed.push(Wound { inode, bytes, met_ns: None });
         drop(disk);
+        excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
         self.tell(|| format!("node {node}: {path} is damaged at offset {offset}: {harm:?}"));
     }
 

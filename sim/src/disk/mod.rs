@@ -28,6 +28,7 @@ pub use ailments::{Harm, Spell};
 pub(crate) use state::DiskState;
 pub use state::FileContent;
 
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::fault::{At, Fault};
 use crate::scheduler::{Process, Reason};
 use crate::trace::{Event, mix};
@@ -118,7 +119,10 @@ impl Mutation {
 
     /// Returns the salt of the full-disk episode that this operation meets.
     fn no_space(&self, world: &World) -> Option<u64> {
-        world.core.borrow_mut().faults.no_space(self.io?)
+        let salt = world.core.borrow_mut().faults.no_space(self.io?)?;
+        // An episode spans the operations of all nodes.
+        excuse(Cause::DiskError, Nodes::One(self.process.node), Lasts::UntilRestart);
+        Some(salt)
     }
 }
 
@@ -144,8 +148,19 @@ impl World {
         if let Err(error) = &result {
             let kind = traced_number(error);
             self.core.borrow_mut().event_named(Event::DiskError, kind as u64, 0, || error.to_string());
+            self.excuse_error(error);
         }
         result
+    }
+
+    /// Records the error of an operation, if the disk is to blame. The quota of a directory excuses nothing.
+    fn excuse_error(&self, error: &io::Error) {
+        let Some(me) = self.running() else { return };
+        let node = self.core.borrow().threads[me as usize].node;
+        let has_quota = self.disks[usize::from(node)].borrow().quota.is_some();
+        if error.raw_os_error() == Some(EIO) || (error.raw_os_error() == Some(ENOSPC) && !has_quota) {
+            excuse(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
+        }
     }
 }
 

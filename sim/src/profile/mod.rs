@@ -34,6 +34,7 @@ pub use crate::check::Counts;
 
 use crate::Outcome;
 use crate::case::Case;
+use crate::excuses::RuleCounts;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -129,6 +130,11 @@ impl Profile {
             Profile::Cluster => cluster::run(case),
             Profile::Redis | Profile::Replica | Profile::Node => node::run(case),
         }
+    }
+
+    /// As [`run`](Self::run); returns also how often each rule with excuses was applied. Only whole servers have such rules.
+    pub(crate) fn run_counting(self, case: &Case) -> (Run, RuleCounts) {
+        if self.runs_server() { node::run_counting(case) } else { (self.run(case), RuleCounts::new()) }
     }
 
     /// Returns the bugs that can be planted: the name and the effect of each.

@@ -16,6 +16,7 @@ use super::{Common, Ctx};
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::model::format::Kind;
+use crate::command::model::refusals;
 use crate::command::store::{Peers, Readers, Store};
 use crate::command::{Failure, Outcome};
 use crate::lsm::{unless_full, writes_marks};
@@ -106,15 +107,9 @@ impl Feature {
         let Feature { name, release } = self;
         if let Some(obstacle) = self.obstacle(ctx, &ctx.shared.readers()) {
             return Err(Failure::Message(match obstacle {
-                Obstacle::Setting(limit) => format!(
-                    "ERR the feature {name} needs release {release}, and compatible-with is {limit}: restart without that setting"
-                ),
-                Obstacle::OldNode => format!(
-                    "ERR a node of this cluster runs a release without the feature {name}, or has compatible-with set: upgrade all nodes first"
-                ),
-                Obstacle::UnknownNodes => {
-                    format!("TRYAGAIN this cluster does not know yet whether all its nodes have the feature {name}")
-                }
+                Obstacle::Setting(limit) => refusals::FEATURE_RULED_OUT.fill(&[&name, &release, &limit]),
+                Obstacle::OldNode => refusals::FEATURE_LACKING_AT_NODE.fill(&[&name]),
+                Obstacle::UnknownNodes => refusals::FEATURE_UNKNOWN_AT_NODES.fill(&[&name]),
             }));
         }
 

@@ -8,6 +8,7 @@
 use crate::command::db::Class;
 use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Kind;
+use crate::command::model::refusals;
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
 use crate::command::registry::{DENYOOM, GENERIC, Keys, REACHES, READONLY, WRITE, acl};
 use crate::command::types::hash;
@@ -73,13 +74,13 @@ impl<'a> Options<'a> {
 
     /// Refuses patterns unless the client may read every key, because the keys follow from the elements.
     fn check_rights(&self, ctx: &Ctx<'_>, args: &[&[u8]]) -> Result<(), Failure> {
-        let refusal = match self.by {
-            Some(Pattern::Key { .. }) => "ERR BY option of SORT denied due to insufficient ACL permissions.",
-            _ if !self.get.is_empty() => "ERR GET option of SORT denied due to insufficient ACL permissions.",
+        let option = match self.by {
+            Some(Pattern::Key { .. }) => "BY",
+            _ if !self.get.is_empty() => "GET",
             _ => return Ok(()),
         };
         let may_read = ctx.rights().is_none_or(|rights| rights.reads_all_keys(args));
-        if may_read { Ok(()) } else { Err(Failure::Text(refusal)) }
+        if may_read { Ok(()) } else { Err(Failure::Message(refusals::SORT_DENIED.fill(&[&option]))) }
     }
 
     /// Returns the requested part of `len` elements: the number to skip, and the number to return.

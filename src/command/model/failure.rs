@@ -1,14 +1,10 @@
 //! The errors of commands, with the texts that clients know.
 
+use super::refusals::{STORE_FAILED, STORE_REPAIRS};
 use crate::base::Error;
 use crate::resp::Encoder;
 use std::borrow::Cow;
 use std::path::Path;
-
-/// Begins the error reply of a command whose store has failed.
-const STORE_PREFIX: &str = "ERR storage: ";
-/// The same for damage of which other servers have a copy. Clients retry after it.
-const REPAIR_PREFIX: &str = "TRYAGAIN storage: ";
 
 /// Parts of the error replies that depend on the stored data, and not on the request alone.
 const OF_DATA: &[&str] = &[
@@ -107,7 +103,7 @@ impl Failure {
 
     /// Returns the cause in the text of an error reply, if the store has failed. Scripts pass such a text on.
     pub(in crate::command) fn store_cause(text: &str) -> Option<&str> {
-        text.strip_prefix(STORE_PREFIX).or_else(|| text.strip_prefix(REPAIR_PREFIX))
+        STORE_FAILED.values(text).or_else(|| STORE_REPAIRS.values(text))?.pop()
     }
 
     /// Returns whether the request that got this error reply would succeed on other data.
@@ -120,8 +116,8 @@ impl Failure {
         match self {
             Failure::Text(text) => Cow::Borrowed(text),
             Failure::Message(text) => Cow::Borrowed(text),
-            Failure::Store(error) if error.is_repairable() => Cow::Owned(format!("{REPAIR_PREFIX}{error}")),
-            Failure::Store(error) => Cow::Owned(format!("{STORE_PREFIX}{error}")),
+            Failure::Store(error) if error.is_repairable() => Cow::Owned(STORE_REPAIRS.fill(&[error])),
+            Failure::Store(error) => Cow::Owned(STORE_FAILED.fill(&[error])),
             Failure::Unlocked => Cow::Borrowed("ERR a key is in use"),
             Failure::Empty(_) => Cow::Borrowed("ERR there is nothing to wait for here"),
         }

@@ -11,4 +11,5 @@ pub mod long_double;
 pub mod module_settings;
 pub mod number;
 pub(super) mod propagation;
+pub mod refusals;
 pub mod slot;

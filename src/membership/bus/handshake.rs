@@ -256,9 +256,7 @@ impl<P: Platform> Links<P> {
     pub(super) fn farewell(&self, hello: &Hello) -> Option<String> {
         let starts_again = || {
             let dir = self.members().program.names().dir;
-            format!(
-                "another directory was here before, so that this one has to join the cluster as a new node: start it with an empty {dir}"
-            )
+            crate::membership::exits::ANOTHER_DIRECTORY.fill(&[&dir])
         };
         self.members().farewell(hello.node).or_else(|| self.is_replacement(hello).then(starts_again))
     }

@@ -53,10 +53,7 @@ impl<P: Platform> Links<P> {
             Some(address) => format!("node {node} at {address}"),
             None => "a new node".to_owned(),
         };
-        Some(format!(
-            "{name} is older than the data of this cluster, which needs release {release} for the feature {feature}: start it with \
-             {release} or later, and without an earlier compatible-with"
-        ))
+        Some(crate::membership::exits::TOO_OLD.fill(&[&name, &release, &feature, &release]))
     }
 
     /// Fails if a peer of `version` is older than this node's data.

@@ -91,6 +91,9 @@ impl fmt::Display for Stopped {
 
 impl std::error::Error for Stopped {}
 
+/// Why a log refuses writes between a load and its next rewrite.
+pub const LACKS_LOADED_DATA: &str = "it lacks the data that was loaded last";
+
 /// A new increment, not used yet.
 pub struct Prepared<E: Env> {
     file: AppendFile<E>,
@@ -494,7 +497,7 @@ impl<E: Env> Writing<E> {
 
     fn check_commands(&self) -> Result<()> {
         self.check()?;
-        let cause = || Stopped("it lacks the data that was loaded last".to_owned());
+        let cause = || Stopped(LACKS_LOADED_DATA.to_owned());
         self.outdated.map_or(Ok(()), |_| Err(Error::wrap(ErrorKind::Poisoned, cause())))
     }
 

@@ -26,6 +26,8 @@ mod writer;
 
 pub use base::CommandFile;
 pub use load::{Files, Loaded, LogPaths, Replay};
+#[doc(hidden)]
+pub use log::LACKS_LOADED_DATA;
 pub use log::{CommandLog, LoggedCommand, Prepared, Switched};
 pub use read::{Reader, Step};
 pub use writer::{AofSyncPolicy, AofWriter, load_aof, load_aof_in};

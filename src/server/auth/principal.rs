@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::log::{Context, Event, Reason};
 use super::users::Users;
 use crate::command::db::Rights;
+use crate::command::refusals;
 use crate::command::registry::{NO_AUTH, Spec};
 use crate::env::Env;
 use crate::planted;
@@ -184,7 +185,8 @@ impl Rights for Principal {
         self.check_now(command, args).map_err(|denial| {
             self.note(denial, "lua", command, args);
             let reply = denial.reply(&self.user, command);
-            [b"ERR ACL failure in script: ", reply.strip_prefix(b"NOPERM ").unwrap_or(&reply)].concat()
+            [refusals::DENIED_IN_SCRIPT.fill(&[&""]).as_bytes(), reply.strip_prefix(b"NOPERM ").unwrap_or(&reply)]
+                .concat()
         })
     }
 

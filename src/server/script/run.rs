@@ -17,7 +17,7 @@ use crate::command::db::{Called, Ctx};
 use crate::command::registry::{
     self, BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
 };
-use crate::command::{self, Failure, Outcome};
+use crate::command::{self, Failure, Outcome, refusals};
 use crate::env::{Env, Mono};
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
@@ -52,8 +52,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// After this time a script passes the other sessions to another thread, and can be killed.
 const LONG: Duration = Duration::from_millis(10);
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
-const WRITES: &str = "ERR Write commands are not allowed from read-only scripts.";
+const NOT_ALLOWED: &str = refusals::NOT_IN_SCRIPT.0;
+const WRITES: &str = refusals::WRITE_IN_READ_ONLY_SCRIPT.0;
 const NO_MEMORY: Failure =
     Failure::Text("OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'");
 const MAY_WRITE: Failure = Failure::Text("ERR Can not execute a script with write flag using *_ro command.");
@@ -110,7 +110,7 @@ fn run_body(
 fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, reads: bool) -> Outcome {
     let scripts = attached(ctx);
     let libraries = scripts.libraries();
-    let (library, found) = libraries.function(args[1]).ok_or(Failure::Text("ERR Function not found"))?;
+    let (library, found) = libraries.function(args[1]).ok_or(Failure::Text(refusals::NO_FUNCTION.0))?;
     let given = split(args, Failure::Text("ERR Bad number of keys provided"))?;
     if reads && found.writes {
         return Err(MAY_WRITE);
@@ -208,7 +208,7 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     let outcome = match (end, control.why()) {
         (None, End::No) => finish(scripts, vm, task, ran),
         (None, _) => {
-            let text = "ERR Script killed by user with SCRIPT KILL...".to_owned();
+            let text = refusals::SCRIPT_KILLED.0.to_owned();
             Err(failed(task.name, text, control.location()))
         }
         (Some(end), _) => {
@@ -254,10 +254,11 @@ fn problem(name: &str, value: &Value) -> mlua::Result<Failure> {
 }
 
 fn failed(name: &str, text: String, location: Option<ScriptLine>) -> Failure {
-    Failure::Message(match location {
-        Some((source, line)) => format!("{text} script: {name}, on {source}:{line}."),
-        None => format!("{text} script: {name}"),
-    })
+    let place = match location {
+        Some((source, line)) => format!("{name}, on {source}:{line}."),
+        None => name.to_owned(),
+    };
+    Failure::Message(refusals::RAISED_BY_SCRIPT.fill(&[&text, &place]))
 }
 
 /// The state behind `redis.call` while a script runs.

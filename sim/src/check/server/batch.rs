@@ -4,6 +4,7 @@
 //! vanish only when they are due, or as `maxmemory-policy` allows. No client writes during a pause.
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, is_modified, put};
+use super::errors::is_refused_by_state;
 use super::history::{KeyChange, WriteSet, total_delta};
 use super::reference::Expected;
 use super::session::Execution;
@@ -15,26 +16,11 @@ use super::{
 use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
+use crate::excuses::count;
 use aidb::command::db::{Class, ObservedCommand, ObservedCommit};
 use aidb::command::registry::{EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
 use aidb::resp::Protocol;
 use std::rc::Rc;
-
-/// Parts of errors that depend on the server's state, and not on the data. Such a command has no effect.
-const REFUSALS: [&str; 12] = [
-    " storage",
-    "READONLY",
-    "MISCONF",
-    "NOREPLICAS",
-    "OOM ",
-    "ACL ",
-    "slot",
-    "luster",
-    "Script killed",
-    "of args",
-    "from script",
-    "read-only scripts",
-];
 
 const HOUR_US: u64 = 3_600_000_000;
 /// How often one request may queue for its locks.
@@ -418,8 +404,8 @@ impl ServerModel {
     /// Judges the reply to a command, and adds its changes to the draft. It `is_isolated` within a script or a transaction.
     fn judge_command(&mut self, place: Place, draft: &mut Draft, command: &RanCommand, is_isolated: bool) -> Judged {
         let RanCommand { db, now_us, args, reply, protocol, .. } = command;
-        let is_refused = reply.error().is_some_and(|text| REFUSALS.iter().any(|part| text.contains(part)));
-        if is_refused {
+        let is_refused = reply.error().is_some_and(|text| is_refused_by_state(text, self.is_cluster));
+        if !count("a command has the reply of the reference", !is_refused) {
             return Ok(());
         }
         let Some(spec) = spec_of(args) else { return Ok(()) };
@@ -526,8 +512,11 @@ impl ServerModel {
         }
 
         let copy = self.copy(place);
-        if !is_stored && let Some(content) = &mut copy.content {
-            undo(content, &batch.changes);
+        if !is_stored {
+            // A leader that was deposed meanwhile has no content to take the write back from.
+            if let Some(content) = &mut copy.content {
+                undo(content, &batch.changes);
+            }
         } else if let Some(number) = batch.number {
             copy.has.insert(number);
             copy.own.insert(number);
@@ -540,7 +529,7 @@ impl ServerModel {
         if is_stored {
             self.note_modifications(place, &batch.changes, now);
             if batch.is_relayed && !batch.commands.is_empty() && self.serves(place.node, place.group) {
-                self.adopt(place, "after a batch of its master")?;
+                self.adopt(place, "after a batch of its master", false)?;
             }
         }
 

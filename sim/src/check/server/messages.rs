@@ -4,9 +4,10 @@
 //! Messages arrive in the order of their client's requests, and of their batches. None leaves before its batch is committed.
 
 use super::session::SessionModel;
-use super::{Judged, Place, ServerModel, Words, ensure, script_calls, script_fails};
+use super::{Judged, Place, ServerModel, Words, ensure, now_ns, script_calls, script_fails};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
+use crate::excuses::{ABRUPT, Nodes, applies, lately};
 use aidb::command::db::ObservedCommit;
 use aidb::command::glob;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +41,7 @@ pub(super) struct Post {
     is_undone: bool,
     /// When it was requested.
     begun: Time,
+    begun_ns: u64,
     /// By node: when it was known to have left.
     left: BTreeMap<u8, Time>,
     /// The last batch that has published it, at a master or a replica.
@@ -131,6 +133,7 @@ impl ServerModel {
                 author: Some(port),
                 is_undone: script_fails(&calls),
                 begun: self.tick(),
+                begun_ns: now_ns(),
                 ..Post::default()
             };
             self.posts.push(post);
@@ -160,7 +163,13 @@ impl ServerModel {
             for change in commit.plan.changes().filter(|change| !change.event.is_empty()) {
                 let channel = format!("__keyevent@{}__:{}", change.db, change.event).into();
                 numbers.push(self.posts.len());
-                self.posts.push(Post { channel, text: change.key.to_vec(), begun: began, ..Post::default() });
+                self.posts.push(Post {
+                    channel,
+                    text: change.key.to_vec(),
+                    begun: began,
+                    begun_ns: now_ns(),
+                    ..Post::default()
+                });
             }
         }
 
@@ -240,7 +249,10 @@ impl ServerModel {
 
         let is_new = subscription.received.insert(number);
         let is_late = is_new && subscription.received.iter().any(|other| post.precedes(&self.posts[*other]));
-        if is_late && (post.is_from(node) || !self.may_discard) {
+        // A link that breaks may bring the messages of another node late.
+        let is_ordered = post.is_from(node)
+            || applies("messages of other nodes keep their order", ABRUPT, Nodes::All, lately(post.begun_ns));
+        if is_late && is_ordered {
             return fail("a message after a later one");
         }
         Ok(())

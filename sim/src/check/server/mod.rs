@@ -12,11 +12,13 @@
 //! | `session.rs` | connections, client caches | `false-refusal`, `lost-reply`, `stale-cache` |
 //! | `messages.rs` | subscriptions | `messages-apart`, `lost-message` |
 //! | `rights.rs` | users | `wrong-rights` |
+//! | `errors.rs` | the kind of an error | |
 //!
 //! **Limits:** the only script that may write is [`SCRIPT`]. The names of keyspace events are taken from the server.
 
 mod batch;
 mod content;
+pub(crate) mod errors;
 mod history;
 mod messages;
 mod promises;
@@ -34,6 +36,7 @@ use super::evidence::Time;
 use super::redis::reply::Reply;
 use crate::check::Counts;
 use crate::disk::DiskState;
+use crate::excuses::{DISK, Nodes, is_excused, since};
 use crate::host::world;
 use crate::program::specs;
 use aidb::command::db::Observed;
@@ -91,12 +94,6 @@ pub(crate) struct ServerModel {
     is_cluster: bool,
     pub(crate) groups: usize,
     settings: BTreeMap<u8, BTreeMap<String, String>>,
-    /// Whether an operator or a fault has made a node discard writes that only other nodes have promised.
-    pub(crate) may_discard: bool,
-    /// Whether a disk has failed, so that a command may fail in the store.
-    pub(crate) may_refuse: bool,
-    /// Whether a machine has stalled.
-    pub(crate) may_be_late: bool,
     has_clock_stepped: bool,
     /// The last moment in the order of all events.
     clock: Time,
@@ -120,7 +117,7 @@ pub(crate) struct ServerModel {
     acknowledged: BTreeMap<usize, WriteSet>,
     /// The same writes, with the moments of their replies.
     acknowledgements: Vec<(Time, WriteSet)>,
-    /// The writes that a node has had the right to discard.
+    /// The writes that any node has ever had the right to discard.
     excused: WriteSet,
 
     /// The open batch of each fiber.
@@ -232,6 +229,11 @@ fn wall(node: u8) -> WallReading {
 
 fn now_ns() -> u64 {
     world().core.borrow().now_ns
+}
+
+/// Returns whether the present process of a node has met a failing or damaged disk.
+fn has_bad_disk(node: u8) -> bool {
+    is_excused(DISK, Nodes::One(node), since(now_ns()))
 }
 
 fn disk<R>(node: u8, read: impl FnOnce(&DiskState) -> R) -> R {

@@ -7,15 +7,16 @@
 //! | without a log: twice that time under `save 1 1`; the reply to a later `FLUSHALL` | a power loss |
 //! | in a cluster, any reply that rests on it | every fault |
 //!
-//! A fault excuses only the writes that have not reached their moment. If a log has unsynced bytes when a promise is made, the node
+//! A fault excuses only the writes that have not reached their moment, and only at its own node. If a log has unsynced bytes when a promise is made, the node
 //! becomes a *suspect*: the profile cuts its power at once, so that its recovery decides.
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, differing};
 use super::history::WriteSet;
 use super::session::Execution;
-use super::{Judged, Modification, Place, ServerModel, disk, ensure, now_ns, show, spec_of, wall};
+use super::{Judged, Modification, Place, ServerModel, disk, ensure, has_bad_disk, now_ns, show, spec_of, wall};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
+use crate::excuses::{Cause, DISK, DISK_OR_STALL, Nodes, applies, count, is_excused, since};
 use crate::host::world;
 use aidb::command::db::Occasion;
 use aidb::command::registry::{BLOCKING, WRITE};
@@ -25,6 +26,9 @@ use std::rc::Rc;
 
 /// The time after which a write is durable under `everysec`, unless the machine stalls.
 pub(crate) const SYNCED_NS: u64 = 2_500_000_000;
+
+/// The causes for which a server may drop writes that it has had.
+const DISCARDS: &[Cause] = &[Cause::Crash, Cause::DiskError, Cause::Damage, Cause::OtherData, Cause::Roles];
 
 /// The data of one group at one node.
 #[derive(Default)]
@@ -39,6 +43,11 @@ pub(super) struct DataCopy {
     pub(super) own: WriteSet,
     /// The writes that it ever had.
     pub(super) ever: WriteSet,
+    /// Those of them that it lacked when it last took over a content, and the time of that.
+    lacked: WriteSet,
+    adopted_ns: u64,
+    /// The writes that it has dropped with an excuse, and has not got back from their author.
+    excused: WriteSet,
     /// The writes that must survive its process.
     kept: WriteSet,
     /// The writes that must survive a power loss.
@@ -81,6 +90,12 @@ impl ServerModel {
         self.setting(node, "engine") != "memory" || self.setting(node, "appendonly") == "yes"
     }
 
+    /// Returns whether a node syncs its log at least every second. Workloads do not change these settings while it runs.
+    pub(crate) fn syncs_in_time(&self, node: u8) -> bool {
+        let may_skip_syncs = self.setting(node, "no-appendfsync-on-rewrite") == "yes";
+        self.has_log(node) && self.setting(node, "appendfsync") != "no" && !may_skip_syncs
+    }
+
     /// Records that a process begins, with these settings.
     pub(crate) fn start_node(&mut self, node: u8, settings: BTreeMap<String, String>) {
         self.settings.insert(node, settings);
@@ -99,18 +114,21 @@ impl ServerModel {
         self.copies.entry((node, 0)).or_default().forget_promises();
     }
 
-    /// Records the end of a process. It `is_punctual` if nothing has delayed or failed its syncs.
-    pub(crate) fn end_node(&mut self, node: u8, is_orderly: bool, is_punctual: bool) {
+    /// Records the end of a process. A slow disk may delay an orderly end, but does not excuse it from its last sync.
+    pub(crate) fn end_node(&mut self, node: u8, is_orderly: bool) {
         let now_ns = now_ns();
         let persists = self.has_log(node) || !self.setting(node, "save").is_empty();
-        let has_synced_all = is_orderly && is_punctual && persists;
+        let has_synced_all = is_orderly && persists && count("an orderly end syncs all writes", !has_bad_disk(node));
         // Save points follow the wall clock.
-        let has_synced_in_time = is_punctual && (self.has_log(node) || !self.has_clock_stepped);
+        let has_schedule = self.has_log(node) || !self.has_clock_stepped;
         let acknowledged = self.acknowledged.get(&0).cloned().unwrap_or_default();
 
         for (_, copy) in self.copies.range_mut((node, 0)..(node + 1, 0)) {
             for (replied_ns, writes) in copy.ageing.drain(..) {
-                if has_synced_in_time && replied_ns + SYNCED_NS < now_ns {
+                // A sync or a snapshot from before the write may hold up the next one.
+                let syncing_ns = replied_ns.saturating_sub(2 * SYNCED_NS)..replied_ns + SYNCED_NS;
+                let is_due = has_schedule && syncing_ns.end < now_ns;
+                if is_due && applies("a write is synced in time", DISK_OR_STALL, Nodes::One(node), syncing_ns) {
                     copy.durable.add(&writes);
                 }
             }
@@ -166,12 +184,10 @@ impl ServerModel {
         let place = execution.place;
         self.copy(place).kept.add(writes);
 
-        let may_skip_syncs = self.setting(place.node, "no-appendfsync-on-rewrite") == "yes";
-        match self.setting(place.node, "appendfsync") {
-            "always" => self.promise_durable(place, writes, execution.disk_seq),
-            "no" => {}
-            _ if may_skip_syncs => {}
-            _ => self.copy(place).ageing.push((now_ns(), writes.clone())),
+        if self.setting(place.node, "appendfsync") == "always" {
+            self.promise_durable(place, writes, execution.disk_seq);
+        } else if self.syncs_in_time(place.node) {
+            self.copy(place).ageing.push((now_ns(), writes.clone()));
         }
     }
 
@@ -186,7 +202,7 @@ impl ServerModel {
 
         // `FLUSHALL` saves before it replies.
         let has_flushed = execution.command.args[0] == b"flushall" && execution.write.is_some();
-        if has_flushed && !self.may_refuse {
+        if has_flushed && count("FLUSHALL saves before its reply", !has_bad_disk(place.node)) {
             self.copy(place).durable.add(writes);
             self.suspects.push(place.node);
         }
@@ -216,7 +232,7 @@ impl ServerModel {
         let losses_at_start = copy.disk_losses;
 
         // A failed sync may have dropped the bytes. A power loss tests half of these promises.
-        let is_doubtful = self.may_refuse && disk_seq.is_multiple_of(2);
+        let is_doubtful = is_excused(DISK, Nodes::One(place.node), since(0)) && disk_seq.is_multiple_of(2);
         let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
         let seems_unsynced =
             disk(place.node, |disk| disk.losses != losses_at_start || disk.has_unsynced(disk_seq, is_log));
@@ -309,8 +325,8 @@ impl ServerModel {
         self.horizon_ms
     }
 
-    /// Finds the writes in a node's content, which is new.
-    pub(super) fn adopt(&mut self, place: Place, when: &str) -> Judged {
+    /// Finds the writes in a node's content, which is new. A node that starts without a log `has_lost_memory`.
+    pub(super) fn adopt(&mut self, place: Place, when: &str, has_lost_memory: bool) -> Judged {
         let horizon_ms = self.advance_horizon();
         let copy = self.copies.entry((place.node, place.group)).or_default();
         let content = copy.content.as_ref().expect("it is known");
@@ -322,11 +338,39 @@ impl ServerModel {
         // The node's next write begins a branch on this content.
         copy.branch = None;
 
-        let discarded = copy.ever.without(&copy.has);
-        if !self.is_cluster && (self.may_discard || !self.has_log(place.node)) {
-            self.excused.add(&discarded);
+        if !self.is_cluster {
+            self.excuse_discards(place, has_lost_memory);
         }
         Ok(())
+    }
+
+    /// Excuses the writes that a node has dropped since its last content, if a cause has struck this node in that time.
+    fn excuse_discards(&mut self, place: Place, has_lost_memory: bool) {
+        let mut at_authors = WriteSet::default();
+        for (&(node, _), other) in &self.copies {
+            if node != place.node {
+                at_authors.add(&other.own.within(&other.has));
+            }
+        }
+
+        let copy = self.copies.entry((place.node, place.group)).or_default();
+        let lacked = copy.ever.without(&copy.has);
+        let discarded = lacked.without(&copy.lacked);
+        let since_last = since(copy.adopted_ns);
+        copy.lacked = lacked;
+        copy.adopted_ns = now_ns();
+
+        // The crash of a replica must not excuse what its master loses later.
+        copy.excused = copy.excused.without(&copy.has.within(&at_authors));
+        if discarded.is_empty() {
+            return;
+        }
+
+        let has_cause = has_lost_memory || is_excused(DISCARDS, Nodes::One(place.node), since_last);
+        if !count("a dropped write stays at the last master", !has_cause) {
+            copy.excused.add(&discarded);
+            self.excused.add(&discarded);
+        }
     }
 
     /// Records that a load is about to replace a node's data, by other data if it `may_differ`.
@@ -355,8 +399,7 @@ impl ServerModel {
         read: Result<Option<Content>, String>,
     ) -> Judged {
         if let Err(why) = &read {
-            let is_damaged = self.may_refuse || disk(place.node, |disk| !disk.damage.is_empty());
-            ensure(is_damaged, "error-without-cause", || format!("a node cannot read its data; {why}"))?;
+            ensure(has_bad_disk(place.node), "error-without-cause", || format!("a node cannot read its data; {why}"))?;
         }
         let copy = self.copy(place);
         if occasion != Occasion::Inspection {
@@ -417,7 +460,8 @@ impl ServerModel {
         }
 
         let when = if occasion == Occasion::Start { "after its start" } else { "after a load or an election" };
-        self.adopt(place, when)?;
+        let has_lost_memory = occasion == Occasion::Start && !self.has_log(place.node);
+        self.adopt(place, when, has_lost_memory)?;
         if self.is_cluster {
             // Each reply of a leader is checked against the acknowledged writes.
             return Ok(());
@@ -465,11 +509,13 @@ impl ServerModel {
 
         // Writes that have expired or undone each other may count for only one of two equal copies.
         let mut has = WriteSet::default();
+        let mut required = self.acknowledged.get(&0).cloned().unwrap_or_default();
         for copy in self.copies.values() {
             has.add(&copy.has);
+            required = required.without(&copy.excused);
         }
         self.history
-            .require(&has, &self.acknowledged_before(Time::MAX))
+            .require(&has, &required)
             .map_err(|why| ("lost-write", format!("the last master misses an acknowledged write; {why}")))?;
 
         let Some(expected) = original else { return Ok(()) };

@@ -4,6 +4,7 @@
 //! registered command has a reference. The [model](crate::check::redis) shares no code with it, and must agree on the requests that it knows.
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, put};
+use super::errors::code;
 use super::{Words, keys_of, views};
 use crate::check::redis::model::{self, Call, Db, Entry, Model, Value};
 use crate::check::redis::reply::Reply;
@@ -104,7 +105,7 @@ impl Reference {
         let sampled = if reply.error().is_none() { self.read_sampled(db, spec, call, protocol) } else { None };
         let is_foreign = sampled.as_ref().is_some_and(|whole| !is_sample_of(whole, spec, call.given));
 
-        let is_refused = reply.error().is_some_and(|text| text.starts_with("ERR"));
+        let is_refused = reply.error().is_some_and(|text| code(text) == "ERR");
         let objection = if is_different || is_foreign {
             Some(format!("it replies {}, not {reply}", call.given))
         } else if is_refused || call.now_ms == 0 {

@@ -4,16 +4,15 @@
 //!
 //! **Invariant.** A command runs exactly if the user's rules allow it. While a change is under way, the old or the new rules apply.
 
+use super::errors::{code, is_whole};
 use super::{Judged, Words, ensure, show, views};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::check::register::Register;
 use aidb::command::glob::matches;
+use aidb::command::refusals::DENIED_IN_SCRIPT;
 use aidb::command::registry::{NO_AUTH, Spec, category_names};
 use std::collections::BTreeMap;
-
-/// The beginnings of the errors that deny a command or a login.
-const DENIALS: [&str; 3] = ["NOPERM", "WRONGPASS", "ERR ACL failure"];
 
 /// The versions of a user. Each is a list of rules, which is empty after `ACL DELUSER`.
 #[derive(Default)]
@@ -80,8 +79,8 @@ impl UserRights {
 
         let has_run = match reply.error() {
             None => true,
-            Some(text) if text.starts_with("WRONGTYPE") => true,
-            Some(text) if DENIALS.iter().any(|code| text.starts_with(code)) => false,
+            Some(text) if code(text) == "WRONGTYPE" => true,
+            Some(text) if matches!(code(text), "NOPERM" | "WRONGPASS") || is_whole(text, DENIED_IN_SCRIPT) => false,
             // Another error does not show whether the rights were checked.
             Some(_) => return Ok(()),
         };

@@ -4,12 +4,18 @@
 //! selected database. A refused request has written nothing. A client that caches a key is told of its change before any later reply.
 
 use super::batch::RanCommand;
+use super::errors::code;
 use super::history::WriteSet;
 use super::messages::Subscriber;
-use super::{Judged, Place, ServerModel, Words, ensure, keys_of, now_ns, script_calls, selected, show, spec_of, views};
+use super::{
+    Judged, Place, ServerModel, Words, ensure, has_bad_disk, keys_of, now_ns, script_calls, selected, show, spec_of,
+    views,
+};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
+use aidb::Error;
 use aidb::command::db::find_command;
+use aidb::command::refusals::{STORE_FAILED, STORE_REPAIRS};
 use aidb::command::registry::{REACHES, READONLY, Spec, WHOLE};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -235,7 +241,8 @@ impl ServerModel {
 
         if let Some(text) = reply.error() {
             // A change of the libraries has an error of its own after a failed sync.
-            session.is_in_doubt |= text.starts_with("MISCONF") || (self.may_refuse && args[0] == b"FUNCTION");
+            session.is_in_doubt |=
+                code(text) == "MISCONF" || (args[0] == b"FUNCTION" && has_bad_disk(session.place.node));
         }
 
         let name = spec_of(&args).map_or("", |spec| spec.name);
@@ -253,8 +260,9 @@ impl ServerModel {
             session.requests.push_front((sent, [&args[..1], &args[2..]].concat()));
         }
 
-        let lacks_multi = reply.error().is_some_and(|text| text.contains("without MULTI"));
-        let ends_transaction = matches!(name, "exec" | "discard") && !lacks_multi;
+        // Without a transaction only `EXECABORT` ends the watches.
+        let is_aborted = reply.error().is_some_and(|text| code(text) == "EXECABORT");
+        let ends_transaction = matches!(name, "exec" | "discard") && (session.queue.is_some() || is_aborted);
         if ends_transaction {
             self.judge_transaction(session, sent, reply)?;
         }
@@ -398,11 +406,14 @@ impl ServerModel {
 
     /// Checks that an error of memory or of the storage has a cause.
     fn judge_error(&self, node: u8, spec: &Spec, text: &str) -> Judged {
-        let first_words: Vec<&str> = text.split([' ', ':']).take(2).collect();
-        let has_cause = match first_words[..] {
-            ["OOM", _] => !self.setting(node, "maxmemory").is_empty(),
-            ["ERR", "storage"] => self.may_refuse || (self.is_cluster && !text.contains("corruption")),
-            _ => true,
+        let has_cause = if code(text) == "OOM" {
+            !self.setting(node, "maxmemory").is_empty()
+        } else if let Some(values) = STORE_FAILED.values(text) {
+            // The store of a group goes away when its leader is deposed, or stops.
+            let is_gone = [Error::not_leader(), Error::closed()].iter().any(|error| values[0] == error.to_string());
+            has_bad_disk(node) || (self.is_cluster && is_gone)
+        } else {
+            !STORE_REPAIRS.matches(text) || has_bad_disk(node)
         };
         ensure(has_cause, "error-without-cause", || format!("{} fails, and no fault explains it; {text}", spec.name))
     }

@@ -5,10 +5,11 @@
 
 use super::batch::RanCommand;
 use super::content::{Content, DbKey};
-use super::{Judged, Place, ServerModel, Words, ensure, now_ns, show};
+use super::{Judged, Place, ServerModel, Words, ensure, has_bad_disk, now_ns, show};
 use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
+use crate::excuses::{DISK_OR_STALL, Nodes, applies, count, since};
 use aidb::resp::Protocol;
 use std::rc::Rc;
 
@@ -48,13 +49,17 @@ impl ServerModel {
     /// Checks that a blocked client has not stayed at a node that no longer leads.
     pub(super) fn judge_leaving(&mut self, id: usize) -> Judged {
         let Some(waiter) = self.take_waiter(id) else { return Ok(()) };
-        let must_be_punctual = self.is_cluster && !self.may_be_late;
-
+        let is_cluster = self.is_cluster;
         let copy = self.copy(waiter.place);
-        let is_deposed = copy.content.is_none();
-        let waited_ns = now_ns() - copy.deposed_ns;
-        let is_late = is_deposed && waited_ns >= REDIRECTED_NS;
-        ensure(!(must_be_punctual && is_late), "wrong-wait", || {
+        if !is_cluster || copy.content.is_some() {
+            return Ok(());
+        }
+
+        let node = Nodes::One(waiter.place.node);
+        let is_bound =
+            applies("a deposed leader redirects its blocked clients", DISK_OR_STALL, node, since(copy.deposed_ns));
+        let is_late = now_ns() - copy.deposed_ns >= REDIRECTED_NS;
+        ensure(!(is_bound && is_late), "wrong-wait", || {
             format!("a blocked client stays at a node that no longer leads; {}", show(&waiter.args))
         })
     }
@@ -74,7 +79,10 @@ impl ServerModel {
                 continue;
             }
             // A client goes on waiting if it has lost its rights, or if its command is refused or fails in the store.
-            if self.is_restricted(waiter.place) || self.may_refuse {
+            if !count(
+                "no blocked client is passed over",
+                !self.is_restricted(waiter.place) && !has_bad_disk(place.node),
+            ) {
                 continue;
             }
 

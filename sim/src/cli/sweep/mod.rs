@@ -204,7 +204,9 @@ impl Command {
         println!();
         for share in &plan.shares {
             println!("{:8} {:>8} seeds, {} violations", share.profile.name(), share.done, share.violations);
-            let Some(Coverage { operations, unjudged, marks }) = plan.coverage.get(&share.profile) else { continue };
+            let Some(Coverage { operations, unjudged, marks, rules }) = plan.coverage.get(&share.profile) else {
+                continue;
+            };
             println!(
                 "  {:.1}% of {operations} operations judged",
                 100.0 - 100.0 * *unjudged as f64 / (*operations).max(1) as f64
@@ -212,6 +214,13 @@ impl Command {
             let missed: Vec<_> = share.profile.marks().into_iter().filter(|mark| !marks.contains(*mark)).collect();
             if !missed.is_empty() {
                 println!("  never reached: {}", missed.join(", "));
+            }
+
+            if !rules.is_empty() {
+                println!("  {:>9} {:>9}  rule", "applied", "skipped");
+            }
+            for (rule, count) in rules {
+                println!("  {:>9} {:>9}  {rule}", count.applied, count.skipped);
             }
         }
 
@@ -340,6 +349,11 @@ impl Sweep {
                         sum.operations += own.operations;
                         sum.unjudged += own.unjudged;
                         sum.marks.extend(own.marks);
+                        for (rule, count) in own.rules {
+                            let total = sum.rules.entry(rule).or_default();
+                            total.applied += count.applied;
+                            total.skipped += count.skipped;
+                        }
                         violation.map(|violation| (violation, Small::Waiting))
                     }
                     Ok(_) => unreachable!("a run was asked for"),

@@ -5,6 +5,7 @@
 
 use crate::Violation;
 use crate::case::Case;
+use crate::excuses::RuleCounts;
 use crate::profile::Profile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -25,12 +26,14 @@ pub(super) struct Share {
     spent: Duration,
 }
 
-/// The operations that runs have made and judged, and the marks that they have reached.
+/// The operations that runs have made and judged, the marks that they have reached, and the rules that they have applied.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Coverage {
     pub(super) operations: u64,
     pub(super) unjudged: u64,
     pub(super) marks: BTreeSet<String>,
+    #[serde(default)]
+    pub(super) rules: RuleCounts,
 }
 
 /// A seed of a profile.

@@ -64,10 +64,10 @@ impl Question {
         let case = profile.case(self.seed, &self.planted);
         Ok(match self.shrink_ms {
             None => {
-                let crate::profile::Run { outcome, counts, .. } = profile.run(&case);
+                let (crate::profile::Run { outcome, counts, .. }, rules) = profile.run_counting(&case);
                 Answer::Ran(
                     outcome.violation,
-                    Coverage { operations: counts.operations, unjudged: counts.unjudged, marks: outcome.marks },
+                    Coverage { operations: counts.operations, unjudged: counts.unjudged, marks: outcome.marks, rules },
                 )
             }
             Some(time) => match shrink_for(&case, Duration::from_millis(time)) {

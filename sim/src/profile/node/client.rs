@@ -1,15 +1,20 @@
 //! A client's connections to the nodes, and the [`Outcome`] of a request.
 //!
-//! **Invariant:** a request counts as refused only if the server has said so, or never got it. While nothing abrupt has happened, a
-//! connection that ends without a reply counts as a refusal too: no orderly stop may cost the reply to a committed command.
+//! **Invariant:** a request counts as refused only if the server has said so, or never got it. A connection that ends without a reply
+//! counts as a refusal too, unless something abrupt has happened in its time: no orderly stop may cost the reply to a committed command.
 
 use super::observe::{current, report};
-use super::shared::{Shared, has_disk_failed, world};
+use super::shared::{Shared, now_ns, world};
 use super::supervisor::PORT;
 use crate::SimEnv;
 use crate::check::redis::reply::Reply;
+use crate::check::server::errors::{cause_in, code, is_failure, is_whole};
+use crate::excuses::{ABRUPT, Cause, DISK, Nodes, applies, count, is_excused, lately, since};
 use crate::host::{self, Stream, name_of};
 use crate::scheduler::NODES_MAX;
+use aidb::base::template::Template;
+use aidb::command::{Failure, refusals};
+use aidb::persistence::append_only::LACKS_LOADED_DATA;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io;
@@ -21,8 +26,8 @@ use std::task::{Context, Poll, Waker};
 const NODE_PORT: u16 = PORT + 20_000;
 /// The most redirects that a request follows.
 const REDIRECTS_MAX: usize = 5;
-/// The beginnings of errors that say that a command was not executed.
-const REFUSALS: [&str; 12] = [
+/// The codes of errors that say that a command was not executed.
+const REFUSALS: [&str; 11] = [
     "OOM",
     "BUSY",
     "MOVED",
@@ -34,12 +39,7 @@ const REFUSALS: [&str; 12] = [
     "EXECABORT",
     "MASTERDOWN",
     "UNBLOCKED",
-    "MISCONF a restart would lose",
 ];
-/// The end of the refusal between a load and the next rewrite of the append-only file.
-const AFTER_LOAD: &str = "it lacks the data that was loaded last";
-/// Errors that are results of commands.
-const RESULTS: [&str; 3] = ["ERR value is not an integer", "ERR Function not found", "WRONGPASS"];
 
 /// The beginning of the outcome of a request that has found no connection.
 pub(super) const NO_CONNECTION: &str = "no connection";
@@ -118,11 +118,16 @@ impl Outcome {
 
 /// Returns the text of an error that is not the result of a command.
 fn failure_in(reply: &Reply) -> Option<&str> {
-    reply.error().filter(|text| !RESULTS.iter().any(|result| text.starts_with(result)))
+    let is_result = |text: &str| {
+        code(text) == "WRONGPASS" || is_failure(text, &Failure::NOT_INTEGER) || is_whole(text, refusals::NO_FUNCTION)
+    };
+    reply.error().filter(|text| !is_result(text))
 }
 
 fn is_refusal(text: &str) -> bool {
-    REFUSALS.iter().any(|code| text.starts_with(code)) || text.ends_with(AFTER_LOAD)
+    // Other errors with the code `MISCONF` leave the outcome open.
+    let awaits_rewrite = code(text) == "MISCONF" && cause_in(text, Template(LACKS_LOADED_DATA)).is_some();
+    REFUSALS.contains(&code(text)) || is_failure(text, &Failure::UNSAVED) || awaits_rewrite
 }
 
 /// Blocks until `future` completes, or the client's clock shows `deadline_ns`.
@@ -144,13 +149,30 @@ pub(super) fn deadline(ms: u32) -> u64 {
 pub(super) struct Connection {
     stream: Stream,
     input: Vec<u8>,
+    node: u8,
+    opened_ns: u64,
 }
 
 impl Connection {
     pub(super) fn open((node, port): (u8, u16), deadline_ns: u64) -> io::Result<Connection> {
         let address = SocketAddr::new(world().machines.borrow().address(node), port);
+        let opened_ns = now_ns();
         let stream = until(deadline_ns, Stream::connect(address))?;
-        Ok(Connection { stream, input: Vec::new() })
+        Ok(Connection { stream, input: Vec::new(), node, opened_ns })
+    }
+
+    /// Returns whether a connection that has failed with `error` was ended in an orderly way, after the replies to all its writes.
+    fn has_ended_orderly(&self, shared: &Shared, error: &io::Error) -> bool {
+        if error.kind() == io::ErrorKind::TimedOut {
+            return false;
+        }
+        // A node of a cluster needs the others for its replies.
+        let is_excused = if shared.topology().is_cluster() {
+            is_excused(ABRUPT, Nodes::All, lately(self.opened_ns))
+        } else {
+            is_excused(ABRUPT, Nodes::One(self.node), since(self.opened_ns))
+        };
+        count("a connection ends after its replies", !is_excused)
     }
 
     /// Sends requests, whose replies the model judges.
@@ -202,8 +224,10 @@ impl Connection {
         if let Some(shared) = current() {
             match &read {
                 Ok(bytes) => report(shared.with(|state| state.model.judge_received(self.port(), bytes))),
-                Err(error) if error.kind() == io::ErrorKind::TimedOut || shared.is_rough() => {}
-                Err(_) => report(shared.with(|state| state.model.judge_closed(self.port()))),
+                Err(error) if self.has_ended_orderly(&shared, error) => {
+                    report(shared.with(|state| state.model.judge_closed(self.port())));
+                }
+                Err(_) => {}
             }
         }
 
@@ -249,6 +273,8 @@ pub(super) struct Client {
     pub(super) last_node: u8,
     /// Whether its requests stay out of the trace.
     pub(super) is_quiet: bool,
+    /// The time at which it last saw that all nodes were well.
+    pub(super) well_ns: u64,
     /// The nodes at which its change of a setting has no reply.
     pub(super) open_tunings: BTreeSet<u8>,
     connections: BTreeMap<(u8, u16), Connection>,
@@ -263,9 +289,15 @@ impl Client {
             patience_ms: shared.workload().patience_ms,
             last_node: 1,
             is_quiet: false,
+            well_ns: 0,
             open_tunings: BTreeSet::new(),
             connections: BTreeMap::new(),
         }
+    }
+
+    /// Returns whether a `rule` about this operator's own fault applies: no other fault has struck since all was well.
+    pub(super) fn is_calm(&self, rule: &'static str) -> bool {
+        applies(rule, &[Cause::Unplanned], Nodes::All, lately(self.well_ns))
     }
 
     /// Returns the port where a node answers for itself.
@@ -305,11 +337,11 @@ impl Client {
             Ok(()) => {
                 self.connections.insert(to, connection);
             }
-            Err(error) if error.kind() == io::ErrorKind::TimedOut || self.shared.is_rough() => {
-                outcomes.resize(commands.len(), Outcome::Open);
-            }
             // An orderly stop sends the reply to each committed command.
-            Err(error) => outcomes.resize(commands.len(), Outcome::Refused(error.to_string())),
+            Err(error) if connection.has_ended_orderly(&self.shared, &error) => {
+                outcomes.resize(commands.len(), Outcome::Refused(error.to_string()));
+            }
+            Err(_) => outcomes.resize(commands.len(), Outcome::Open),
         }
         outcomes
     }
@@ -354,11 +386,14 @@ impl Client {
 
     /// As [`route`](Self::route), for requests that only a failed disk may fail.
     pub(super) fn execute(&mut self, node: u8, commands: &[Command]) -> Vec<Outcome> {
+        let asked_ns = now_ns();
         let outcomes = self.route(node, commands);
+
+        // With one group, a node passes requests on to the leader.
+        let server = if self.shared.topology().has_one_group() { Nodes::All } else { Nodes::One(self.last_node) };
+        let must_succeed = applies("a plain request does not fail", DISK, server, since(asked_ns));
         for (words, outcome) in commands.iter().zip(&outcomes) {
-            if let Outcome::Failed(text) = outcome
-                && !has_disk_failed()
-            {
+            if must_succeed && let Outcome::Failed(text) = outcome {
                 let message = format!("{} failed, and no fault explains it: {text}", words[0]);
                 self.env.violation("error-without-cause", message);
             }
@@ -374,7 +409,7 @@ impl Client {
     /// Returns the node to ask after a refusal.
     fn redirect(&self, from: u8, outcome: &Outcome) -> Option<u8> {
         let Outcome::Refused(text) = outcome else { return None };
-        if text.starts_with("READONLY") {
+        if code(text) == "READONLY" {
             return Some(self.shared.topology().node_after(from));
         }
 

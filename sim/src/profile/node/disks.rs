@@ -4,12 +4,13 @@
 
 use super::backups::HTTP_FLAG;
 use super::case::{Action, DiskFault, Flag, MASTER, Op, Step, Stop, Topology, Workload};
-use super::client::{Client, command, count_field, field};
+use super::client::{Client, command, count_field};
 use super::kinds::weights_in;
 use super::operator::LOOK;
-use super::shared::{has_disk_failed, has_rough_fault_fired, now_ns, ns_after};
+use super::shared::{now_ns, ns_after};
 use crate::Harm;
 use crate::chooser::Salted;
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::profile::steps::StepId;
 use aidb::env::Env;
 use std::time::Duration;
@@ -24,6 +25,9 @@ const SMALL_ENGINE: [&str; 3] = ["scrub-every 2s", "memtable-bytes 65536", "bloc
 pub(super) const BALLAST_BYTES: u32 = 40_000;
 /// The patience of a client that goes on writing while a disk is slow.
 pub(super) const SHORT_PATIENCE_MS: u32 = 500;
+
+/// How long a server may go on acknowledging writes after one that it cannot sync.
+const UNSYNCED_NS_MAX: u64 = 3_000_000_000;
 
 /// The kinds of [`DiskFault`].
 #[derive(Clone, Copy)]
@@ -103,7 +107,7 @@ impl Client {
             return;
         }
 
-        self.shared.roughen();
+        excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
         let next = self.shared.topology().node_after(node);
         match fault {
             DiskFault::Table(harm, thousandths, has_second) => {
@@ -140,11 +144,6 @@ impl Client {
         }
     }
 
-    /// Returns whether no other fault can explain a delay.
-    pub(super) fn is_calm(&self) -> bool {
-        self.shared.workload().strikes.is_empty() && !has_rough_fault_fired()
-    }
-
     /// Writes one key after the other for `ms`, so that all groups get some. Returns the time of the last acknowledgement.
     pub(super) fn write_for(&mut self, node: u8, ms: u32) -> Option<u64> {
         let until_ns = ns_after(ms);
@@ -171,7 +170,7 @@ impl Client {
 
         let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
         let leads = count_field(&info, "aidb_cluster_groups_led_here") > 0;
-        if leads && self.shared.topology().nodes() == 3 && self.is_calm() {
+        if self.shared.topology().nodes() == 3 && self.is_calm("a node with a slow disk hands over") && leads {
             self.env.violation("no-progress", format!("a node with a slow disk still leads; node {node}"));
         }
     }
@@ -179,33 +178,30 @@ impl Client {
     /// Checks that a single server stops acknowledging writes while its syncs hang, and that a node of a cluster becomes unready.
     fn hang(&mut self, node: u8) {
         let topology = self.shared.topology();
-        let bound_ns = ns_after(3500);
         let delayed_before = self.env.delayed_syncs(node);
         self.env.delay_syncs(node, 9 * SECOND, 9 * SECOND);
 
-        self.write_for(node, 1500);
+        let first_ns = self.write_for(node, 1500);
         let is_hanging = self.env.delayed_syncs(node) > delayed_before;
-        let acknowledged_ns = self.write_for(node, 4500);
-        let is_late = acknowledged_ns.is_some_and(|at_ns| at_ns > bound_ns);
+        let last_ns = self.write_for(node, 4500);
 
-        // A flag or a request of the run may excuse a single server from syncs.
-        let is_bound = topology == Topology::Single
-            && !format!("{:?}", self.shared.workload()).contains("fsync no")
-            && self.reports_stall(node);
-        if is_hanging && self.is_calm() && !has_disk_failed() {
-            if is_bound && is_late {
+        let is_bound = topology == Topology::Single && self.shared.with(|state| state.model.syncs_in_time(node));
+        if is_hanging && is_bound && self.is_calm("a hanging disk stops the acknowledgements") {
+            let is_late = first_ns.zip(last_ns).is_some_and(|(first_ns, last_ns)| last_ns > first_ns + UNSYNCED_NS_MAX);
+            if is_late {
                 self.env.violation("unsynced-too-long", "writes are acknowledged while the disk hangs");
             }
-            if topology.is_cluster() && topology.nodes() == 3 && self.ask_readiness(node).is_ok() {
-                self.env.violation("false-readiness", format!("a node is ready while its disk hangs; node {node}"));
-            }
+        }
+
+        let has_three_nodes = topology.is_cluster() && topology.nodes() == 3;
+        if is_hanging
+            && has_three_nodes
+            && self.is_calm("a node with a hanging disk is not ready")
+            && self.ask_readiness(node).is_ok()
+        {
+            self.env.violation("false-readiness", format!("a node is ready while its disk hangs; node {node}"));
         }
         self.env.sleep(3 * SECOND);
-    }
-
-    fn reports_stall(&mut self, node: u8) -> bool {
-        let info = self.ask_node(node, "INFO disk").text().unwrap_or_default();
-        field(&info, "aidb_health") == "stalled"
     }
 
     /// Checks that a node with a new and slow disk is ready only when the cluster can do without the `next` one.
@@ -222,7 +218,8 @@ impl Client {
 
         self.stop(next, Stop::Kill, ns_after(6000));
         self.env.sleep(4 * SECOND);
-        if self.ask_readiness(node).is_err() && self.is_calm() {
+        let is_ready = self.ask_readiness(node).is_ok();
+        if self.is_calm("a ready node can stand in for any other") && !is_ready {
             let why = format!("the cluster stops although all nodes were ready; node {node} is new");
             self.env.violation("false-readiness", why);
         }

@@ -7,6 +7,7 @@ use super::observe::write_beside;
 use super::operator::saved_file;
 use super::shared::{Origin, Shared, State, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
+use crate::excuses::RuleCounts;
 use crate::host::OUTSIDE;
 use crate::profile::Run;
 use crate::profile::steps::{StepId, segments};
@@ -79,9 +80,10 @@ impl Pace {
     }
 }
 
-/// Runs `workload` in `world`.
-pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run {
+/// Runs `workload` in `world`. Returns also how often each rule was applied.
+pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run, RuleCounts) {
     let shared = Shared::new(workload);
+    let mut rules = RuleCounts::new();
     let outcome = crate::run(config, |harness| {
         prepare_disk(&shared);
         let mine = shared.clone();
@@ -89,8 +91,9 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
         if !harness.violated() {
             backups::judge(harness, &shared);
         }
+        rules = world().core.borrow().excuses.counts();
     });
-    Run { outcome, counts: shared.with(|state| state.model.counts()), unavailable: false }
+    (Run { outcome, counts: shared.with(|state| state.model.counts()), unavailable: false }, rules)
 }
 
 /// Runs outside the nodes, from the first start to the last end.

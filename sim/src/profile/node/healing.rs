@@ -5,9 +5,11 @@ use super::case::{MASTER, Metadata, Stop, Topology};
 use super::client::{Client, Connection, Outcome, command, count_field, deadline, field};
 use super::metadata::version_of;
 use super::operator::LOOK;
-use super::shared::{NodeState, State, has_disk_failed, has_stalled, now_ns, ns_after, world};
+use super::shared::{NodeState, State, now_ns, ns_after, world};
 use super::supervisor::PORT;
+use crate::check::server::errors::code;
 use crate::check::server::{SCRIPT, SYNCED_NS};
+use crate::excuses::{ABRUPT, Cause, DISK, DISK_OR_STALL, Nodes, applies, count, is_excused, since};
 use crate::roll;
 use aidb::env::Env;
 use std::io::ErrorKind;
@@ -46,6 +48,7 @@ impl Client {
     pub(super) fn health(&mut self) -> Result<(), String> {
         let changes = |state: &mut State| (state.removals, state.nodes.iter().map(|of| of.starts).sum::<u64>());
         let members = self.shared.members();
+        let asked_ns = now_ns();
         let changes_before = self.shared.with(changes);
 
         // Each node is asked, also after a failure: the operator learns its role from the answer.
@@ -72,6 +75,8 @@ impl Client {
             state.is_well = true;
             state.is_replacing = false;
         });
+        self.well_ns = now_ns();
+        world().core.borrow_mut().excuses.note_well(asked_ns, self.well_ns);
         Ok(())
     }
 
@@ -207,9 +212,13 @@ impl Client {
                 of.down_until_ns = 0;
             }
         });
-        if has_disk_failed() && !self.shared.topology().is_cluster() {
-            // After a failed sync the storage takes writes only when it is opened again.
-            self.kill(None, false);
+        if !self.shared.topology().is_cluster() {
+            for node in self.shared.members() {
+                // After a failed sync the storage takes writes only when it is opened again.
+                if is_excused(&[Cause::DiskError], Nodes::One(node), since(now_ns())) {
+                    self.kill(Some(node), false);
+                }
+            }
         }
     }
 
@@ -248,7 +257,9 @@ impl Client {
 
     /// Fails until all members have their roles and are well, and forgotten nodes have ended.
     fn check_members(&mut self) -> Result<(), String> {
-        if self.shared.topology().has_replicas() && self.shared.is_rough() {
+        // A node may have missed its role, or wait for the operator's consent to follow a restored master.
+        let may_lack_roles = is_excused(&[Cause::Roles, Cause::OtherData], Nodes::All, since(0));
+        if self.shared.topology().has_replicas() && may_lack_roles {
             for node in self.shared.members() {
                 if !self.assign_role(node) {
                     return Err(format!("REPLICAOF gets no reply; node {node}"));
@@ -316,6 +327,7 @@ impl Client {
         // A message moves the offset without a write.
         self.ask_node(master, "PUBLISH standing last");
         self.env.sleep(LOOK);
+        let taken_ns = now_ns();
         let offsets: Vec<u64> = replicas.iter().map(|node| self.await_offset(*node, 0)).collect();
 
         self.shared.node(master, |of| of.down_until_ns = u64::MAX);
@@ -326,7 +338,8 @@ impl Client {
         self.kill(None, false);
 
         for (node, offset) in replicas.into_iter().zip(offsets) {
-            self.await_offset(node, offset);
+            let must_keep = applies("a replica keeps its position", DISK, Nodes::One(node), since(taken_ns));
+            self.await_offset(node, if must_keep { offset } else { 0 });
         }
         self.shared.node(master, |of| of.down_until_ns = 0);
     }
@@ -340,7 +353,7 @@ impl Client {
                 _ => return Err(format!("a replica does not start; node {node}")),
             };
 
-            if offset < least && !has_disk_failed() {
+            if offset < least {
                 return Err(format!("a replica has lost its position; node {node} is at {offset}, not {least}"));
             }
             Ok(offset)
@@ -374,7 +387,7 @@ impl Client {
         for key in keys {
             self.insist("a key", |client, node| match client.ask(node, &[command(format!("INCR key{key}"))]) {
                 Outcome::Done(_) => true,
-                Outcome::Refused(text) => text.starts_with("OOM"),
+                Outcome::Refused(text) => code(&text) == "OOM",
                 Outcome::Failed(_) | Outcome::Open => false,
             });
         }
@@ -393,8 +406,9 @@ impl Client {
             return;
         }
 
-        // Its nodes agree on the time only roughly.
-        let error_ms_max = if self.shared.is_rough() { ROUGH_CLOCK_ERROR_MS_MAX } else { CLOCK_ERROR_MS_MAX };
+        // Its nodes agree on the time only roughly. That time never goes back, so an error outlasts its cause.
+        let is_gentle = applies("keys expire by the true time", ABRUPT, Nodes::All, since(0));
+        let error_ms_max = if is_gentle { CLOCK_ERROR_MS_MAX } else { ROUGH_CLOCK_ERROR_MS_MAX };
         let error_ms = self.shared.with(|state| state.model.clock_error_us / 1000);
         if error_ms > error_ms_max {
             self.env.violation("lost-lease", format!("keys expire by a wrong clock; it is off by {error_ms} ms"));
@@ -532,6 +546,7 @@ impl Client {
 
     /// Sends SIGTERM to all nodes, and waits until they have ended. They start again then.
     pub(super) fn terminate_all(&mut self) {
+        let signalled_ns = now_ns();
         let running = self.shared.nodes_where(|of| of.is_running);
         let processes: Vec<(u8, u64)> = running.iter().map(|node| (*node, self.shared.starts(*node))).collect();
         for node in running {
@@ -539,15 +554,19 @@ impl Client {
         }
 
         let until_ns = ns_after(HEALED);
-        while processes.iter().any(|(node, starts)| self.shared.still_runs(*node, *starts)) {
-            if now_ns() > until_ns {
-                if !has_disk_failed() && !has_stalled() {
-                    self.env.violation("no-progress", "a node does not end after SIGTERM");
-                }
-                self.kill(None, false);
-                return;
-            }
+        while now_ns() <= until_ns && processes.iter().any(|(node, starts)| self.shared.still_runs(*node, *starts)) {
             self.env.sleep(LOOK);
+        }
+
+        for (node, starts) in processes {
+            let is_bound = !is_excused(DISK_OR_STALL, Nodes::One(node), since(signalled_ns));
+            let stays = self.shared.still_runs(node, starts);
+            if count("a node ends after SIGTERM", is_bound) && stays {
+                self.env.violation("no-progress", "a node does not end after SIGTERM");
+            }
+            if stays {
+                self.kill(Some(node), false);
+            }
         }
     }
 }

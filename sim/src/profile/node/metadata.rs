@@ -10,6 +10,7 @@ use super::supervisor::PORT;
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::check::register::Register;
+use crate::check::server::errors::code;
 use crate::profile::steps::StepId;
 
 /// The setting that all nodes of a cluster share, and the offset of its values. With them no copies are made anew within a run.
@@ -62,8 +63,8 @@ impl Client {
                 let function = format!(
                     "function_name = 'version', callback = function() return {step} end, flags = {{'no-writes'}}"
                 );
-                let code = format!("#!lua name=app\nredis.register_function{{{function}}}");
-                self.route(node, &[["FUNCTION", "LOAD", "REPLACE", &code].map(str::to_owned).to_vec()])
+                let library = format!("#!lua name=app\nredis.register_function{{{function}}}");
+                self.route(node, &[["FUNCTION", "LOAD", "REPLACE", &library].map(str::to_owned).to_vec()])
             }
             Metadata::User => {
                 let rules = format!("on resetpass >password{step} %R~* resetchannels &news +@all -time");
@@ -154,7 +155,7 @@ impl Client {
         let mut working = None;
         for value in values {
             match connection.read(until).ok()? {
-                Reply::Error(text) if text.starts_with("WRONGPASS") => continue,
+                Reply::Error(text) if code(&text) == "WRONGPASS" => continue,
                 Reply::Error(_) => return None,
                 _ => working = Some(value),
             }

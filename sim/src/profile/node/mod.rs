@@ -70,6 +70,7 @@ pub use crate::program::Program;
 
 use super::{Profile, Run, Workload, cluster};
 use crate::case::Case;
+use crate::excuses::RuleCounts;
 use std::collections::BTreeSet;
 
 /// Builds the case of `seed`.
@@ -87,6 +88,11 @@ pub(super) fn case_of(profile: Profile, seed: u64, planted: &BTreeSet<String>) -
 /// # Panics
 /// The case belongs to another profile, or this program lacks the server; see [`Profile::can_run`](super::Profile::can_run).
 pub fn run(case: &Case) -> Run {
+    run_counting(case).0
+}
+
+/// As [`run`]; returns also how often each rule was applied.
+pub(super) fn run_counting(case: &Case) -> (Run, RuleCounts) {
     match &case.workload {
         Workload::Node(workload) => drive::run(&case.world, workload),
         Workload::Redis(workload) => drive::run(&case.world, &super::redis::requests::of(workload)),

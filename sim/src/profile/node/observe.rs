@@ -5,11 +5,11 @@
 use super::case::{ALL_NODES, Blow, MASTER, Strike};
 use super::client::Client;
 use super::releases;
-use super::shared::{Shared, has_disk_failed, now_ns, world};
-use super::supervisor::is_punctual;
+use super::shared::{Shared, now_ns, world};
 use super::talk;
 use super::troubles::judge_giving_up;
 use crate::check::server::{Content, Judged, Place, read_content};
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::scheduler::Process;
 use crate::world::{Caller, caller};
 use crate::{Loss, SimEnv, host, roll};
@@ -113,13 +113,7 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
 /// Passes an event of a node's databases to the model.
 fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     let (Caller::Fiber(world, fiber), Some(shared)) = (caller(), current()) else { return };
-    let is_rough = shared.is_rough();
-    let group = shared.with(|state| {
-        state.model.may_discard |= is_rough;
-        state.model.may_refuse |= has_disk_failed();
-        state.model.may_be_late |= matches!(event, Observed::Left { .. }) && !is_punctual();
-        part_of(databases.slots().start, state.model.groups)
-    });
+    let group = shared.with(|state| part_of(databases.slots().start, state.model.groups));
     let place = Place { node: host::process(&world).node, group, fiber };
 
     if let Observed::Committing(commit) = &event {
@@ -149,7 +143,8 @@ fn probe_suspect(shared: &Shared) {
         return;
     }
 
-    shared.roughen();
+    excuse(Cause::Crash, Nodes::One(suspect), Lasts::UntilRestart);
+    excuse(Cause::Unplanned, Nodes::One(suspect), Lasts::UntilRestart);
     shared.with(|state| state.probes += 1);
     let env = SimEnv::RUNNING;
     env.tell(|| "promises more than a disk seems to have".to_owned());
@@ -289,13 +284,17 @@ fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Str
     let target = target.map_or(node, |target| shared.pick(target));
     operator.env.tell(|| format!("reaches {mark}, and node {target} gets a blow: {blow:?}"));
 
+    excuse(Cause::Unplanned, Nodes::One(target), Lasts::UntilWell);
     match *blow {
         Blow::Kill => operator.kill(Some(target), false),
         Blow::PowerLoss => operator.kill(Some(target), true),
         Blow::Outage => operator.kill(None, true),
         Blow::Isolate(ms) => operator.cut(target, &Vec::from_iter(ALL_NODES), ms, true),
         Blow::Disk(fault) => world().core.borrow_mut().faults.ordered = Some(fault),
-        Blow::Delay(ms) => operator.env.sleep(Duration::from_millis(ms.into())),
+        Blow::Delay(ms) => {
+            excuse(Cause::Stall, Nodes::One(node), Lasts::For(u64::from(ms) * 1_000_000));
+            operator.env.sleep(Duration::from_millis(ms.into()));
+        }
     }
 }
 

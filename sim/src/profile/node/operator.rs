@@ -5,12 +5,14 @@
 
 use super::case::{ALL_NODES, Metadata, Stop, Topology};
 use super::client::{Client, NO_CONNECTION, Outcome, command, count_field, field};
-use super::shared::{Origin, has_disk_failed, has_fired, now_ns, ns_after, world};
-use super::supervisor::{DUMP, PORT, RENEWAL_MS, add_node, host_of, is_punctual};
+use super::shared::{Origin, now_ns, ns_after, world};
+use super::supervisor::{DUMP, PORT, RENEWAL_MS, add_node, host_of};
 use crate::disk::DiskState;
+use crate::excuses::{ABRUPT, Cause, DISK, DISK_OR_STALL, Lasts, Nodes, applies, count, excuse, is_excused, since};
 use crate::profile::steps::StepId;
+use crate::roll;
 use crate::scheduler::NODES_MAX;
-use crate::{Fault, roll};
+use aidb::command::refusals::UNKNOWN_OUTCOME;
 use aidb::env::Env;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,8 +25,6 @@ pub(super) const LOOK: Duration = Duration::from_millis(250);
 const OUTAGE_MS: u32 = 5_000;
 /// The time in which a node notices that its peers are silent.
 const NOTICED_MS: u32 = 3_300;
-/// Words of an error which say that the command may have been carried out.
-const OPEN_OUTCOME: &str = "may ";
 /// The file in which a newcomer records that it has joined.
 const ADMISSION: &str = "/data/cluster/MEMBER";
 
@@ -47,7 +47,9 @@ impl Client {
 
     /// Kills one node or all; with `power_loss` they lose power.
     pub(super) fn kill(&self, node: Option<u8>, power_loss: bool) {
-        self.shared.roughen();
+        for killed in node.map_or_else(|| self.shared.nodes_where(|of| !of.is_retired), |node| vec![node]) {
+            excuse(Cause::Crash, Nodes::One(killed), Lasts::UntilRestart);
+        }
         let loss = if power_loss { Some(self.env.loss(roll(world().seed(), "loss", now_ns()))) } else { None };
         self.env.crash_nodes(node, loss);
     }
@@ -80,7 +82,7 @@ impl Client {
 
     /// Holds the bytes from a node to the `others`, and if the cut `is_mutual` also those in the other direction.
     pub(super) fn cut(&self, node: u8, others: &[u8], ms: u32, is_mutual: bool) {
-        self.shared.roughen();
+        excuse(Cause::Partition, Nodes::All, Lasts::For(u64::from(ms) * 1_000_000));
         let mut others: BTreeSet<u8> = others.iter().map(|other| self.shared.pick(*other)).collect();
         others.remove(&node);
 
@@ -97,6 +99,7 @@ impl Client {
 
     /// Cuts a node off, so that its peers neither read nor send. It must stop counting on them.
     pub(super) fn mute(&mut self, node: u8) {
+        let began_ns = now_ns();
         let was_cut = world().tcp.borrow().cuts.values().any(|end| *end > now_ns());
         self.cut(node, &Vec::from_iter(ALL_NODES), NOTICED_MS + 500, true);
         let cuts = world().tcp.borrow().cuts.clone();
@@ -108,9 +111,9 @@ impl Client {
         let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
         let is_cut_off = world().tcp.borrow().cuts == cuts && (1..=world().machines.borrow().nodes).all(is_cut);
         // Bytes that were held up earlier may arrive during the cut.
-        let has_late_bytes = was_cut
-            || has_fired(|fault| matches!(fault, Fault::FrameLate { .. } | Fault::Cut { .. } | Fault::Slow { .. }));
-        if counts_on_peers && is_cut_off && !has_late_bytes && is_punctual() {
+        let has_late_bytes = was_cut || is_excused(&[Cause::LateBytes], Nodes::All, since(began_ns));
+        let is_late = is_excused(DISK_OR_STALL, Nodes::One(node), since(began_ns));
+        if count("a node notices silent peers", is_cut_off && !has_late_bytes && !is_late) && counts_on_peers {
             self.env.violation("no-progress", format!("a node counts on a silent peer; node {node}"));
         }
     }
@@ -130,12 +133,12 @@ impl Client {
 
     /// Starts a new node of a cluster. It joins by its flag, unless it `is_met`.
     pub(super) fn join(&mut self, is_met: bool) {
-        let count = self.shared.with(|state| state.nodes.len());
-        if !self.shared.topology().is_cluster() || count >= NODES_MAX {
+        let nodes = self.shared.with(|state| state.nodes.len());
+        if !self.shared.topology().is_cluster() || nodes >= NODES_MAX {
             return;
         }
 
-        let newcomer = count as u8 + 1;
+        let newcomer = nodes as u8 + 1;
         self.note(newcomer, || "adds it".to_owned());
         add_node(&self.env, &self.shared, if is_met { Origin::Met } else { Origin::JoinedByFlag });
         self.env.sleep(LOOK);
@@ -185,7 +188,7 @@ impl Client {
 
         match outcome {
             Outcome::Done(_) => self.shared.node(target, |of| of.is_forgotten = true),
-            Outcome::Failed(text) if !text.contains(OPEN_OUTCOME) => self.take_back_forget(target, &text),
+            Outcome::Failed(text) if !UNKNOWN_OUTCOME.matches(&text) => self.take_back_forget(target, &text),
             Outcome::Refused(text) if text.starts_with(NO_CONNECTION) => self.take_back_forget(target, &text),
             // The request may have been carried out.
             _ => {}
@@ -244,6 +247,7 @@ impl Client {
         }
 
         let copy = world().disks[usize::from(node)].borrow().clone();
+        let copied_ns = now_ns();
         let removals_before = self.shared.with(|state| state.removals);
         self.note(node, || "copies its directory".to_owned());
 
@@ -257,7 +261,8 @@ impl Client {
 
         let members = self.shared.members();
         let Some(lagging) = members.iter().copied().rfind(|other| *other != node) else { return };
-        if has_disk_failed() || self.shared.with(|state| state.removals) != removals_before {
+        let has_recorded_start = applies("a copy that was put back is refused", DISK, Nodes::All, since(copied_ns));
+        if !has_recorded_start || self.shared.with(|state| state.removals) != removals_before {
             return;
         }
         if !self.replace_disk(node, Some(copy)) {
@@ -288,6 +293,8 @@ impl Client {
         let is_older = copy.is_some();
         let disk = copy.or_else(|| self.shared.with(|state| state.blank_disk.clone()));
 
+        excuse(Cause::OtherData, Nodes::One(node), Lasts::UntilRestart);
+        excuse(Cause::Outage, Nodes::One(node), Lasts::UntilWell);
         self.shared.with(|state| {
             state.is_replacing = true;
             state.is_well = false;
@@ -325,6 +332,7 @@ impl Client {
         }
 
         self.note(node, || format!("moves it; its name follows after {name_delay_ms} ms"));
+        excuse(Cause::Move, Nodes::One(node), Lasts::For(u64::from(name_delay_ms) * 1_000_000));
         let named_from_ns = ns_after(name_delay_ms);
         let world = world();
         world.machines.borrow_mut().get(node).moves += 1;
@@ -361,8 +369,16 @@ impl Client {
     }
 
     pub(super) fn reload(&mut self, node: u8, goes_back: bool) {
-        self.shared.with(|state| state.model.may_discard |= goes_back);
-        self.ask_node(node, if goes_back { "DEBUG RELOAD NOSAVE" } else { "DEBUG RELOAD" });
+        if !goes_back {
+            self.ask_node(node, "DEBUG RELOAD");
+            return;
+        }
+
+        // The request may reach the next process, and may be carried out after the operator has given up.
+        excuse(Cause::OtherData, Nodes::One(node), Lasts::For(u64::from(self.patience_ms) * 1_000_000));
+        if self.ask_node(node, "DEBUG RELOAD NOSAVE") == Outcome::Open {
+            excuse(Cause::OtherData, Nodes::One(node), Lasts::UntilRestart);
+        }
     }
 
     /// Asks the master to hand over to a replica, and notes the new roles for later starts.
@@ -374,20 +390,39 @@ impl Client {
         let Some(&master) = masters.first() else { return };
 
         self.shared.with(|state| state.note_interruption());
-        self.send((master, PORT), &["INCR last", "FAILOVER TIMEOUT 2000"].map(command));
+        let began_ns = now_ns();
+        let processes_before = self.processes();
+        let outcomes = self.send((master, PORT), &["INCR last", "FAILOVER TIMEOUT 2000"].map(command));
 
         let until_ns = ns_after(PATIENCE_MS);
         while let Some(info) = self.ask_node(master, "INFO replication").text()
             && now_ns() < until_ns
         {
             if field(&info, "master_failover_state") == "no-failover" {
-                self.note_successor(master, field(&info, "master_host"));
+                let successor = field(&info, "master_host");
+                let has_rival = self.shared.with(|state| state.roles_changed_ns) >= began_ns;
+                self.note_successor(master, successor);
+
+                // A target may have taken over although its master has given up, and a node that restarts has its former role.
+                let may_have_two_masters = successor.is_empty() && is_excused(ABRUPT, Nodes::All, since(began_ns));
+                if may_have_two_masters
+                    || has_rival
+                    || outcomes.contains(&Outcome::Open)
+                    || self.processes() != processes_before
+                {
+                    break;
+                }
                 return;
             }
             self.env.sleep(LOOK);
         }
         // The roles are unknown now.
-        self.shared.roughen();
+        excuse(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
+    }
+
+    /// Returns the number of starts of each node, and whether it runs.
+    fn processes(&self) -> Vec<(u64, bool)> {
+        self.shared.with(|state| state.nodes.iter().map(|of| (of.starts, of.is_running)).collect())
     }
 
     /// Records that a `former` master follows the node at `host`. After a failover that was given up, `host` is empty.
@@ -400,6 +435,7 @@ impl Client {
             for of in &mut state.nodes {
                 of.master.get_or_insert(successor);
             }
+            state.roles_changed_ns = now_ns();
             state.node(former).master = Some(successor);
             state.node(successor).master = None;
         });
@@ -407,7 +443,8 @@ impl Client {
 
     /// Makes the first node of `order` the master. The others follow it, or each other in a chain.
     pub(super) fn arrange(&mut self, order: &[u8], is_chain: bool) {
-        self.shared.roughen();
+        let began_ns = now_ns();
+        excuse(Cause::Roles, Nodes::All, Lasts::UntilWell);
         for (at, node) in order.iter().enumerate() {
             let master = match at {
                 0 => None,
@@ -417,9 +454,15 @@ impl Client {
             self.shared.node(*node, |of| of.master = master);
         }
 
+        let mut are_all_told = true;
         for node in order {
-            self.assign_role(*node);
+            are_all_told &= self.assign_role(*node);
         }
+
+        // A node that has missed its role, or has got those of two operators, keeps a wrong one until the faults end.
+        let is_sure = are_all_told && self.shared.with(|state| state.roles_changed_ns) < began_ns;
+        self.shared.with(|state| state.roles_changed_ns = now_ns());
+        excuse(Cause::Roles, Nodes::All, if is_sure { Lasts::UntilWell } else { Lasts::ToTheEnd });
     }
 
     /// Tells a server whom it is to follow. Returns whether it has replied.

@@ -10,6 +10,7 @@
 use super::case::Stop;
 use super::client::Client;
 use super::shared::{Shared, world};
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use aidb::Release;
 use aidb::lsm::GateEvent;
 
@@ -50,12 +51,7 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
     }
 }
 
-/// Returns whether a node has ended because it is older than the data.
-pub(super) fn is_refused(why: &str) -> bool {
-    why.contains("is older than the data")
-}
-
-/// Judges such a refusal, and upgrades the node.
+/// Judges the end of a node that is older than the data, and upgrades the node.
 pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
     let may_be_refused = shared.node(node, |of| of.has_ever_gone_back || of.is_replaced || of.open_forgets > 0);
     if !may_be_refused {
@@ -75,7 +71,7 @@ impl Client {
     /// Restarts a node with the former release.
     pub(super) fn go_back(&mut self, node: u8, how: Stop) {
         // A node that is refused ends at once, whatever its clients wait for.
-        self.shared.roughen();
+        excuse(Cause::Outage, Nodes::One(node), Lasts::ToTheEnd);
         self.stop(node, how, u64::MAX);
         self.shared.node(node, |of| {
             of.has_gone_back = true;

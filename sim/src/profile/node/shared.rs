@@ -4,13 +4,14 @@
 
 use super::backups::TargetCopy;
 use super::case::{FOLLOWER, MASTER, Metadata, Topology, Workload};
+use crate::SimEnv;
 use crate::check::cut::Increment;
 use crate::check::evidence::Time;
 use crate::check::register::Register;
 use crate::check::server::ServerModel;
 use crate::disk::DiskState;
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 pub(super) use crate::host::world;
-use crate::{Fault, FaultEvent, SimEnv};
 use aidb::command::{Databases, Store};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -36,6 +37,8 @@ pub(super) struct NodeState {
     pub(super) origin: Origin,
     /// The number of its starts.
     pub(super) starts: u64,
+    /// The time of its last start.
+    pub(super) started_ns: u64,
     /// Whether its next process uses the protocol of the last release.
     pub(super) is_old: bool,
     /// An operator has taken it back to the former release: for its present process, and for any.
@@ -102,10 +105,10 @@ pub(super) struct State {
     pub(super) nodes: Vec<NodeState>,
     /// A disk with the operator's files, and without data.
     pub(super) blank_disk: Option<DiskState>,
-    /// Whether an operator has done more than orderly stops of one node at a time, and changes of members.
-    pub(super) is_rough: bool,
     /// Whether all nodes were seen to be well since an operator last stopped, forgot or replaced one.
     pub(super) is_well: bool,
+    /// The time at which an operator last finished a change of masters and replicas.
+    pub(super) roles_changed_ns: u64,
     /// Whether a replaced directory may still lack data.
     pub(super) is_replacing: bool,
     /// Counts the nodes that were forgotten or replaced.
@@ -175,9 +178,11 @@ impl State {
         self.nodes_where(NodeState::is_member)
     }
 
-    /// Records that an operator takes a node out of service. That is rough unless all are well: a second missing node may be the majority.
+    /// Records that an operator takes a node out of service. That is an outage unless all are well: a second missing node may be the majority.
     pub(super) fn note_interruption(&mut self) {
-        self.is_rough |= !self.is_well;
+        if !self.is_well {
+            excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
+        }
         self.is_well = false;
     }
 }
@@ -244,16 +249,6 @@ impl Shared {
         }
         nodes[usize::from(number.saturating_sub(1)) % nodes.len()]
     }
-
-    /// Records that an operator does something abrupt.
-    pub(super) fn roughen(&self) {
-        self.with(|state| state.is_rough = true);
-    }
-
-    /// Returns whether anything abrupt has happened, so that a reply may be lost.
-    pub(super) fn is_rough(&self) -> bool {
-        self.with(|state| state.is_rough) || has_rough_fault_fired()
-    }
 }
 
 /// Returns the time of the world.
@@ -264,34 +259,4 @@ pub(super) fn now_ns() -> u64 {
 /// Returns the time of the world after so many milliseconds.
 pub(super) fn ns_after(ms: u32) -> u64 {
     now_ns() + u64::from(ms) * 1_000_000
-}
-
-pub(super) fn has_fired(is_it: impl Fn(&Fault) -> bool) -> bool {
-    world().core.borrow().faults.fired.iter().any(|FaultEvent { fault, .. }| is_it(fault))
-}
-
-/// Returns whether a fault has fired that excuses anything. Short reads and late threads do not.
-pub(super) fn has_rough_fault_fired() -> bool {
-    has_fired(|fault| !matches!(fault, Fault::ReadShort { .. } | Fault::Behind { .. }))
-}
-
-/// Returns whether a disk has stalled, or a machine has paused.
-pub(super) fn has_stalled() -> bool {
-    has_fired(|fault| matches!(fault, Fault::Stall { .. } | Fault::Pause { .. }))
-}
-
-/// Returns whether an operation of any disk has failed so far.
-pub(super) fn has_disk_failed() -> bool {
-    let has_failed = |disk: &DiskState| disk.ailments.has_harmed() || disk.ailments.has_failed_reads();
-    world().disks.iter().any(|disk| has_failed(&disk.borrow())) || has_disk_fault_fired()
-}
-
-/// Returns whether the world has failed an operation of some disk by chance.
-fn has_disk_fault_fired() -> bool {
-    has_fired(|fault| {
-        matches!(
-            fault,
-            Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
-        )
-    })
 }

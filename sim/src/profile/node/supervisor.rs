@@ -3,11 +3,14 @@
 use super::Program;
 use super::case::{Action, Step, Topology};
 use super::releases;
-use super::shared::{NodeState, Origin, Shared, has_disk_failed, has_stalled, now_ns, ns_after, world};
+use super::shared::{NodeState, Origin, Shared, now_ns, ns_after, world};
+use crate::check::server::errors::cause_in;
+use crate::excuses::{Cause, DISK, Nodes, count, is_excused, since};
 use crate::host::name_of;
 use crate::scheduler::Process;
 use crate::{Exit, SimEnv, roll};
 use aidb::env::{Disk, Env, write_file_atomic};
+use aidb::membership::exits;
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
@@ -193,6 +196,7 @@ fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
         of.databases.clear();
         of.applied.clear();
         of.starts += 1;
+        of.started_ns = now_ns();
         of.is_running = true;
         of.is_stopping = false;
     });
@@ -221,7 +225,7 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
 
     let status = status.take();
     let is_orderly = status == Some(Ok(()));
-    shared.with(|state| state.model.end_node(node, is_orderly, is_punctual()));
+    shared.with(|state| state.model.end_node(node, is_orderly));
     match status {
         Some(Ok(())) => ended(env, shared, node),
         Some(Err(why)) => failed(env, shared, node, why),
@@ -237,12 +241,6 @@ fn killed(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
     let process = (shared.starts(node) << 8) | u64::from(node);
     let away_ms = roll(world().seed(), "away", process) % (u64::from(shared.workload().away_ms_max) + 1);
     away_ms as u32
-}
-
-/// Returns whether nothing has failed or held up a sync so far.
-pub(super) fn is_punctual() -> bool {
-    let has_hung = world().disks.iter().any(|disk| disk.borrow().ailments.has_delayed());
-    !has_hung && !has_disk_failed() && !has_stalled()
 }
 
 /// Judges an exit with status 0. Returns the milliseconds until the next start.
@@ -264,24 +262,22 @@ fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
 /// Judges an exit with an error, and does what the error advises. Returns the milliseconds until the next start.
 fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     env.tell(|| format!("node {node}: ends with an error: {why}"));
-    // A server that joins may find the cluster away, or a name may not be known yet.
-    let may_fail =
-        shared.node(node, |of| of.origin != Origin::Initial || of.is_replaced) || shared.workload().has_names;
-    let is_restored = shared.node(node, |of| of.is_restored);
+    let is = |template| cause_in(&why, template).is_some();
+    let wants_empty_directory = is(exits::PUT_BACK) || is(exits::ANOTHER_DIRECTORY) || is(exits::SECOND_CLUSTER);
+    let has_ever_failed = is_excused(&[Cause::DiskError], Nodes::One(node), since(0));
 
     // The operator has only the text of the error, as at a real server.
-    if why.contains("has let this node go") {
+    if is(exits::LET_GO) {
         retire(env, shared, node, &why);
-    } else if releases::is_refused(&why) {
+    } else if is(exits::TOO_OLD) {
         releases::on_refusal(shared, node, &why);
-    } else if is_restored && why.to_lowercase().contains("start it with an empty") {
+    } else if wants_empty_directory && shared.node(node, |of| of.is_restored) {
         shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
-    } else if has_disk_failed() {
+        shared.node(node, |of| of.has_served = false);
+    } else if has_ever_failed && let Some((path, offset)) = damaged_append_only_file(&why) {
         // After a failed sync an append-only file may lack earlier appends and have later ones. The operator cuts those off.
-        if let Some((path, offset)) = damaged_append_only_file(&why) {
-            world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
-        }
-    } else if !may_fail {
+        world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
+    } else if count("a node ends with a known error", !may_fail(shared, node)) {
         env.violation("error-without-cause", format!("node {node} has ended, and no fault explains it: {why}"));
     }
 
@@ -289,12 +285,20 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     RESTART_MS
 }
 
-/// Returns the path and the offset in an error `cannot load PATH, at offset N: ..` about an append-only file.
-fn damaged_append_only_file(why: &str) -> Option<(String, u64)> {
-    let (_, rest) = why.split_once("cannot load ")?;
-    let (place, _) = rest.split_once(':')?;
-    let (stem, offset) = place.split_once(".incr.aof, at offset ")?;
-    Some((format!("{stem}.incr.aof"), offset.parse().ok()?))
+/// Returns whether a cause explains any error of the process that has just ended.
+fn may_fail(shared: &Shared, node: u8) -> bool {
+    let process = since(shared.node(node, |of| of.started_ns));
+    // A server that joins may find the cluster away.
+    let is_joining = shared.node(node, |of| (of.origin != Origin::Initial || of.is_replaced) && !of.has_served);
+    (is_joining && shared.topology().is_cluster())
+        || is_excused(DISK, Nodes::One(node), process.clone())
+        || is_excused(&[Cause::Move], Nodes::One(node), process)
+}
+
+/// Returns the path and the offset in an error about an increment of the append-only file.
+fn damaged_append_only_file(why: &str) -> Option<(&str, u64)> {
+    let [path, offset, _] = cause_in(why, aidb::Error::CANNOT_LOAD)?[..] else { return None };
+    path.ends_with(".incr.aof").then_some((path, offset.parse().ok()?))
 }
 
 /// Records that a node has left its cluster for good, which only a `CLUSTER FORGET` explains.

@@ -10,6 +10,7 @@ use super::operator::LOOK;
 use super::shared::{Shared, now_ns, ns_after, world};
 use crate::check::server::Judged;
 use crate::chooser::Salted;
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::profile::steps::StepId;
 use crate::{Spell, roll};
 use aidb::env::Env;
@@ -84,7 +85,7 @@ impl Client {
             return;
         }
 
-        self.shared.roughen();
+        excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
         match trouble {
             Trouble::ReadErrors(restarts) => self.cast_on_all(Spell::ReadsFail, restarts),
             Trouble::GarbledReads(restarts) => self.cast_on_all(Spell::OneReadGarbled, restarts),
@@ -131,7 +132,8 @@ impl Client {
         let is_hanging = self.env.delayed_syncs(node) > before;
 
         self.env.sleep(5 * SECOND);
-        if is_hanging && self.ask_readiness(node).is_ok() && self.is_calm() {
+        let is_ready = is_hanging && self.ask_readiness(node).is_ok();
+        if is_hanging && self.is_calm("a node whose reads hang is not ready") && is_ready {
             self.env.violation("false-readiness", format!("a node is ready while its reads hang; node {node}"));
         }
         self.env.sleep(2 * SECOND);
@@ -176,7 +178,7 @@ impl Client {
         }
         self.patience_ms = patience_ms;
 
-        if unready_rounds > 1 && self.is_calm() {
+        if self.is_calm("a write stall leaves nodes ready") && unready_rounds > 1 {
             self.env.violation("no-progress", "a write stall makes all nodes unready");
         }
     }
@@ -197,7 +199,7 @@ impl Client {
 
         self.env.sleep(6 * SECOND);
         let is_served = self.write_for(asked, 5000).is_some();
-        if !is_served && self.is_calm() {
+        if self.is_calm("two of three copies serve") && !is_served {
             self.env.violation("no-progress", "two of three copies run, and nothing is served");
         }
     }
@@ -228,7 +230,7 @@ impl Client {
         self.env.sleep(5 * SECOND);
         for node in newer_replicas {
             let info = self.ask_node(node, "INFO replication").text().unwrap_or_default();
-            if field(&info, "master_link_status") == "up" && self.is_calm() {
+            if self.is_calm("a replica refuses a restored master") && field(&info, "master_link_status") == "up" {
                 self.env.violation("data-given-up", format!("a replica goes back to a backup unasked; node {node}"));
             }
         }

@@ -1,0 +1,90 @@
+//! Tells the errors of a server apart: by their code, or by a whole text that the product defines.
+//!
+//! No checker accepts an error for a part of its text. An error with a new cause would pass as long as it had that word.
+
+use aidb::base::template::Template;
+use aidb::command::{Failure, refusals};
+
+/// The codes of errors that depend on the state of a server, and not on its data.
+const STATE_CODES: [&str; 4] = ["READONLY", "MISCONF", "NOREPLICAS", "OOM"];
+/// The same with the code `ERR` or `TRYAGAIN`.
+const STATE_TEXTS: [Template; 8] = [
+    refusals::STORE_FAILED,
+    refusals::STORE_REPAIRS,
+    refusals::FEATURE_RULED_OUT,
+    refusals::DENIED_IN_SCRIPT,
+    refusals::SORT_DENIED,
+    refusals::NOT_IN_SCRIPT,
+    refusals::WRITE_IN_READ_ONLY_SCRIPT,
+    refusals::SCRIPT_KILLED,
+];
+/// Errors that only a node of a cluster may give.
+const CLUSTER_TEXTS: [Template; 2] = [refusals::FEATURE_LACKING_AT_NODE, refusals::FEATURE_UNKNOWN_AT_NODES];
+
+/// Returns the code of an error, which is its first word.
+pub(crate) fn code(text: &str) -> &str {
+    text.split(' ').next().unwrap_or(text)
+}
+
+/// Returns an error as it was before a script raised it, and added its name and its line.
+fn as_raised(text: &str) -> &str {
+    let raised = refusals::RAISED_BY_SCRIPT.values(text);
+    raised.map_or(text, |values| values[0])
+}
+
+/// Returns whether an error is `failure`, also if a script has raised it.
+pub(crate) fn is_failure(text: &str, failure: &Failure) -> bool {
+    as_raised(text) == failure.text()
+}
+
+/// Returns whether all of an error follows a template, also if a script has raised it.
+pub(crate) fn is_whole(text: &str, template: Template) -> bool {
+    template.matches(text) || template.matches(as_raised(text))
+}
+
+/// Returns the values of a template that is the cause of an error. The layers above put their contexts before it, each with a colon.
+pub(crate) fn cause_in(text: &str, template: Template) -> Option<Vec<&str>> {
+    let text = as_raised(text);
+    let after_contexts = text.match_indices(": ").map(|(at, colon)| &text[at + colon.len()..]);
+    [text].into_iter().chain(after_contexts).find_map(|cause| template.values(cause))
+}
+
+/// Returns whether a command in a batch was refused for the state of its server. It has no effect then.
+pub(super) fn is_refused_by_state(text: &str, is_cluster: bool) -> bool {
+    if STATE_CODES.contains(&code(text)) || STATE_TEXTS.iter().any(|template| is_whole(text, *template)) {
+        return true;
+    }
+    let is_of_cluster = code(text) == "CROSSSLOT"
+        || is_failure(text, &Failure::ALL_SLOTS)
+        || CLUSTER_TEXTS.iter().any(|template| is_whole(text, *template));
+    is_cluster && is_of_cluster
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_does_not_make_an_error_a_refusal() {
+        for text in ["ERR invalid slot", "ERR cluster is odd", "ERR no ACL here", "ERR bad storage", "OOMPH no"] {
+            assert!(!is_refused_by_state(text, true), "{text}");
+        }
+        assert!(is_refused_by_state(&Failure::OUT_OF_MEMORY.text(), false));
+        assert!(is_refused_by_state(&Failure::Store(aidb::Error::closed()).text(), false));
+    }
+
+    #[test]
+    fn only_a_cluster_refuses_for_slots() {
+        let raised = refusals::RAISED_BY_SCRIPT.fill(&[&Failure::ALL_SLOTS.text(), &"1f, on @user_script:1."]);
+        assert!(is_refused_by_state(&raised, true));
+        assert!(!is_refused_by_state(&raised, false));
+    }
+
+    #[test]
+    fn a_cause_follows_its_contexts_and_ends_the_text() {
+        let template = Template("node {} has gone.");
+        assert_eq!(cause_in("--join: cannot: node 3 has gone.", template), Some(vec!["3"]));
+        assert_eq!(cause_in("no node 3 has gone.", template), None);
+        assert_eq!(cause_in("node 3 has gone. Or not", template), None);
+    }
+}

@@ -1,0 +1,277 @@
+//! Excuses: the faults and the steps of operators after which a rule does not hold, each with its node and its interval.
+//!
+//! The world records its own faults, and operators record their steps. A rule names the causes that excuse it, the nodes that it is about,
+//! and the time in which it must hold. Only an excuse that overlaps all three counts. A sweep prints how often each rule was applied and
+//! skipped, so a rule that is hardly ever applied shows.
+
+use crate::Fault;
+use crate::host::world;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The time for which the effects of a fault may last: an election, a new connection, a replica that catches up.
+const AFTERMATH_NS: u64 = 10_000_000_000;
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// The kind of an excuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// A process is killed, or its machine loses power.
+    Crash,
+    /// An operator may have taken the majority away.
+    Outage,
+    /// An operation of the disk has failed.
+    DiskError,
+    /// A file has other bytes than were written.
+    Damage,
+    /// A disk operation hangs, or a machine or a thread stands still.
+    Stall,
+    /// A connection breaks.
+    Reset,
+    /// The network holds bytes up by chance.
+    LateBytes,
+    /// An operator cuts links.
+    Partition,
+    /// A clock changes its speed or its date.
+    Clock,
+    /// A name does not lead to its node yet.
+    Move,
+    /// An operator gives a node an older or an empty content.
+    OtherData,
+    /// An operator changes who follows whom, without a handover.
+    Roles,
+    /// Accompanies each fault that chance or a strike deals. A rule about an operator's own fault tells the others by it.
+    Unplanned,
+}
+
+/// The causes of errors of the storage.
+pub(crate) const DISK: &[Cause] = &[Cause::DiskError, Cause::Damage];
+/// The causes of a late or missing sync.
+pub(crate) const DISK_OR_STALL: &[Cause] = &[Cause::DiskError, Cause::Damage, Cause::Stall];
+/// The causes that may cost a reply, a leader or a link. Orderly stops and changes of members do not.
+pub(crate) const ABRUPT: &[Cause] = &[
+    Cause::Crash,
+    Cause::Outage,
+    Cause::DiskError,
+    Cause::Damage,
+    Cause::Stall,
+    Cause::Reset,
+    Cause::LateBytes,
+    Cause::Partition,
+    Cause::Clock,
+    Cause::Roles,
+];
+
+/// The nodes that an excuse or a rule is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Nodes {
+    One(u8),
+    All,
+}
+
+impl Nodes {
+    fn overlap(self, other: Nodes) -> bool {
+        self == other || self == Nodes::All || other == Nodes::All
+    }
+}
+
+/// The end of an excuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lasts {
+    /// So many nanoseconds.
+    For(u64),
+    /// Until the next start of its node.
+    UntilRestart,
+    /// Until an operator has seen that all nodes are well.
+    UntilWell,
+    /// Nothing shows that it is over.
+    ToTheEnd,
+}
+
+#[derive(Debug)]
+struct Excuse {
+    cause: Cause,
+    nodes: Nodes,
+    lasts: Lasts,
+    /// It is never empty, and ends with [`OPEN`] until its end is known.
+    during_ns: Range<u64>,
+}
+
+const OPEN: u64 = u64::MAX;
+
+/// How often a rule was applied, and how often an excuse has suspended it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RuleCount {
+    pub(crate) applied: u64,
+    pub(crate) skipped: u64,
+}
+
+/// The counts of rules, by their names.
+pub(crate) type RuleCounts = BTreeMap<String, RuleCount>;
+
+/// The excuses of a run.
+#[derive(Debug, Default)]
+pub(crate) struct Excuses {
+    all: Vec<Excuse>,
+    counts: BTreeMap<&'static str, RuleCount>,
+}
+
+impl Excuses {
+    /// Records an excuse that begins at `now_ns`.
+    pub(crate) fn add(&mut self, cause: Cause, nodes: Nodes, lasts: Lasts, now_ns: u64) {
+        // A failing disk repeats its error thousands of times.
+        let is_same = |known: &Excuse| known.cause == cause && known.nodes == nodes && known.lasts == lasts;
+        if lasts == Lasts::UntilRestart && self.all.iter().any(|known| is_same(known) && known.during_ns.end == OPEN) {
+            return;
+        }
+
+        let end_ns = if let Lasts::For(ns) = lasts { now_ns.saturating_add(ns.max(1)) } else { OPEN };
+        self.all.push(Excuse { cause, nodes, lasts, during_ns: now_ns..end_ns });
+    }
+
+    /// Records a fault that has fired. `node` is that of the running thread, and `started` are all that have had a process.
+    pub(crate) fn add_fault(&mut self, fault: Fault, node: u8, started: &[u8], now_ns: u64) {
+        let mut add = |cause, nodes, lasts| {
+            self.add(cause, nodes, lasts, now_ns);
+            self.add(Cause::Unplanned, nodes, lasts, now_ns);
+        };
+
+        match fault {
+            Fault::Crash { .. } => add(Cause::Crash, Nodes::One(node), Lasts::UntilRestart),
+            Fault::Outage { .. } => {
+                for node in started {
+                    add(Cause::Crash, Nodes::One(*node), Lasts::UntilRestart);
+                }
+            }
+            // After a failed write or sync, the storage refuses writes until it is opened again.
+            Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. } => {
+                add(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
+            }
+            Fault::Stall { ns } => add(Cause::Stall, Nodes::One(node), Lasts::For(ns)),
+            Fault::Pause { node, ns, .. } => add(Cause::Stall, Nodes::One(node), Lasts::For(ns)),
+            Fault::Clock { node, .. } => add(Cause::Clock, Nodes::One(node), Lasts::For(0)),
+
+            // A fault of the network concerns both ends of its links.
+            Fault::FrameLost => add(Cause::Reset, Nodes::All, Lasts::For(0)),
+            Fault::FrameLate { ns } | Fault::FrameTwice { ns } => add(Cause::LateBytes, Nodes::All, Lasts::For(ns)),
+            Fault::Cut { seconds, .. } => add(Cause::LateBytes, Nodes::All, Lasts::For(seconds * SECOND_NS)),
+            Fault::Slow { ns, seconds, .. } => add(Cause::LateBytes, Nodes::All, Lasts::For(seconds * SECOND_NS + ns)),
+
+            // Short reads and late threads excuse nothing. Whole servers do not meet the other faults.
+            _ => {}
+        }
+    }
+
+    /// Ends the excuses of a node's last process.
+    pub(crate) fn note_start(&mut self, node: u8, now_ns: u64) {
+        self.end(now_ns, |excuse| excuse.lasts == Lasts::UntilRestart && excuse.nodes == Nodes::One(node));
+    }
+
+    /// Ends the excuses that last until all is well. The operator has begun to ask the nodes at `asked_ns`.
+    pub(crate) fn note_well(&mut self, asked_ns: u64, now_ns: u64) {
+        self.end(now_ns, |excuse| excuse.lasts == Lasts::UntilWell && excuse.during_ns.start < asked_ns);
+    }
+
+    fn end(&mut self, now_ns: u64, is_over: impl Fn(&Excuse) -> bool) {
+        for excuse in &mut self.all {
+            if excuse.during_ns.end == OPEN && is_over(excuse) {
+                excuse.during_ns.end = now_ns.max(excuse.during_ns.start + 1);
+            }
+        }
+    }
+
+    fn overlap(&self, causes: &[Cause], nodes: Nodes, during_ns: &Range<u64>) -> bool {
+        self.all.iter().any(|excuse| {
+            let is_in_time = excuse.during_ns.start < during_ns.end && during_ns.start < excuse.during_ns.end;
+            is_in_time && excuse.nodes.overlap(nodes) && causes.contains(&excuse.cause)
+        })
+    }
+
+    pub(crate) fn counts(&self) -> RuleCounts {
+        self.counts.iter().map(|(rule, count)| ((*rule).to_owned(), *count)).collect()
+    }
+}
+
+/// Records an excuse that begins now.
+pub(crate) fn excuse(cause: Cause, nodes: Nodes, lasts: Lasts) {
+    let world = world();
+    let mut core = world.core.borrow_mut();
+    let now_ns = core.now_ns;
+    core.excuses.add(cause, nodes, lasts, now_ns);
+}
+
+/// Returns whether one of these causes has struck one of these nodes in this time.
+pub(crate) fn is_excused(causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
+    world().core.borrow().excuses.overlap(causes, nodes, &during_ns)
+}
+
+/// Returns whether a rule has no excuse, and counts that.
+pub(crate) fn applies(rule: &'static str, causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
+    count(rule, !is_excused(causes, nodes, during_ns))
+}
+
+/// Counts that a rule `is_applied`, or else skipped. Returns `is_applied`.
+pub(crate) fn count(rule: &'static str, is_applied: bool) -> bool {
+    let world = world();
+    let mut core = world.core.borrow_mut();
+    let count = core.excuses.counts.entry(rule).or_default();
+    if is_applied {
+        count.applied += 1;
+    } else {
+        count.skipped += 1;
+    }
+    is_applied
+}
+
+/// Returns the time from `ns` until now.
+pub(crate) fn since(ns: u64) -> Range<u64> {
+    ns..OPEN
+}
+
+/// As [`since`], with the earlier time whose faults may still have effects then.
+pub(crate) fn lately(ns: u64) -> Range<u64> {
+    since(ns.saturating_sub(AFTERMATH_NS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_excuse_covers_its_cause_its_node_and_its_interval() {
+        let mut excuses = Excuses::default();
+        excuses.add_fault(Fault::Stall { ns: 50 }, 2, &[1, 2], 100);
+        assert!(excuses.overlap(DISK_OR_STALL, Nodes::One(2), &(149..200)));
+        assert!(excuses.overlap(&[Cause::Unplanned], Nodes::All, &(0..101)));
+
+        assert!(!excuses.overlap(DISK, Nodes::One(2), &since(0)));
+        assert!(!excuses.overlap(DISK_OR_STALL, Nodes::One(1), &since(0)));
+        assert!(!excuses.overlap(DISK_OR_STALL, Nodes::One(2), &since(150)));
+        assert!(!excuses.overlap(DISK_OR_STALL, Nodes::One(2), &(0..100)));
+    }
+
+    #[test]
+    fn a_failed_disk_excuses_only_the_process_that_met_it() {
+        let mut excuses = Excuses::default();
+        excuses.add_fault(Fault::WriteFail { salt: 0 }, 2, &[1, 2], 100);
+        excuses.note_start(1, 200);
+        excuses.note_well(200, 210);
+        assert!(excuses.overlap(DISK, Nodes::One(2), &since(5000)));
+
+        excuses.note_start(2, 300);
+        assert!(excuses.overlap(DISK, Nodes::One(2), &since(299)));
+        assert!(!excuses.overlap(DISK, Nodes::One(2), &since(300)));
+    }
+
+    #[test]
+    fn a_check_of_health_ends_only_the_outages_from_before_its_first_question() {
+        let mut excuses = Excuses::default();
+        excuses.add(Cause::Outage, Nodes::All, Lasts::UntilWell, 100);
+        excuses.note_well(90, 110);
+        assert!(excuses.overlap(ABRUPT, Nodes::One(1), &since(500)));
+
+        excuses.note_well(120, 130);
+        assert!(!excuses.overlap(ABRUPT, Nodes::One(1), &since(130)));
+    }
+}
