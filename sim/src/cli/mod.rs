@@ -14,6 +14,7 @@ mod run;
 mod swarm;
 mod sweep;
 mod trace;
+mod trials;
 
 use crate::campaign::{Campaign, Progress, replay_line};
 use crate::case::Case;
@@ -51,6 +52,8 @@ enum Command {
     Trace(trace::Command),
     Mutants(mutants::Command),
     Marks(swarm::Marks),
+    #[command(hide = true)]
+    Trials(trials::Command),
 }
 
 /// Options of every command that makes cases from seeds.
@@ -155,6 +158,7 @@ pub fn main() -> ExitCode {
         Command::Trace(command) => command.run(),
         Command::Mutants(command) => command.run(),
         Command::Marks(command) => command.run(),
+        Command::Trials(command) => command.run(),
     });
 
     match result {

@@ -69,7 +69,7 @@ pub(crate) struct Command {
 
 /// `engine`, or `engine:200..900`. The name `replicated` stands for the seeds of `cluster` that run a replicated map.
 #[derive(Clone, Debug)]
-struct Turn {
+pub(super) struct Turn {
     profile: Profile,
     /// The number that is added to its seeds.
     first_seed: u64,
@@ -86,7 +86,7 @@ impl Turn {
     }
 
     /// Returns its profile and its seeds, which are `usual` unless it has its own.
-    fn share(&self, usual: &Range<u64>) -> (Profile, Range<u64>) {
+    pub(super) fn share(&self, usual: &Range<u64>) -> (Profile, Range<u64>) {
         let seeds = self.seeds.as_ref().unwrap_or(usual);
         (self.profile, seeds.start.saturating_add(self.first_seed)..seeds.end.saturating_add(self.first_seed))
     }

@@ -1,0 +1,133 @@
+//! Builds the simulator from the copy, and drops the places whose switches do not compile.
+//!
+//! A switch can hide from the compiler that a call never returns, or that a branch moves a value. Such a build fails before it generates
+//! code, and cargo keeps the crates that have succeeded. So the rounds cost no more than checks, and each crate is optimised once.
+
+use crate::copy::Sources;
+use crate::places::Place;
+use crate::store::{Draw, Mutant, Store};
+use anyhow::{Context, Result, bail, ensure};
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// The optimised build of CI. The planted bugs of commands need the debug assertions.
+const OPTIMISED: [&str; 4] = [
+    "profile.release.opt-level=1",
+    "profile.release.lto='off'",
+    "profile.release.codegen-units=16",
+    "profile.release.package.aidb.debug-assertions=true",
+];
+
+/// A line that cargo prints.
+#[derive(Deserialize)]
+struct CargoLine {
+    message: Option<Diagnostic>,
+    executable: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+struct Diagnostic {
+    level: String,
+    rendered: Option<String>,
+    spans: Vec<SourceSpan>,
+    children: Vec<Diagnostic>,
+}
+
+#[derive(Deserialize)]
+struct SourceSpan {
+    file_name: String,
+    line_start: usize,
+    line_end: usize,
+}
+
+impl Diagnostic {
+    /// Returns whether it, or one of its notes, points to these lines of a file.
+    fn points_to(&self, file: &str, lines: &RangeInclusive<usize>) -> bool {
+        // The crate of `sim-node` names the server's files by a path with `..`.
+        let overlaps = |span: &SourceSpan| {
+            span.file_name.rsplit("../").next() == Some(file)
+                && span.line_start <= *lines.end()
+                && *lines.start() <= span.line_end
+        };
+        self.spans.iter().any(overlaps) || self.children.iter().any(|note| note.points_to(file, lines))
+    }
+}
+
+/// Builds the mutants of `draw`, and stores it with the first `count` of them that compile.
+pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
+    let sources = Sources::read(root, store.dir())?;
+    store.forget_build(&draw)?;
+
+    let executable = loop {
+        // An interrupted build continues with the places that are left.
+        store.save_draw(&draw)?;
+        sources.write(&store.copy(), &draw.mutants)?;
+        match compile(store, &draw)? {
+            Ok(executable) => break executable,
+            Err(errors) => drop_suspects(&mut draw.mutants, &errors)?,
+        }
+    };
+
+    // The spare switches stay in the program, and are never on.
+    draw.mutants.truncate(draw.count);
+    draw.count = draw.mutants.len();
+    store.save_draw(&draw)?;
+    store.save_program(&draw, &executable)?;
+    println!("{} mutants of {} places are in {}", draw.count, draw.places, store.program(&draw).display());
+    Ok(())
+}
+
+/// Returns the program, or the errors of the compiler.
+fn compile(store: &Store, draw: &Draw) -> Result<Result<PathBuf, Vec<Diagnostic>>> {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.args(["build", "--message-format=json", "--package", &format!("aidb-{}", draw.program_name())]);
+    // A target directory from the environment would mix mutants into the user's own builds.
+    cargo.arg("--target-dir").arg(store.dir().join("target"));
+    if !draw.is_debug {
+        cargo.arg("--release").args(OPTIMISED.map(|setting| format!("--config={setting}")));
+    }
+    cargo.current_dir(store.copy()).env("CARGO_INCREMENTAL", "0").stderr(Stdio::inherit());
+    let output = cargo.output().context("cannot start cargo")?;
+
+    let mut executable = None;
+    let mut errors = Vec::new();
+    for line in String::from_utf8_lossy(&output.stdout).lines() {
+        let line: CargoLine = serde_json::from_str(line).with_context(|| format!("cargo has printed {line}"))?;
+        executable = line.executable.or(executable);
+        errors.extend(line.message.filter(|message| message.level == "error"));
+    }
+
+    if output.status.success() {
+        return Ok(Ok(executable.context("cargo has built no program")?));
+    }
+    ensure!(!errors.is_empty(), "cargo has failed; remove the cause, and run `cargo mutate build`");
+    Ok(Err(errors))
+}
+
+/// Drops the mutants that may have caused `errors`.
+fn drop_suspects(mutants: &mut Vec<Mutant>, errors: &[Diagnostic]) -> Result<()> {
+    let suspects: BTreeSet<usize> = errors.iter().flat_map(|error| suspects(mutants, error)).collect();
+    if suspects.is_empty() {
+        let rendered = errors[0].rendered.as_deref().unwrap_or_default();
+        bail!("no switch explains this error; make the simulator compile, and run `cargo mutate build`\n{rendered}");
+    }
+
+    for Mutant { number, place } in mutants.extract_if(.., |mutant| suspects.contains(&mutant.number)) {
+        println!("dropped, since it does not compile: {number} {place}");
+    }
+    Ok(())
+}
+
+/// Returns the mutants in the lines of an error. If there are none, returns those in the functions around these lines.
+fn suspects(mutants: &[Mutant], error: &Diagnostic) -> Vec<usize> {
+    let within = |lines: fn(&Place) -> &RangeInclusive<usize>| -> Vec<usize> {
+        let named = mutants.iter().filter(|mutant| error.points_to(&mutant.place.file, lines(&mutant.place)));
+        named.map(|mutant| mutant.number).collect()
+    };
+
+    let in_lines = within(|place| &place.lines);
+    if in_lines.is_empty() { within(|place| &place.function_lines) } else { in_lines }
+}

@@ -1,0 +1,38 @@
+//! Evaluates `#[cfg]` attributes as the build of the simulator does.
+
+use syn::punctuated::Punctuated;
+use syn::{Attribute, Expr, ExprLit, Lit, Meta, Token};
+
+/// The features of the product that `sim/Cargo.toml` and `sim/node/Cargo.toml` switch on.
+const FEATURES: [&str; 6] = ["cluster", "command", "json", "replicated", "runtime", "zstd"];
+
+/// Returns whether the simulator compiles code that has these attributes.
+pub fn is_compiled(attributes: &[Attribute]) -> bool {
+    let mut conditions = attributes.iter().filter(|attribute| attribute.path().is_ident("cfg"));
+    conditions.all(|attribute| attribute.parse_args().is_ok_and(|condition| holds(&condition)))
+}
+
+fn holds(condition: &Meta) -> bool {
+    let name = condition.path().get_ident().map(ToString::to_string).unwrap_or_default();
+    match condition {
+        Meta::Path(_) => name == "unix" || name == "debug_assertions",
+        Meta::NameValue(pair) => {
+            let Expr::Lit(ExprLit { lit: Lit::Str(value), .. }) = &pair.value else { return false };
+            match name.as_str() {
+                "feature" => FEATURES.contains(&value.value().as_str()),
+                "target_os" => value.value() == "linux",
+                "target_arch" => value.value() == std::env::consts::ARCH,
+                _ => false,
+            }
+        }
+        Meta::List(list) => {
+            let parts = list.parse_args_with(Punctuated::<Meta, Token![,]>::parse_terminated).unwrap_or_default();
+            match name.as_str() {
+                "all" => parts.iter().all(holds),
+                "any" => parts.iter().any(holds),
+                "not" => !parts.iter().any(holds),
+                _ => false,
+            }
+        }
+    }
+}

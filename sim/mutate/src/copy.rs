@@ -1,0 +1,131 @@
+//! The copy of the repository, with a switch at each drawn place.
+//!
+//! **Invariants:** a switch only inserts text and no line break, so panics and errors of the compiler name the lines of the original. A file
+//! is written only if it changes, so cargo keeps what it has built.
+
+use crate::places::Change;
+use crate::store::Mutant;
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const SWITCHES_FILE: &str = "src/mutant.rs";
+const SWITCHES: &str = include_str!("switches.rs");
+
+fn git(dir: &Path, arguments: &[&str]) -> Result<String> {
+    let output = Command::new("git").args(arguments).current_dir(dir).output().context("cannot start git")?;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "run this in a clone of the repository; git says: {}", complaint.trim());
+    String::from_utf8(output.stdout).context("a path in the repository is not UTF-8")
+}
+
+/// Returns the root of the repository around the working directory.
+pub fn repository_root() -> Result<PathBuf> {
+    Ok(git(Path::new("."), &["rev-parse", "--show-toplevel"])?.trim_end().into())
+}
+
+/// The files of the working tree at one moment, so that edits during a build do not move the places.
+pub struct Sources(Vec<(String, Vec<u8>)>);
+
+impl Sources {
+    /// Reads all files that git does not ignore, except those below `own_dir`.
+    pub fn read(root: &Path, own_dir: &Path) -> Result<Sources> {
+        let listed = git(root, &["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
+        let mut files = Vec::new();
+        for file in listed.split_terminator('\0') {
+            let path = root.join(file);
+            // Git also lists files whose deletion is not staged.
+            if path.is_file() && !path.starts_with(own_dir) {
+                files.push((file.to_owned(), fs::read(path).with_context(|| format!("cannot read {file}"))?));
+            }
+        }
+        Ok(Sources(files))
+    }
+
+    /// Makes `copy` equal to these files with the switches of `mutants`.
+    pub fn write(&self, copy: &Path, mutants: &[Mutant]) -> Result<()> {
+        let mut written = BTreeSet::from([copy.join(SWITCHES_FILE)]);
+        write_if_changed(&copy.join(SWITCHES_FILE), SWITCHES.as_bytes())?;
+
+        for (file, original) in &self.0 {
+            let own: Vec<&Mutant> = mutants.iter().filter(|mutant| mutant.place.file == *file).collect();
+            let mut content = with_switches(original, &own);
+            if file == "src/lib.rs" {
+                content.extend(b"\npub mod mutant;\n");
+            }
+            write_if_changed(&copy.join(file), &content)?;
+            written.insert(copy.join(file));
+        }
+
+        // A file from an earlier copy could stand beside the folder that has replaced it.
+        for entry in walkdir::WalkDir::new(copy) {
+            let entry = entry?;
+            if entry.file_type().is_file() && !written.contains(entry.path()) {
+                fs::remove_file(entry.path()).with_context(|| format!("cannot remove {}", entry.path().display()))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn write_if_changed(path: &Path, content: &[u8]) -> Result<()> {
+    if fs::read(path).is_ok_and(|present| present == content) {
+        return Ok(());
+    }
+    let dir = path.parent().expect("a file of the copy has a directory");
+    let written = fs::create_dir_all(dir).and_then(|()| fs::write(path, content));
+    written.with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// At one offset, a place ends before the next one starts.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    End,
+    Start,
+}
+
+fn with_switches(source: &[u8], mutants: &[&Mutant]) -> Vec<u8> {
+    let mut insertions = Vec::new();
+    for Mutant { number, place } in mutants {
+        let is_on = format!("crate::mutant::is_on({number})");
+        let (before, after) = match place.change {
+            Change::NeverTrue => ("(".to_owned(), format!(") && !{is_on}")),
+            Change::AlwaysTrue => ("(".to_owned(), format!(") || {is_on}")),
+            Change::NeverMatches => (String::new(), format!(" && !{is_on}")),
+            Change::CallLeftOut => (format!("if !{is_on} {{ "), " }".to_owned()),
+        };
+        insertions.push((place.bytes.start, Side::Start, before));
+        insertions.push((place.bytes.end, Side::End, after));
+    }
+    insertions.sort();
+
+    let mut content = Vec::new();
+    let mut copied = 0;
+    for (offset, _, text) in insertions {
+        content.extend(&source[copied..offset]);
+        content.extend(text.as_bytes());
+        copied = offset;
+    }
+    content.extend(&source[copied..]);
+    content
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn switches_nest_and_keep_the_lines() {
+        let source = "fn f() {\nif a || b { c(|| { d(); });e(); }\nif let X = y {}\n}";
+        let places = crate::places::of_file("a.rs", source).unwrap().places;
+        let mutants: Vec<Mutant> = (1..).zip(places).map(|(number, place)| Mutant { number, place }).collect();
+
+        let content = with_switches(source.as_bytes(), &Vec::from_iter(&mutants));
+        let expected = "fn f() {\n\
+            if ((a || b) && !on(1)) || on(2) { if !on(3) { c(|| { if !on(4) { d(); } }); }if !on(5) { e(); } }\n\
+            if let X = y && !on(6) {}\n}";
+        assert_eq!(String::from_utf8(content).unwrap().replace("crate::mutant::is_on", "on"), expected);
+    }
+}

@@ -1,0 +1,214 @@
+//! `cargo mutate`: measures the simulator by the share of drawn changes to the product that it notices.
+//!
+//! `draw` puts a switch at each drawn place in a copy of the repository, and builds one simulator with all of them. `run` first makes a
+//! survey with no switch on, which notes the seeds that reach each place. Then it runs these seeds with one switch on at a time.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `places.rs`, `cfg.rs` | the places of the product; the parts of it that the simulator compiles |
+//! | `copy.rs`, `switches.rs` | the copy with its switches; their code, which only the copy compiles |
+//! | `build.rs` | the build, which drops places that do not compile |
+//! | `simulator.rs` | a process of the simulator, with its limits |
+//! | `trials.rs` | the survey, and the trial of a mutant |
+//! | `store.rs`, `report.rs` | the files of a measurement; its report |
+//!
+//! **Limits:** Linux only, since the processor time of a run comes from `/proc`.
+
+mod build;
+mod cfg;
+mod copy;
+mod places;
+mod report;
+mod simulator;
+mod store;
+mod trials;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::builder::PossibleValuesParser;
+use clap::{Args, Parser, Subcommand};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+use store::{Draw, Mutant, PROFILES, Store, Verdict};
+
+/// Measures the simulator: changes the product at drawn places, and counts the changes that a checker notices.
+///
+/// Start with `cargo mutate draw`, then `cargo mutate run`. See docs/testing/mutation.md.
+#[derive(Parser)]
+#[command(bin_name = "cargo mutate")]
+struct Cli {
+    /// The directory for the copy, its build and the results [default: target/mutation]
+    #[arg(long, global = true)]
+    dir: Option<PathBuf>,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Draw places, and build a simulator with a switch at each
+    Draw(DrawOptions),
+    /// Build the drawn mutants from today's source, after an interrupted draw or a change of the simulator
+    Build,
+    /// Try the mutants that have no verdict yet, and print the report; repeat it to resume
+    Run(RunOptions),
+    /// Print the share killed for each module, the survivors, and the places that no seed reaches
+    Report,
+}
+
+#[derive(Args)]
+struct DrawOptions {
+    /// The seed of the draw
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The number of mutants
+    #[arg(long, default_value = "300")]
+    count: NonZeroUsize,
+    /// The profiles of the simulator
+    #[arg(long, value_name = "NAME", value_delimiter = ',', default_values = PROFILES)]
+    #[arg(value_parser = PossibleValuesParser::new(PROFILES))]
+    profile: Vec<String>,
+    /// Draw only from files whose paths begin so, such as src/raft,src/log [default: all]
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Build without optimisation: the build is faster, and seeds are slower
+    #[arg(long)]
+    debug: bool,
+    /// Delete the results of an earlier draw in the directory
+    #[arg(long)]
+    replace: bool,
+}
+
+#[derive(Args)]
+struct RunOptions {
+    /// Try these mutants alone, also if they have a verdict
+    numbers: Vec<usize>,
+    /// Try all mutants again that are not killed
+    #[arg(long, conflicts_with = "numbers")]
+    survivors: bool,
+    /// Processor seconds for each mutant
+    #[arg(long, value_parser = seconds, default_value = "4")]
+    seconds: Duration,
+    /// Processor seconds for the survey of each profile, which is made once for a build
+    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "40")]
+    survey: Duration,
+    /// Number of parallel runs [default: one per core]
+    #[arg(long, short)]
+    jobs: Option<NonZeroUsize>,
+}
+
+fn seconds(text: &str) -> Result<Duration, String> {
+    match text.parse() {
+        Ok(seconds) if (0.01..=1e6).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
+        _ => Err("write a number of seconds from 0.01 to 1000000, such as 4 or 0.5".to_owned()),
+    }
+}
+
+fn main() -> ExitCode {
+    match execute(Cli::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn execute(cli: Cli) -> Result<()> {
+    ensure!(cfg!(target_os = "linux"), "mutation needs Linux, where it reads processor times from /proc");
+    let root = copy::repository_root()?;
+    let store = Store::open(&cli.dir.unwrap_or_else(|| root.join("target/mutation")))?;
+
+    match cli.command {
+        Command::Draw(options) => {
+            let _lock = store.lock()?;
+            draw(&root, &store, options)
+        }
+        Command::Build => {
+            let _lock = store.lock()?;
+            rebuild(&root, &store)
+        }
+        Command::Run(options) => {
+            let _lock = store.lock()?;
+            run(&store, &options)?;
+            report::print(&store)
+        }
+        Command::Report => report::print(&store),
+    }
+}
+
+fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
+    if store.has_verdicts() && !options.replace {
+        bail!("{store} has the results of a draw; choose another --dir, or delete them with --replace");
+    }
+
+    let mut draw = Draw {
+        seed: options.seed,
+        count: options.count.get(),
+        profiles: PROFILES.map(str::to_owned).into_iter().filter(|name| options.profile.contains(name)).collect(),
+        is_debug: options.debug,
+        places: 0,
+        mutants: Vec::new(),
+    };
+    let mut places = places::of_product(root, draw.has_server())?;
+    if !options.only.is_empty() {
+        places.retain(|place| options.only.iter().any(|path| place.file.starts_with(path)));
+    }
+    ensure!(!places.is_empty(), "these profiles compile no place there; give --only a path such as src/lsm");
+    draw.places = places.len();
+
+    // The spare places stand in for those that do not compile.
+    let spares = 5 + draw.count / 10;
+    fastrand::Rng::with_seed(draw.seed).shuffle(&mut places);
+    places.truncate(draw.count.saturating_add(spares));
+    draw.mutants = (1..).zip(places).map(|(number, place)| Mutant { number, place }).collect();
+
+    store.forget_verdicts()?;
+    build::build(root, store, draw)
+}
+
+/// Builds the mutants of the stored draw at the places where they are today.
+fn rebuild(root: &Path, store: &Store) -> Result<()> {
+    let mut draw = store.draw()?;
+    let places = places::of_product(root, draw.has_server())?;
+
+    for Mutant { number, place } in std::mem::take(&mut draw.mutants) {
+        match places.iter().find(|today| today.is_same_as(&place)) {
+            Some(today) => draw.mutants.push(Mutant { number, place: today.clone() }),
+            None => println!("dropped, since its code has changed: {number} {place}"),
+        }
+    }
+    build::build(root, store, draw)
+}
+
+fn run(store: &Store, options: &RunOptions) -> Result<()> {
+    let draw = store.draw()?;
+    ensure!(store.program(&draw).exists(), "the build of this draw has not ended; run `cargo mutate build`");
+    for number in &options.numbers {
+        let mutant = draw.mutants.iter().find(|mutant| mutant.number == *number);
+        mutant.with_context(|| format!("there is no mutant {number}; `cargo mutate report` lists the survivors"))?;
+    }
+
+    let mut due = Vec::new();
+    for mutant in &draw.mutants {
+        let is_due = match store.verdict(mutant.number)? {
+            _ if !options.numbers.is_empty() => options.numbers.contains(&mutant.number),
+            None => true,
+            Some(Verdict::Killed { .. }) => false,
+            Some(_) => options.survivors,
+        };
+        if is_due {
+            due.push(mutant);
+        }
+    }
+
+    let jobs = options.jobs.or_else(|| std::thread::available_parallelism().ok()).map_or(1, usize::from);
+    let surveys = trials::survey_all(store, &draw, options.survey, jobs)?;
+    trials::in_parallel(&due, jobs, |mutant| {
+        let verdict = trials::try_mutant(store, &draw, &surveys, mutant.number, options.seconds)?;
+        store.save_verdict(mutant.number, &verdict)?;
+        println!("{:>4} {}:{}: {verdict}", mutant.number, mutant.place.file, mutant.place.lines.start());
+        Ok(())
+    })
+}

@@ -1,0 +1,443 @@
+//! Finds the places that a mutant can change: conditions of `if` and of match arms, and calls that are statements.
+//!
+//! The search follows the `mod` items from the roots of the product. It skips code that the simulator does not compile or replaces, code
+//! that runs at compile time, and the hooks that report to the simulator. The arguments of macros are not parsed, so `planted!`, asserts,
+//! log lines and `select!` have no places.
+
+use crate::cfg::is_compiled;
+use anyhow::{Context, Result};
+use proc_macro2::Span;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::ops::{Range, RangeInclusive};
+use std::path::Path;
+use syn::spanned::Spanned;
+use syn::visit::{self, Visit};
+use syn::{BinOp, Block, Expr, Ident, Pat, Signature, Stmt};
+
+/// The modules that call the operating system, which the simulator replaces, and those that only serve the compiler, tests or checkers.
+const SKIPPED_MODULES: [&str; 13] = [
+    "src/command/db/batch/observed",
+    "src/env/condvar",
+    "src/env/disks",
+    "src/env/memory",
+    "src/env/pool",
+    "src/env/std",
+    "src/env/system",
+    "src/env/wait_hook",
+    "src/env/window",
+    "src/log/test_env",
+    "src/precompiled",
+    "src/runtime/descriptors",
+    "src/runtime/system",
+];
+
+/// The functions through which the product talks to the simulator. A mutant of their calls would change the judge, not the product.
+const HOOKS: [&str; 11] = [
+    "buggify",
+    "observe",
+    "observe_end",
+    "observer",
+    "planted",
+    "race_point",
+    "reached",
+    "set_observer",
+    "show_locked",
+    "yield_point",
+    "yield_thread",
+];
+
+/// A report shows so many characters of a place.
+const SHOWN_CHARS_MAX: usize = 110;
+
+/// The change of a mutant. A condition is still evaluated, with its effects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    NeverTrue,
+    AlwaysTrue,
+    /// A condition with `let` is never true. It cannot be always true, since it binds names.
+    NeverMatches,
+    CallLeftOut,
+}
+
+/// One possible change of the product.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Place {
+    /// The path from the root of the repository.
+    pub file: String,
+    pub bytes: Range<usize>,
+    pub lines: RangeInclusive<usize>,
+    pub function: String,
+    pub function_lines: RangeInclusive<usize>,
+    pub change: Change,
+    /// The condition or the statement, on one line.
+    pub code: String,
+    /// The number of earlier places in the file with the same function name, change and code.
+    pub twins_before: usize,
+}
+
+impl Place {
+    /// Returns whether both are the same place, in versions of a file whose other lines may differ.
+    pub fn is_same_as(&self, other: &Place) -> bool {
+        self.is_twin_of(other) && self.twins_before == other.twins_before
+    }
+
+    fn is_twin_of(&self, other: &Place) -> bool {
+        self.code == other.code
+            && self.change == other.change
+            && self.function == other.function
+            && self.file == other.file
+    }
+
+    /// Returns the name of its module at the top of `src`.
+    pub fn module(&self) -> &str {
+        self.file.split(['/', '.']).nth(1).unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let change = match self.change {
+            Change::NeverTrue | Change::NeverMatches => "never true",
+            Change::AlwaysTrue => "always true",
+            Change::CallLeftOut => "left out",
+        };
+        let shown: String = self.code.chars().take(SHOWN_CHARS_MAX).collect();
+        let rest = if shown.len() < self.code.len() { " .." } else { "" };
+        write!(f, "{}:{} in {}, {change}: {shown}{rest}", self.file, self.lines.start(), self.function)
+    }
+}
+
+/// Returns the places of the library, and perhaps those of the server, in a fixed order.
+pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Place>> {
+    // Each file comes with the directory of its modules.
+    let mut files = vec![("src/lib.rs".to_owned(), "src".to_owned())];
+    if has_server {
+        // The crate of `sim-node` compiles the server, so no feature of the library leads there.
+        files.push(("src/server/mod.rs".to_owned(), "src/server".to_owned()));
+    }
+
+    let mut places = Vec::new();
+    while let Some((file, dir)) = files.pop() {
+        let source = std::fs::read_to_string(root.join(&file)).with_context(|| format!("cannot read {file}"))?;
+        let found = of_file(&file, &source)?;
+        places.extend(found.places);
+
+        for name in found.modules {
+            let module = format!("{dir}/{name}");
+            if SKIPPED_MODULES.contains(&module.as_str()) {
+                continue;
+            }
+            let nested = format!("{module}/mod.rs");
+            let file = if root.join(&nested).exists() { nested } else { format!("{module}.rs") };
+            files.push((file, module));
+        }
+    }
+    Ok(places)
+}
+
+/// The findings in one file.
+#[derive(Default)]
+pub struct Found {
+    pub places: Vec<Place>,
+    /// The modules that have files of their own, as paths from the directory of this file's modules.
+    modules: Vec<String>,
+}
+
+/// Searches the `source` of one `file`.
+pub fn of_file(file: &str, source: &str) -> Result<Found> {
+    let syntax: syn::File = syn::parse_str(source).with_context(|| format!("cannot parse {file}"))?;
+    let mut search = Search { file, source, inline_modules: Vec::new(), scope: None, found: Found::default() };
+    if is_compiled(&syntax.attrs) {
+        search.visit_file(&syntax);
+    }
+    Ok(search.found)
+}
+
+/// The function, constant or static around a place.
+#[derive(Clone)]
+struct Scope {
+    name: String,
+    lines: RangeInclusive<usize>,
+    /// Whether the compiler may evaluate the code. A switch cannot be read then.
+    is_const: bool,
+}
+
+struct Search<'a> {
+    file: &'a str,
+    source: &'a str,
+    inline_modules: Vec<String>,
+    scope: Option<Scope>,
+    found: Found,
+}
+
+impl Search<'_> {
+    fn add(&mut self, span: Span, change: Change) {
+        let Some(scope) = self.scope.as_ref().filter(|scope| !scope.is_const) else { return };
+        let bytes = span.byte_range();
+        let words: Vec<&str> = self.source[bytes.clone()].split_whitespace().collect();
+
+        let mut place = Place {
+            file: self.file.to_owned(),
+            bytes,
+            lines: span.start().line..=span.end().line,
+            function: scope.name.clone(),
+            function_lines: scope.lines.clone(),
+            change,
+            code: words.join(" "),
+            twins_before: 0,
+        };
+        place.twins_before = self.found.places.iter().filter(|earlier| earlier.is_twin_of(&place)).count();
+        self.found.places.push(place);
+    }
+
+    fn add_condition(&mut self, condition: &Expr) {
+        if asks_hook(condition) {
+            return;
+        }
+
+        if has_let(condition) {
+            self.add(condition.span(), Change::NeverMatches);
+        } else {
+            self.add(condition.span(), Change::NeverTrue);
+            self.add(condition.span(), Change::AlwaysTrue);
+        }
+    }
+
+    fn within(&mut self, scope: Option<Scope>, visit: impl FnOnce(&mut Self)) {
+        let outer = std::mem::replace(&mut self.scope, scope);
+        visit(self);
+        self.scope = outer;
+    }
+
+    fn visit_function(&mut self, signature: &Signature, body: &Block) {
+        let name = signature.ident.to_string();
+        if HOOKS.contains(&name.as_str()) {
+            return;
+        }
+
+        let lines = signature.ident.span().start().line..=body.brace_token.span.close().end().line;
+        let scope = Scope { name, lines, is_const: signature.constness.is_some() };
+        self.within(Some(scope), |search| search.visit_block(body));
+    }
+
+    /// Visits the value of a constant or a static. Only its closures have places.
+    fn visit_constant(&mut self, name: &Ident, value: &Expr) {
+        let lines = name.span().start().line..=value.span().end().line;
+        let scope = Scope { name: name.to_string(), lines, is_const: true };
+        self.within(Some(scope), |search| search.visit_expr(value));
+    }
+
+    fn scope_with(&self, is_const: bool) -> Option<Scope> {
+        self.scope.clone().map(|scope| Scope { is_const, ..scope })
+    }
+}
+
+impl<'ast> Visit<'ast> for Search<'_> {
+    fn visit_item(&mut self, item: &'ast syn::Item) {
+        match item {
+            syn::Item::Fn(item) if is_compiled(&item.attrs) => self.visit_function(&item.sig, &item.block),
+            syn::Item::Const(item) if is_compiled(&item.attrs) => self.visit_constant(&item.ident, &item.expr),
+            syn::Item::Static(item) if is_compiled(&item.attrs) => self.visit_constant(&item.ident, &item.expr),
+            syn::Item::Impl(item) if is_compiled(&item.attrs) => visit::visit_item_impl(self, item),
+            syn::Item::Trait(item) if is_compiled(&item.attrs) => visit::visit_item_trait(self, item),
+            syn::Item::Mod(item) if is_compiled(&item.attrs) => {
+                self.inline_modules.push(item.ident.to_string());
+                match item.content {
+                    Some(_) => visit::visit_item_mod(self, item),
+                    None => self.found.modules.push(self.inline_modules.join("/")),
+                }
+                self.inline_modules.pop();
+            }
+            _ => {}
+        }
+    }
+
+    fn visit_impl_item(&mut self, item: &'ast syn::ImplItem) {
+        match item {
+            syn::ImplItem::Fn(item) if is_compiled(&item.attrs) => self.visit_function(&item.sig, &item.block),
+            syn::ImplItem::Const(item) if is_compiled(&item.attrs) => self.visit_constant(&item.ident, &item.expr),
+            _ => {}
+        }
+    }
+
+    fn visit_trait_item_fn(&mut self, item: &'ast syn::TraitItemFn) {
+        if let Some(body) = &item.default
+            && is_compiled(&item.attrs)
+        {
+            self.visit_function(&item.sig, body);
+        }
+    }
+
+    fn visit_expr_const(&mut self, block: &'ast syn::ExprConst) {
+        self.within(self.scope_with(true), |search| visit::visit_expr_const(search, block));
+    }
+
+    fn visit_expr_closure(&mut self, closure: &'ast syn::ExprClosure) {
+        self.within(self.scope_with(false), |search| visit::visit_expr_closure(search, closure));
+    }
+
+    fn visit_expr_if(&mut self, branch: &'ast syn::ExprIf) {
+        self.add_condition(&branch.cond);
+        visit::visit_expr_if(self, branch);
+    }
+
+    fn visit_arm(&mut self, arm: &'ast syn::Arm) {
+        if !is_compiled(&arm.attrs) {
+            return;
+        }
+        if let Some((_, guard)) = &arm.guard {
+            self.add_condition(guard);
+        }
+        visit::visit_arm(self, arm);
+    }
+
+    fn visit_stmt(&mut self, statement: &'ast Stmt) {
+        if !is_compiled(attributes(statement)) {
+            return;
+        }
+
+        match discarded_value(statement).and_then(called_name) {
+            Some(name) if HOOKS.contains(&name.as_str()) => return,
+            // Without its `drop`, a value lives longer than borrows of it may.
+            Some(name) if name != "drop" => self.add(statement.span(), Change::CallLeftOut),
+            _ => {}
+        }
+        visit::visit_stmt(self, statement);
+    }
+}
+
+fn attributes(statement: &Stmt) -> &[syn::Attribute] {
+    match statement {
+        Stmt::Local(syn::Local { attrs, .. })
+        | Stmt::Expr(
+            Expr::Await(syn::ExprAwait { attrs, .. })
+            | Expr::Block(syn::ExprBlock { attrs, .. })
+            | Expr::Call(syn::ExprCall { attrs, .. })
+            | Expr::ForLoop(syn::ExprForLoop { attrs, .. })
+            | Expr::If(syn::ExprIf { attrs, .. })
+            | Expr::Match(syn::ExprMatch { attrs, .. })
+            | Expr::MethodCall(syn::ExprMethodCall { attrs, .. })
+            | Expr::Return(syn::ExprReturn { attrs, .. })
+            | Expr::Try(syn::ExprTry { attrs, .. }),
+            _,
+        ) => attrs,
+        _ => &[],
+    }
+}
+
+/// Returns the expression of `value;` or `let _ = value;`.
+fn discarded_value(statement: &Stmt) -> Option<&Expr> {
+    match statement {
+        Stmt::Expr(value, Some(_)) => Some(value),
+        Stmt::Local(syn::Local { pat: Pat::Wild(_), init: Some(init), .. }) => Some(&init.expr),
+        _ => None,
+    }
+}
+
+/// Returns the name of the function that an expression calls last. It is empty for a function without a name.
+fn called_name(expression: &Expr) -> Option<String> {
+    match expression {
+        Expr::Try(inner) => called_name(&inner.expr),
+        Expr::Await(inner) => called_name(&inner.base),
+        Expr::MethodCall(call) => Some(call.method.to_string()),
+        Expr::Call(call) => match &*call.func {
+            Expr::Path(function) => function.path.segments.last().map(|last| last.ident.to_string()),
+            _ => Some(String::new()),
+        },
+        _ => None,
+    }
+}
+
+fn has_let(condition: &Expr) -> bool {
+    match condition {
+        Expr::Let(_) => true,
+        Expr::Binary(both) if matches!(both.op, BinOp::And(_)) => has_let(&both.left) || has_let(&both.right),
+        _ => false,
+    }
+}
+
+/// Returns whether only the simulator can make a condition true.
+fn asks_hook(condition: &Expr) -> bool {
+    match condition {
+        Expr::Let(binding) => asks_hook(&binding.expr),
+        Expr::Binary(both) if matches!(both.op, BinOp::And(_)) => asks_hook(&both.left) || asks_hook(&both.right),
+        other => called_name(other).is_some_and(|name| HOOKS.contains(&name.as_str())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(source: &str) -> Vec<String> {
+        of_file("a.rs", source).unwrap().places.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn conditions_guards_and_calls_are_places() {
+        let source = "fn f() {
+            // Größe
+            if a  > 1 { log.sync()?; }
+            if let Some(x) = y && x > 0 { let _ = send(x).await; }
+            match z { Some(n) if n == 0 => {} _ => {} }
+            let kept = call();
+        }";
+        let expected = [
+            "a.rs:3 in f, never true: a > 1",
+            "a.rs:3 in f, always true: a > 1",
+            "a.rs:3 in f, left out: log.sync()?;",
+            "a.rs:4 in f, never true: let Some(x) = y && x > 0",
+            "a.rs:4 in f, left out: let _ = send(x).await;",
+            "a.rs:5 in f, never true: n == 0",
+            "a.rs:5 in f, always true: n == 0",
+        ];
+        assert_eq!(shown(source), expected);
+    }
+
+    #[test]
+    fn tests_constants_macros_and_hooks_have_no_places() {
+        let source = r#"
+            #[cfg(test)] mod tests { fn f() { a(); } }
+            #[cfg(not(target_os = "linux"))] impl A { fn f() { a(); } }
+            #[cfg(all(unix, feature = "s3"))] fn f() { a(); }
+            const fn f() { if a { b(); } }
+            fn f() {
+                planted!(env, "bug" => if a { b(); });
+                env.reached("mark");
+                db.observe(|| if a { b } else { c });
+                if a && env.buggify("site") {}
+                #[cfg(test)]
+                a.b();
+                drop(guard);
+                const { if a { b } else { c } };
+            }"#;
+        assert_eq!(shown(source), [""; 0]);
+    }
+
+    #[test]
+    fn closures_in_constants_have_places() {
+        assert_eq!(shown("const ALL: [F; 1] = [|| { a(); }];"), ["a.rs:1 in ALL, left out: a();"]);
+    }
+
+    #[test]
+    fn a_place_is_found_again_after_its_lines_have_moved() {
+        let before = of_file("a.rs", "fn f() { a(); a(); }").unwrap().places;
+        let after = of_file("a.rs", "fn g() { a(); }\nfn f() {\nb();\na();\na();\n}").unwrap().places;
+        let same: Vec<_> = after.iter().filter(|place| place.is_same_as(&before[1])).collect();
+        assert_eq!(same.len(), 1);
+        assert_eq!(same[0].lines, 5..=5);
+    }
+
+    #[test]
+    fn the_product_has_places_in_all_its_layers_and_none_in_tests() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let places = of_product(&root, true).unwrap();
+
+        for module in ["log", "lsm", "raft", "command", "replicated", "server"] {
+            assert!(places.iter().any(|place| place.module() == module), "{module}");
+        }
+        let is_foreign = |file: &str| ["tests", "test_", "src/bin", "/s3/"].iter().any(|part| file.contains(part));
+        assert_eq!(places.iter().map(|place| &place.file).find(|file| is_foreign(file)), None);
+    }
+}

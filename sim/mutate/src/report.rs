@@ -1,0 +1,104 @@
+//! The report of a measurement, as far as it has come.
+
+use crate::store::{Draw, Mutant, Store, Verdict};
+use anyhow::Result;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(Default)]
+struct Tally {
+    killed: usize,
+    survived: usize,
+    not_reached: usize,
+}
+
+impl Tally {
+    fn add(&mut self, verdict: &Verdict) {
+        match verdict {
+            Verdict::Killed { .. } => self.killed += 1,
+            Verdict::Survived { .. } => self.survived += 1,
+            Verdict::NotReached => self.not_reached += 1,
+        }
+    }
+
+    fn print(&self, name: &str) {
+        let Tally { killed, survived, not_reached } = *self;
+        let mutants = killed + survived + not_reached;
+        let share = |whole: usize| match whole {
+            0 => "-".to_owned(),
+            _ => format!("{:.0}%", 100.0 * killed as f64 / whole as f64),
+        };
+
+        let of_all = share(mutants);
+        let of_reached = share(killed + survived);
+        println!("{name:12} {mutants:>7} {killed:>7} {survived:>9} {not_reached:>12} {of_all:>14} {of_reached:>11}");
+    }
+}
+
+pub fn print(store: &Store) -> Result<()> {
+    let draw = store.draw()?;
+    let mut judged = Vec::new();
+    for mutant in &draw.mutants {
+        if let Some(verdict) = store.verdict(mutant.number)? {
+            judged.push((mutant, verdict));
+        }
+    }
+    judged.sort_by_key(|(mutant, _)| (&mutant.place.file, mutant.place.bytes.start));
+
+    println!("\nsurvivors:");
+    for (Mutant { number, place }, verdict) in &judged {
+        if matches!(verdict, Verdict::Survived { .. }) {
+            println!("{number:>4} {place}\n       {verdict}");
+        }
+    }
+
+    println!("\nnot reached:");
+    for (Mutant { number, place }, verdict) in &judged {
+        if matches!(verdict, Verdict::NotReached) {
+            println!("{number:>4} {place}");
+        }
+    }
+
+    print_shares(&judged);
+    print_effort(store, &draw, &judged)
+}
+
+fn print_shares(judged: &[(&Mutant, Verdict)]) {
+    let mut modules: BTreeMap<&str, Tally> = BTreeMap::new();
+    let mut all = Tally::default();
+    for (mutant, verdict) in judged {
+        modules.entry(mutant.place.module()).or_default().add(verdict);
+        all.add(verdict);
+    }
+
+    println!("\nmodule       mutants  killed  survived  not reached  killed of all  of reached");
+    for (module, tally) in &modules {
+        tally.print(module);
+    }
+    all.print("all");
+}
+
+fn print_effort(store: &Store, draw: &Draw, judged: &[(&Mutant, Verdict)]) -> Result<()> {
+    let build = if draw.is_debug { "a debug build" } else { "an optimised build" };
+    println!("\nseed {}: {} mutants of {} places, in {build}", draw.seed, draw.count, draw.places);
+
+    for profile in &draw.profiles {
+        let Some(survey) = store.survey(profile)? else { continue };
+        let seconds = survey.cost.as_secs_f64();
+        println!("survey of {profile}: {} seeds in {seconds:.0} processor seconds", survey.passed.len());
+        for (seed, why) in &survey.failed {
+            println!("  left out, since it fails without a mutant: {profile} {seed}: {why}");
+        }
+    }
+
+    let cost_of = |verdict: &Verdict| match verdict {
+        Verdict::Killed { cost, .. } | Verdict::Survived { cost, .. } => *cost,
+        Verdict::NotReached => Duration::ZERO,
+    };
+    let cost: Duration = judged.iter().map(|(_, verdict)| cost_of(verdict)).sum();
+    println!("trials: {:.0} processor seconds", cost.as_secs_f64());
+    if judged.len() < draw.count {
+        println!("{} mutants have no verdict yet; `cargo mutate run` resumes", draw.count - judged.len());
+    }
+    Ok(())
+}

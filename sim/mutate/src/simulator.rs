@@ -1,0 +1,138 @@
+//! A process of `sim trials`, which runs one seed after another, and the limits of its runs.
+//!
+//! The limits count processor time, so a busy machine changes no verdict.
+
+use anyhow::{Context, Result, bail};
+use std::ffi::OsStr;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+/// How often the limits of a run are checked.
+const LOOK: Duration = Duration::from_millis(20);
+/// A run hangs if it gets no processor time in so many checks: a minute. A suspended command loses one check only.
+const IDLE_LOOKS_MAX: u32 = 3000;
+/// A mutant can allocate without end, and must not exhaust the machine.
+const RESIDENT_KIB_MAX: u64 = 3 << 20;
+/// The unit of processor times in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
+/// SIGHUP, SIGINT and SIGTERM, which come from the user and not from a mutant.
+const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
+/// A verdict keeps so many characters of a violation.
+const WHY_CHARS_MAX: usize = 160;
+
+/// The end of a run.
+pub enum Ending {
+    Passed {
+        hash: String,
+    },
+    /// The run has met a violation, has crashed, or hangs. The process is not used again.
+    Failed {
+        why: String,
+    },
+}
+
+/// See the module.
+pub struct Simulator {
+    child: Child,
+    requests: ChildStdin,
+    answers: Receiver<String>,
+    /// The processor time of the process, when it was last read.
+    cost: Duration,
+}
+
+impl Simulator {
+    /// Starts `program` with one variable of `switches.rs`.
+    pub fn start(program: &Path, variable: &str, value: impl AsRef<OsStr>) -> Result<Simulator> {
+        let mut command = Command::new(program);
+        command.arg("trials").env_remove("AIDB_MUTANT").env_remove("AIDB_MUTANT_HITS").env(variable, value);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
+
+        let requests = child.stdin.take().expect("piped");
+        let output = BufReader::new(child.stdout.take().expect("piped"));
+        let (sender, answers) = channel();
+        std::thread::spawn(move || {
+            for line in output.lines().map_while(Result::ok) {
+                let _ = sender.send(line);
+            }
+        });
+        Ok(Simulator { child, requests, answers, cost: Duration::ZERO })
+    }
+
+    /// Runs a seed for at most `limit`. Returns its end and its processor time.
+    pub fn run(&mut self, profile: &str, seed: u64, limit: Duration) -> Result<(Ending, Duration)> {
+        let before = self.cost;
+        // If the process has died, the end of its output shows that.
+        let _ = self.requests.write_all(format!("{profile} {seed}\n").as_bytes());
+        let ending = self.await_ending(before + limit)?;
+        Ok((ending, self.cost - before))
+    }
+
+    fn await_ending(&mut self, cost_max: Duration) -> Result<Ending> {
+        let failed = |why: &str| Ok(Ending::Failed { why: why.chars().take(WHY_CHARS_MAX).collect() });
+        let mut idle_looks = 0;
+        loop {
+            let answer = self.answers.recv_timeout(LOOK);
+            let cost = self.read_cost()?;
+            idle_looks = if cost == self.cost { idle_looks + 1 } else { 0 };
+            self.cost = cost;
+
+            match answer {
+                Ok(line) => match line.split_once(' ') {
+                    Some(("passed", hash)) => return Ok(Ending::Passed { hash: hash.to_owned() }),
+                    Some(("failed", why)) => return failed(why),
+                    // Other lines are output of the product.
+                    _ => {}
+                },
+                Err(RecvTimeoutError::Disconnected) => return failed(&self.describe_death()?),
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+
+            if cost > cost_max || idle_looks > IDLE_LOOKS_MAX {
+                return failed("hangs");
+            }
+            if self.read_resident_kib()? > RESIDENT_KIB_MAX {
+                return failed("exhausts the memory");
+            }
+        }
+    }
+
+    fn describe_death(&mut self) -> Result<String> {
+        let status = self.child.wait().context("cannot wait for the simulator")?;
+        if status.signal().is_some_and(|signal| STOP_SIGNALS.contains(&signal)) {
+            bail!("the simulator was stopped ({status}); `cargo mutate run` resumes");
+        }
+        Ok(format!("crashes ({status})"))
+    }
+
+    fn read_proc(&self, name: &str) -> Result<String> {
+        let path = format!("/proc/{}/{name}", self.child.id());
+        std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
+    }
+
+    fn read_cost(&self) -> Result<Duration> {
+        let stat = self.read_proc("stat")?;
+        // The times in user and kernel mode are the 12th and 13th field after the name, which may have blanks.
+        let (_, fields) = stat.rsplit_once(") ").context("the state of a process has no name")?;
+        let ticks: Result<u32, _> = fields.split(' ').skip(11).take(2).map(str::parse::<u32>).sum();
+        Ok(TICK * ticks.context("the state of a process has no times")?)
+    }
+
+    /// Returns 0 for a process that has ended.
+    fn read_resident_kib(&self) -> Result<u64> {
+        let status = self.read_proc("status")?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        Ok(line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0))
+    }
+}
+
+impl Drop for Simulator {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,42 @@
+//! The switches of mutants. `cargo mutate` adds this file to its copy of the product, as the module `mutant`.
+//!
+//! `AIDB_MUTANT` has the number of the mutant that is on. `AIDB_MUTANT_HITS` names a file with one byte for each mutant. The file is mapped
+//! into memory, so the survey can read and clear it between two seeds. Without both variables the program behaves like the original.
+#![allow(unsafe_code, reason = "maps a file")]
+
+use std::os::fd::AsRawFd;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+const PROT_READ_WRITE: i32 = 3;
+const MAP_SHARED: i32 = 1;
+
+unsafe extern "C" {
+    fn mmap(address: *mut u8, length: usize, protection: i32, flags: i32, file: i32, offset: isize) -> *mut u8;
+}
+
+static ON: LazyLock<Option<usize>> = LazyLock::new(|| {
+    let number = std::env::var("AIDB_MUTANT").ok()?;
+    Some(number.parse().expect("AIDB_MUTANT is the number of a mutant"))
+});
+
+static HITS: LazyLock<&[AtomicU8]> = LazyLock::new(|| {
+    let Some(path) = std::env::var_os("AIDB_MUTANT_HITS") else { return &[] };
+    let file = std::fs::File::options().read(true).write(true).open(path).expect("AIDB_MUTANT_HITS names a file");
+    let length = file.metadata().expect("an open file has a length").len() as usize;
+
+    // SAFETY: the system chooses an unused address.
+    let start = unsafe { mmap(std::ptr::null_mut(), length, PROT_READ_WRITE, MAP_SHARED, file.as_raw_fd(), 0) };
+    assert!(start.addr() != usize::MAX, "cannot map the file of hits");
+    // SAFETY: the mapping has this length and is never removed, and the file keeps its length.
+    unsafe { std::slice::from_raw_parts(start.cast(), length) }
+});
+
+/// Returns whether a mutant is on, and notes a hit. The code asks only where the answer changes its course.
+#[inline(never)]
+pub fn is_on(number: usize) -> bool {
+    if let Some(hit) = HITS.get(number) {
+        hit.store(1, Ordering::Relaxed);
+    }
+    *ON == Some(number)
+}

@@ -1,0 +1,142 @@
+//! The survey, which notes the seeds that reach each mutant, and the trial of a mutant on these seeds.
+//!
+//! A seed reaches a mutant if the switch would change its course: a condition that is to be never true must have been true. Runs are
+//! deterministic, so every other seed makes the same run with the switch on.
+//!
+//! **Limit:** code that runs once in a process, such as the building of a table, counts as reached by one seed of each profile.
+
+use crate::simulator::{Ending, Simulator};
+use crate::store::{Draw, PROFILES, Store, Survey, SurveyedSeed, Verdict};
+use anyhow::{Context, Result, ensure};
+use std::collections::VecDeque;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+/// The time limit of a run in the survey, as in a sweep.
+const SURVEY_RUN_MAX: Duration = Duration::from_secs(180);
+/// The survey gives up on a profile if so many seeds fail before one passes.
+const FIRST_FAILURES_MAX: usize = 20;
+/// Profile `node` has the runs of `redis` and `replica` among its own. So each profile gets a range of seeds of this length.
+const SEEDS_OF_PROFILE: u64 = 1_000_000;
+/// A mutant hangs if a run takes so many times as long as in the survey, and the time for the whole mutant on top.
+const SLOWDOWN_MAX: u32 = 10;
+
+/// Does `work` for all items on `jobs` threads. After an error no further item is begun.
+pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
+    let next = AtomicUsize::new(0);
+    let work_off = || -> Result<()> {
+        while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
+            work(item).inspect_err(|_| next.store(items.len(), Ordering::Relaxed))?;
+        }
+        Ok(())
+    };
+
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..jobs.min(items.len())).map(|_| scope.spawn(work_off)).collect();
+        for thread in threads {
+            thread.join().expect("no job panics")?;
+        }
+        Ok(())
+    })
+}
+
+/// Returns the surveys of all profiles. It makes the missing ones, with `budget` for each.
+pub fn survey_all(store: &Store, draw: &Draw, budget: Duration, jobs: usize) -> Result<Vec<Survey>> {
+    in_parallel(&draw.profiles, jobs, |profile| {
+        if store.survey(profile)?.is_none() {
+            let survey = survey(store, draw, profile, budget)?;
+            store.save_survey(&survey)?;
+            println!("surveyed {} seeds of {profile}", survey.passed.len() + survey.failed.len());
+        }
+        Ok(())
+    })?;
+    draw.profiles.iter().map(|profile| store.survey(profile)?.context("a survey has vanished")).collect()
+}
+
+fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result<Survey> {
+    let hits_path = store.dir().join(format!("{profile}.hits"));
+    let hits_file = File::options().read(true).write(true).create(true).truncate(true).open(&hits_path);
+    let hits_file = hits_file.with_context(|| format!("cannot write {}", hits_path.display()))?;
+    let number_max = draw.mutants.iter().map(|mutant| mutant.number).max().unwrap_or(0);
+    let mut hits = vec![0; number_max + 1];
+    hits_file.write_all_at(&hits, 0)?;
+
+    let start = || Simulator::start(&store.program(draw), "AIDB_MUTANT_HITS", &hits_path);
+    let mut simulator = start()?;
+    let mut survey =
+        Survey { profile: profile.to_owned(), passed: Vec::new(), failed: Vec::new(), cost: Duration::ZERO };
+    let first_seed = PROFILES.iter().take_while(|name| **name != profile).count() as u64 * SEEDS_OF_PROFILE;
+
+    for seed in first_seed..first_seed + SEEDS_OF_PROFILE {
+        let (ending, cost) = simulator.run(profile, seed, SURVEY_RUN_MAX)?;
+        match ending {
+            Ending::Passed { hash } => {
+                hits_file.read_exact_at(&mut hits, 0)?;
+                let reached = (0..hits.len()).filter(|number| hits[*number] != 0).collect();
+                survey.passed.push(SurveyedSeed { seed, hash, cost, reached });
+            }
+            Ending::Failed { why } => {
+                let has_hope = !survey.passed.is_empty() || survey.failed.len() < FIRST_FAILURES_MAX;
+                ensure!(has_hope, "all seeds of {profile} fail without a mutant; mend that first. Seed {seed}: {why}");
+                survey.failed.push((seed, why));
+                simulator = start()?;
+            }
+        }
+        hits.fill(0);
+        hits_file.write_all_at(&hits, 0)?;
+
+        survey.cost += cost;
+        if survey.cost >= budget {
+            break;
+        }
+    }
+
+    std::fs::remove_file(&hits_path)?;
+    Ok(survey)
+}
+
+/// The seeds of one profile that a mutant has still to survive.
+struct Queue<'a> {
+    profile: &'a str,
+    seeds: VecDeque<&'a SurveyedSeed>,
+    cost: Duration,
+}
+
+/// Runs the seeds that reach a mutant, until one fails or `budget` is spent. The profiles get equal shares of it.
+pub fn try_mutant(store: &Store, draw: &Draw, surveys: &[Survey], number: usize, budget: Duration) -> Result<Verdict> {
+    let mut queues = Vec::new();
+    for survey in surveys {
+        let seeds = survey.passed.iter().filter(|seed| seed.reached.binary_search(&number).is_ok()).collect();
+        queues.push(Queue { profile: &survey.profile, seeds, cost: Duration::ZERO });
+    }
+    let seeds = queues.iter().map(|queue| queue.seeds.len()).sum();
+    if seeds == 0 {
+        return Ok(Verdict::NotReached);
+    }
+
+    let mut simulator = Simulator::start(&store.program(draw), "AIDB_MUTANT", number.to_string())?;
+    let mut runs = 0;
+    let mut changed_runs = 0;
+    let mut cost = Duration::ZERO;
+    while cost < budget {
+        let open = queues.iter_mut().filter(|queue| !queue.seeds.is_empty());
+        let Some(queue) = open.min_by_key(|queue| queue.cost) else { break };
+        let surveyed = queue.seeds.pop_front().expect("the queue is not empty");
+
+        let limit = budget + surveyed.cost * SLOWDOWN_MAX;
+        let (ending, run_cost) = simulator.run(queue.profile, surveyed.seed, limit)?;
+        runs += 1;
+        cost += run_cost;
+        queue.cost += run_cost;
+
+        match ending {
+            Ending::Passed { hash } => changed_runs += usize::from(hash != surveyed.hash),
+            Ending::Failed { why } => {
+                return Ok(Verdict::Killed { profile: queue.profile.to_owned(), seed: surveyed.seed, why, cost });
+            }
+        }
+    }
+    Ok(Verdict::Survived { seeds, runs, changed_runs, cost })
+}

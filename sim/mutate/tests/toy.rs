@@ -1,0 +1,158 @@
+//! Measures a toy repository, whose product has one mutant of each fate, from the draw to the report.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+const WORKSPACE: &str = r#"
+[workspace]
+members = ["sim"]
+
+[package]
+name = "aidb"
+edition = "2024"
+"#;
+
+const SIMULATOR_MANIFEST: &str = r#"
+[package]
+name = "aidb-sim"
+edition = "2024"
+
+[dependencies]
+aidb = { path = ".." }
+"#;
+
+const PRODUCT: &str = "\
+pub fn work(seed: u64, log: &mut Vec<u64>, notes: &mut Vec<u64>) {
+    log.push(seed);
+    notes.push(seed);
+    let mut waiting = vec![seed];
+    while !waiting.is_empty() {
+        waiting.pop();
+    }
+    let mut ready = Vec::new();
+    ready.push(seed);
+    assert_eq!(ready, [seed]);
+    let Some(_) = seed.checked_add(1) else {
+        std::process::abort();
+    };
+    for _ in u64::MAX - 1..seed {
+        log.clear();
+    }
+}
+";
+
+/// It checks the log and not the notes. Seed 1 fails by itself.
+const SIMULATOR: &str = r#"
+fn main() {
+    for line in std::io::stdin().lines() {
+        let seed: u64 = line.unwrap().split_once(' ').unwrap().1.parse().unwrap();
+        let mut log = Vec::new();
+        let mut notes = Vec::new();
+        aidb::toy::work(seed, &mut log, &mut notes);
+        match seed != 1 && log == [seed] {
+            true => println!("passed {}", notes.len()),
+            false => println!("failed lost-write"),
+        }
+    }
+}
+"#;
+
+fn toy() -> tempfile::TempDir {
+    let root = tempfile::tempdir().unwrap();
+    let files = [
+        ("Cargo.toml", WORKSPACE),
+        (".gitignore", "/target"),
+        ("src/lib.rs", "pub mod toy;"),
+        ("src/toy.rs", PRODUCT),
+        ("sim/Cargo.toml", SIMULATOR_MANIFEST),
+        ("sim/src/main.rs", SIMULATOR),
+    ];
+    for (name, text) in files {
+        let path = root.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    assert!(Command::new("git").args(["init", "--quiet"]).current_dir(&root).status().unwrap().success());
+    root
+}
+
+/// Returns the output of a command, or its errors.
+fn mutate(root: &Path, arguments: &str) -> Result<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_mutate"));
+    let output = command.args(arguments.split(' ')).current_dir(root).output().unwrap();
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(String::from_utf8(output.stderr).unwrap()),
+    }
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    for part in parts {
+        assert!(words.join(" ").contains(part), "'{part}' is not in:\n{text}");
+    }
+}
+
+#[test]
+fn each_mutant_meets_its_fate_and_a_new_checker_kills_the_survivor() {
+    let toy = toy();
+    let root = toy.path();
+    let drawn = mutate(root, "draw --profile engine").unwrap();
+    assert_has(&drawn, &["since it does not compile", "src/toy.rs:12 in work", "5 mutants of 6 places"]);
+    assert_eq!(fs::read_to_string(root.join("src/toy.rs")).unwrap(), PRODUCT);
+
+    let report = mutate(root, "run --survey 0.1 --seconds 0.3").unwrap();
+    let fates = [
+        "src/toy.rs:2: killed by engine 0: lost-write",
+        "src/toy.rs:6: killed by engine 0: hangs",
+        "src/toy.rs:9: killed by engine 0: crashes",
+        "src/toy.rs:3 in work, left out: notes.push(seed); survived",
+        "src/toy.rs:15: not reached",
+        "toy 5 3 1 1 60% 75%",
+        "fails without a mutant: engine 1: lost-write",
+    ];
+    assert_has(&report, &fates);
+
+    // A repeated run has nothing left to do, and a new draw does not delete the results unasked.
+    assert_eq!(mutate(root, "run").unwrap(), mutate(root, "report").unwrap());
+    assert_has(&mutate(root, "draw --profile engine").unwrap_err(), &["--replace"]);
+    assert_has(&mutate(root, "run 99").unwrap_err(), &["there is no mutant 99"]);
+
+    // The mutants keep their numbers in a product whose lines have moved.
+    let survivor = report.lines().find(|line| line.contains("src/toy.rs:3:")).unwrap();
+    let number = survivor.split_whitespace().next().unwrap();
+    fs::write(root.join("src/toy.rs"), format!("\n{PRODUCT}")).unwrap();
+    fs::write(root.join("sim/src/main.rs"), SIMULATOR.replace("log == [seed]", "log == notes")).unwrap();
+    mutate(root, "build").unwrap();
+    let report = mutate(root, &format!("run {number} --survey 0.1")).unwrap();
+    assert_has(&report, &[&format!("{number} src/toy.rs:4: killed by engine 0"), "all 5 4 0 1 80% 100%"]);
+}
+
+#[test]
+fn an_error_outside_the_switches_is_shown_and_the_draw_continues_once_it_is_mended() {
+    let toy = toy();
+    let root = toy.path();
+    fs::write(root.join("sim/src/main.rs"), "fn main() { missing(); }").unwrap();
+    let error = mutate(root, "draw --profile engine --count 2 --debug").unwrap_err();
+    assert_has(&error, &["no switch explains this error", "cannot find function `missing`"]);
+    assert_has(&mutate(root, "run").unwrap_err(), &["cargo mutate build"]);
+
+    fs::write(root.join("sim/src/main.rs"), SIMULATOR).unwrap();
+    assert_has(&mutate(root, "build").unwrap(), &["2 mutants of 6 places"]);
+}
+
+#[test]
+fn wrong_usage_names_the_way_out() {
+    let toy = toy();
+    let cases = [
+        ("run", "cargo mutate draw"),
+        ("run --seconds 0", "such as 4"),
+        ("draw --profile engine --only src/none", "--only"),
+        ("draw --dir src", "has other files"),
+    ];
+    for (arguments, advice) in cases {
+        assert_has(&mutate(toy.path(), arguments).unwrap_err(), &[advice]);
+    }
+}
