@@ -252,8 +252,9 @@ fn spec_of(args: &[Vec<u8>]) -> Option<&'static Spec> {
         specs().get(name.as_str()).copied()
     };
 
-    // The name of a subcommand has two words.
-    let spec = named_by(1).or_else(|| named_by(2))?;
+    // Most names are in lower case, and need no copy. The name of a subcommand has two words.
+    let as_given = str::from_utf8(args.first()?).ok().and_then(|name| specs().get(name).copied());
+    let spec = as_given.or_else(|| named_by(1)).or_else(|| named_by(2))?;
     spec.accepts(args.len()).then_some(spec)
 }
 

@@ -10,6 +10,8 @@ use crate::chooser::Salted;
 use crate::program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
 use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, WRITE};
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// Parts of the names of settings that the topology, the promises or the model's replies depend on. The generator chooses those itself.
 const FIXED: &[&str] = &[
@@ -87,6 +89,8 @@ pub(super) struct Draw {
     pub(super) random: Salted,
     /// The commands, each as often as its weight.
     commands: Vec<&'static Spec>,
+    /// The parsed syntax of each command that was drawn.
+    arguments: BTreeMap<&'static str, Rc<[Argument]>>,
     may_flush: bool,
     habit: Option<Habit>,
     /// The keys of each type.
@@ -125,6 +129,7 @@ impl Draw {
         let mut draw = Draw {
             random,
             commands: Vec::new(),
+            arguments: BTreeMap::new(),
             may_flush,
             habit: None,
             keys,
@@ -290,7 +295,8 @@ impl Draw {
         self.is_odd = self.random.one_in(8);
         let name = if self.is_odd { spec.name.to_uppercase() } else { spec.name.to_owned() };
         let mut words = vec![name.replace('|', " ")];
-        self.sequence(spec, &spec.arguments(), &mut words);
+        let arguments = self.arguments.entry(spec.name).or_insert_with(|| spec.arguments().into()).clone();
+        self.sequence(spec, &arguments, &mut words);
 
         // A blocking command must keep its timeout.
         let must_stay_valid = spec.has(BLOCKING) || spec.has(WHOLE) || spec.syntax.contains("db");
