@@ -8,7 +8,7 @@ use crate::check::server::errors::cause_in;
 use crate::excuses::{Cause, DISK, Nodes, count, is_excused, since};
 use crate::host::name_of;
 use crate::scheduler::Process;
-use crate::{Exit, SimEnv, roll};
+use crate::{Exit, Fault, SimEnv, roll};
 use aidb::env::{Disk, Env, write_file_atomic};
 use aidb::membership::exits;
 use std::cell::RefCell;
@@ -264,7 +264,8 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     env.tell(|| format!("node {node}: ends with an error: {why}"));
     let is = |template| cause_in(&why, template).is_some();
     let wants_empty_directory = is(exits::PUT_BACK) || is(exits::ANOTHER_DIRECTORY) || is(exits::SECOND_CLUSTER);
-    let has_ever_failed = is_excused(&[Cause::DiskError], Nodes::One(node), since(0));
+    // A failed write explains no damage, since the server takes it back.
+    let has_failed_sync = has_any_sync_failed() && is_excused(&[Cause::DiskError], Nodes::One(node), since(0));
 
     // The operator has only the text of the error, as at a real server.
     if is(exits::LET_GO) {
@@ -274,7 +275,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     } else if wants_empty_directory && shared.node(node, |of| of.is_restored) {
         shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
         shared.node(node, |of| of.has_served = false);
-    } else if has_ever_failed && let Some((path, offset)) = damaged_append_only_file(&why) {
+    } else if has_failed_sync && let Some((path, offset)) = damaged_append_only_file(&why) {
         // After a failed sync an append-only file may lack earlier appends and have later ones. The operator cuts those off.
         world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
     } else if count("a node ends with a known error", !may_fail(shared, node)) {
@@ -283,6 +284,10 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
 
     shared.node(node, |of| of.last_error = Some(why));
     RESTART_MS
+}
+
+fn has_any_sync_failed() -> bool {
+    world().core.borrow().faults.fired.iter().any(|event| matches!(event.fault, Fault::SyncFail { .. }))
 }
 
 /// Returns whether a cause explains any error of the process that has just ended.
