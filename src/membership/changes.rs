@@ -228,7 +228,9 @@ impl<P: Platform> Membership<P> {
         let revision = match kind {
             RequestKind::Join => return self.admit(data, asked).await,
             RequestKind::Forget => {
-                self.change_metadata(Some(asked), |metadata, _| self.remove(metadata, data)).await?.metadata.revision
+                let changed = self.change_metadata(Some(asked), |metadata, _| self.remove(metadata, data)).await?;
+                P::current().reached("server.node_forgotten");
+                changed.metadata.revision
             }
             _ => self.service().ok_or(Unchanged::NotLeader)?.carry_out(kind, data, asked).await?,
         };
@@ -300,10 +302,11 @@ impl<P: Platform> Membership<P> {
     async fn decide(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
         let until = Instant::<P>::now() + ELECTIONS_TIME;
         loop {
-            if let Some(way) = self.way_to_meta_leader()
-                && let Some(outcome) = self.ask_once(way, kind, data, &mut None, is_open).await
-            {
-                return Some(outcome);
+            if let Some(way) = self.way_to_meta_leader() {
+                P::current().reached("server.asking_leader");
+                if let Some(outcome) = self.ask_once(way, kind, data, &mut None, is_open).await {
+                    return Some(outcome);
+                }
             }
             if Instant::<P>::now() >= until || self.node.has_ended() || self.links.dismissal().is_some() {
                 return None;

@@ -214,6 +214,11 @@ impl<E: Env> RaftCore<E> {
         self.log().join();
     }
 
+    /// Returns whether the replica is recovering. The end of that need not be durable yet.
+    pub(super) fn is_recovering(&self) -> bool {
+        self.recovering.is_some()
+    }
+
     /// Returns whether the replica is recovering, according to the durable state.
     pub(super) fn is_new(&self) -> bool {
         self.node.store().log.is_new()

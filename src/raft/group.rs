@@ -316,7 +316,13 @@ impl<E: Env> GroupDriver<E> {
 
         self.group.env.observe(&self.group.id);
         self.has_input = true;
-        self.core.step(message)
+        let was_recovering = self.core.is_recovering();
+        self.core.step(message)?;
+
+        if was_recovering && !self.core.is_recovering() {
+            self.group.env.reached("raft.cluster_found_new");
+        }
+        Ok(())
     }
 
     /// Handles the end of another node's process. Neighbouring groups get different successors.

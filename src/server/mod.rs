@@ -186,9 +186,11 @@ pub const MARKS: &[&str] = &[
     "cmd.expiry_overtaken",
     "cmd.lacked_lock",
     "cmd.load_overtaken",
+    "cmd.load_staged",
     "cmd.log_switched",
     "cmd.out_of_memory",
     "cmd.stored_before_stream",
+    "cmd.waiter_left",
     "cmd.waiter_served",
     "cmd.watch_expired",
     "cmd.watch_raised",
@@ -196,11 +198,13 @@ pub const MARKS: &[&str] = &[
     "cmdlog.manifest_replaced",
     "cmdlog.prepared",
     "cmdlog.truncated",
+    "raft.cluster_found_new",
     "raft.snapshot_given_up",
     "raft.snapshot_part_stored",
     "server.append_only_loaded",
     "server.append_only_torn",
     "server.append_only_written",
+    "server.asking_leader",
     "server.backed_up",
     "server.busy",
     "server.confirming",
@@ -213,9 +217,12 @@ pub const MARKS: &[&str] = &[
     "server.replica_repairs",
     "raft.repaired",
     "server.element_in_doubt",
+    "server.element_served",
     "server.failed_over",
     "server.full_copy",
     "server.joined",
+    "server.loaded",
+    "server.node_forgotten",
     "server.pause_draining",
     "server.queued_for_locks",
     "server.read_withdrawn",
@@ -456,6 +463,7 @@ impl Server {
         self.replication.resume()?;
         self.backups.start()?;
         self.loading.end();
+        self.env.reached("server.loaded");
 
         // Some settings take effect only on loaded data.
         self.settings.update(|_| {});

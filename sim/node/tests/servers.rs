@@ -9,8 +9,9 @@ use aidb_sim::profile::node::case::{
     Action, DiskFault, Flag, Op, Round, Step, Stop, Talk, Topology, Trouble, Workload,
 };
 use aidb_sim::test_scale::scaled;
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 #[test]
 fn no_seed_violates_anything() {
@@ -294,6 +295,9 @@ fn a_full_cache_refuses_no_write_while_it_can_evict() {
     assert!(!(seed..seed + scaled(3, 100)).any(|seed| is_cache_refusing(seed, &[])));
 }
 
+/// A kept case finds its bug in most of its variants. One that needs more than these depends on a schedule.
+const VARIANTS_MAX: u64 = 10;
+
 /// Reads the kept cases. Each has the steps of a former fault of the server, and names the planted bug that brings it back.
 fn kept_cases() -> Vec<(PathBuf, Case)> {
     aidb_sim_node::install();
@@ -323,9 +327,27 @@ fn kept_cases_pass() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn kept_cases_find_their_planted_bugs() {
-    for (path, case) in kept_cases().iter().filter(|(_, case)| !case.bites.is_empty()) {
-        assert!(case.biting_variant(1000).is_some(), "{} does not find its bug", path.display());
+    let mut missed = Vec::new();
+    for (path, case) in kept_cases() {
+        if !case.bites.is_empty() && case.biting_variant(VARIANTS_MAX).is_none() {
+            missed.push(path);
+        }
     }
+    assert!(missed.is_empty(), "these cases do not find their bugs; pin their faults to marks: {missed:#?}");
+}
+
+#[test]
+fn a_trial_answers_with_the_hash_of_its_run() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_sim-node"));
+    command.arg("trials").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut trials = command.spawn().unwrap();
+    trials.stdin.take().unwrap().write_all(b"engine 3\nengine\n").unwrap();
+    let output = trials.wait_with_output().unwrap();
+
+    let hash = fingerprint(Profile::Engine, 3).hash;
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("passed {hash:016x}\n"));
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("such as 'engine 7'"));
 }
 
 #[test]

@@ -599,6 +599,7 @@ impl Session {
             None => waiting.empty.reply(&mut self.state.out),
             Some(Err(text)) => self.state.out.error(text),
             Some(Ok(reply)) => {
+                HostEnv.reached("server.element_served");
                 if let Some((cluster, binding)) = self.server.cluster.as_ref().zip(waiting.binding)
                     && !binding.holds(cluster).await
                 {

@@ -260,6 +260,8 @@ pub enum Blow {
     Delay(u32),
     /// The next operation of a disk that can have this fault has it.
     Disk(Fault),
+    /// As `Delay`, and it excuses nothing. A kept case widens a race with it, where no timeout of the server depends on the thread.
+    Hold(u32),
 }
 
 /// A fault of a node's disk.

@@ -284,13 +284,16 @@ fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Str
     let target = target.map_or(node, |target| shared.pick(target));
     operator.env.tell(|| format!("reaches {mark}, and node {target} gets a blow: {blow:?}"));
 
-    excuse(Cause::Unplanned, Nodes::One(target), Lasts::UntilWell);
+    if !matches!(blow, Blow::Hold(_)) {
+        excuse(Cause::Unplanned, Nodes::One(target), Lasts::UntilWell);
+    }
     match *blow {
         Blow::Kill => operator.kill(Some(target), false),
         Blow::PowerLoss => operator.kill(Some(target), true),
         Blow::Outage => operator.kill(None, true),
         Blow::Isolate(ms) => operator.cut(target, &Vec::from_iter(ALL_NODES), ms, true),
         Blow::Disk(fault) => world().core.borrow_mut().faults.ordered = Some(fault),
+        Blow::Hold(ms) => operator.env.sleep(Duration::from_millis(ms.into())),
         Blow::Delay(ms) => {
             excuse(Cause::Stall, Nodes::One(node), Lasts::For(u64::from(ms) * 1_000_000));
             operator.env.sleep(Duration::from_millis(ms.into()));

@@ -158,6 +158,7 @@ impl<E: Env> BlockedClient<E> {
         databases.observe(|| Observed::Left { waiter: Arc::as_ptr(self).addr() });
         planted!(databases, "cmd_leaver_served" => *waits = true);
         drop(waits);
+        databases.reached("cmd.waiter_left");
 
         for &at in &self.keys {
             databases.locks.watchers().change_waiters(self.db, &self.args[at], &mut |waiters| waiters.remove(self));

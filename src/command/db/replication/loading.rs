@@ -186,6 +186,7 @@ impl<'d, E: Env> Loading<'d, E> {
         self.write()?;
 
         let databases = self.databases;
+        databases.reached("cmd.load_staged");
         let mut plan = Plan::new();
         plan.locks.raise(Scope::Layout);
         let mut batch = databases.begin(&mut plan, self.context);
