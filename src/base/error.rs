@@ -79,11 +79,13 @@ struct Inner {
     unreadable: Option<PathBuf>,
     /// It is damage of which other nodes have a copy.
     is_repairable: bool,
+    /// The message says what to do about the damage.
+    has_way_out: bool,
 }
 
 impl Inner {
     fn new(kind: ErrorKind, message: String, source: Option<Box<dyn std::error::Error + Send + Sync>>) -> Inner {
-        Inner { kind, message, source, unreadable: None, is_repairable: false }
+        Inner { kind, message, source, unreadable: None, is_repairable: false, has_way_out: false }
     }
 }
 
@@ -256,7 +258,13 @@ impl Error {
     /// Adds the way out to a report of damage.
     pub(crate) fn with_way_out(&self, way_out: &str, is_repairable: bool) -> Error {
         let inner = Inner::new(self.0.kind.clone(), format!("{self}; {way_out}"), None);
-        Error(Arc::new(Inner { unreadable: self.0.unreadable.clone(), is_repairable, ..inner }))
+        Error(Arc::new(Inner { unreadable: self.0.unreadable.clone(), is_repairable, has_way_out: true, ..inner }))
+    }
+
+    /// Returns true for damage whose message does not say yet what to do about it.
+    #[doc(hidden)]
+    pub fn lacks_way_out(&self) -> bool {
+        self.damaged_file().is_some() && !self.0.has_way_out
     }
 
     /// Returns true for damage of which other nodes have a copy.

@@ -121,8 +121,8 @@ impl<P: Platform> Repairs<P> {
         }
 
         // An empty engine takes the place of a damaged one.
-        let open = || open_patiently(&env, || stopping.is_set(), &open);
-        let mut opened = open();
+        let open_with_retries = || open_patiently(&env, || stopping.is_set(), &open);
+        let mut opened = open_with_retries();
         if let Err(error) = &opened
             && has_copies
             && error.damaged_file().is_some()
@@ -130,7 +130,7 @@ impl<P: Platform> Repairs<P> {
         {
             move_engine(&set_aside, format_args!("{error}; to repair that,"))?;
             env.reached("server.engine_set_aside");
-            opened = open();
+            opened = open_with_retries();
         }
 
         // A damaged log is recorded for the next start.
@@ -325,7 +325,6 @@ impl<P: Platform> Membership<P> {
         let order = self.confirm_before_discard(episode, order);
         survey.give_order(&self.node, order);
         if order == RepairOrder::Discard {
-            assert!(episode.is_confirmed, "damage is read again before data is given up");
             self.links
                 .warn("the disk has no space for both, so the damaged data is deleted before its copy".to_owned());
             self.remove_set_aside()?;

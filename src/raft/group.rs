@@ -437,7 +437,7 @@ impl<E: Env> GroupDriver<E> {
             self.catching_up.clear();
 
             let transfer = self.transfer.take();
-            let is_transferred = transfer.is_some_and(|transfer| transfer.has_sent_timeout_now);
+            let is_transferred = transfer.is_some_and(|transfer| transfer.is_handed_over);
             tracing::debug!(group = group.id.0, term = lost.0, is_transferred, "the leadership has ended");
             group.is_transferring.store(false, Ordering::Release);
             self.confirms.fail_queued();

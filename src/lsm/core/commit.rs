@@ -146,18 +146,21 @@ impl<E: Env> Core<E> {
 
         self.prepare_clock(&commit.batch)?;
         let is_timed = self.clock.is_used();
-        if let Batch::Small(batch) = &mut commit.batch {
-            if is_timed && depends_on_time(batch) {
-                batch.set_time(self.clock.now(&self.env))?;
-            }
+        if let Batch::Small(batch) = &mut commit.batch
+            && is_timed
+            && depends_on_time(batch)
+        {
+            batch.set_time(self.clock.now(&self.env))?;
+        }
 
-            // Sort before joining the queue, so that no other writer waits for it.
-            if batch.bytes() >= self.large_batch_bytes() {
-                commit.batch = match SortedBatch::new(std::mem::take(batch)) {
-                    Ok(sorted) => Batch::Large(Arc::new(sorted)),
-                    Err(batch) => Batch::Small(batch),
-                };
-            }
+        // Sort before joining the queue, so that no other writer waits for it.
+        if let Batch::Small(batch) = &mut commit.batch
+            && batch.bytes() >= self.large_batch_bytes()
+        {
+            commit.batch = match SortedBatch::new(std::mem::take(batch)) {
+                Ok(sorted) => Batch::Large(Arc::new(sorted)),
+                Err(batch) => Batch::Small(batch),
+            };
         }
 
         let mut queue = self.queue.lock();

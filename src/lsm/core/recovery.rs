@@ -312,8 +312,8 @@ impl<'a> Found<'a> {
 
     fn without_current(&self, table: &Path) -> Error {
         let dir = self.dir.display();
-        let what = format_args!("{dir} has tables but no CURRENT that names their manifest; `aidb repair` makes one");
-        Error::corruption(table, 0, what)
+        let what = format_args!("{dir} has tables but no CURRENT that names their manifest");
+        Error::corruption(table, 0, what).with_way_out("`aidb repair` makes one", false)
     }
 
     fn create(&self, options: &Options) -> Result<ManifestContents> {

@@ -1,6 +1,6 @@
 //! [`Core`]: the state shared by the handles, the commit leader and the background threads of one engine.
 //!
-//! - Lock order: commit queue, leader, manifest, state, snapshots, super-version. No I/O happens under the state or super-version lock.
+//! - Lock order: leader, commit queue, manifest, state, snapshots, super-version. No I/O happens under the state or super-version lock.
 //! - The set of tables changes only through [`Core::install`]: first in the MANIFEST, durably, then in memory.
 //! - Rule 1: a failed write or sync of the log, the MANIFEST or the directory poisons the engine. Reads continue, and all writes are
 //!   refused. If the log or MANIFEST only refuses an operation, for lack of space or of a file descriptor, the engine is not poisoned.

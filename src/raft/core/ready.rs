@@ -73,7 +73,7 @@ impl<E: Env> RaftCore<E> {
             }
         }
 
-        let hard_state = self.hard_state_to_sync(current, has_voted, &entries);
+        let hard_state = self.take_hard_state_to_sync(current, has_voted, &entries);
         planted!(self.node.store().log, "raft_vote_not_logged" => let hard_state =
             hard_state.map(|hard| HardState { vote: 0, ..hard }));
 
@@ -102,7 +102,7 @@ impl<E: Env> RaftCore<E> {
     }
 
     /// Returns the hard state that belongs into the frame with these `entries`, if any. A new commit index alone usually needs no sync.
-    fn hard_state_to_sync(&mut self, current: HardState, has_voted: bool, entries: &[Entry]) -> Option<HardState> {
+    fn take_hard_state_to_sync(&mut self, current: HardState, has_voted: bool, entries: &[Entry]) -> Option<HardState> {
         let owes_commit = std::mem::take(&mut self.owes_commit);
         let records_commit = self.last_at_tick.is_some() && !entries.is_empty();
         if has_voted || owes_commit || records_commit || self.passes_change(current.commit, entries) {

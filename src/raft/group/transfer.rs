@@ -27,7 +27,7 @@ pub(in crate::raft) struct LeaderTransfer {
     /// Ticks since new work was blocked. Threads about to start some have one tick to finish.
     ticks: u32,
     /// The algorithm has the transfer, and sends TimeoutNow once `to` has all entries.
-    pub(super) has_sent_timeout_now: bool,
+    pub(super) is_handed_over: bool,
 }
 
 /// The wait before a transfer that is not urgent.
@@ -78,7 +78,7 @@ impl<E: Env> GroupDriver<E> {
 
         self.transfer_delay.restart_doubled();
         // A stopping node does not wait for the first tick.
-        self.transfer = Some(LeaderTransfer { to, ticks: u32::from(is_stopping), has_sent_timeout_now: false });
+        self.transfer = Some(LeaderTransfer { to, ticks: u32::from(is_stopping), is_handed_over: false });
         self.group.is_transferring.store(true, Ordering::SeqCst);
         self.group.watch.notify();
     }
@@ -126,7 +126,7 @@ impl<E: Env> GroupDriver<E> {
     /// Sends TimeoutNow to the next leader once all entries of this one are committed and applied, and all callers know it.
     pub(in crate::raft) fn complete_transfer_if_idle(&mut self) {
         let Some(transfer) = &mut self.transfer else { return };
-        if transfer.ticks == 0 || transfer.has_sent_timeout_now {
+        if transfer.ticks == 0 || transfer.is_handed_over {
             return;
         }
 
@@ -134,7 +134,7 @@ impl<E: Env> GroupDriver<E> {
         let is_unpinned = self.group.pins.is_empty() || self.group.repair.is_hanging.load(Ordering::Relaxed);
         let has_applied_all = self.core.applied_to() == self.core.last();
         if is_unpinned && has_applied_all && !self.confirms.has_in_flight() {
-            transfer.has_sent_timeout_now = true;
+            transfer.is_handed_over = true;
             self.core.transfer_leader(transfer.to);
         }
     }
@@ -144,7 +144,7 @@ impl<E: Env> GroupDriver<E> {
         let Some(transfer) = &mut self.transfer else { return };
         transfer.ticks += 1;
         let has_failed =
-            if transfer.has_sent_timeout_now { !self.core.is_transferring() } else { transfer.ticks > DRAIN_TICKS_MAX };
+            if transfer.is_handed_over { !self.core.is_transferring() } else { transfer.ticks > DRAIN_TICKS_MAX };
 
         // A leader that has stepped down in this round admits no request until `publish_state` has noticed that.
         let still_leads = self.core.lead().map(LeaderTerm) == self.lead;

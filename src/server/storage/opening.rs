@@ -140,7 +140,7 @@ pub(super) fn unopened(config: &Config, error: &Error) -> ServerError {
         ErrorKind::Key => {
             failure!("cannot open the data in {dir}: {error}; key-file names the file with the keys")
         }
-        _ if error.damaged_file().is_some() && !error.to_string().contains("aidb repair") => {
+        _ if error.lacks_way_out() => {
             failure!("cannot open the data in {dir}: {error}; {WAY_OUT}")
         }
         _ => failure!("cannot open the data in {dir}: {error}"),
