@@ -8,11 +8,13 @@
 //! 2. The disk is *tight*: memtables are flushed early, and the log keeps no spare segments.
 //! 3. It is *nearly full*: the engine raises a flag. It still takes every write, and its owner refuses those that add data.
 //!
-//! On a small disk, compactions write smaller files, which keeps the reserve small.
+//! On a small disk, flushes and compactions write smaller files, which keeps the reserve small. A file or a memtable from before that
+//! counts with an eighth of the disk at most. Otherwise data that an earlier release has written could leave no room for any write.
 //!
 //! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle second.
 //!
-//! **Limit:** the reserve is no file. If another program takes the space, only the [small reserve](super::disk_full) is left.
+//! **Limits:** the reserve is no file. If another program takes the space, only the [small reserve](super::disk_full) is left. On a full
+//! disk, such a large earlier file goes only after most of its data is deleted.
 
 use super::memory::MemoryAccount;
 use crate::env::{Disk, Env};
@@ -30,6 +32,8 @@ const SLACK_BYTES_MAX: u64 = 1 << 30;
 /// A file takes at most this part of the space. Half of the least limit is not yet a small table, which would be merged.
 const FILE_PART: u64 = 16;
 const FILE_BYTES_MIN: u64 = 2 << 20;
+/// The reserve has at most this part of the space for memtables, and as much for a step.
+const RESERVED_PART: u64 = 8;
 /// No compaction writes more.
 const COMPACTION_BYTES_MAX: u64 = 1 << 44;
 
@@ -38,7 +42,11 @@ const COMPACTION_BYTES_MAX: u64 = 1 << 44;
 pub(in crate::lsm) struct Room {
     pub(in crate::lsm) reserve_bytes: u64,
     /// The free bytes beyond the reserve.
+    writable_bytes: u64,
+    /// The free bytes beyond all that a flush and a step may need. They are fewer only beside files or memtables that are too large.
     spare_bytes: u64,
+    /// The size at which the memtables are flushed, so that they and their tables fit the reserve.
+    unflushed_bytes_max: u64,
     slack_bytes: u64,
     /// Tables and value files of all keyspaces.
     stored_bytes: u64,
@@ -52,7 +60,9 @@ pub(in crate::lsm) struct Room {
 impl Room {
     const AMPLE: Room = Room {
         reserve_bytes: 0,
+        writable_bytes: u64::MAX,
         spare_bytes: u64::MAX,
+        unflushed_bytes_max: u64::MAX,
         slack_bytes: 0,
         stored_bytes: 0,
         compaction_bytes: u64::MAX,
@@ -64,11 +74,17 @@ impl Room {
         let capacity = free_bytes.saturating_add(stored_bytes + unflushed_bytes);
         let slack_bytes = (capacity / SLACK_PART).clamp(SLACK_BYTES_MIN.min(capacity / 16), SLACK_BYTES_MAX);
         let step_bytes = (largest_file_bytes + largest_file_bytes / 8).min(capacity / 4);
-        let reserve_bytes = slack_bytes + unflushed_bytes + step_bytes;
-        let spare_bytes = free_bytes.saturating_sub(reserve_bytes);
+        let spare_bytes = free_bytes.saturating_sub(slack_bytes + unflushed_bytes + step_bytes);
+
+        let part_bytes = (capacity / RESERVED_PART).max(2 * FILE_BYTES_MIN);
+        let reserve_bytes = slack_bytes + unflushed_bytes.min(part_bytes) + step_bytes.min(part_bytes);
+
         Room {
             reserve_bytes,
+            writable_bytes: free_bytes.saturating_sub(reserve_bytes),
             spare_bytes,
+            // A step is an eighth more than its file, and a memtable grows a little until the next measurement.
+            unflushed_bytes_max: part_bytes / 4 * 3,
             slack_bytes,
             stored_bytes,
             // Compactions leave half of the spare space to the writers.
@@ -86,9 +102,10 @@ impl Room {
         (of_all as f64 * share) as u64
     }
 
-    /// Returns true if memtables of `bytes` should be flushed before they are full, to free their log.
+    /// Returns true if memtables of `bytes` should be flushed before they are full, to free their log or to fit the reserve.
     pub(super) fn wants_flush_of(self, bytes: u64) -> bool {
-        self.is_tight && bytes >= (self.slack_bytes / 2).max(self.spare_bytes / 4)
+        let is_large_for_tight_disk = self.is_tight && bytes >= (self.slack_bytes / 2).max(self.spare_bytes / 4);
+        is_large_for_tight_disk || bytes >= self.unflushed_bytes_max
     }
 }
 
@@ -134,8 +151,36 @@ impl RoomGauge {
 
         // Writes resume with some room, or each one would raise the flag again.
         let was_full = self.is_nearly_full.load(Ordering::Relaxed);
-        let spare_bytes_min = if was_full { room.slack_bytes / 4 } else { 0 };
-        self.is_nearly_full.store(room.spare_bytes <= spare_bytes_min, Ordering::Relaxed);
+        let writable_bytes_min = if was_full { room.slack_bytes / 4 } else { 0 };
+        self.is_nearly_full.store(room.writable_bytes <= writable_bytes_min, Ordering::Relaxed);
         room
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn large_files_and_memtables_of_an_earlier_release_leave_room_for_writes() {
+        let beside_table = Room::of(60 * MIB, 120 * MIB, 2 * MIB, 61 * MIB);
+        assert!(beside_table.writable_bytes > 20 * MIB && beside_table.is_tight, "{beside_table:?}");
+
+        let beside_memtable = Room::of(57 * MIB, 0, 67 * MIB, 0);
+        assert!(beside_memtable.writable_bytes > 30 * MIB, "{beside_memtable:?}");
+    }
+
+    #[test]
+    fn memtables_on_a_small_disk_are_flushed_while_they_and_their_tables_fit_the_reserve() {
+        for disk_bytes in [64 * MIB, 200 * MIB, 600 * MIB] {
+            let mut sizes = (1..).map(|count| count * MIB);
+            let flushed =
+                sizes.find(|bytes| Room::of(disk_bytes - bytes, 0, *bytes, 0).wants_flush_of(*bytes)).unwrap();
+
+            let later = Room::of(disk_bytes / 2 - flushed, disk_bytes / 2, flushed, flushed);
+            assert_eq!(later.writable_bytes, later.spare_bytes, "{later:?}");
+        }
     }
 }
