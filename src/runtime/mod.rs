@@ -96,8 +96,8 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Runs long or blocking work while the other tasks of this thread continue elsewhere.
     fn block_in_place<T>(work: impl FnOnce() -> T) -> T;
 
-    /// Limits the threads that reads of the device may add, for a process with little memory. Each later thread first calls the function.
-    /// Only the first call has an effect.
+    /// Limits the threads that reads of the device may add, for a process with little memory. Each thread calls the function before its next
+    /// work, and may call it again. Only the first limit has an effect.
     fn limit_threads(_spare_threads_max: usize, _prepare_thread: fn()) {}
 
     /// Moves the other tasks of this thread to another one. Long work calls this repeatedly, since that thread may become busy too.

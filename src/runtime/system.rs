@@ -63,6 +63,7 @@ impl Runtime for Tokio {
         }
         builder.enable_all().thread_name(THREAD).thread_stack_size(STACK_BYTES);
         builder.thread_keep_alive(IDLE_THREAD_TIME).on_thread_start(start_thread).on_thread_stop(|| POOL.thread_ends());
+        builder.on_thread_unpark(|| POOL.prepare_thread());
 
         let runtime = builder.build()?;
         let output = runtime.block_on(main);

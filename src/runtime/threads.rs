@@ -42,6 +42,11 @@ impl ThreadPool {
     /// Called by each thread of the runtime as it starts.
     pub(super) fn thread_starts(&self) {
         self.threads.fetch_add(1, Ordering::Relaxed);
+        self.prepare_thread();
+    }
+
+    /// Also called by a worker as it wakes, since the first ones start before there is a limit.
+    pub(super) fn prepare_thread(&self) {
         if let Some(limit) = self.limit.get() {
             (limit.prepare_thread)();
         }

@@ -46,18 +46,26 @@ fn shorten_decay() {
     }
 }
 
-/// Lets the calling thread cache only a few small blocks. A full cache has several megabytes.
+/// Lets the calling thread cache only a few small blocks, and use the first arena. A full cache has several megabytes, and each arena
+/// keeps the large blocks that were freed in it for a second.
+#[expect(unsafe_code, reason = "no safe function reads or sets these options")]
 fn shrink_thread_cache() {
     const BLOCK_BYTES_MAX: usize = 1024;
     const BLOCKS_OF_EACH_SIZE: &[u8] = b"1-1024:32\0";
+    const FIRST_ARENA: u32 = 0;
 
-    // Ignore the results: jemalloc refuses both if the environment has switched the caches off.
     // SAFETY: the option has the type `size_t`.
-    #[expect(unsafe_code, reason = "no safe function sets this option")]
-    let _ = unsafe { raw::write(b"thread.tcache.max\0", BLOCK_BYTES_MAX) };
-    // SAFETY: the option has the type `char *`, and the text ends with a zero.
-    #[expect(unsafe_code, reason = "no safe function sets this option")]
-    let _ = unsafe { raw::write_str(b"thread.tcache.ncached_max.write\0", BLOCKS_OF_EACH_SIZE) };
+    if unsafe { raw::read::<usize>(b"thread.tcache.max\0") }.is_ok_and(|bytes| bytes == BLOCK_BYTES_MAX) {
+        return;
+    }
+
+    // Ignore the results: jemalloc refuses an option that contradicts those of the environment.
+    // SAFETY: the options have the types `size_t`, `char *` and `unsigned`. The text ends with a zero, and the arena exists.
+    unsafe {
+        let _ = raw::write(b"thread.tcache.max\0", BLOCK_BYTES_MAX);
+        let _ = raw::write_str(b"thread.tcache.ncached_max.write\0", BLOCKS_OF_EACH_SIZE);
+        let _ = raw::write(b"thread.arena\0", FIRST_ARENA);
+    }
 }
 
 fn figures() -> Result<Figures> {
