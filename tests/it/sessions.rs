@@ -71,6 +71,21 @@ fn a_watched_key_that_changes_ends_the_transaction() {
     client.expect("+OK\r\n+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+PONG\r\n");
 }
 
+#[test]
+fn a_watched_key_that_is_swapped_in_and_out_again_ends_the_transaction() {
+    let server = InProcess::start(&[]);
+    let mut client = server.connect();
+    let mut other = server.connect();
+    other.ask("SELECT 1", "+OK\r\n");
+    other.ask("SET k 1", "+OK\r\n");
+
+    client.ask("WATCH k", "+OK\r\n");
+    other.send("MULTI\r\nSWAPDB 1 0\r\nSWAPDB 1 0\r\nEXEC\r\n");
+    other.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
+    client.send("MULTI\r\nPING\r\nEXEC\r\n");
+    client.expect("+OK\r\n+QUEUED\r\n*-1\r\n");
+}
+
 fn bulk(text: &str) -> String {
     format!("${}\r\n{text}\r\n", text.len())
 }

@@ -262,16 +262,15 @@ impl<E: Env> Batch<'_, E> {
             watchers.raise(change.db, change.key, expired);
         }
 
-        for db in std::mem::take(&mut self.exchanged) {
-            self.raise_exchanged(db);
+        for (db, epoch) in std::mem::take(&mut self.exchanged) {
+            self.raise_exchanged(db, epoch);
         }
     }
 
-    /// Raises the watches of a flushed or swapped database, for all keys that existed before or exist after it.
-    fn raise_exchanged(&mut self, db: usize) {
+    /// Raises the watches of a flushed or swapped database, for all keys that existed before it or exist in its `epoch`.
+    fn raise_exchanged(&mut self, db: usize, epoch: u32) {
         let store = &*self.databases.store;
         let now_ms = self.context.now_ms;
-        let epoch = self.locks.access.state().dbs[db].epoch;
 
         let mut changed = |existed: bool, key: &[u8]| {
             let mut raw = Vec::new();

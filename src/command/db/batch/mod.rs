@@ -58,8 +58,9 @@ pub struct Batch<'d, E: Env> {
     pub(super) block_options: BlockOptions,
     pub(super) retry_ms: Option<u64>,
     pub(super) line: Option<WaitingLine>,
-    /// Databases that the batch has flushed or swapped, even if a later command has swapped them back.
-    exchanged: Vec<usize>,
+    /// Databases that the batch has flushed or swapped, even if a later command has swapped them back. Each comes with every epoch that
+    /// it has had meanwhile.
+    exchanged: Vec<(usize, u32)>,
     /// Whether it ends a load.
     is_load: bool,
     /// Whether the memory limit applies to commands, and the bytes of arguments executed so far.
@@ -267,8 +268,8 @@ impl<'d, E: Env> Batch<'d, E> {
         let Some(layout) = &self.plan.work.layout else { return };
         let committed_dbs = &self.locks.access.state().dbs;
         for (db, (epoch, committed)) in layout.epochs.iter().zip(committed_dbs).enumerate() {
-            if *epoch != committed.epoch && !self.exchanged.contains(&db) {
-                self.exchanged.push(db);
+            if *epoch != committed.epoch && !self.exchanged.contains(&(db, *epoch)) {
+                self.exchanged.push((db, *epoch));
             }
         }
     }
