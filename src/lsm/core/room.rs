@@ -10,6 +10,7 @@
 //!
 //! On a small disk, flushes and compactions write smaller files, which keeps the reserve small. A file or a memtable from before that
 //! counts with an eighth of the disk at most. Otherwise data that an earlier release has written could leave no room for any write.
+//! The flag stays down until such a memtable is flushed: its flush may fill the disk for a moment, or never fit at all.
 //!
 //! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle second.
 //!
@@ -47,6 +48,8 @@ pub(in crate::lsm) struct Room {
     spare_bytes: u64,
     /// The size at which the memtables are flushed, so that they and their tables fit the reserve.
     unflushed_bytes_max: u64,
+    /// The reserve has room for the tables of all memtables.
+    covers_memtables: bool,
     slack_bytes: u64,
     /// Tables and value files of all keyspaces.
     stored_bytes: u64,
@@ -63,6 +66,7 @@ impl Room {
         writable_bytes: u64::MAX,
         spare_bytes: u64::MAX,
         unflushed_bytes_max: u64::MAX,
+        covers_memtables: true,
         slack_bytes: 0,
         stored_bytes: 0,
         compaction_bytes: u64::MAX,
@@ -85,6 +89,7 @@ impl Room {
             spare_bytes,
             // A step is an eighth more than its file, and a memtable grows a little until the next measurement.
             unflushed_bytes_max: part_bytes / 4 * 3,
+            covers_memtables: unflushed_bytes <= part_bytes,
             slack_bytes,
             stored_bytes,
             // Compactions leave half of the spare space to the writers.
@@ -113,11 +118,17 @@ impl Room {
 pub(in crate::lsm) struct RoomGauge {
     last: Mutex<Room>,
     is_nearly_full: Arc<AtomicBool>,
+    /// The reserve has covered the memtables once, so those that the open has replayed are gone or small.
+    has_covered_memtables: AtomicBool,
 }
 
 impl Default for RoomGauge {
     fn default() -> RoomGauge {
-        RoomGauge { last: Mutex::new(Room::AMPLE), is_nearly_full: Arc::default() }
+        RoomGauge {
+            last: Mutex::new(Room::AMPLE),
+            is_nearly_full: Arc::default(),
+            has_covered_memtables: AtomicBool::new(false),
+        }
     }
 }
 
@@ -146,14 +157,25 @@ impl RoomGauge {
             Room::AMPLE
         };
 
+        self.record(room, unflushed_bytes);
+        room
+    }
+
+    /// Keeps a measurement, and raises or lowers the flag.
+    fn record(&self, room: Room, unflushed_bytes: u64) {
         let mut last = self.last.lock();
         *last = room;
+
+        // Active memtables count as empty until the commit leader has summed them up.
+        if room.covers_memtables && unflushed_bytes > 0 {
+            self.has_covered_memtables.store(true, Ordering::Relaxed);
+        }
+        let has_large_replay = !room.covers_memtables && !self.has_covered_memtables.load(Ordering::Relaxed);
 
         // Writes resume with some room, or each one would raise the flag again.
         let was_full = self.is_nearly_full.load(Ordering::Relaxed);
         let writable_bytes_min = if was_full { room.slack_bytes / 4 } else { 0 };
-        self.is_nearly_full.store(room.writable_bytes <= writable_bytes_min, Ordering::Relaxed);
-        room
+        self.is_nearly_full.store(room.writable_bytes <= writable_bytes_min && !has_large_replay, Ordering::Relaxed);
     }
 }
 
@@ -170,6 +192,20 @@ mod tests {
 
         let beside_memtable = Room::of(57 * MIB, 0, 67 * MIB, 0);
         assert!(beside_memtable.writable_bytes > 30 * MIB, "{beside_memtable:?}");
+    }
+
+    #[test]
+    fn only_a_memtable_of_the_replay_keeps_the_flag_down() {
+        let gauge = RoomGauge::default();
+        let is_full_with = |free_bytes, unflushed_bytes| {
+            gauge.record(Room::of(free_bytes, 50 * MIB, unflushed_bytes, 8 * MIB), unflushed_bytes);
+            gauge.is_nearly_full.load(Ordering::Relaxed)
+        };
+        assert!(!is_full_with(60 * MIB, 0));
+        assert!(!is_full_with(5 * MIB, 67 * MIB));
+
+        assert!(!is_full_with(60 * MIB, MIB));
+        assert!(is_full_with(5 * MIB, 67 * MIB));
     }
 
     #[test]
