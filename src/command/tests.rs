@@ -649,6 +649,46 @@ fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due
     client.check();
 }
 
+/// A repair that loses a table may keep the entries of the indexes by time, and lose their records or bring older ones back.
+#[test]
+fn entries_of_the_time_indexes_without_their_records_do_not_stop_expiry() {
+    let store = TestStore::as_on_disk("");
+    let mut client = Client::new(store.clone());
+    let raw_keys = |zone: Zone| {
+        let mut keys = Vec::new();
+        let mut walk = store.walk(&[zone as u8], &[zone as u8 + 1], false).unwrap();
+        while let Some(key) = walk.key() {
+            keys.push(key.to_vec());
+            walk.next().unwrap();
+        }
+        keys
+    };
+
+    for number in 0..20 {
+        client.run_all(&format!("SET s{number} v PX 10;HSET h{number} f v;HPEXPIRE h{number} 10 FIELDS 1 f"));
+    }
+    let mut orphans = crate::lsm::WriteBatch::new();
+    for entry in [raw_keys(Zone::Expiry), raw_keys(Zone::Fields)].concat() {
+        orphans.put(entry, []);
+    }
+
+    // Half of the records go, and the others lose their times.
+    for number in 0..10 {
+        let kept = number + 10;
+        client.run_all(&format!("DEL s{number} h{number};PERSIST s{kept};HPERSIST h{kept} FIELDS 1 f"));
+    }
+    store.write(&mut orphans).unwrap();
+    client.run(&["SET", "later", "v", "PX", "20"]);
+
+    client.context.now_ms += 30;
+    for _ in 0..10 {
+        client.remove_expired(4);
+    }
+    assert_eq!(client.run(&["DBSIZE"]), ":20\n");
+    assert!(raw_keys(Zone::Expiry).is_empty() && raw_keys(Zone::Fields).is_empty());
+    client.check();
+}
+
 #[test]
 fn a_failing_command_leaves_nothing_of_itself() {
     let mut client = memory();

@@ -357,6 +357,12 @@ impl Ctx<'_> {
         }
     }
 
+    /// Returns the header that a key had in the store, if the batch has changed or removed that key since.
+    pub(in crate::command::db) fn header_before_batch(&mut self, key: &[u8]) -> Option<Header> {
+        let key = self.key(key).ok()?;
+        self.work.records.entries[self.find(&key)?].before
+    }
+
     // --- inside -------------------------------------------------------------------------------------------------------
 
     /// Returns a key with its hash, which is cached for the key used last.

@@ -173,10 +173,11 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
 
             // Reading an expired key removes it.
             let header = ctx.header(&key).map_err(Failure::into_error)?;
+            let header = header.or_else(|| ctx.header_before_batch(&key));
             let current_time =
                 header.and_then(|header| if scan.zone == Zone::Expiry { header.expiry } else { header.fields });
-            if current_time.is_some_and(|current| current != time) {
-                // The record has another time than this entry of the index.
+            if current_time != Some(time) {
+                // No record accounts for this entry, as after a repair that has lost some. It would head each later search.
                 batch.delete_raw(raw);
             } else if scan.zone == Zone::Fields {
                 fields += ctx.remove_due_fields(&key, scan.limit).map_err(Failure::into_error)?;
