@@ -53,6 +53,11 @@ impl<'a, E: Env> Replays<'a, E> {
                     replay.set_state(state);
                 }
                 Record::Entries { before, entries } => {
+                    let terms = [before.term].into_iter().chain(entries.iter().map(|(term, _)| *term));
+                    if !terms.is_sorted() {
+                        return Err(damaged("an entry with an earlier term than the one before it"));
+                    }
+
                     let Some(log) = replay.entries_with(before) else {
                         return Err(damaged("entries that do not continue the log"));
                     };

@@ -674,6 +674,25 @@ fn entries_with_impossible_terms_are_refused() {
 }
 
 #[test]
+fn a_round_that_fails_at_a_message_answers_the_requests_beside_it() {
+    let cluster = Cluster::at_rest();
+    let node = &cluster.nodes[0].0;
+    let group = GroupId(1);
+    let outcomes = Arc::new(Mutex::new(Vec::new()));
+    let answered = outcomes.clone();
+    node.confirm(group, node.lead(group).unwrap(), Box::new(move |outcome| answered.lock().push(outcome)));
+
+    // A later leader knows of an entry that this node has lost.
+    let heartbeat = Message::new(MessageKind::Heartbeat, NodeId(2), NodeId(1), 9);
+    let mut bytes = Vec::new();
+    put_message(&mut bytes, group, &Message { commit: 99, ..heartbeat });
+    assert!(node.receive(&bytes));
+
+    assert!(node.run(0).is_err());
+    assert_eq!(*outcomes.lock(), [Confirmation::Lost]);
+}
+
+#[test]
 fn a_transfer_waits_for_pinned_work() {
     let mut cluster = Cluster::at_rest();
     let group = GroupId(2);

@@ -84,6 +84,21 @@ fn a_damaged_entry_is_not_read() {
 }
 
 #[test]
+fn a_frame_whose_terms_fall_is_damage() {
+    for falling in [&[entry(3, 4)][..], &[entry(3, 6), entry(4, 5)]] {
+        let env = TestEnv::below();
+        let mut log = open(&env, 2).unwrap();
+        log.save(None, &[entry(2, 5)]);
+
+        let mut frame = Vec::new();
+        crate::raft::format::put_entries(&mut frame, GroupId(1), 5, falling);
+        log.node.write(&frame).unwrap();
+        drop(log);
+        assert!(open(&env, 2).is_err_and(|error| error.is_corruption()));
+    }
+}
+
+#[test]
 fn what_was_saved_survives_a_power_loss_and_is_read_from_the_disk() {
     let env = TestEnv::below();
     let mut log = open(&env, 2).unwrap();

@@ -56,6 +56,11 @@ impl<E: Env> Node<E> {
         let round = Round { now, is_tick: now >= state.tick_at, is_stopping };
         let input = self.workers[worker].inbox.lock().take(round.is_tick);
 
+        // The groups take the requests before any step can fail, so that the end of the worker answers them.
+        for (group, lead, answer) in input.confirms {
+            state.driver(group).confirms.queue(lead, answer);
+        }
+
         // A repair may restart the algorithm. That needs all state durable, so it comes before any message.
         if round.is_tick {
             for driver in &mut state.drivers {
@@ -69,9 +74,6 @@ impl<E: Env> Node<E> {
             for driver in &mut state.drivers {
                 driver.node_ended(node);
             }
-        }
-        for (group, lead, answer) in input.confirms {
-            state.driver(group).confirms.queue(lead, answer);
         }
         for (group, number, target) in input.targets {
             state.driver(group).set_target(number, target);
