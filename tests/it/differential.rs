@@ -1,7 +1,8 @@
 //! Random data commands, sent to this server and to a real one. Replies and values must be equal.
 //!
 //! The long test sends 5,000 requests, or 100,000 with the environment variable `AIDB_TEST_WHOLE` set; `AIDB_TEST_SEED` draws others.
-//! [`DIFFERENCES`] lists the intended differences. After any other difference both servers restart, so that one error is reported once.
+//! `.ci/run redis8` sends 40,000 to Redis 8.8, with its later commands and options; JSON and Bloom filters only if it has their modules.
+//! [`DIFFERENCES`] and [`DIFFERENCES_FROM_8`] list the intended differences. After any other difference both servers restart, so that one error is reported once.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ use crate::test_scale::scaled;
 
 /// The groups to draw from.
 const GROUPS: &[&str] =
-    &["string", "bitmap", "hyperloglog", "list", "set", "sorted-set", "geo", "hash", "stream", "generic"];
+    &["string", "bitmap", "hyperloglog", "list", "set", "sorted-set", "geo", "hash", "stream", "generic", "json", "bf"];
 
 /// Commands with unpredictable replies, or with replies that depend on the server.
 const UNFORESEEN: &[&str] = &[
@@ -35,6 +36,8 @@ const UNFORESEEN: &[&str] = &[
     "sscan",
     "zscan",
     // Text for people, and results that depend on the clock.
+    "json.debug|help",
+    "json.debug|memory",
     "object|help",
     "object|idletime",
     "pfselftest",
@@ -65,8 +68,14 @@ const TIMES: &[(&str, i64)] = &[
     ("hpexpiretime", 1),
 ];
 
-/// Intended differences from Redis 7.0: the command, a part of their reply, a part of ours, and the reason.
-const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
+/// An intended difference: the command, a part of their reply, a part of ours, and the reason.
+type Difference = (&'static str, &'static str, &'static str, &'static str);
+
+/// Intended differences from Redis 8.8.
+const DIFFERENCES_FROM_8: &[Difference] = &[];
+
+/// Intended differences from Redis 7.0.
+const DIFFERENCES: &[Difference] = &[
     ("bitcount", "", "error", "7.2 looks at the arguments first, and then for the key"),
     ("bitpos", "", "error", "7.2 looks at the arguments first, and then for the key"),
     ("xread", "Unbalanced", "Unbalanced", "7.2 names the command in another way"),
@@ -116,8 +125,11 @@ fn state(connection: &mut Connection) -> BTreeSet<String> {
             "zset" => ask(connection, &["ZRANGE", &key, "0", "-1", "WITHSCORES"]),
             "hash" => ask(connection, &["HGETALL", &key]),
             "stream" => ask(connection, &["XRANGE", &key, "-", "+"]),
+            "ReJSON-RL" => ask(connection, &["JSON.GET", &key]),
+            "MBbloom--" => ask(connection, &["BF.CARD", &key]),
             _ => ask(connection, &["GET", &key]),
         };
+        found.insert(format!("{key} lasts: {}", ask(connection, &["TTL", &key]) == Ok(Value::Int(-1))));
         found.insert(format!("{kind} {key} {}", told(read, kind == "set" || kind == "hash")));
         for group in ["g", "h"].iter().filter(|_| kind == "stream") {
             found.insert(format!("{group} of {key} {}", told(ask(connection, &["XPENDING", &key, group]), false)));
@@ -187,8 +199,8 @@ fn share_positions(connection: &mut Connection, key: &str) -> bool {
     scores.windows(2).any(|pair| pair[0] == pair[1])
 }
 
-fn is_meant(name: &str, theirs: &str, ours: &str) -> bool {
-    DIFFERENCES.iter().any(|(command, their_part, our_part, _)| {
+fn is_meant(differences: &[Difference], name: &str, theirs: &str, ours: &str) -> bool {
+    differences.iter().any(|(command, their_part, our_part, _)| {
         (*command == name || *command == "*") && theirs.contains(their_part) && ours.contains(our_part)
     })
 }
@@ -197,6 +209,9 @@ fn is_meant(name: &str, theirs: &str, ours: &str) -> bool {
 struct Pair {
     theirs: Connection,
     ours: Connection,
+    differences: &'static [Difference],
+    /// The requests that fill both servers at each beginning.
+    filling: &'static str,
     /// The longest time that both servers took for a request.
     lag: Duration,
     meant: usize,
@@ -207,6 +222,9 @@ impl Pair {
     fn begin_anew(&mut self) {
         for connection in [&mut self.theirs, &mut self.ours] {
             ask(connection, &["FLUSHALL"]).expect("flushed");
+            for request in self.filling.split_terminator(';') {
+                ask(connection, &request.split(' ').collect::<Vec<_>>()).expect("a valid request");
+            }
         }
     }
 
@@ -225,7 +243,7 @@ impl Pair {
         if agree(spec, &theirs, &ours, self.lag) {
             return true;
         }
-        if is_meant(spec.name, &theirs, &ours) {
+        if is_meant(self.differences, spec.name, &theirs, &ours) {
             self.meant += 1;
             return true;
         }
@@ -262,15 +280,40 @@ fn many_random_commands_do_what_they_do_in_redis() {
     compare_with_redis(scaled(5_000, 100_000) as usize);
 }
 
+#[test]
+#[ignore = "needs REDIS8"]
+fn random_commands_do_what_they_do_in_redis_8() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let on_disk = [("engine", "aidb"), ("dir", dir.path().to_str().expect("text"))];
+    let redis = crate::peers::start("REDIS8");
+    let rules = Rules { draw: Draw::free, differences: DIFFERENCES_FROM_8, filling: crate::peers::FILLING };
+    for settings in [&[][..], &on_disk] {
+        compare(&redis, &InProcess::start(settings), rules, scaled(20_000, 200_000) as usize);
+    }
+}
+
+/// The parts of a comparison that depend on the version of Redis.
+#[derive(Clone, Copy)]
+struct Rules {
+    draw: fn(u64) -> Draw,
+    /// As in [`Pair`].
+    differences: &'static [Difference],
+    filling: &'static str,
+}
+
 fn compare_with_redis(requests: usize) {
+    let Some(redis) = Redis::start() else { return };
+    let rules = Rules { draw: Draw::new, differences: DIFFERENCES, filling: "" };
+    compare(&redis, &InProcess::start(&[]), rules, requests);
+}
+
+fn compare(redis: &Redis, server: &InProcess, Rules { draw, differences, filling }: Rules, requests: usize) {
     const REQUESTS_PER_LOOK: usize = 50;
     const REQUESTS_PER_LARGE: usize = 40;
     const WRONG_MAX: usize = 40;
-    let Some(redis) = Redis::start() else { return };
-    let server = InProcess::start(&[]);
     let seed = std::env::var("AIDB_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     let known = ask(&mut connect(redis.address, "resp3"), &["COMMAND", "LIST"]).expect("names");
-    let known: BTreeSet<String> = items(&known).iter().map(shown).collect();
+    let known: BTreeSet<String> = items(&known).iter().map(|name| shown(name).to_lowercase()).collect();
     let registry = Registry::new(COMMANDS);
     let every = registry.all().iter().flat_map(|command| match command.subcommands.as_slice() {
         [] => std::slice::from_ref(command),
@@ -283,13 +326,13 @@ fn compare_with_redis(requests: usize) {
         })
         .collect();
 
-    let mut draw = Draw::new(seed);
+    let mut draw = draw(seed);
     let mut meant = 0;
     let mut wrong = Vec::new();
     let mut called = BTreeSet::new();
     for protocol in ["resp2", "resp3"] {
         let [theirs, ours] = [redis.address, server.address()].map(|address| connect(address, protocol));
-        let mut pair = Pair { theirs, ours, lag: Duration::ZERO, meant: 0, wrong: Vec::new() };
+        let mut pair = Pair { theirs, ours, differences, filling, lag: Duration::ZERO, meant: 0, wrong: Vec::new() };
         pair.begin_anew();
         let mut since = Vec::new();
         for number in 0..requests / 2 {

@@ -28,6 +28,9 @@ const KEYS: &[(&str, &str)] = &[
     ("stream", "x2"),
 ];
 
+/// The keys of the modules. Other commands leave them alone, since the servers of most tests lack these types.
+const MODULE_KEYS: &[(&str, &str)] = &[("json", "j1"), ("json", "j2"), ("bf", "f1"), ("bf", "f2")];
+
 const WORDS: &[&str] = &["a", "b", "c", "d", "e", "1", "2", "3", "10", "1.5", "", "abc", "a longer one, with spaces"];
 const INTEGERS: &[&str] = &["0", "1", "2", "3", "5", "7", "10", "100", "-1", "-2", "-3", "-100"];
 const DOUBLES: &[&str] = &["0", "1", "2", "3", "-1", "1.5", "2.25", "10", "100"];
@@ -82,7 +85,8 @@ impl Draw {
     }
 
     fn key(&mut self, group: Group) -> &'static str {
-        let own: Vec<&str> = KEYS.iter().filter(|(of, _)| *of == group.name).map(|(_, key)| *key).collect();
+        let all = KEYS.iter().chain(if self.is_free { MODULE_KEYS } else { &[] });
+        let own: Vec<&str> = all.filter(|(of, _)| *of == group.name).map(|(_, key)| *key).collect();
         if own.is_empty() || self.one_in(12) { KEYS[self.below(KEYS.len())].1 } else { self.of(&own) }
     }
 

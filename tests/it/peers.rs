@@ -26,7 +26,7 @@ const REQUESTS_PER_ROUND: usize = 120;
 const FOCUS: &[&str] = &["", "string", "hash", "stream", "", "sorted-set", "stream", "bitmap"];
 
 /// Requests that begin each round, so that few commands meet an empty key.
-const FILLING: &str = "SET s1 a;SET s2 1;SET b1 abc;RPUSH l1 a b c 1 2;RPUSH l2 3 1;SADD t1 a b 1;SADD t2 b c;ZADD z1 1 a 2 b 3 c;\
+pub(crate) const FILLING: &str = "SET s1 a;SET s2 1;SET b1 abc;RPUSH l1 a b c 1 2;RPUSH l2 3 1;SADD t1 a b 1;SADD t2 b c;ZADD z1 1 a 2 b 3 c;\
     ZADD z2 5 b;HSET h1 a 1 b 2 c x;HSET h2 a 1 1 2;HEXPIRE h2 1000 FIELDS 1 a;PFADD p1 a b;GEOADD g1 13.4 38.1 a 15.1 37.5 b;\
     XADD x1 1-0 a 1;XADD x1 1-1 a 2;XADD x1 2-0 a 3;XADD x1 2-1 a 4;XADD x1 3-0 a 5;XADD x1 4-0 a 6;XGROUP CREATE x1 g 0;\
     XGROUP CREATE x1 h 1-1;XREADGROUP GROUP g alice COUNT 4 STREAMS x1 >;XREADGROUP GROUP h bob COUNT 1 STREAMS x1 >;\
@@ -53,7 +53,7 @@ const LACKING: &[(&str, &str)] = &[
 ];
 
 /// Starts the server that an environment variable names. It sends copies at once.
-fn start(variable: &str) -> Redis {
+pub(crate) fn start(variable: &str) -> Redis {
     let program =
         std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} names no server: see `.ci/run servers`"));
     let peer = Redis::start_program(&program).unwrap_or_else(|| panic!("{variable} names no program"));
