@@ -114,6 +114,7 @@ impl<E: Env> ReplicaStore<E> {
         let mut numbers = self.numbers.lock();
         let next = Generation(numbers.highest.0 + 1);
         numbers.highest = next;
+        planted!(self.engine.env(), "cluster_generation_reused" => numbers.highest = Generation(next.0 - 1));
         numbers.live.insert(next, false);
         next
     }

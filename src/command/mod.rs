@@ -179,6 +179,7 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_fence_count_lost", "a page of a sorted set that is split counts one entry less than it has"),
     ("cmd_first_expiry_logged", "SET with two expiry times is logged with the first one"),
     ("cmd_getex_relative", "GETEX is logged with its relative time"),
+    ("cmd_json_edit_drops_expiry", "an edit of a JSON document drops the expiry of its key"),
     ("cmd_list_end_stale", "the end of a list that is kept in memory has an element that was replaced"),
     ("cmd_open_page_stale", "a page of a sorted set that is kept in memory for its end does not get new entries"),
     ("cmd_page_copied_short", "a worn page of a sorted set is copied without its first entry"),

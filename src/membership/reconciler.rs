@@ -279,6 +279,7 @@ impl<P: Platform> Membership<P> {
             self.links.change_members(|members| members.follow(metadata));
         }
 
+        P::current().observe(metadata);
         *self.reconciler.known.lock() = Some(metadata.clone());
         self.adoptions.notify();
         if let Some(service) = self.service() {
@@ -413,10 +414,9 @@ impl<P: Platform> Membership<P> {
     /// Returns the version of the protocol that all nodes understand. A node that this one has not met counts as `assumed`.
     pub(crate) fn common_version(&self, assumed: u32) -> u32 {
         let members = self.links.members();
-        members
-            .others()
-            .map(|node| self.links.last_version(node).unwrap_or(assumed))
-            .fold(self.links.own_version(), u32::min)
+        let versions = members.others().map(|node| self.links.last_version(node).unwrap_or(assumed));
+        planted!(P::current(), "gate_version_of_newest_node" => return versions.fold(self.links.own_version(), u32::max));
+        versions.fold(self.links.own_version(), u32::min)
     }
 
     /// Writes the first metadata, if this node leads its group and all nodes have recovered: those of the list, as they are. Returns

@@ -259,6 +259,7 @@ impl<E: Env> RaftCore<E> {
         let base = self.node.store().log.entries().base().index;
         let Some(recovering) = &mut self.recovering else { return Ok(()) };
         recovering.record_reply(reply);
+        planted!(self.node.store().log, "raft_past_of_lowest_term" => recovering.keep_lowest_term());
 
         if recovering.is_first() {
             if let Some((source, index)) = recovering.bootstrap_source(base)?

@@ -120,6 +120,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("raft_life_named_early", "the log names the data of a snapshot before that is whole (D6)"),
     ("raft_member_commit_not_synced", "a replica forgets in a crash that the members have changed (D8)"),
     ("raft_old_proof_counts", "a read is confirmed by a proof that was asked for before it arrived"),
+    ("raft_past_of_lowest_term", "a replica that has lost its log takes the lowest term of the others as its past"),
     ("raft_read_without_proof", "a read counts although the node may have lost its lead"),
     ("raft_replaced_suffix_kept", "entries that another leader has replaced come back when the log is opened"),
     ("raft_replica_number_reused", "an empty replica has the number of one that has voted (D7)"),

@@ -20,7 +20,7 @@
 //! **Limits:** all other initial members must answer, which they do until the members of the group first change. If a majority has lost its
 //! data, no leader can be elected.
 //!
-//! **Tripped by** `raft_wiped_node_votes`.
+//! **Tripped by** `raft_wiped_node_votes` and `raft_past_of_lowest_term`.
 
 use super::log::BASE;
 use super::types::ReplicaId;
@@ -107,6 +107,14 @@ impl RecoveringReplica {
         let latest = self.terms.values().copied().max().unwrap_or(BASE.term);
         let all_have_replied = self.terms.len() == self.others.len();
         all_have_replied.then_some(latest)
+    }
+
+    /// Takes the lowest term of the replies for all of them, for a planted bug.
+    pub(super) fn keep_lowest_term(&mut self) {
+        let lowest = self.terms.values().copied().min().unwrap_or(BASE.term);
+        for term in self.terms.values_mut() {
+            *term = lowest;
+        }
     }
 
     /// Returns whether the cluster is new.

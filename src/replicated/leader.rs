@@ -371,6 +371,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let now_ms = term.state.time.now_ms();
         let context = CallContext { now_ms, hidden_ms: term.hidden_until(now_ms), recording: rules.recording };
         let mut staging = Staging::new(&self.store, rules);
+        planted!(P::current(), "replicated_equal_value_keeps_deadline" => staging.overlooks_equal_puts = true);
 
         let applied = if let Some(Operation::Grant(order)) = &operation {
             self.grant(&mut term, order, &mut staging.batch)

@@ -117,6 +117,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_watch_repeats_entry", "a watch that goes on within an entry repeats the first writes of that"),
     ("replicated_watch_skips_gap", "a watch leaves out the entries that are not in memory"),
     ("replicated_expiry_early", "a key expires before its deadline"),
+    ("replicated_equal_value_keeps_deadline", "a put without a time to live keeps the deadline of an equal value"),
     ("replicated_schedule_not_loaded", "a leader lets no key of an earlier one expire"),
     ("replicated_time_not_stored", "the time of a new leader may lie before that of the last write"),
     ("repair_counts_empty_peer", "a damaged node sends its clients to one that has no data"),

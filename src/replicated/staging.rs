@@ -127,6 +127,8 @@ pub(super) struct Staging<'s> {
     expired: BTreeSet<Vec<u8>>,
     /// The last lease that was found to last.
     checked_lease: u64,
+    /// Set by a planted bug: a put of an equal value leaves the deadline as it is.
+    pub(super) overlooks_equal_puts: bool,
 }
 
 impl<'s> Staging<'s> {
@@ -141,6 +143,7 @@ impl<'s> Staging<'s> {
             cleared: Hidden::default(),
             expired: BTreeSet::new(),
             checked_lease: NO_LEASE,
+            overlooks_equal_puts: false,
         }
     }
 
@@ -169,7 +172,10 @@ impl<'s> Staging<'s> {
     /// Stages a put with a deadline or [`NEVER`], and with a lease or [`NO_LEASE`].
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: u64, lease: u64) -> Result<()> {
         self.check_lease(lease, deadline_ms)?;
-        let former_deadline = self.former_deadline(key)?;
+        let mut former_deadline = self.former_deadline(key)?;
+        if self.overlooks_equal_puts && deadline_ms == NEVER && self.store.get(key)?.as_deref() == Some(value) {
+            former_deadline = None;
+        }
 
         self.batch.put(key, value);
         let number = self.note_write();

@@ -145,6 +145,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
     ("cluster_short_write_dropped", "a node that forwards a connection drops bytes after a short write"),
     ("cluster_start_never_renewed", "a copy of a running node is put back unnoticed, and undoes acknowledged writes"),
+    ("gate_version_of_newest_node", "the version of a cluster follows its newest node"),
     ("link_message_repeated", "a link delivers a published message twice"),
     ("link_not_renewed", "a node does not connect again after a link has broken"),
     ("link_silence_unnoticed", "a node counts a silent peer as connected"),

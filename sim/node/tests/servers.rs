@@ -137,6 +137,17 @@ fn a_replica_gets_the_last_of_two_expiry_times() {
 }
 
 #[test]
+#[cfg(debug_assertions)]
+fn a_law_finds_a_bug_that_the_reference_has_too() {
+    finds(
+        "cmd_json_edit_drops_expiry",
+        "wrong-reply",
+        SINGLE,
+        "json.set doc $ 1,expire doc 5000,json.numincrby doc $ 1",
+    );
+}
+
+#[test]
 fn a_write_is_durable_when_its_reply_leaves() {
     finds(
         "server_sync_answers_late_write",
@@ -240,6 +251,7 @@ fn old_nodes_show_planted_bugs_of_the_gate() {
         ("gate_mark_not_written", "old-node-misreads", vec![], vec![long_string.clone(), go_back.clone()]),
         ("gate_follower_unmarked", "old-node-misreads", vec![], vec![long_string.clone(), go_back.clone()]),
         ("gate_old_node_admitted", "old-node-misreads", vec![], vec![stay_away, long_string.clone(), go_back]),
+        ("gate_version_of_newest_node", "old-node-misreads", vec![3], vec![]),
         ("gate_ignores_old_nodes", "false-refusal", vec![3], vec![long_string]),
     ];
 

@@ -63,6 +63,8 @@ pub mod history;
 
 pub mod linear;
 pub mod locks;
+#[cfg(target_os = "linux")]
+pub(crate) mod metadata;
 pub mod model;
 #[cfg(target_os = "linux")]
 pub mod promise;
@@ -127,6 +129,7 @@ pub fn checker(kind: &str) -> &'static str {
         "wrong-outcome" | "wrong-revision" | "wrong-expiry" | "wrong-change" | "wrong-cache" => "model of the map",
         "stale-metadata" | "lost-setting" => "registers",
         "false-refusal" | "stranger-admitted" => "members",
+        "old-node-misreads" => "releases",
         "no-progress" => "liveness",
         "data-given-up" => "automatic repairs",
         "scrub" => "structure scrub",

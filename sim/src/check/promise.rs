@@ -8,15 +8,20 @@
 //! **A lost disk** loses promises that others may rely on. After a disk was replaced, a node votes and stands for election only when its
 //! log has an entry of a later term than any lost promise ([`Lost`]).
 //!
+//! **The harm of a wrong term or generation needs a second event,** so both are judged at once. Along a log, the term and the generation of
+//! a group never go back, and a vote stays for its term. No two groups share a generation. The past of a recovering replica is at least the
+//! term of each promise that it has lost, and of each node's first reply to it.
+//!
 //! **A dropped replica** loses its promises too, so its successor has another number (D7).
 //!
 //! **Tripped by** `raft_replica_number_reused`, `raft_vote_before_sync`, `raft_ack_before_sync`, `raft_vote_not_logged`,
-//! `raft_wiped_node_votes`.
+//! `raft_wiped_node_votes`, `raft_past_of_lowest_term`, `cluster_generation_reused`.
 
+use aidb::base::hash::hash64;
 use aidb::env::NodeId;
 use aidb::log::FrameKind;
 use aidb::log::format::{FRAME_BYTES, FrameHeader, HEADER_BYTES, SegmentHeader};
-use aidb::raft::format::{Record, decode};
+use aidb::raft::format::{Record, State, decode};
 use aidb::raft::wire::format::{Message, MessageKind};
 use aidb::raft::{EntryId, GroupId, HardState, ReplicaId};
 use std::collections::BTreeMap;
@@ -24,7 +29,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The part of a node's log that survives a power loss.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Durable(BTreeMap<GroupId, Kept>);
+pub struct Durable {
+    groups: BTreeMap<GroupId, Kept>,
+    /// The last state of each group.
+    states: BTreeMap<GroupId, State>,
+    /// The first state that must not follow those before it.
+    wrong_state: Option<String>,
+}
 
 /// The surviving state of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +60,11 @@ impl Durable {
 
     fn replay(&mut self, payload: &[u8]) {
         for (group, record) in decode(payload).expect("a frame that a node has written") {
-            let kept = self.0.entry(group).or_default();
+            if let Record::State(state) = record {
+                self.follow(group, state);
+            }
+
+            let kept = self.groups.entry(group).or_default();
             match record {
                 Record::State(state) => {
                     if state.is_tombstone() {
@@ -68,12 +83,36 @@ impl Durable {
         }
     }
 
+    /// Compares a state with the one before it, and with those of the other groups.
+    fn follow(&mut self, group: GroupId, state: State) {
+        let former = self.states.insert(group, state).unwrap_or(state);
+        let is_same_replica = former.replica == state.replica && !state.is_tombstone();
+        let is_same_term = is_same_replica && former.hard.term == state.hard.term;
+
+        let wrong = if is_same_replica && state.hard.term < former.hard.term {
+            "goes back to an earlier term"
+        } else if is_same_term && former.hard.vote != 0 && former.hard.vote != state.hard.vote {
+            "changes its vote within a term"
+        } else if state.life < former.life {
+            "goes back to an earlier generation"
+        } else if self.states.iter().any(|(other, of)| *other != group && of.life == state.life) {
+            "has the generation of another group"
+        } else {
+            return;
+        };
+        self.wrong_state.get_or_insert_with(|| format!("a log {wrong}; group {}, {former:?}, then {state:?}", group.0));
+    }
+
     /// Judges the log by itself.
     ///
     /// # Errors
-    /// A replica has dropped its promises, and goes on under the same number.
+    /// A state must not follow the one before it, or a replica has dropped its promises and goes on under the same number.
     pub fn is_sound(&self) -> Result<(), String> {
-        let forgotten = self.0.iter().find(|(_, kept)| kept.has_forgotten);
+        if let Some(why) = &self.wrong_state {
+            return Err(why.clone());
+        }
+
+        let forgotten = self.groups.iter().find(|(_, kept)| kept.has_forgotten);
         forgotten.map_or(Ok(()), |(group, kept)| {
             Err(format!("replica {} of group {} has dropped its log, and kept its number", kept.replica, group.0))
         })
@@ -84,7 +123,7 @@ impl Durable {
     /// # Errors
     /// The message promises more than a power loss would keep.
     pub fn covers(&self, group: GroupId, message: &Message) -> Result<(), String> {
-        let kept = self.0.get(&group).copied().unwrap_or_default();
+        let kept = self.groups.get(&group).copied().unwrap_or_default();
         let Message { kind, from, to, term, index, refuses, .. } = message;
         let vote = match kind {
             // These messages promise nothing.
@@ -139,12 +178,27 @@ pub struct Lost {
     groups: usize,
     /// For each node and group: the term on the current disk, the term on lost disks.
     terms: Vec<[AtomicU64; 2]>,
+    /// In the same order.
+    recoveries: Vec<Recovery>,
+}
+
+/// The replies to the last process that has asked for the terms of the others.
+#[derive(Debug, Default)]
+struct Recovery {
+    /// The hash of the context of its requests.
+    context: AtomicU64,
+    /// The nodes that have replied, with one bit for each.
+    repliers: AtomicU64,
+    /// The latest term among their first replies.
+    term: AtomicU64,
 }
 
 impl Lost {
     /// Starts with nodes that have promised nothing.
     pub fn new(nodes: usize, groups: usize) -> Lost {
-        Lost { groups, terms: (0..nodes * groups).map(|_| Default::default()).collect() }
+        let terms = (0..nodes * groups).map(|_| Default::default()).collect();
+        let recoveries = (0..nodes * groups).map(|_| Recovery::default()).collect();
+        Lost { groups, terms, recoveries }
     }
 
     fn first_of(&self, node: NodeId) -> usize {
@@ -161,12 +215,14 @@ impl Lost {
     /// Judges a message at the moment it is sent by a node whose disk contains `durable`.
     ///
     /// # Errors
-    /// The message is a vote, and the node may have given a different vote on a lost disk.
+    /// The message is a vote, and the node may have given a different vote on a lost disk. Or it names a past that is too early.
     pub fn allows(&self, group: GroupId, message: &Message, durable: &Durable) -> Result<(), String> {
         let Message { kind, from, to, term, refuses, .. } = message;
         let [given, lost] = &self.terms[self.first_of(*from) + group.0 as usize - 1];
-        let last = durable.0.get(&group).map_or(0, |kept| kept.last.term);
+        let last = durable.groups.get(&group).map_or(0, |kept| kept.last.term);
         let lost = lost.load(Ordering::Relaxed);
+        self.judge_past(group, message, lost)?;
+
         let votes = *kind == MessageKind::RequestVote || *kind == MessageKind::RequestVoteReply && !refuses;
         if votes && lost > 0 && last <= lost {
             let what = format!("it has lost promises of term {lost}, and its log ends in term {last}");
@@ -180,18 +236,89 @@ impl Lost {
         }
         Ok(())
     }
+
+    /// Follows the recovery of a replica, and judges the past in its requests. The sender has `lost` promises up to that term.
+    fn judge_past(&self, group: GroupId, message: &Message, lost: u64) -> Result<(), String> {
+        let Message { kind, from, to, term, index: past, context, .. } = message;
+        let recovery_of = |node: &NodeId| &self.recoveries[self.first_of(*node) + group.0 as usize - 1];
+
+        if *kind == MessageKind::RecoveryReply {
+            let recovery = recovery_of(to);
+            let bit = 1 << from.0;
+            let is_current = recovery.context.load(Ordering::Relaxed) == hash64(context, 0);
+            if is_current && recovery.repliers.fetch_or(bit, Ordering::Relaxed) & bit == 0 {
+                recovery.term.fetch_max(*term, Ordering::Relaxed);
+            }
+        } else if *kind == MessageKind::RecoveryRequest {
+            let recovery = recovery_of(from);
+            if recovery.context.swap(hash64(context, 0), Ordering::Relaxed) != hash64(context, 0) {
+                recovery.repliers.store(0, Ordering::Relaxed);
+                recovery.term.store(0, Ordering::Relaxed);
+            }
+
+            // The past is 0 until all nodes have replied.
+            let least = lost.max(recovery.term.load(Ordering::Relaxed));
+            if *past != 0 && *past < least {
+                return Err(format!(
+                    "a recovering replica takes an early term as its past; node {from}, {past}, not {least}"
+                ));
+            }
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use aidb::raft::Generation;
+
+    fn durable(group: GroupId, kept: Kept) -> Durable {
+        Durable { groups: [(group, kept)].into(), ..Durable::default() }
+    }
+
+    #[test]
+    fn terms_votes_and_generations_never_go_back_along_a_log() {
+        let state = |term, vote, life| State {
+            replica: 1,
+            life: Generation(life),
+            is_new: false,
+            hard: HardState { term, vote, commit: 0 },
+            base: EntryId::default(),
+        };
+        let is_sound = |group, next| {
+            let mut durable = Durable::default();
+            durable.follow(GroupId(1), state(4, 2, 7));
+            durable.follow(GroupId(group), next);
+            durable.is_sound().is_ok()
+        };
+        assert!(is_sound(1, state(5, 3, 8)) && is_sound(2, state(3, 1, 6)));
+        assert!(!is_sound(1, state(3, 2, 7)) && !is_sound(1, state(4, 3, 7)));
+        assert!(!is_sound(1, state(4, 2, 6)) && !is_sound(2, state(4, 2, 7)));
+    }
+
+    #[test]
+    fn the_past_is_no_earlier_than_the_first_reply_of_any_node() {
+        let lost = Lost::new(3, 1);
+        let sends = |kind, from, to, term, index| {
+            let message =
+                Message { index, context: "now".into(), ..Message::new(kind, NodeId(from), NodeId(to), term) };
+            lost.allows(GroupId(1), &message, &Durable::default()).is_ok()
+        };
+        assert!(sends(MessageKind::RecoveryRequest, 1, 2, 1, 0));
+        for (from, term) in [(2, 4), (3, 6), (2, 9)] {
+            assert!(sends(MessageKind::RecoveryReply, from, 1, term, 0));
+        }
+        assert!(sends(MessageKind::RecoveryRequest, 1, 2, 1, 6));
+        assert!(!sends(MessageKind::RecoveryRequest, 1, 2, 1, 4));
+    }
 
     #[test]
     fn a_node_with_a_new_disk_votes_when_its_log_has_a_later_term() {
         let lost = Lost::new(3, 2);
         let group = GroupId(2);
         let node = NodeId(1);
-        let kept = |term| Durable([(group, Kept { last: EntryId { index: 9, term }, ..Kept::default() })].into());
+        let kept = |term| durable(group, Kept { last: EntryId { index: 9, term }, ..Kept::default() });
         let votes = |term| Message::new(MessageKind::RequestVoteReply, node, NodeId(2), term);
         assert_eq!(lost.allows(group, &votes(4), &kept(3)), Ok(()));
         lost.lose(node);
@@ -207,7 +334,7 @@ mod tests {
             let lost = Lost::new(3, 1);
             let group = GroupId(1);
             let node = NodeId(1);
-            let kept = Durable([(group, Kept { last: EntryId { index: 9, term: 7 }, ..Kept::default() })].into());
+            let kept = durable(group, Kept { last: EntryId { index: 9, term: 7 }, ..Kept::default() });
             let says = |kind, term| Message { index, ..Message::new(kind, node, NodeId(2), term) };
             assert_eq!(lost.allows(group, &says(MessageKind::AppendEntriesReply, 7), &kept), Ok(()));
             lost.lose(node);
@@ -222,7 +349,7 @@ mod tests {
             last: EntryId { index: 9, term: 4 },
             ..Kept::default()
         };
-        let durable = Durable([(GroupId(2), kept)].into());
+        let durable = durable(GroupId(2), kept);
         let says = |kind, to, term, index, refuses| {
             let message = Message { index, refuses, ..Message::new(kind, NodeId(1), NodeId(to), term) };
             durable.covers(GroupId(2), &message).is_ok()

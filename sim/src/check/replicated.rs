@@ -2,7 +2,7 @@
 //!
 //! The log gives the order of the writes: the first node that applies an entry shows it. The model takes the writes of the user's keys, the
 //! time, and the deadlines from there. It derives the revisions itself, and learns of times to live and leases from the calls. Each put has
-//! a value of its own, so a call is found by its values.
+//! a value of its own, so a call is found by its values. A put that repeats a value follows such a put in its batch, and is named after it.
 //!
 //! | judged | rule | violation |
 //! |---|---|---|
@@ -10,7 +10,8 @@
 //! | a transaction | its conditions chose the batch, in the state before its first write | `wrong-outcome` |
 //! | a read | it shows a state from during its call, with the revisions of that | `wrong-read`, `wrong-revision` |
 //! | a time to live | the time never goes back; a key lasts that long, and no call sees it afterwards | `wrong-expiry` |
-//! | a lease, a lock | while a handle is valid, no key of it has expired, and no later token holds its lock | `false-holder` |
+//! | a deadline | after each entry, exactly the keys whose last put had a time to live have one | `wrong-expiry` |
+//! | a lease, a lock | while a handle is valid, or was to be, its lease does not end, and no later token holds its lock | `false-holder` |
 //! | a watch | it yields the next write of its prefix, and passes none | `wrong-change` |
 //! | a cache | it has the keys of its revision | `wrong-cache` |
 
@@ -37,6 +38,10 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+fn repetition_after(value: &str) -> String {
+    format!("{value} again")
+}
+
 fn revision_at(index: u64, writes: u32) -> Revision {
     format!("{index}.{writes}@0").parse().expect("the text of a revision")
 }
@@ -45,6 +50,8 @@ fn revision_at(index: u64, writes: u32) -> Revision {
 #[derive(Clone, Debug)]
 pub(crate) struct ModelKey {
     pub(crate) value: String,
+    /// The name of its last put: its value, unless that put has repeated one.
+    put: String,
     pub(crate) created: Revision,
     pub(crate) modified: Revision,
     deadline_ms: Option<u64>,
@@ -100,14 +107,20 @@ pub(crate) struct MapHistory {
     recording: Revision,
     writes: Vec<Committed>,
     keys: BTreeMap<String, ModelKey>,
-    /// The puts that calls have begun, by their values; and those that were refused.
+    /// The group's keys that store a deadline.
+    deadlines: BTreeSet<Vec<u8>>,
+    /// The name of the next put, if it repeats a value.
+    repetition: Option<String>,
+    /// The puts that calls have begun, by their names; and those that were refused.
     lifetimes: BTreeMap<String, Lifetime>,
     refused: BTreeSet<String>,
-    /// The place of each committed put in `writes`, by its value.
+    /// The place of each committed put in `writes`, by its name.
     puts: BTreeMap<String, usize>,
     /// The leases that the map has, and those of which a key has expired.
     leases: BTreeSet<u64>,
     expired_leases: BTreeSet<u64>,
+    /// For the leases that their holders rely on: the time of the world until which each must last.
+    promises: BTreeMap<u64, u64>,
     /// The highest token that has held each lock.
     tokens: BTreeMap<String, u64>,
 }
@@ -122,8 +135,24 @@ impl MapHistory {
         self.lifetimes.insert(value.to_owned(), lifetime);
     }
 
-    /// Adds an entry that a node has applied, unless another one has before.
-    pub(crate) fn apply(&mut self, entry: &Entry) -> Result<(), Finding> {
+    /// Records that the put after that of `value`, in the same batch, repeats the value of its key.
+    pub(crate) fn announce_repetition(&mut self, value: &str, lifetime: Lifetime) {
+        self.announce(&repetition_after(value), lifetime);
+    }
+
+    /// Records that a holder relies on its lease until a time of the world. That stays so when its process ends.
+    pub(crate) fn note_promise(&mut self, lease: u64, until_ns: u64) {
+        let promised_ns = self.promises.entry(lease).or_default();
+        *promised_ns = until_ns.max(*promised_ns);
+    }
+
+    /// Records that a holder is about to give its lease up.
+    pub(crate) fn release(&mut self, lease: u64) {
+        self.promises.remove(&lease);
+    }
+
+    /// Adds an entry that a node applies at `now_ns`, unless another one has before.
+    pub(crate) fn apply(&mut self, entry: &Entry, now_ns: u64) -> Result<(), Finding> {
         if entry.mark.index <= self.last_index {
             return Ok(());
         }
@@ -150,6 +179,30 @@ impl MapHistory {
             let revision = revision_at(entry.mark.index, at as u32 + 1);
             let previous = at.checked_sub(1).map(|at| all[at]);
             self.apply_write(*write, previous, revision, (before_ms, self.time_ms))?;
+        }
+        self.judge_lifetimes(now_ns)
+    }
+
+    /// Judges the deadlines and the leases after an entry. The harm of a wrong one would need time, and a caller who looks then.
+    fn judge_lifetimes(&self, now_ns: u64) -> Result<(), Finding> {
+        for (key, model) in &self.keys {
+            let has_deadline = self.deadlines.contains(&[DEADLINE, key.as_bytes()].concat());
+            let wants_deadline = matches!(self.lifetimes.get(&model.put), Some(Lifetime::TtlMs(_)));
+            if has_deadline != wants_deadline {
+                let how = if has_deadline { "has a deadline" } else { "lacks its deadline" };
+                return Err(("wrong-expiry", format!("a key {how} after a put; {key}, put {}", model.put)));
+            }
+        }
+
+        for (lease, until_ns) in &self.promises {
+            let has_ended = !self.leases.contains(lease) || self.expired_leases.contains(lease);
+            if has_ended && now_ns < *until_ns {
+                let early_ms = (until_ns - now_ns) / 1_000_000;
+                return Err((
+                    "false-holder",
+                    format!("a lease ends before its holder's time; {lease}, by {early_ms} ms"),
+                ));
+            }
         }
         Ok(())
     }
@@ -193,23 +246,27 @@ impl MapHistory {
     }
 
     fn apply_put(&mut self, key: &str, value: &str, revision: Revision) -> Result<(), Finding> {
-        if self.refused.contains(value) {
-            return Err(("wrong-outcome", format!("the put of {value} was refused, and has taken effect")));
+        let put = self.repetition.take().unwrap_or_else(|| value.to_owned());
+        let repetition = repetition_after(&put);
+        self.repetition = self.lifetimes.contains_key(&repetition).then_some(repetition);
+
+        if self.refused.contains(&put) {
+            return Err(("wrong-outcome", format!("the put of {put} was refused, and has taken effect")));
         }
-        if self.puts.insert(value.to_owned(), self.writes.len()).is_some() {
-            return Err(("wrong-outcome", format!("the put of {value} has taken effect twice")));
+        if self.puts.insert(put.clone(), self.writes.len()).is_some() {
+            return Err(("wrong-outcome", format!("the put of {put} has taken effect twice")));
         }
 
-        if let Some(Lifetime::Lease(lease)) = self.lifetimes.get(value)
+        if let Some(Lifetime::Lease(lease)) = self.lifetimes.get(&put)
             && !self.leases.contains(lease)
         {
-            return Err(("wrong-outcome", format!("the put of {value} has attached to a lease that has ended")));
+            return Err(("wrong-outcome", format!("the put of {put} has attached to a lease that has ended")));
         }
 
         let created = self.keys.get(key).map_or(revision, |former| former.created);
         self.keys.insert(
             key.to_owned(),
-            ModelKey { value: value.to_owned(), created, modified: revision, deadline_ms: None },
+            ModelKey { value: value.to_owned(), put, created, modified: revision, deadline_ms: None },
         );
         Ok(())
     }
@@ -219,6 +276,7 @@ impl MapHistory {
         let lease_of = |key: &[u8]| Some(u64::from_be_bytes(key.strip_prefix(LEASE)?.try_into().ok()?));
         match write {
             Write::Put(stored, record) if stored.starts_with(DEADLINE) => {
+                self.deadlines.insert(stored.to_vec());
                 let key = text(&stored[1..]);
                 let deadline_ms = split_number(record).expect("a deadline").0;
                 let Some(model) = self.keys.get_mut(&key) else {
@@ -226,7 +284,7 @@ impl MapHistory {
                 };
 
                 // An outage, or a dispute of the clocks, may move a deadline later.
-                let is_right = match (self.lifetimes.get(&model.value), model.deadline_ms.replace(deadline_ms)) {
+                let is_right = match (self.lifetimes.get(&model.put), model.deadline_ms.replace(deadline_ms)) {
                     (Some(Lifetime::TtlMs(_)), Some(former_ms)) => deadline_ms > former_ms,
                     (Some(Lifetime::TtlMs(ttl_ms)), None) => {
                         (before_ms + ttl_ms..=after_ms + ttl_ms).contains(&deadline_ms)
@@ -238,26 +296,29 @@ impl MapHistory {
                 }
 
                 // The states since the put have the latest deadline.
-                for committed in &mut self.writes[self.puts[&model.value]..] {
+                for committed in &mut self.writes[self.puts[&model.put]..] {
                     committed.keys.insert(key.clone(), model.clone());
                 }
             }
             Write::Put(RECORDING, record) => self.recording = revision_of(record).expect("a revision"),
             Write::Put(stored, _) => self.leases.extend(lease_of(stored)),
             Write::Delete(stored) => {
+                self.deadlines.remove(stored);
                 let Some(lease) = lease_of(stored) else { return Ok(()) };
                 self.leases.remove(&lease);
                 if let Some((key, _)) = self.keys.iter().find(|(_, model)| self.lease_of(model) == Some(lease)) {
                     return Err(("wrong-expiry", format!("{key} outlasts its lease")));
                 }
             }
-            Write::DeleteRange(..) => {}
+            Write::DeleteRange(from, end) => {
+                self.deadlines.retain(|stored| &stored[..] < from || end.is_some_and(|end| &stored[..] >= end));
+            }
         }
         Ok(())
     }
 
     fn lease_of(&self, key: &ModelKey) -> Option<u64> {
-        match self.lifetimes.get(&key.value) {
+        match self.lifetimes.get(&key.put) {
             Some(Lifetime::Lease(lease)) => Some(*lease),
             _ => None,
         }
@@ -308,6 +369,11 @@ impl MapHistory {
             Some(at) if *at >= began.writes => Ok(self.writes[*at].revision),
             _ => Err(("wrong-outcome", format!("the put of {value} was acknowledged, and the log lacks it"))),
         }
+    }
+
+    /// Judges the acknowledged put that has repeated a value after the put of `value`. It counts as a write like any other.
+    pub(crate) fn judge_repetition(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
+        self.judge_put(&repetition_after(value), began)
     }
 
     /// Judges a put that must never take effect.

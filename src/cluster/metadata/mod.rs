@@ -91,6 +91,16 @@ pub struct Member {
     pub address: String,
 }
 
+/// An event of the leases on the metadata, for the checkers of the simulator.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum LeaseEvent {
+    /// This node may act on its metadata until that time.
+    Renewed(crate::env::Mono),
+    /// A change of the cluster with this number is acknowledged, with that revision.
+    Acknowledged(u64, u64),
+}
+
 /// A node that asks to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {

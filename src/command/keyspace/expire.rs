@@ -5,23 +5,23 @@
 use crate::command::db::{Class, Ctx};
 use crate::command::model::expiry::{Conditions, When, invalid};
 use crate::command::model::number::integer;
-use crate::command::registry::{FAST, GENERIC, Keys, READONLY, WRITE};
+use crate::command::registry::{FAST, GENERIC, Keys, READONLY, SETS_EXPIRY, WRITE};
 use crate::command::{Command, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("expire", |ctx, args, out| expire(ctx, When::InSeconds, args, out), "key seconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST)
+    Command::new("expire", |ctx, args, out| expire(ctx, When::InSeconds, args, out), "key seconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "1.0.0", "O(1)", "Sets a key's time to live in seconds."),
-    Command::new("expireat", |ctx, args, out| expire(ctx, When::AtSeconds, args, out), "key unix-time-seconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST)
+    Command::new("expireat", |ctx, args, out| expire(ctx, When::AtSeconds, args, out), "key unix-time-seconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "1.2.0", "O(1)", "Makes a key expire at a Unix time in seconds."),
     Command::new("expiretime", |ctx, args, out| answer(ctx, When::AtSeconds, args, out), "key", Keys::FIRST, READONLY | FAST)
         .docs(GENERIC, "7.0.0", "O(1)", "Returns the Unix time in seconds at which a key expires."),
-    Command::new("persist", persist, "key", Keys::FIRST, WRITE | FAST)
+    Command::new("persist", persist, "key", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "2.2.0", "O(1)", "Clears a key's time to live."),
-    Command::new("pexpire", |ctx, args, out| expire(ctx, When::InMillis, args, out), "key milliseconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST)
+    Command::new("pexpire", |ctx, args, out| expire(ctx, When::InMillis, args, out), "key milliseconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "2.6.0", "O(1)", "Sets a key's time to live in milliseconds."),
-    Command::new("pexpireat", |ctx, args, out| expire(ctx, When::AtMillis, args, out), "key unix-time-milliseconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST)
+    Command::new("pexpireat", |ctx, args, out| expire(ctx, When::AtMillis, args, out), "key unix-time-milliseconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "2.6.0", "O(1)", "Makes a key expire at a Unix time in milliseconds."),
     Command::new("pexpiretime", |ctx, args, out| answer(ctx, When::AtMillis, args, out), "key", Keys::FIRST, READONLY | FAST)
         .docs(GENERIC, "7.0.0", "O(1)", "Returns the Unix time in milliseconds at which a key expires."),

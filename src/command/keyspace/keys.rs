@@ -8,7 +8,7 @@ use crate::command::db::{Class, Ctx, Object};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Encoding;
 use crate::command::model::number::{integer_32, parse_integer};
-use crate::command::registry::{DENYOOM, FAST, GENERIC, Keys, LOADING, READONLY, STALE, WRITE, help};
+use crate::command::registry::{DENYOOM, FAST, GENERIC, Keys, LOADING, READONLY, SETS_EXPIRY, STALE, WRITE, help};
 use crate::command::types;
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -16,7 +16,7 @@ use crate::resp::Encoder;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("copy", copy, "source destination [DB destination-db] [REPLACE]",
-        Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
+        Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM | SETS_EXPIRY)
         .docs(GENERIC, "6.2.0", "O(bytes of the value)", "Copies a value to another key.")
         .key_flags(&["RO access", "OW update"]),
     Command::new("del", del, "(key)+", Keys::ALL, WRITE)
@@ -25,14 +25,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("exists", exists, "(key)+", Keys::ALL, READONLY | FAST)
         .docs(GENERIC, "1.0.0", "O(keys)", "Counts how many of the given keys exist.").key_flags(&["RO"])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
-    Command::new("move", move_to, "key db", Keys::FIRST, WRITE | FAST)
+    Command::new("move", move_to, "key db", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "1.0.0", "O(1)", "Transfers a key to a different database.").key_flags(&["RW access update"]),
     Command::container("object", OBJECT)
         .docs(GENERIC, "2.2.3", "", "Inspects how a key is stored and used."),
-    Command::new("rename", |ctx, args, out| rename(ctx, false, args, out), "key newkey", Keys::Range { first: 1, last: 2, step: 1 }, WRITE)
+    Command::new("rename", |ctx, args, out| rename(ctx, false, args, out), "key newkey", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | SETS_EXPIRY)
         .docs(GENERIC, "1.0.0", "O(1)",
             "Renames a key, replacing any key of the new name.").key_flags(&["RW access delete", "OW update"]),
-    Command::new("renamenx", |ctx, args, out| rename(ctx, true, args, out), "key newkey", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | FAST)
+    Command::new("renamenx", |ctx, args, out| rename(ctx, true, args, out), "key newkey", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "1.0.0", "O(1)", "Renames a key unless the new name is taken.")
         .key_flags(&["RW access delete", "OW insert"]),
     Command::new("touch", exists, "(key)+", Keys::ALL, READONLY | FAST)

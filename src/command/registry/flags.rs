@@ -49,6 +49,9 @@ pub const EXCLUSIVE: Flags = 1 << 20;
 pub const REACHES: Flags = 1 << 21;
 /// Concerns all keys of a database, or of all databases. An internal flag that is not reported.
 pub const WHOLE: Flags = 1 << 22;
+/// Gives keys an expiry by rules of its own. Any other write keeps the expiry of a key, or clears it if the key's use is `OW`. An internal
+/// flag that is not reported.
+pub const SETS_EXPIRY: Flags = 1 << 23;
 /// The positions of the keys depend on the arguments. The registry sets this flag itself.
 pub(super) const MOVABLEKEYS: Flags = 1 << 19;
 

@@ -42,6 +42,8 @@ pub(in crate::command) use undo::{Edit, LogId};
 pub struct MemoryStore<E: Env = StdEnv> {
     /// Provides limits and planted bugs.
     env: Option<E>,
+    /// Provides planted bugs to a store without an environment.
+    is_planted: fn(&'static str) -> bool,
     shards: Vec<RwLock<E, Shard>>,
     gate: RwLock<E, ()>,
     garbage: GarbageQueue<E>,
@@ -71,10 +73,18 @@ impl<E: Env> MemoryStore<E> {
         MemoryStore { is_in_place: true, ..self }
     }
 
+    /// Lets a store without an environment have the planted bugs that `is_planted` names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_bugs(self, is_planted: fn(&'static str) -> bool) -> MemoryStore<E> {
+        MemoryStore { is_planted, ..self }
+    }
+
     fn of(env: Option<E>, shards: impl Iterator<Item = Shard>) -> MemoryStore<E> {
         let shards = shards.map(RwLock::<E, _>::new).collect();
         let store = MemoryStore {
             env,
+            is_planted: |_| false,
             shards,
             gate: RwLock::<E, _>::new(()),
             garbage: GarbageQueue::new(),
@@ -261,7 +271,7 @@ impl<E: Env> Store for MemoryStore<E> {
     }
 
     fn planted(&self, name: &'static str) -> bool {
-        self.env.as_ref().is_some_and(|env| env.planted(name))
+        self.env.as_ref().map_or_else(|| (self.is_planted)(name), |env| env.planted(name))
     }
 }
 

@@ -60,7 +60,7 @@ impl KeyValue {
     }
 
     /// Returns a value that the model does not know. It is compared byte by byte.
-    fn opaque(payload: Vec<u8>, expiry: Option<u64>) -> Rc<KeyValue> {
+    pub(super) fn opaque(payload: Vec<u8>, expiry: Option<u64>) -> Rc<KeyValue> {
         let entry = Entry { value: Value::String(payload.clone()), expiry };
         KeyValue::new(entry, payload, Vec::new(), false)
     }

@@ -5,6 +5,7 @@
 //! | file | judges | kinds of violation |
 //! |---|---|---|
 //! | `batch.rs`, `reference.rs` | replies, time, expiry, eviction, pauses | `wrong-reply`, `time-goes-back`, `lost-key`, `broken-pause` |
+//! | `laws.rs` | the effect of any command, by its row in the registry | `wrong-reply` |
 //! | `watches.rs` | `WATCH` | `wrong-watch` |
 //! | `waiters.rs` | blocked clients | `wrong-wait` |
 //! | `history.rs`, `content.rs` | the content of a restart, replica, leader or backup | `copy-apart` |
@@ -20,6 +21,7 @@ mod batch;
 mod content;
 pub(crate) mod errors;
 mod history;
+mod laws;
 mod messages;
 mod promises;
 mod reference;

@@ -2,13 +2,17 @@
 //!
 //! Two implementations run each command. The product's own handler runs alone, in memory, without faults, caches or low limits; so every
 //! registered command has a reference. The [model](crate::check::redis) shares no code with it, and must agree on the requests that it knows.
+//! The [laws](super::laws) judge the handler on all requests.
 
-use super::content::{Content, DbKey, KeyValue, LIBRARY, put};
+use super::content::{Content, DbKey, KeyValue, LIBRARY, hash, put};
 use super::errors::code;
+use super::laws::Effect;
 use super::{Words, keys_of, views};
 use crate::check::redis::model::{self, Call, Db, Entry, Model, Value};
 use crate::check::redis::reply::Reply;
-use aidb::command::db::find_command;
+use crate::excuses::count;
+use crate::host::world;
+use aidb::command::db::{Class, find_command};
 use aidb::command::module_settings::BloomDefaults;
 use aidb::command::registry::{EXCLUSIVE, REACHES, Spec, WHOLE};
 use aidb::command::{Context, Databases, MemoryStore, Plan};
@@ -45,6 +49,11 @@ const SAMPLES: [([&str; 2], &str); 3] = [
 /// Commands whose replies may have any order.
 const UNORDERED: [&str; 8] = ["hgetall", "hkeys", "hvals", "keys", "sdiff", "sinter", "smembers", "sunion"];
 
+/// Before one command in so many, its keys pass through `DUMP` and `RESTORE`. Those of the server do not.
+const RESTORED_ONE_IN: u64 = 8;
+/// The planted bugs that the reference has too, as it would have a real bug of a handler. Only a law can find them.
+const SHARED_BUGS: [&str; 1] = ["cmd_json_edit_drops_expiry"];
+
 /// The result of a command.
 #[derive(Default)]
 pub(super) struct Expected {
@@ -61,13 +70,15 @@ pub(super) struct Reference {
     plan: Plan,
     /// The content of `databases`.
     held: Content,
+    /// Counts its commands.
+    runs: u64,
 }
 
 impl Default for Reference {
     fn default() -> Reference {
-        let databases =
-            Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), DATABASES).expect("memory has no faults");
-        Reference { databases, plan: Plan::new(), held: Content::new() }
+        let store = MemoryStore::<StdEnv>::new().with_bugs(|name| SHARED_BUGS.contains(&name) && world().planted(name));
+        let databases = Databases::open(Arc::new(store), DATABASES).expect("memory has no faults");
+        Reference { databases, plan: Plan::new(), held: Content::new(), runs: 0 }
     }
 }
 
@@ -81,33 +92,60 @@ impl Reference {
     pub(super) fn run(&mut self, content: &Content, db: usize, call: Call<'_>, protocol: Protocol) -> Expected {
         let Some((_, spec)) = find_command(&views(call.args)) else { return Expected::default() };
         let keys = self.reachable_keys(content, db, spec, call.args);
+        let removal = removal_of_popped(spec, call);
+        let args = views(removal.as_deref().unwrap_or(call.args));
+        let is_repeatable = !UNPREDICTABLE.iter().any(|name| spec.name.starts_with(name));
+
+        // `DBSIZE` counts expired keys until they are removed.
+        let has_expired_key = keys.iter().any(|key| content.get(key).is_some_and(|value| value.is_due(call.now_ms)));
+        let is_compared = has_expired_key && is_repeatable && !spec.has(WHOLE);
+        let without_expired =
+            is_compared.then(|| self.run_without_expired(content, &keys, db, call.now_ms, &args, protocol));
+
+        self.runs += 1;
+        let is_restored = self.runs.is_multiple_of(RESTORED_ONE_IN);
         for key in &keys {
             self.load(key, content.get(key));
         }
+        let mut broken_law = if is_restored { self.restore_all(&keys) } else { None };
 
-        let removal = removal_of_popped(spec, call);
-        let args = removal.as_deref().unwrap_or(call.args);
-        let (reply, has_written) = self.execute(db, call.now_ms, &views(args), protocol);
-        let mut changes = Vec::new();
-        if has_written {
-            for key in &keys {
-                if let Some(change) = self.read_back(key) {
-                    changes.push(change);
-                }
+        let (reply, has_written) = self.execute(db, call.now_ms, &args, protocol);
+        let reported = self.reported_keys();
+        let changes = if has_written { self.read_all_back(&keys) } else { Vec::new() };
+
+        let effect = Effect {
+            spec,
+            args: call.args,
+            now_ms: call.now_ms,
+            has_failed: reply.error().is_some(),
+            keys: &keys,
+            before: content,
+            after: &self.held,
+            reported: &reported,
+        };
+        count("a command keeps the laws of its row", true);
+        broken_law = broken_law.or_else(|| effect.broken_law());
+
+        let has_ties = may_have_ties(content, db, spec, call.args, &reply);
+        if let Some((other_reply, other_hashes)) = without_expired {
+            let is_same = has_ties || is_same_reply(spec, &other_reply, &reply);
+            if !is_same || other_hashes != self.hashes(&keys, call.now_ms) {
+                broken_law = Some(format!("an expired key counts: it replies {reply}, and without it {other_reply}"));
             }
         }
 
-        let is_predictable = removal.is_none()
-            && !may_have_ties(content, db, spec, call.args, &reply)
-            && !UNPREDICTABLE.iter().any(|name| spec.name.starts_with(name));
+        let is_predictable = removal.is_none() && is_repeatable && !has_ties;
         let is_different = is_predictable && !is_same_reply(spec, &reply, call.given);
 
         let sampled = if reply.error().is_none() { self.read_sampled(db, spec, call, protocol) } else { None };
         let is_foreign = sampled.as_ref().is_some_and(|whole| !is_sample_of(whole, spec, call.given));
 
         let is_refused = reply.error().is_some_and(|text| code(text) == "ERR");
-        let objection = if is_different || is_foreign {
-            Some(format!("it replies {}, not {reply}", call.given))
+        let objection = if broken_law.is_some() {
+            broken_law
+        } else if is_different || is_foreign {
+            let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
+            Some(format!("it replies {}, not {reply}{when}", call.given))
         } else if is_refused || call.now_ms == 0 {
             // The model takes only valid requests. Commands of a master run at time 0 in a replica, where some have other rules.
             None
@@ -117,6 +155,52 @@ impl Reference {
 
         let is_judged = is_predictable || sampled.is_some() || removal.is_some();
         Expected { changes, reply: is_judged.then_some(reply), objection }
+    }
+
+    /// Runs a command as if its expired keys had been removed before. Returns its reply, and the hashes of its keys afterwards.
+    fn run_without_expired(
+        &mut self,
+        content: &Content,
+        keys: &[DbKey],
+        db: usize,
+        now_ms: u64,
+        args: &[&[u8]],
+        protocol: Protocol,
+    ) -> (Reply, Vec<u64>) {
+        count("an expired key is as good as none", true);
+        for key in keys {
+            self.load(key, content.get(key).filter(|value| !value.is_due(now_ms)));
+        }
+
+        let (reply, has_written) = self.execute(db, now_ms, args, protocol);
+        if has_written {
+            self.read_all_back(keys);
+        }
+        (reply, self.hashes(keys, now_ms))
+    }
+
+    fn hashes(&self, keys: &[DbKey], now_ms: u64) -> Vec<u64> {
+        keys.iter().map(|key| hash(key, self.held.get(key), now_ms)).collect()
+    }
+
+    /// Passes the keys through `DUMP` and `RESTORE`. Returns an objection if that changes one.
+    fn restore_all(&mut self, keys: &[DbKey]) -> Option<String> {
+        for key in keys {
+            let Some(value) = self.held.get(key).cloned() else { continue };
+            count("DUMP and RESTORE change nothing", true);
+            self.store(key, Some(&value));
+            self.read_back(key);
+            if hash(key, self.held.get(key), 0) != hash(key, Some(&value), 0) {
+                return Some(format!("DUMP and RESTORE change the key {}", key.1.escape_ascii()));
+            }
+        }
+        None
+    }
+
+    /// Lists the keys that the last command has reported as modified, apart from its removals of expired data.
+    fn reported_keys(&self) -> Vec<DbKey> {
+        let own = self.plan.changes().filter(|change| change.class != Class::Expired && change.event != "hexpired");
+        own.filter(|change| change.modifies).map(|change| (change.db, change.key.to_vec())).collect()
     }
 
     /// Lists the keys that a command in database `db` may read or write.
@@ -161,17 +245,20 @@ impl Reference {
     }
 
     /// Gives a key of the reference this value.
-    fn load(&mut self, key @ (db, name): &DbKey, value: Option<&Rc<KeyValue>>) {
+    fn load(&mut self, key: &DbKey, value: Option<&Rc<KeyValue>>) {
         let held = put(&mut self.held, key, value.cloned());
         let is_current = match (&held, value) {
             (Some(held), Some(value)) => held.is_dumped_as(&value.payload, value.entry.expiry),
             (None, None) => true,
             _ => false,
         };
-        if is_current {
-            return;
+        if !is_current {
+            self.store(key, value);
         }
+    }
 
+    /// Writes a value to the databases by `RESTORE`, or removes the key.
+    fn store(&mut self, (db, name): &DbKey, value: Option<&Rc<KeyValue>>) {
         let expiry = value.and_then(|value| value.entry.expiry).unwrap_or(0).to_string();
         let request: &[&[u8]] = match value {
             Some(value) => &[b"restore", name, expiry.as_bytes(), &value.payload, b"replace", b"absttl"],
@@ -181,6 +268,11 @@ impl Reference {
         let (reply, _) = self.execute(*db, 0, request, Protocol::Resp2);
         let entry = value.map(|value| &value.entry);
         assert!(reply.error().is_none(), "RESTORE refuses a payload of DUMP: {reply}; {entry:?}");
+    }
+
+    /// Returns the new values of those `keys` that have changed.
+    fn read_all_back(&mut self, keys: &[DbKey]) -> Vec<(DbKey, Option<Rc<KeyValue>>)> {
+        keys.iter().filter_map(|key| self.read_back(key)).collect()
     }
 
     /// Returns the new value of a key if it has changed.

@@ -35,6 +35,7 @@
 //! | links | `strangers.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
+//! | leases on the metadata, its version | `check/metadata.rs`, `releases.rs` | `stale-metadata`, `old-node-misreads` |
 //! | members, replicas | `supervisor.rs`, `check/replicas.rs` | `false-refusal`, `copy-dropped`, `empty-voter` |
 //! | clocks, subscribers, scans, liveness | `healing.rs` | `lost-lease`, `lost-message`, `lost-reply`, `wrong-scan`, `databases-apart`, `no-progress` |
 //!

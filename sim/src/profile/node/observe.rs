@@ -80,6 +80,8 @@ pub(super) fn install(shared: Shared, outside: SimEnv) {
         }
         #[cfg(target_os = "linux")]
         on_cluster_event(&shared, node, event);
+        #[cfg(target_os = "linux")]
+        on_metadata_event(&shared, node, event);
     };
     assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
 }
@@ -107,6 +109,32 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
                 MemberEvent::Renewed(replica) => report(replicas.runs(*replica).map_err(|why| ("copy-dropped", why))),
             }
         });
+    }
+}
+
+/// Judges the version of the metadata that a node adopts, and the leases on it.
+#[cfg(target_os = "linux")]
+fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
+    use aidb::cluster::metadata::{ClusterMetadata, LeaseEvent};
+
+    if let Some(metadata) = event.downcast_ref::<Arc<ClusterMetadata>>() {
+        shared.with(|state| state.leases.note_adopted(node, metadata.cluster, metadata.revision));
+        for (_, member) in metadata.present() {
+            report(releases::judge_version(shared, metadata.version, &member.address));
+        }
+    } else if let Some(event) = event.downcast_ref::<LeaseEvent>() {
+        shared.with(|state| match *event {
+            LeaseEvent::Renewed(until) => state.leases.note_lease(node, until.0),
+            LeaseEvent::Acknowledged(cluster, revision) => state.leases.note_acknowledged(cluster, revision),
+        });
+
+        // A leader of an earlier release does not wait for leases.
+        let has_old_nodes =
+            !shared.workload().old_nodes.is_empty() || !shared.nodes_where(|of| of.has_ever_gone_back).is_empty();
+        if crate::excuses::count("a node with a lease has each acknowledged change", !has_old_nodes) {
+            let clock_ns = |node| world().core.borrow().faults.clocks[usize::from(node)].shows(now_ns());
+            report(shared.with(|state| state.leases.check(clock_ns)).map_err(|why| ("stale-metadata", why)));
+        }
     }
 }
 

@@ -5,7 +5,8 @@
 //!
 //! **Invariant:** a node never has data that its release would misread. **Tripped by** `gate_mark_not_written`, `gate_follower_unmarked`
 //! and `gate_old_node_admitted`. No node is refused that has been a member with its release all along. **Tripped by**
-//! `gate_ignores_old_nodes`.
+//! `gate_ignores_old_nodes`. The version of a cluster stays at that of a node which was never upgraded. **Tripped by**
+//! `gate_version_of_newest_node`.
 
 use super::case::Stop;
 use super::client::Client;
@@ -49,6 +50,22 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
         }
         GateEvent::Needs(_) => {}
     }
+}
+
+/// Judges the `version` of a cluster that has a member at `address`. The harm of a wrong one would need a write in a later form.
+#[cfg(target_os = "linux")]
+pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> crate::check::server::Judged {
+    let host = address.split(':').next().unwrap_or(address);
+    let mut old_nodes = shared.nodes_where(|of| of.is_old && !of.is_replaced).into_iter();
+    let Some(node) = old_nodes.find(|node| super::supervisor::host_of(shared, *node) == host) else { return Ok(()) };
+
+    crate::excuses::count("a cluster has the version of its oldest node", true);
+    if version > OLDEST_VERSION {
+        let why =
+            format!("a cluster has a later version than a member; {version}, and node {node} has {OLDEST_VERSION}");
+        return Err(("old-node-misreads", why));
+    }
+    Ok(())
 }
 
 /// Judges the end of a node that is older than the data, and upgrades the node.

@@ -131,6 +131,8 @@ pub(super) struct State {
     /// By group.
     #[cfg(target_os = "linux")]
     pub(super) replicas: BTreeMap<u32, crate::check::replicas::Replicas>,
+    #[cfg(target_os = "linux")]
+    pub(super) leases: crate::check::metadata::MetadataLeases,
     /// Connections that lack replies, each with its node and the number of that one's starts.
     pub(super) unanswered: Vec<((u8, u64), super::client::Connection)>,
     pub(super) increments: Vec<Increment>,

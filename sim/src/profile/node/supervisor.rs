@@ -226,6 +226,8 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     let status = status.take();
     let is_orderly = status == Some(Ok(()));
     shared.with(|state| state.model.end_node(node, is_orderly));
+    #[cfg(target_os = "linux")]
+    shared.with(|state| state.leases.forget(node));
     match status {
         Some(Ok(())) => ended(env, shared, node),
         Some(Err(why)) => failed(env, shared, node, why),

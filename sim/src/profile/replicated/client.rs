@@ -4,6 +4,7 @@ use super::Action;
 use super::drive::MapRun;
 use crate::check::replicated::{Finding, Lifetime, MapMoment, ModelKey};
 use crate::chooser::Salted;
+use crate::host::world;
 use crate::profile::steps::StepId;
 use crate::{SimEnv, SimNode, roll};
 use aidb::env::{Env, Mono};
@@ -21,9 +22,13 @@ const RANGES: [(&str, &str); 3] = [("a", "b"), ("a/2", "b/2"), ("a/1", "a/2/y")]
 /// The keys that show what a call has done. They lie outside those ranges.
 const THEN: &str = "then";
 const OTHERWISE: &str = "otherwise";
+const REPEATED: &str = "repeated";
 const LOCK: &str = "lock";
 /// The pause between two looks of a holder at its lease.
 const HOLD_PAUSE: Duration = Duration::from_millis(40);
+
+/// So many hundredths of a time on a node's clock pass at least in the world.
+const TRUE_TIME_PERCENT: u64 = 98;
 
 /// The ways to read a key.
 #[derive(Clone, Copy)]
@@ -215,6 +220,10 @@ impl MapClient {
 
     fn put(&self, draws: &mut StepDraws) -> Result<()> {
         let key = draws.one_of(&KEYS);
+        if draws.random.one_in(3) {
+            return self.put_again(draws, key, None);
+        }
+
         let values = [self.new_value(draws, Lifetime::Lasting)];
         let began = self.now();
         if draws.one_of(&[false, true]) {
@@ -232,18 +241,53 @@ impl MapClient {
         self.settle(&values, began, self.db().write(batch))
     }
 
+    /// Puts the value that a key has, as a program does that renews an entry: with a `lease`, with a time to live, or for good.
+    fn put_again(&self, draws: &mut StepDraws, key: &str, lease: Option<&Lease<SimEnv>>) -> Result<()> {
+        let Some(value) = self.db().get(key)? else { return Ok(()) };
+        let leased = lease.map(|lease| Lifetime::Lease(lease.id().0));
+        let drawn = draws.one_of(&[Lifetime::Lasting, Lifetime::Lasting, Lifetime::TtlMs(300), Lifetime::TtlMs(2000)]);
+        let lifetime = leased.unwrap_or(drawn);
+
+        // A put of a new value comes first, by which the model knows the call.
+        let values = [self.new_value(draws, leased.unwrap_or(Lifetime::Lasting))];
+        self.run.history.borrow_mut().announce_repetition(&values[0], lifetime);
+
+        let began = self.now();
+        let outcome = if let Some(lease) = lease {
+            self.db().transact(Txn::new().put(REPEATED, &values[0]).put(key, &value).with_lease(lease.id())).map(drop)
+        } else {
+            let mut batch = WriteBatch::new();
+            batch.put(REPEATED, &values[0]);
+            if let Lifetime::TtlMs(ttl_ms) = lifetime {
+                batch.put_with_ttl(key, &value, Duration::from_millis(ttl_ms));
+            } else {
+                batch.put(key, &value);
+            }
+            self.db().write(batch)
+        };
+        self.settle(&values, began, outcome)?;
+
+        let verdict = self.run.history.borrow().judge_repetition(&values[0], began);
+        self.insist(verdict);
+        self.read_versioned(key).map(drop)
+    }
+
     fn put_expiring(&self, draws: &mut StepDraws) -> Result<()> {
         let ttl_ms = draws.one_of(&[0, 50, 300, 2000]);
         let mut batch = WriteBatch::new();
         let mut values = Vec::new();
-        for _ in 0..draws.one_of(&[1, 2, 6]) {
+        let keys: Vec<&str> = (0..draws.one_of(&[1, 2, 6])).map(|_| draws.one_of(&KEYS)).collect();
+        for key in &keys {
             let value = self.new_value(draws, Lifetime::TtlMs(ttl_ms));
-            batch.put_with_ttl(draws.one_of(&KEYS), &value, Duration::from_millis(ttl_ms));
+            batch.put_with_ttl(key, &value, Duration::from_millis(ttl_ms));
             values.push(value);
         }
 
         let began = self.now();
         self.settle(&values, began, self.db().write(batch))?;
+        if draws.random.one_in(4) {
+            return self.put_again(draws, keys[0], None);
+        }
         if draws.one_of(&[false, true]) { self.command(draws) } else { self.read(draws) }
     }
 
@@ -337,9 +381,9 @@ impl MapClient {
         let history = self.run.history.borrow();
         let holds = |model: Option<&ModelKey>| match (&seen, kind) {
             (None, _) | (_, ConditionKind::Exists) => model.is_some(),
-            // Values are unique, so the last put is the one that was seen exactly if the value is.
-            (Some(seen), ConditionKind::Value | ConditionKind::Modified | ConditionKind::UnchangedSince) => {
-                model.is_some_and(|model| model.value == text(&seen.value))
+            (Some(seen), ConditionKind::Value) => model.is_some_and(|model| model.value == text(&seen.value)),
+            (Some(seen), ConditionKind::Modified | ConditionKind::UnchangedSince) => {
+                model.is_some_and(|model| history.shows(model.modified, seen.modified))
             }
             (Some(seen), ConditionKind::Created) => {
                 model.is_some_and(|model| history.shows(model.created, seen.created))
@@ -367,9 +411,27 @@ impl MapClient {
     /// Attaches one of the usual keys to a lease, and one that nobody else writes.
     fn attach(&self, draws: &mut StepDraws, lease: &Lease<SimEnv>) -> Result<()> {
         let values = [(); 2].map(|()| self.new_value(draws, Lifetime::Lease(lease.id().0)));
-        let txn = Txn::new().put(draws.one_of(&KEYS), &values[0]).put(format!("service/{}", draws.id), &values[1]);
+        let key = draws.one_of(&KEYS);
+        let txn = Txn::new().put(key, &values[0]).put(format!("service/{}", draws.id), &values[1]);
         let began = self.now();
-        self.settle(&values, began, self.db().transact(txn.with_lease(lease.id()))).map(drop)
+        self.settle(&values, began, self.db().transact(txn.with_lease(lease.id())))?;
+
+        match draws.random.below(6) {
+            0 => self.put_again(draws, key, None),
+            1 => {
+                let other = draws.one_of(&KEYS);
+                self.put_again(draws, other, Some(lease))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Tells the model how long a lease must last by the word of its handle.
+    fn rely_on(&self, lease: &Lease<SimEnv>) {
+        // The clock is read first, since the process may be paused in between.
+        let now_ns = world().core.borrow().now_ns;
+        let remaining_ns = lease.remaining().as_nanos() as u64;
+        self.run.history.borrow_mut().note_promise(lease.id().0, now_ns + remaining_ns * TRUE_TIME_PERCENT / 100);
     }
 
     fn register(&self, draws: &mut StepDraws) -> Result<()> {
@@ -389,13 +451,16 @@ impl MapClient {
             let now = env.now();
             promised = promised.max(now.after(lease.remaining()));
             self.require(!was_lost || promised <= now, "false-holder", || format!("{what}, and the lease was to last"));
+            self.rely_on(lease);
             env.sleep(HOLD_PAUSE);
         }
+        self.run.history.borrow_mut().release(lease.id().0);
     }
 
     fn abandon(&self, draws: &mut StepDraws) -> Result<()> {
         let lease = self.db().grant(draws.millis(&[1000, 2000]))?;
         self.attach(draws, &lease)?;
+        self.rely_on(&lease);
         self.handles.abandoned.borrow_mut().push(lease);
         Ok(())
     }

@@ -84,7 +84,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
     let observed = run.clone();
     let observer = move |event: &dyn Any| {
         if let Some(entry) = event.downcast_ref::<Entry>()
-            && let Err(finding) = observed.history.borrow_mut().apply(entry)
+            && let Err(finding) = observed.history.borrow_mut().apply(entry, world().core.borrow().now_ns)
         {
             observed.finding.borrow_mut().get_or_insert(finding);
         }

@@ -35,6 +35,7 @@ pub const PLANTED: &[&str] = &[
     "replicated_dispatch_misses_range",
     "replicated_cache_never_reloads",
     "replicated_expiry_early",
+    "replicated_equal_value_keeps_deadline",
     "replicated_schedule_not_loaded",
     "replicated_time_not_stored",
     "replicated_overdue_key_seen",
@@ -52,7 +53,7 @@ const STEPS_MAX: u64 = 40_000_000;
 /// The kind of a step. Its number decides the keys and the times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Puts a key.
+    /// Puts a key, at times with the value that it has.
     Put,
     /// Puts several keys that expire together.
     PutExpiring,

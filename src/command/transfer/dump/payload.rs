@@ -9,7 +9,7 @@ use crate::command::model::arguments::Arguments;
 use crate::command::model::module_settings::ForeignType;
 use crate::command::model::number::{integer, unsigned};
 use crate::command::model::propagation::words;
-use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, WRITE, acl};
+use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, SETS_EXPIRY, WRITE, acl};
 use crate::command::types::hash;
 use crate::command::{Command, Failure, Outcome};
 use crate::persistence::rdb::module::Field;
@@ -22,7 +22,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("dump", dump, "key", Keys::FIRST, READONLY)
         .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Serializes a key's value for RESTORE.")
         .key_flags(&["RO access"]).tips(&["nondeterministic_output"]),
-    Command::new("restore", restore, "key ttl:integer serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:integer] [FREQ frequency:integer]", Keys::FIRST, WRITE | DENYOOM)
+    Command::new("restore", restore, "key ttl:integer serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:integer] [FREQ frequency:integer]", Keys::FIRST, WRITE | DENYOOM | SETS_EXPIRY)
         .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Creates a key from the output of DUMP.")
         .categories(acl::DANGEROUS | acl::KEYSPACE).key_flags(&["OW update"]),
 ];

@@ -11,6 +11,7 @@ use crate::command::types::string::format::{PIECE_BYTES, parse_number, put_numbe
 use crate::command::types::string::{self, Text};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::lsm::Value;
+use crate::planted;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -192,6 +193,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
             (None, None)
         }
     };
+    planted!(ctx, "cmd_json_edit_drops_expiry" => let expiry = None);
 
     if text.len() <= RECORD_BYTES_MAX || !Feature::JSON_LEAVES.is_usable(ctx) {
         // Each value but the first takes a byte or more.

@@ -20,7 +20,7 @@ use super::transfer::{FileForm, Parts};
 use crate::command::Command;
 use crate::command::db::Upkeep;
 use crate::command::model::format::Kind;
-use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, SET, WRITE};
+use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, SET, SETS_EXPIRY, WRITE};
 use crate::persistence::value;
 pub(super) use combine::SetOperation;
 
@@ -54,7 +54,7 @@ const COMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output_order"]),
     Command::new("sintercard", combine::sintercard, "numkeys (key)+ [LIMIT limit]", Keys::Counted(1), READONLY)
         .docs(SET, "7.0.0", "O(members of the smallest set * sets)", "Counts the members common to all given sets."),
-    Command::new("sinterstore", |ctx, args, out| combine::store(ctx, SetOperation::Intersection, args, out), "destination (key)+", Keys::ALL, WRITE | DENYOOM)
+    Command::new("sinterstore", |ctx, args, out| combine::store(ctx, SetOperation::Intersection, args, out), "destination (key)+", Keys::ALL, WRITE | DENYOOM | SETS_EXPIRY)
         .docs(SET, "1.0.0", "O(members of the smallest set * sets)", "Stores the members common to all given sets.")
         .key_flags(&["RW update", "RO access"]),
     Command::new("sismember", members::sismember, "key member", Keys::FIRST, READONLY | FAST)

@@ -12,14 +12,14 @@ use crate::command::model::expiry::{self, When};
 use crate::command::model::format::Encoding;
 use crate::command::model::long_double::LongDouble;
 use crate::command::model::number::{integer, parse_integer};
-use crate::command::registry::{DENYOOM, FAST, Keys, STRING, WRITE};
+use crate::command::registry::{DENYOOM, FAST, Keys, SETS_EXPIRY, STRING, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("increx", increx, "key [BYFLOAT increment:double | BYINT increment] [SATURATE] [LBOUND bound] [UBOUND bound] [EX seconds | \
-        PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]", Keys::FIRST, WRITE | DENYOOM | FAST)
+        PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]", Keys::FIRST, WRITE | DENYOOM | FAST | SETS_EXPIRY)
         .docs(STRING, "8.8.0", "O(1)",
             "Adds to a key's number, with optional bounds and expiry.").key_flags(&["RW access update"]),
 ];

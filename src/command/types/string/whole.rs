@@ -7,7 +7,7 @@ use crate::command::model::expiry::{self, When};
 use crate::command::model::format::Encoding;
 use crate::command::model::number::parse_integer;
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
-use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STRING, WRITE};
+use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, SETS_EXPIRY, STRING, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::planted;
 use crate::resp::Encoder;
@@ -19,10 +19,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("getdel", getdel, "key", Keys::FIRST, WRITE | FAST)
         .docs(STRING, "6.2.0", "O(1)", "Deletes a key and returns its value.").key_flags(&["RW access delete"]),
     Command::new("getex", getex, "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT \
-        unix-time-milliseconds | PERSIST]", Keys::FIRST, WRITE | FAST)
+        unix-time-milliseconds | PERSIST]", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(STRING, "6.2.0", "O(1)",
             "Returns the value of a key and can change its expiry.").key_flags(&["RW access update"]),
-    Command::new("getset", getset, "key value", Keys::FIRST, WRITE | DENYOOM | FAST)
+    Command::new("getset", getset, "key value", Keys::FIRST, WRITE | DENYOOM | FAST | SETS_EXPIRY)
         .docs(STRING, "1.0.0", "O(1)",
             "Sets the value of a key and returns the old one.").key_flags(&["RW access update"])
         .deprecated("6.2.0", "SET with GET"),
@@ -32,21 +32,21 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(STRING, "1.0.1", "O(keys)", "Sets several keys atomically.").key_flags(&["OW update"])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
     Command::new("msetex", msetex, "numkeys (key value)+ [NX|XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT \
-        unix-time-milliseconds | KEEPTTL]", Keys::Found(counted_keys), WRITE | DENYOOM)
+        unix-time-milliseconds | KEEPTTL]", Keys::Found(counted_keys), WRITE | DENYOOM | SETS_EXPIRY)
         .docs(STRING, "8.4.0", "O(keys)", "Sets several keys atomically, with an optional condition and expiry.")
         .key_specs(&[KeySpec { uses: "OW update", begin: Begin::Index(1), find: Find::Counted { count: 0, first: 1, step: 2 } }])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
     Command::new("msetnx", |ctx, args, out| mset(ctx, true, args, out), "(key value)+", Keys::Range { first: 1, last: -1, step: 2 }, WRITE | DENYOOM)
         .docs(STRING, "1.0.1", "O(keys)", "Sets several keys, or none if any of them exists.")
         .key_flags(&["OW insert"]).tips(&["request_policy:multi_shard", "response_policy:agg_min"]),
-    Command::new("psetex", |ctx, args, out| setex(ctx, When::InMillis, args, out), "key milliseconds value", Keys::FIRST, WRITE | DENYOOM)
+    Command::new("psetex", |ctx, args, out| setex(ctx, When::InMillis, args, out), "key milliseconds value", Keys::FIRST, WRITE | DENYOOM | SETS_EXPIRY)
         .docs(STRING, "2.6.0", "O(1)",
             "Sets the value of a key with a time to live in milliseconds.").key_flags(&["OW update"]).deprecated("2.6.12", "SET with PX"),
     Command::new("set", set, "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX \
-        milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]", Keys::FIRST, WRITE | DENYOOM)
+        milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]", Keys::FIRST, WRITE | DENYOOM | SETS_EXPIRY)
         .docs(STRING, "1.0.0", "O(1)", "Sets the value of a key, with an optional condition and expiry.")
         .key_flags(&["RW access update variable_flags"]).key_flags_by(set_uses),
-    Command::new("setex", |ctx, args, out| setex(ctx, When::InSeconds, args, out), "key seconds value", Keys::FIRST, WRITE | DENYOOM)
+    Command::new("setex", |ctx, args, out| setex(ctx, When::InSeconds, args, out), "key seconds value", Keys::FIRST, WRITE | DENYOOM | SETS_EXPIRY)
         .docs(STRING, "2.0.0", "O(1)",
             "Sets the value of a key with a time to live in seconds.").key_flags(&["OW update"]).deprecated("2.6.12", "SET with EX"),
     Command::new("setnx", setnx, "key value", Keys::FIRST, WRITE | DENYOOM | FAST)

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::cluster::metadata::{ClusterMetadata, stored};
+use crate::cluster::metadata::{ClusterMetadata, LeaseEvent, stored};
 use crate::env::{Env, Mono, NodeId};
 use crate::membership::changes::Unchanged;
 use crate::planted;
@@ -126,6 +126,7 @@ impl Cluster {
             match revision {
                 Some(revision) if has_latest(revision).await.is_ok() => {
                     self.lease.until.store(began.after(LEASE_TIME).0, Ordering::Release);
+                    HostEnv.observe(&LeaseEvent::Renewed(began.after(LEASE_TIME)));
                     *self.lease.missed_at.lock() = None;
                     self.lease.changes.notify();
                     sleep(RENEW_PAUSE.saturating_sub(HostEnv.now().since(began))).await;

@@ -9,9 +9,10 @@ use crate::base::coding::{Decoder, put_u64};
 use crate::base::key::ValueKind;
 use crate::cluster::bus::request::format::{RequestKind, decode_together, encode_together};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
-use crate::cluster::metadata::ClusterMetadata;
+use crate::cluster::metadata::{ClusterMetadata, LeaseEvent};
 use crate::command::db::format::function_keys;
 use crate::command::store::Store;
+use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::membership::bus::request::REQUEST_BYTES_MAX;
 use crate::membership::changes::{CONFLICT, Changed, Unchanged};
@@ -19,7 +20,7 @@ use crate::server::cluster::node::Cluster;
 use crate::server::config::parameters::Parameter;
 use crate::server::config::{Config, setting};
 use crate::server::error::ReplyError;
-use crate::server::host::Instant;
+use crate::server::host::{HostEnv, Instant};
 
 /// The settings for which the metadata's value counts, and `CONFIG SET` changes it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
@@ -133,6 +134,7 @@ impl Cluster {
         // Also without a change: it may repeat one that is not acknowledged yet.
         let Changed { metadata, lead, .. } = changed.await?;
         self.outlast_leases(&metadata, lead).await;
+        HostEnv.observe(&LeaseEvent::Acknowledged(metadata.cluster, metadata.revision));
         Ok(metadata.revision)
     }
 
