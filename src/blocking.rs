@@ -7,6 +7,8 @@
 //! - Writes take effect in the order of the first polls of their futures, also if a future is dropped afterwards.
 //! - The last handle completes the queued writes when it is dropped. So the directory is free afterwards, unless a read still runs.
 //! - An open begins after earlier opens of its path have ended, and after the abandoned ones among them have closed the directory.
+//!
+//! **Checked by** `an_abandoned_write_never_overtakes_a_later_one` and `an_abandoned_open_does_not_keep_the_next_one_out`.
 
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env, Mutex, StdEnv};

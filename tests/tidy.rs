@@ -4,7 +4,7 @@
 //! every place at once; [`rules_bite`] feeds each rule a planted offence and expects it to be found.
 #![allow(clippy::disallowed_methods, reason = "reads the source tree, not a database")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -440,6 +440,101 @@ fn rules_without_bugs(code: &str) -> Vec<String> {
     unbroken.map(|rule| format!("no planted bug breaks R{rule}")).collect()
 }
 
+/// The words after which an invariant names its checkers, or the reason why it has none.
+const CHECKER_WORDS: [&str; 4] = ["**Tripped by**", "**Checked by**", "**Asserted in**", "**No checker:**"];
+
+/// Returns each invariant in bold type with its line: its paragraph, with the lists and the checkers that follow.
+fn invariants(text: &str) -> Vec<(usize, String)> {
+    let mut found: Vec<(usize, String)> = Vec::new();
+    let mut is_open = false;
+    let mut is_after_blank = false;
+    for (number, line) in (1..).zip(text.lines()) {
+        let Some(comment) = line.trim_start().strip_prefix("//") else {
+            is_open = false;
+            continue;
+        };
+        let words = comment.trim_start_matches(['/', '!']).trim();
+        if words.is_empty() {
+            is_after_blank = true;
+            continue;
+        }
+
+        let is_item = words.starts_with("- ") || words.starts_with("1. ");
+        let names_checker = CHECKER_WORDS.iter().any(|start| words.starts_with(start));
+        is_open &= !is_after_blank || is_item || names_checker;
+        if !is_open && words.contains("**Invariant") {
+            is_open = true;
+            found.push((number, String::new()));
+        }
+        if is_open && let Some((_, invariant)) = found.last_mut() {
+            invariant.push(' ');
+            invariant.push_str(words);
+        }
+        is_after_blank = false;
+    }
+    found
+}
+
+/// The names that an invariant may give as its checkers.
+#[derive(Default)]
+struct Checkers {
+    planted_bugs: BTreeSet<String>,
+    tests: BTreeSet<String>,
+}
+
+impl Checkers {
+    fn of(sources: &[Source]) -> Checkers {
+        let mut checkers = Checkers::default();
+        for Source { text, .. } in sources {
+            let bugs = text.split("planted!(").skip(1).filter_map(|rest| rest.split('"').nth(1));
+            checkers.planted_bugs.extend(bugs.map(str::to_owned));
+
+            let attributes = text.split("#[test]").skip(1).chain(text.split("#[tokio::test").skip(1));
+            let tests = attributes.filter_map(|rest| rest.split_once("fn ")?.1.split('(').next());
+            checkers.tests.extend(tests.map(str::to_owned));
+        }
+        checkers
+    }
+
+    /// Returns whether a `name` exists that follows these `words` in a source.
+    fn has(&self, words: &str, name: &str, source: &Source) -> bool {
+        match words {
+            "**Tripped by**" => self.planted_bugs.contains(name) || name == "PLANTED_BUGS",
+            "**Asserted in**" => {
+                let mut functions = source.text.split("fn ");
+                functions.any(|text| text.split(['(', '<']).next() == Some(name) && text.contains("assert"))
+            }
+            _ => self.tests.contains(name) || root().join(name).is_file(),
+        }
+    }
+}
+
+/// Finds invariants that name no checker and no reason, and checkers that do not exist.
+fn unchecked_invariants(source: &Source, checkers: &Checkers) -> Vec<String> {
+    let mut offences = Vec::new();
+    for (line, invariant) in invariants(&source.text) {
+        let place = format!("{}:{line}", source.path);
+        if !CHECKER_WORDS.iter().any(|words| invariant.contains(words)) {
+            offences.push(format!("{place}: an invariant lacks one of {}", CHECKER_WORDS.join(", ")));
+        }
+
+        for words in CHECKER_WORDS {
+            for rest in invariant.split(words).skip(1) {
+                let sentence = rest.split(". ").next().unwrap_or(rest);
+                let names: Vec<&str> = sentence.split('`').skip(1).step_by(2).collect();
+                if words == "**No checker:**" {
+                    offences.extend(sentence.trim().is_empty().then(|| format!("{place}: no reason follows {words}")));
+                } else if names.is_empty() {
+                    offences.push(format!("{place}: no name follows {words}"));
+                } else if let Some(name) = names.iter().find(|name| !checkers.has(words, name, source)) {
+                    offences.push(format!("{place}: {words} `{name}`, which does not exist"));
+                }
+            }
+        }
+    }
+    offences
+}
+
 /// Finds a `format.rs` whose module the fuzz targets, with their `code`, do not import.
 fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
     let module = source.path.strip_prefix("src/").and_then(|path| path.strip_suffix("/format.rs"));
@@ -462,6 +557,12 @@ fn every_rule_of_the_log_has_a_planted_bug() {
     let code = fs::read_to_string(root().join("src/log/mod.rs")).unwrap();
     assert_none(&rules_without_bugs(&code));
     assert!(code.contains("//! - **R11** "), "the rules are where they are looked for");
+}
+
+#[test]
+fn every_invariant_names_its_checker() {
+    let checkers = Checkers::of(&sources(CODE));
+    hold(&["src"], |source| unchecked_invariants(source, &checkers));
 }
 
 #[test]
@@ -727,6 +828,16 @@ fn rules_bite() {
     assert_eq!(dense_statements(&planted("src/x.rs", dense)).len(), 3);
     let rules = "//! - **R1** First.\n//! - **R2** Second.\n    (\"aof_first\", \"a first thing (R1)\"),";
     assert_eq!(rules_without_bugs(rules), ["no planted bug breaks R2"]);
+    let checkers = Checkers { planted_bugs: ["bug".into()].into(), tests: ["a_test".into()].into() };
+    let unchecked = |text: &str| unchecked_invariants(&planted("src/x.rs", text), &checkers).len();
+    assert_eq!(unchecked("//! **Invariant:** it holds.\n//!\n//! Another thing. **Tripped by** `bug`."), 1);
+    assert_eq!(
+        unchecked("//! **Invariants:**\n//!\n//! - It holds.\n//!\n//! **Checked by** `a_test`. **Tripped by** `bug`."),
+        0
+    );
+    assert_eq!(unchecked("//! **Invariant:** it holds. **Checked by** `bug`. **Tripped by** `bug` and `a_test`."), 2);
+    assert_eq!(unchecked("//! **Invariant:** it holds. **Asserted in** `f`.\nfn f() {}\nfn g() { assert!(true) }"), 1);
+    assert_eq!(unchecked("//! **Invariant:** it holds. **No checker:** no test sees it."), 0);
     let format = planted("src/lsm/parts/cold/format.rs", "");
     assert_eq!(["", "use aidb::lsm::cold::format::Mark;"].map(|code| unfuzzed(&format, code).len()), [1, 0]);
     assert_eq!(named_paths("see `src/nowhere.rs:12` and `cargo test`"), ["src/nowhere.rs"]);

@@ -8,6 +8,9 @@
 //! - A segment that a cursor is reading (a pin) is never closed. So at most `segments_max` segments are open, or one for each cursor if
 //!   there are more cursors.
 //! - An idle segment is closed before it is truncated, so that its file can be reused.
+//!
+//! **Checked by** `readers_are_limited_and_segments_stay_open_for_the_next_one` and
+//! `a_cursor_keeps_its_segment_when_it_is_truncated_and_then_says_what_is_gone`.
 
 use super::cursor::{self, Cursor, CursorStart, Record};
 use crate::base::Result;

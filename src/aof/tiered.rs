@@ -3,7 +3,8 @@
 //! Cursors read through it and need not know where a segment is stored. Segments that are still on disk are read there.
 //!
 //! **Invariant:** a segment is among the archived ones before it leaves the disk. So a search looks at the local segments first, then at
-//! the archived ones, and always finds it.
+//! the archived ones, and always finds it. **Checked by** `cursor_reads_on_while_its_segment_is_archived_and_unlinked` and
+//! `a_tailing_reader_crosses_roll_truncation_and_archive`.
 
 use crate::ErrorKind;
 use crate::base::Result;

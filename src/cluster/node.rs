@@ -11,7 +11,8 @@
 //! Groups are counted from 0. The caller decides which data belongs to which group.
 //!
 //! **Invariant:** suppose a caller executes something under a [`LeaderTerm`] and gets [`Confirmation::Reached`] for it. Then it has seen every write
-//! confirmed before it began, and its own writes are on the disks of a majority.
+//! confirmed before it began, and its own writes are on the disks of a majority. **Tripped by** `raft_read_without_proof` and
+//! `raft_reply_before_commit`.
 
 use super::replica::ReplicaStore;
 use crate::base::{Error, Result, report_panic};

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! **Invariants:** writes are staged in the order in which readers see them. A successful read ran while the node led: it saw the node's
-//! own writes, and none of a later leader. A write leaves the pending writes only once it is in the engine.
+//! own writes, and none of a later leader. A write leaves the pending writes only once it is in the engine. **Tripped by**
+//! `raft_pending_survives_lead`. **Checked by** `a_leader_sees_what_a_map_has` and `who_leads_no_more_reads_and_writes_nothing`.
 //!
 //! A batch may contain its own *place* in the log: the index of its entry, and the number of writes before it there. Raft then appends no
 //! entry of its own until that one is proposed. An assertion checks the index when the entry is applied.

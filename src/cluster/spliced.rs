@@ -1,6 +1,7 @@
 //! [`SplicedStore`]: several copies of the same data, read as one. Where one copy is damaged, another one continues.
 //!
-//! **Invariant:** all copies have the same keys and values, so a walk may change between them at any key.
+//! **Invariant:** all copies have the same keys and values, so a walk may change between them at any key. **Checked by**
+//! `copies_with_damage_in_different_keys_repair_each_other` and `a_further_directory_fills_the_damage_of_the_survivor`.
 
 use crate::base::Result;
 use crate::command::store::{FixedStore, Store, Walk};

@@ -6,7 +6,8 @@
 //! need, is a trait beside it, [`Net`].
 //!
 //! **Invariant:** above this layer, all files, threads, clocks and random numbers come from `Env`, never from `std::fs`, `std::thread` or
-//! `std::time`. No lock of another crate is held during an `Env` operation (`.clippy.toml` and `tests/tidy.rs` check this).
+//! `std::time`. No lock of another crate is held during an `Env` operation (`.clippy.toml` and `tests/tidy.rs` check this). **Checked by**
+//! `.clippy.toml` and `the_same_seed_is_the_same_run`.
 //!
 //! **For implementors:** an operation may take any time and may switch to another thread, but it must not call back. Fault injection
 //! happens inside [`Disk`] and [`DiskFile`], so higher layers do not map files. A page fault cannot be injected, and a bad sector or a

@@ -9,6 +9,8 @@
 //! - A file is not closed during a read.
 //! - Files that were read since the last search are skipped once.
 //! - A thread that holds the lock of the pool never blocks on the lock of a file, and never drops a file.
+//!
+//! **Checked by** `more_files_are_read_than_are_open` and `what_is_removed_or_replaced_is_read_on`.
 
 use super::system;
 use parking_lot::{Mutex, RwLock};

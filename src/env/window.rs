@@ -8,7 +8,8 @@
 //!
 //! **Invariant:** the file has every byte of the window, and these bytes were written at most [`AGE_MAX`] ago. The system may have evicted a
 //! page. If it cannot read the page back, because another process truncated the file or the disk failed, the next write ends the process
-//! (SIGBUS).
+//! (SIGBUS). **Checked by** `pieces_are_in_the_file_for_everyone_as_they_were_written` and
+//! `many_small_writes_open_it_and_a_sync_or_time_closes_it`.
 //!
 //! Used on ext4, XFS and tmpfs only. Other file systems may need new space to rewrite a page, and the process would end if there were none.
 //!

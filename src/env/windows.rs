@@ -158,7 +158,8 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Replaces `to` in two steps. **Invariant:** while `to` is missing, its old file has the extension [`REPLACED`].
+/// Replaces `to` in two steps. **Invariant:** while `to` is missing, its old file has the extension [`REPLACED`]. **Checked by**
+/// `a_replacement_that_a_crash_has_interrupted_leaves_the_old_file_or_the_new_one`.
 fn replace_open(from: &Path, to: &Path) -> io::Result<()> {
     let aside = to.with_added_extension(REPLACED);
     fs::rename(to, &aside)?;

@@ -14,7 +14,8 @@
 //! synced and the new file is named.
 //!
 //! **Invariants:** `start + bytes.len() == end`; no frame crosses the end of its segment; times never go back; no frame records a position
-//! after its own start as durable; all staged frames are in one segment; each append moves the end.
+//! after its own start as durable; all staged frames are in one segment; each append moves the end. **Asserted in** `pad` and
+//! `begin_frame`. **Checked by** `time_never_goes_back_along_the_log` and `segments_end_where_they_should_and_hold_their_footer`.
 
 use super::crypt::{KeyRing, KeyScope, SegmentKey, assign_key, current_key};
 use super::error::LogError;

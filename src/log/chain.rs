@@ -9,6 +9,8 @@
 //! **Invariants**
 //! - Spans are numbered without a gap, and each but the last ends where the next begins.
 //! - The visible end only grows, and truncated records stay truncated.
+//!
+//! **Tripped by** `aof_reader_past_durable`. **Checked by** `every_start_shows_what_the_model_shows`.
 
 use super::handle::Log;
 use super::names::segment_name;

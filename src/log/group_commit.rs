@@ -17,6 +17,9 @@
 //! - A generation is released when everything that its threads had appended is durable, or when the log refuses all writes. It is also
 //!   released if its leader panics.
 //!
+//! **Checked by** `who_is_released_is_durable_and_one_leads`, `nobody_waits_for_one_who_stays_away` and
+//! `who_waits_for_a_sync_that_panics_is_told`.
+//!
 //! **No wake-up is lost.** Threads wait in seats, each with its own lock, so that released threads do not queue for one lock. A thread
 //! waits for a number that is set under that lock and only grows.
 

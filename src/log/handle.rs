@@ -16,6 +16,9 @@
 //! - After a failed write or sync the log writes, syncs and acknowledges nothing (R7); `full` has the exceptions.
 //! - Bytes before `written` are not written again, except frames that a roll carries to the next segment.
 //!
+//! **Tripped by** `aof_ack_later_appends`, `aof_roll_without_sync`, `aof_no_dir_sync_on_roll`, `aof_sync_beside_roll`,
+//! `aof_ignore_sync_error` and `aof_tail_after_failed_roll`.
+//!
 //! **Limits:** a frame of [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX); positions of 63 bits.
 
 use super::buffer::{FrameBatch, LogBuffer};

@@ -4,7 +4,8 @@
 //! sync with the write before it: of a group, of a sealed segment, or of a close.
 //!
 //! **Invariants:** `total == successful + failed` and `total` is the sum over the causes; `shortest <= longest`; each
-//! histogram holds one value for each successful flush. Sums are exact; histograms keep three digits.
+//! histogram holds one value for each successful flush. Sums are exact; histograms keep three digits. **Checked by**
+//! `counters_are_exact_and_percentiles_keep_three_digits`.
 
 use crate::env::{Env, Mutex};
 use hdrhistogram::Histogram;

@@ -7,6 +7,7 @@
 //! Called on any thread; reads take no lock of the writer.
 //!
 //! **Invariant:** while a reader is held, the bytes of a sealed segment, and the written bytes of the active one, do not change.
+//! **Tripped by** `aof_recycle_under_reader`.
 
 use super::chain::SegmentMeta;
 use super::crypt::{KeyRing, SegmentKey, segment_key};

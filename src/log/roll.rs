@@ -21,7 +21,8 @@
 //! **If a step fails** for lack of space or of a file descriptor, the roll stops there, and the next caller continues it. A step that panics
 //! poisons the log, because nobody can tell how much of it was done.
 //!
-//! **Invariant:** at each moment, the frames that callers know to be written are in segments that have a name.
+//! **Invariant:** at each moment, the frames that callers know to be written are in segments that have a name. **Tripped by**
+//! `aof_carried_in_memory_only`.
 
 use super::buffer::LogBuffer;
 use super::format::{ALIGN, FRAME_BYTES, FrameHeader, FrameKind, SegmentHeader};

@@ -4,7 +4,7 @@
 //! the header's checksum is good and the file is long enough.
 //!
 //! **Invariants:** [`FrameReader::next`] yields only frames whose header and payload are good and that end at or before the limit. After
-//! [`Step::Bad`] and [`Step::End`] its position does not change.
+//! [`Step::Bad`] and [`Step::End`] its position does not change. **Tripped by** `aof_no_crc`.
 
 use super::crypt::SegmentKey;
 use super::format::{self, FRAME_BYTES, Fault, FrameHeader, HEADER_BYTES, SegmentHeader};

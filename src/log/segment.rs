@@ -13,7 +13,7 @@
 //! copies the last segment to the other one, and keeps the file that it replaces as the next spare.
 //!
 //! **Invariant:** while the reserve is incomplete, the frames of the last segment and a MARK fit both its own file and a spare. So any
-//! number of opens need no space.
+//! number of opens need no space. **Tripped by** `aof_no_reserve`. **Checked by** `a_disk_that_stays_full_opens_any_number_of_times`.
 
 use super::buffer::MARK_PAYLOAD;
 use super::crypt::KeyRing;

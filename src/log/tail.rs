@@ -5,6 +5,8 @@
 //! **Invariants**
 //! - The segments of a tail are open from its creation, so a truncation does not affect it (R11).
 //! - A tail ends at the last frame that the operating system had when the tail was created.
+//!
+//! **Checked by** `checkpoints_beside_writers_hold_a_prefix` and `backups_beside_writers_hold_a_prefix`.
 
 use super::chain::{SegmentChain, SegmentMeta, SegmentQuery, Visibility};
 use super::format::FrameHeader;

@@ -11,7 +11,8 @@
 //! generation passes its checksum in the old one. If a file is no longer the same segment, a bad frame in it is reported as truncated. A
 //! reopened writer may replace the last segment by one of the same number, which has a different salt.
 //!
-//! **Invariant:** the visible chain has no gaps, and was in the directory at one time.
+//! **Invariant:** the visible chain has no gaps, and was in the directory at one time. **Checked by**
+//! `a_roll_that_ends_under_a_look_hides_nothing` and `a_view_follows_a_writer_that_dies_and_comes_back`.
 
 use super::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use super::crypt::KeyRing;

@@ -21,6 +21,9 @@
 //! 4. The log keeps its own rules of order (`aof`).
 //! 5. The recovered state is a prefix in commit order (`flush`, `recovery`).
 //! 6. A reader never sees half a batch (`commit`, `pipeline`).
+//!
+//! **Tripped by** `aof_ignore_sync_error`, `orphans_deleted_before_manifest_switch`, `file_number_reused`,
+//! `wal_deleted_before_flush_installed` and `visible_before_batch_complete`.
 
 mod core;
 mod data;

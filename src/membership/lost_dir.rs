@@ -4,7 +4,7 @@
 //! node goes the same way, if its settings say so.
 //!
 //! **Invariant:** no file moves before a majority has admitted the new node. So when most directories are damaged, all stay as they are,
-//! and no empty cluster takes their place.
+//! and no empty cluster takes their place. **Checked by** `a_lost_directory_stays_without_a_majority`.
 //!
 //! A finding counts only if it comes again after a pause. So a node whose log fails while it runs opens that once more first.
 //!

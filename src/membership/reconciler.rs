@@ -8,7 +8,7 @@
 //! takes nodes, settings, users and libraries from there, but no target memberships.
 //!
 //! **Invariant:** groups never get older target memberships than before a crash. They get none until the node has applied the meta group's
-//! whole log.
+//! whole log. **No checker:** no checker sees the targets. Only the harm of an old one shows, in `sim/src/check/replicas.rs`.
 //!
 //! **Invariant:** the first metadata is written only after all first nodes have recovered in all groups. A recovering replica needs answers
 //! from all first members, so none may be removed before. Without metadata none is, and one that has lost its directory returns under its

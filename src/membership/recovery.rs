@@ -13,6 +13,9 @@
 //! - Nothing is deleted. After a crash the node has its former data, or the next start completes the renames.
 //! - No recovery begins while the survivor and the nodes that answer are a majority, or while a group has no copy.
 //! - A setting that stays on recovers once. `RECOVERED` has the numbers of the former clusters, and stays until a start without the setting.
+//!
+//! **Checked by** `one_survivor_founds_the_cluster_anew`, `recoveries_at_several_nodes_say_how_to_undo_them` and
+//! `a_cluster_recovers_from_a_repaired_survivor_with_the_right_count`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

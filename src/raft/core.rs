@@ -27,7 +27,8 @@
 //!
 //! **Invariants:** no message leaves before the state that it depends on is durable (D1). The crate makes one exception: a leader sends
 //! entries early, but counts itself only once they are durable here too. Committed entries are returned only when they are durable here, so
-//! the state machine never has an entry that this log may lose.
+//! the state machine never has an entry that this log may lose. **Tripped by** `raft_vote_before_sync` and `raft_ack_before_sync`.
+//! **Checked by** `entries_are_handed_out_when_they_are_durable_here`.
 //!
 //! **Preferred leader.** One node of each group has a shorter election timeout, so that leaders are spread when all nodes run.
 //!

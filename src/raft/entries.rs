@@ -3,7 +3,8 @@
 //! The group's log owns it and changes both together. Followers that are nearly caught up and the state machine read entries from memory;
 //! older entries come from disk.
 //!
-//! **Invariants:** terms never decrease along the log. The entries in memory are the last ones, without a gap.
+//! **Invariants:** terms never decrease along the log. The entries in memory are the last ones, without a gap. **Asserted in** `push`.
+//! **Checked by** `memory_has_the_last_entries`.
 //!
 //! **Limits:** 24 bytes of memory for each entry, and [`RECENT_BYTES_MAX`] for their data, or less if the state machine says so.
 

@@ -7,7 +7,8 @@
 //! A new replica learns first (D14): it gets all data, and no majority counts it. Then one change replaces the voters by way of a *joint state*,
 //! in which each decision needs a majority of the former voters and one of the next. A change without roles ends that state.
 //!
-//! **Invariant:** the crate `raft` derives the same members from each change; `core` compares both.
+//! **Invariant:** the crate `raft` derives the same members from each change; `core` compares both. **Checked by**
+//! `a_change_that_no_leader_appends_is_an_error` and `members_change_and_nothing_is_lost`.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 4.3.
 

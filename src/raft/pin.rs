@@ -5,7 +5,8 @@
 //! have the answer.
 //!
 //! **Invariant:** either a caller sees that a transfer has begun, or the transfer sees the pin. Both write their own flag before they read
-//! the other one, in sequential consistency.
+//! the other one, in sequential consistency. **No checker:** the simulator does not switch threads between bare atomics.
+//! `a_transfer_waits_for_pinned_work` covers one order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

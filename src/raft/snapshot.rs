@@ -11,7 +11,8 @@
 //! harm: only the part requested last counts, and requests and offers are repeated each second.
 //!
 //! **Invariants:** the data of an offer is exactly that of its index. A generation that the log does not name is useless. It is dropped
-//! when its transfer is given up, and when the node starts.
+//! when its transfer is given up, and when the node starts. **Tripped by** `raft_snapshot_beside_index`, `raft_snapshot_keeps_unfinished`
+//! and `raft_life_named_early`.
 //!
 //! **Limits:** a group receives one snapshot at a time, the latest one offered.
 

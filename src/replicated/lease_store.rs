@@ -4,6 +4,7 @@
 //! restored. A lock is a queue of leases in the order of their numbers, and the first one holds it. Its number is the fencing token.
 //!
 //! **Invariant:** the place of a lease in a queue is removed last, in one batch with the lease. So the next holder sees none of its keys.
+//! **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/src/check/replicated.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

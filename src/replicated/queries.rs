@@ -3,7 +3,8 @@
 //! No thread can be ended from outside, so a query keeps its permit until it returns, also after its call has timed out. The permits
 //! outlive the openings of a node.
 //!
-//! **Invariant:** queries have at most [`QUERIES_MAX`] threads of the runtime. The node and its closing get the others.
+//! **Invariant:** queries have at most [`QUERIES_MAX`] threads of the runtime. The node and its closing get the others. **Checked by**
+//! `queries_that_have_timed_out_keep_their_permits`.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -3,6 +3,7 @@
 //! So a renewal waits behind no command. The thread writes no key of the user: the thread of the writes removes those of ended leases.
 //!
 //! **Invariant:** a renewal is acknowledged only after a majority has confirmed the leadership. So no later leader has begun before it.
+//! **Checked by** `a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile` and `sim/src/check/replicated.rs`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

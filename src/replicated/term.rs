@@ -4,6 +4,7 @@
 //! then.
 //!
 //! **Invariant:** no key of the user changes between the reads and the writes of a call. An assertion in each removal checks that.
+//! **Asserted in** `settle_portion` and `remove_ended_leases`.
 
 use std::time::Duration;
 

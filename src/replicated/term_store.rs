@@ -2,7 +2,8 @@
 //!
 //! A [`ReplicaStore`] is empty between two leaderships, and has the writes of other leaders in the next one. A command may outlast both.
 //!
-//! **Invariant:** a read succeeds only if the leadership has lasted until its end. A walk shows the moment of its beginning.
+//! **Invariant:** a read succeeds only if the leadership has lasted until its end. A walk shows the moment of its beginning. **Checked by**
+//! `the_reads_of_a_deposed_command_fail`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,7 +2,8 @@
 //!
 //! These futures run on the program's executor or thread, which may have no timers. So a task of the node keeps their time.
 //!
-//! **Invariant:** they use no channel of tokio. That would call the waker of a blocked thread under a lock of its own.
+//! **Invariant:** they use no channel of tokio. That would call the waker of a blocked thread under a lock of its own. **No checker:** it
+//! is a rule about the choice of types. A breach would show as a run of the simulator that hangs.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -14,6 +14,7 @@
 //!
 //! **Invariant:** a log gives a position only if its commands lead to exactly the data of that position. A command without `#PLACE`, as other
 //! programs append it, makes the position unknown. Behind `#REPLACED` no annotation counts, until a rewrite removes that file.
+//! **Checked by** `position_holds_only_with_its_commands`.
 
 use super::position::{FORMER_IDS_MAX, parse_master};
 use super::{FormerId, History, ReplicationId, StreamPosition};

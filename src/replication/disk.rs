@@ -17,7 +17,9 @@
 //!
 //! **Invariant:** no frame has other commands than the data has at the same offsets. A write that has failed in the store may still be there
 //! after a restart, or another write may take its offsets. So its frame is taken back durably, and the next frame is appended only after
-//! the store has its data. A backlog that fails is removed, because it may have missed such a step.
+//! the store has its data. A backlog that fails is removed, because it may have missed such a step. **Checked by**
+//! `bytes_survive_a_restart_unless_taken_back`, `a_write_takes_the_offsets_of_a_refused_one` and
+//! `a_backlog_that_cannot_take_back_is_removed`.
 //!
 //! **Limits:** `bytes_max` bytes, even if a reader needs older ones; whole segments are dropped. The backlog gives way to the data: its files
 //! take at most a quarter of the space that is free or its own. If that is too little for a few segments, it fails. An open reads all of it.

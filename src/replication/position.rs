@@ -14,6 +14,7 @@
 //! data belongs to no known stream.
 //!
 //! **Invariant:** data at offset `n` with an id is a prefix of this stream exactly if the id is the newest, or `n` is at most its end.
+//! **Checked by** `former_id_ends_where_the_next_began` and `only_a_known_past_goes_on`.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use std::fmt;

@@ -20,6 +20,8 @@
 //! - R4: a copy is taken during a turn, once the store shows all earlier writes, so that it is of the position that it names.
 //! - R7: the backlog keeps every byte that a reader still needs, unless the reader lags by more than its limit: that of the backlog on
 //!   disk if there is one, and otherwise that of [`set_limits`](Stream::set_limits). Such a reader is cut off.
+//!
+//! **Tripped by** `repl_place_apart`, `repl_shown_early`, `server_stream_unsynced`, `repl_copy_beside_place` and `repl_cut_under_feed`.
 
 use super::backlog::Backlog;
 use super::disk::DiskBacklog;

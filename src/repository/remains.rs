@@ -2,7 +2,9 @@
 //!
 //! **Invariant:** no backup uses a piece that another process deletes. An attempt writes its own claim, and then uses only pieces whose
 //! claims are still there. A process that deletes remains deletes their claims first, and then stops if it sees the claim or the manifest
-//! of another attempt. So at least one of the two notices the other.
+//! of another attempt. So at least one of the two notices the other. **Checked by**
+//! `an_overtaken_backup_fails_and_the_next_one_removes_its_remains` and
+//! `an_attempt_uses_earlier_pieces_only_if_they_are_sound_and_claimed`.
 
 use super::format::{CLAIMS, Claim, PieceId, manifest_key};
 use super::{Repository, complete};

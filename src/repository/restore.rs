@@ -4,6 +4,8 @@
 //! After its first line, that file lists the files of the restore that belong to no engine.
 //!
 //! **Invariant:** after a crash the directory has all of the backup, or that mark. A restore deletes only the remains of an earlier one.
+//! **Checked by** `a_restore_replaces_its_own_remains_and_nothing_else` and
+//! `wrong_targets_and_unfinished_restores_are_refused_at_the_start`.
 
 use super::read::Progress;
 use super::{INCOMPLETE, OpenBackup};

@@ -4,6 +4,9 @@
 //! - The newest backup stays.
 //! - Only periods with a backup count. So neither a long stop nor a jump of the clock deletes the history.
 //! - A backup without keys replaces none that has some, and a damaged one replaces no sound one.
+//!
+//! **Checked by** `the_newest_backups_stay_beside_the_periods`, `a_jump_of_the_clock_costs_one_period` and
+//! `empty_and_damaged_backups_replace_no_better_one`.
 
 use super::format::BackupManifest;
 use std::collections::BTreeSet;

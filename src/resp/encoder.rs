@@ -4,7 +4,7 @@
 //! comes first: [`Encoder::array`] announces `len` elements, and the caller then writes exactly this many replies.
 //!
 //! **Invariants:** a reply is appended whole. CR and LF never reach a simple string or an error, so text from a client cannot forge a
-//! second reply.
+//! second reply. **Checked by** `every_type_in_both_protocols` and `line_ends_in_text_cannot_forge_a_reply`.
 
 /// The protocol version a session speaks, chosen by `HELLO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! **Invariants:** splitting the input differently yields the same requests and the same error (a property test). Memory grows with the
-//! bytes received, never with a number that the peer announced. The work is linear in the bytes received.
+//! bytes received, never with a number that the peer announced. The work is linear in the bytes received. **Checked by**
+//! `any_split_gives_the_same_requests` and `announced_sizes_allocate_nothing`.
 //!
 //! **Limits:** see [`Limits`]. An error ends the connection: requests before it are answered, then the error is sent.
 //!

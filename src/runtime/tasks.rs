@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** a run depends on nothing but its platform, so that the simulator can replay it. Channels, `Notify` and the traits for
 //! I/O come from tokio, since they need no runtime. Every `select!` is `biased`, and no `watch` channel is used: both draw random numbers
-//! of their own. `tests/tidy.rs` checks this.
+//! of their own. `tests/tidy.rs` checks this. **Checked by** `the_server_keeps_to_its_host` and `the_same_seed_is_the_same_run`.
 
 use std::marker::PhantomData;
 use std::net::{IpAddr, SocketAddr};

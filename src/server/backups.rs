@@ -5,7 +5,8 @@
 //!
 //! **Invariant:** a backup has every write that was acknowledged before it was asked for. Old backups are deleted only after a new one,
 //! and only by their origin. So neither a second server nor one that has lost its directory pushes them out. A target that lacks the
-//! [last backup](last) gets no new one, until an operator accepts it.
+//! [last backup](last) gets no new one, until an operator accepts it. **Tripped by** `server_forgets_backup_target` and
+//! `repository_ignores_cut`. **Checked by** `a_server_deletes_only_its_own_backups`.
 
 mod last;
 mod origin;

@@ -13,7 +13,8 @@
 //!
 //! **Invariants:** a session that waits for a device blocks no other session (`storage::blocking`). A write has reached the operating
 //! system before its reply, and under `always` the device. [`Server::stop`] lets sessions send their pending replies, then syncs and closes
-//! the data.
+//! the data. **Tripped by** `cmd_reply_before_sync`. **Checked by** `who_waits_or_goes_on_for_long_holds_up_nobody`,
+//! `acknowledged_writes_survive_under_everysec` and `sim/src/check/server/promises.rs`.
 //!
 //! **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
 

@@ -6,6 +6,7 @@
 //! of these segments have readers, it evicts the least recently used block. Blocks returned to a reader stay valid after an eviction.
 //!
 //! **Invariants:** the counted bytes are the sum of the blocks' sizes, and at most the limit. A block's content never changes.
+//! **Checked by** `the_longest_unused_goes_and_those_of_readers_last`.
 
 use crate::env::{Env, Mutex};
 use bytes::Bytes;

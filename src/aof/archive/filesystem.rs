@@ -10,7 +10,9 @@
 //! **The identity of the archive** is in the file `.archive` in the root: 32 random hexadecimal digits and a line feed. It is made when it
 //! is first needed. The root directory is made only when the archive is opened, so a root that is not mounted stays missing.
 //!
-//! **Invariants:** every object is complete and was synced. No object is changed, and nothing outside the root is touched.
+//! **Invariants:** every object is complete and was synced. No object is changed, and nothing outside the root is touched. **Checked by**
+//! `a_crash_anywhere_leaves_the_whole_object_or_none_and_no_litter`, `objects_are_put_once_read_by_range_listed_and_deleted` and
+//! `keys_that_reach_elsewhere_are_refused`.
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::{Error, Result};

@@ -13,6 +13,9 @@
 //! - The key of an attempt stays listed as long as a late put may still create its object: until the object was deleted in two separate
 //!   runs of the store.
 //! - An object is deleted when it has no reader, oldest first. It cannot be opened once its deletion is due.
+//!
+//! **Tripped by** `aof_archive_collect_unlisted`, `aof_archive_attempt_forgotten`, `aof_archive_remote_deleted_under_reader` and
+//! `aof_archive_expired_goes_on`.
 
 use super::upload::{Archiver, Progress, log_prefix, moved, with_status};
 use crate::aof::manifest::{Attempt, AttemptStatus, Edit, ManifestState, SegmentEntry, SegmentStatus};

@@ -5,7 +5,8 @@
 //!
 //! **Invariants:** the image of an unencrypted segment equals the file up to the end of its last frame, byte for byte. The image of an
 //! encrypted one has every frame at the same offset. It differs in the key fields of its header, in payloads, tags and checksums of its
-//! frames, and in the CRC-64 of its footer, which covers the image.
+//! frames, and in the CRC-64 of its footer, which covers the image. **Checked by** `an_archived_segment_reads_as_the_local_one` and
+//! `sealed_segments_leave_the_disk_and_are_read_as_before`.
 
 use super::format::ObjectSummary;
 use super::object::{ObjectFile, ObjectSpec, ObjectWriter};

@@ -11,6 +11,9 @@
 //! - Every returned byte was checked by the CRC-32C of its block, and with a key by the block's tag.
 //! - A reader requests only ranges inside the object, and allocates no more than a block for a block.
 //! - An image is the same whether it was encrypted, compressed, both or neither.
+//!
+//! **Checked by** `any_change_gives_the_image_or_a_named_error`, `images_come_back_from_every_combination` and
+//! `indexes_that_lie_are_refused`.
 
 use super::format::{
     self, BLOCK_BYTES, Block, Codec, OBJECT_BYTES_MIN, OBJECT_HEADER_BYTES, ObjectHeader, ObjectSummary, SEAL_NUMBER,

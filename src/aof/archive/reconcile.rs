@@ -20,7 +20,7 @@
 //! pins are lost with the manifest, so truncated records that were not yet deleted become visible again.
 //!
 //! **Invariant:** this module deletes only temporary files, local files of truncated segments, and local files of archived segments before
-//! a gap.
+//! a gap. **Checked by** `every_crash_leaves_every_record_readable_once` and `a_truncation_that_was_cut_off_is_finished`.
 
 use super::identity::KnownArchive;
 use super::object::ObjectReader;

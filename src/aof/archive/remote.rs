@@ -8,6 +8,9 @@
 //! - A segment has one image while any reader holds it, and its object is not deleted meanwhile.
 //! - A segment cannot be opened once the deletion of its object is due.
 //! - If an object is missing or damaged, only the reads of its bytes fail, and their errors name its key.
+//!
+//! **Tripped by** `aof_archive_remote_deleted_under_reader`. **Checked by**
+//! `missing_or_damaged_objects_are_named_and_nothing_else_is_lost`.
 
 use super::super::tiered::{ArchivedSegments, TieredChain};
 use super::ArchiveStorage;

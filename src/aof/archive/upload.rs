@@ -17,6 +17,9 @@
 //!   and its checksum matched the sent bytes.
 //! - After an error of the archive, the effect of the call is unknown. So the attempt is abandoned, and its key is never used again.
 //! - An object is deleted only if the manifest lists it, as an abandoned attempt or as a segment that is no longer kept.
+//!
+//! **Tripped by** `aof_archive_key_reused`, `aof_archive_local_deleted_before_commit`, `aof_archive_without_verify`,
+//! `aof_archive_timeout_is_success` and `aof_archive_collect_unlisted`.
 
 use super::identity::KnownArchive;
 use super::image::archive_segment;

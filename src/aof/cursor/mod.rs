@@ -14,6 +14,9 @@
 //! - Bytes beyond the visible end are never read (R8).
 //! - A frame's records are returned only if its checksums are good.
 //! - After an error a cursor yields nothing until [`seek`](Cursor::seek) is called.
+//!
+//! **Tripped by** `aof_reader_past_durable` and `aof_no_crc`. **Checked by** `every_start_shows_what_the_model_shows` and
+//! `damage_is_named_and_ends_the_cursor`.
 
 mod record;
 mod seek;

@@ -16,6 +16,10 @@
 //!   applied to it. The whole state is copied only if a caller holds an earlier [`state`](Manifest::state).
 //! - No file of the manifest is written while its lock is held, so `verify` reads stable files.
 //!
+//! **Tripped by** `aof_manifest_not_synced`. **Checked by** `an_unknown_outcome_poisons_and_a_full_disk_does_not_prevent_opening`,
+//! `a_torn_commit_does_not_count_and_a_log_without_a_state_is_damaged`, `no_step_copies_the_state_of_the_manifest` and
+//! `looking_beside_commits_and_appends_finds_nothing`.
+//!
 //! **Limit:** a state of [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX) bytes, about ten million archived segments.
 
 pub mod format;

@@ -10,6 +10,8 @@
 //!   the last two.
 //! - From the status archived on, an entry has the location of its object. Its description of the segment never changes.
 //! - `first_id` and `fence` only grow.
+//!
+//! **Checked by** `illegal_edits_are_refused`.
 
 use crate::log::Lsn;
 use std::collections::BTreeMap;

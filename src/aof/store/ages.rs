@@ -11,6 +11,9 @@
 //! - Once the clock is set, a time before 2020 means that the clock was not set at the append. Such records from before the last open count
 //!   as old as the first later records with a correct time.
 //!
+//! **Checked by** `a_leap_ahead_makes_no_record_older`, `retention_by_age_does_not_follow_a_clock_that_steps_back`,
+//! `a_record_of_the_future_ages_with_the_log` and `records_expire_although_the_clock_was_not_set_at_the_open`.
+//!
 //! **Limit:** jumps are forgotten when the store is closed.
 
 use crate::aof::manifest::SegmentEntry;

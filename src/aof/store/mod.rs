@@ -25,6 +25,9 @@
 //! - The store owns the directory from open to close. No thread of the store writes there afterwards, even while tickets exist.
 //! - An append takes one lock, the log's own, and reads no clock.
 //! - Records become durable in the order of their ids.
+//!
+//! **Checked by** `a_dropped_store_keeps_its_records_and_frees_the_directory`, `acknowledged_frames_survive_anything_that_is_promised` and
+//! `eight_threads_lose_nothing_and_leave_no_gap`.
 
 mod ages;
 mod append;

@@ -8,6 +8,8 @@
 //! - It is durable before a file is dropped, so hidden records stay hidden.
 //! - When the wall clock steps, no record is dropped early, and none is kept for ever: see `ages`.
 //!
+//! **Tripped by** `aof_truncate_ignores_pins`, `aof_truncation_not_persisted` and `aof_ttl_uses_wall_only`.
+//!
 //! A local file can be unlinked while a cursor reads it, and the cursor continues (rule R11). Objects in the archive are deleted only when
 //! no cursor reads them.
 

@@ -5,7 +5,7 @@
 //! of `luaS_newlstr` here (`build.rs`). Lua still creates the string, and this module moves it to its proper chain.
 //!
 //! **Invariant:** a string is in the chain of the hash that it stores. Lua computes that hash nowhere else, so its tables, its collector
-//! and the growth of the string table need no change.
+//! and the growth of the string table need no change. **Checked by** `similar_strings_keep_their_identity_and_get_their_own_hashes`.
 //!
 //! **Limits:** Linux only. The structures are the first fields of those in Lua 5.1.5, the last version of 5.1.
 #![expect(

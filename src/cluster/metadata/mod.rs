@@ -12,7 +12,8 @@
 //!
 //! **Invariants:** the number of a node is given once, even if its owner never comes. So is that of a replica (D7). A removed node
 //! stays in the metadata, so that its old directory is refused by name. The metadata names a replica until its group has done without it
-//! (D16).
+//! (D16). **Tripped by** `raft_replica_number_reused` and `cluster_copy_dropped_early`. **Checked by** `a_number_is_given_once` and
+//! `a_replica_keeps_its_number_until_it_is_released`.
 //!
 //! **The meta group** has a replica on every node. Its entries are rare, so their cost does not matter. Nodes serve only while this group
 //! has a majority, so only nodes with copies of slots vote there. A spare node only learns, and so does a dead one whose copies are made

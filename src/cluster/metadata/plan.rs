@@ -16,7 +16,8 @@
 //! emptiest such node. Load plays no part, since the groups have equally many slots. [Some](AT_ONCE) groups change at a time.
 //!
 //! **Invariants**, tested from random metadata: the changes end. A group gives up a copy on a node that answers only if all its other nodes
-//! answer. At the end each group has its copies on nodes that stay, in as many zones as possible. Without zones, copies and leaders are even.
+//! answer. At the end each group has its copies on nodes that stay, in as many zones as possible. Without zones, copies and leaders are
+//! even. **Checked by** `the_plan_ends_even_from_any_metadata`.
 
 use super::leaders::next_preferred;
 use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};

@@ -20,6 +20,9 @@
 //! - A failed commit changes nothing: counters and layout change only after the store has accepted the write.
 //! - The number of a collection is issued only once the store has a bound above it, so every number is unique.
 //!
+//! **Tripped by** `cmd_count_outside_stripe` and `cmd_id_before_mark`. **Checked by** `stores_agree`,
+//! `a_refused_commit_changes_nothing_and_takes_its_replies_back` and `sim/src/check/quiescence.rs`.
+//!
 //! **Commands run on many threads, and act as if they ran one at a time.** Each rule for that is an invariant of one module:
 //!
 //! | rule | module |

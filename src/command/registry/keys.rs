@@ -3,7 +3,8 @@
 //! A row has [`Keys`] and a description of their use (`"RW access delete"`). Positions are computed for each request. Key specs are derived
 //! only when a client asks for them.
 //!
-//! **Invariant:** every reported position lies within the request, whatever the client has sent.
+//! **Invariant:** every reported position lies within the request, whatever the client has sent. **Checked by**
+//! `positions_stay_within_any_request`.
 
 /// Receives the position of a key in the request, and its use by the command.
 pub type OnKey<'a> = &'a mut dyn FnMut(usize, &'static str);

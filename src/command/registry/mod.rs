@@ -21,7 +21,8 @@
 //! | [`flags`] | flags, groups, ACL categories |
 //!
 //! **Invariants:** names are lower case and unique, and a subcommand's name begins with its container's (asserted when the registry is
-//! built). A lookup takes one hash and no allocation. No request can make it panic.
+//! built). A lookup takes one hash and no allocation. No request can make it panic. **Checked by** `a_name_taken_twice_is_refused`,
+//! `a_command_is_found_in_any_case` and `fuzz/targets/command_args.rs`.
 
 pub mod flags;
 mod help;

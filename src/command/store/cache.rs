@@ -10,7 +10,8 @@
 //! to sort the dirty records, and scans, backups and replicas would all need them.
 //!
 //! **Invariant:** a cached record equals that of the engine, unless the lock of its key is held ([`stale_keys`](RecordCache::stale_keys)). A
-//! write changes the cache first, and a failed one empties it. So callers must read and write a record only under that lock.
+//! write changes the cache first, and a failed one empties it. So callers must read and write a record only under that lock. **Tripped by**
+//! `cmd_removed_record_cached` and `cmd_refused_record_cached`.
 
 use super::garbage::{Garbage, GarbageQueue};
 use super::memory::{Partition, SHARDS, warm};

@@ -4,7 +4,8 @@
 //! segment without a footer, a reader builds it by a scan. All three add the same frames, so the results are equal.
 //!
 //! **Invariants:** entries ascend in position and time. Every entry is the start of a DATA frame, and the first such frame has one. The
-//! next entry is the first DATA frame that begins [`STEP_BYTES`] or more after the last one.
+//! next entry is the first DATA frame that begins [`STEP_BYTES`] or more after the last one. **Tripped by** `aof_index_points_past`.
+//! **Checked by** `entries_are_a_step_apart_and_found_from_both_sides`.
 
 pub mod format;
 

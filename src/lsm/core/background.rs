@@ -6,6 +6,7 @@
 //! may get space again.
 //!
 //! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get an error.
+//! **Checked by** `writers_are_told_which_thread_has_panicked` and `sim/src/check/quiescence.rs`.
 
 use super::compaction::Compactor;
 use super::flusher::Flusher;

@@ -20,6 +20,7 @@
 //! The entries that survive in the flushed memtables must fit into the remaining space.
 //!
 //! **Invariant:** memtables that are flushed together are adjacent in commit order, and the MANIFEST adds all of them in one edit.
+//! **Checked by** `a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room` and `sim/src/check/durability.rs`.
 //!
 //! The marks of this file and of `reserve` are not declared, because campaigns rarely fill a device.
 

@@ -10,6 +10,8 @@
 //! 3. The leader drains the pipeline before it does anything but add a group (`leader_beside_inserts`). So no memtable is switched
 //!    meanwhile, and the check of a transaction sees all earlier commits.
 //!
+//! **Checked by** `planted_bugs_of_the_pipeline_are_found`.
+//!
 //! If a writer panics, the engine is poisoned, and no further group becomes visible.
 //!
 //! **Limits:** the leader itself inserts a group with a range delete or a transaction's check, or for a skip list. It also inserts the first

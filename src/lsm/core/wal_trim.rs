@@ -14,6 +14,7 @@
 //! it is flushed before it is full, as soon as that frees many times its cost ([`laggards`]).
 //!
 //! **Invariant:** truncated records are before a position that the MANIFEST names durably, and before every memtable's first entry.
+//! **Tripped by** `log_rested_too_early`.
 
 use super::state::Core;
 use crate::base::Result;

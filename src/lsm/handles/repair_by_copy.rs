@@ -5,6 +5,7 @@
 //! owner writes the copy under other keys, and then [drops](Engine::drop_damaged) the damaged tables unread.
 //!
 //! **Invariant:** a reader of damaged data gets an error, never an older value or none. So no table is dropped under an older snapshot.
+//! **Tripped by** `repair_drops_table_early`. **Checked by** `a_view_keeps_its_errors_through_a_repair`.
 
 use super::db::Engine;
 use crate::base::key::SeqNum;

@@ -2,7 +2,8 @@
 //!
 //! Readers, compactions and the scrub set marks, on any thread and without a lock. The first one is logged, with the way out.
 //!
-//! **Invariant:** one wrong read sets no mark. The bytes leave the system's cache, and are read again from the device.
+//! **Invariant:** one wrong read sets no mark. The bytes leave the system's cache, and are read again from the device. **Checked by**
+//! `troubles_of_all_nodes_show_planted_bugs` and `sim/src/profile/node/troubles.rs`.
 
 use super::cache::BlockCache;
 use super::device_watch::DeviceWatch;

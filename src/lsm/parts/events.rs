@@ -9,6 +9,8 @@
 //!   process ends.
 //! - At most [`WAITING_MAX`] events wait. If the listener is too slow, further events are counted and dropped.
 //!
+//! **Tripped by** `event_end_forgotten`. **Checked by** `what_a_slow_listener_misses_is_counted_where_it_is_missing`.
+//!
 //! Source: RocksDB `EventListener`, which is called on the working threads; Pebble `EventListener`.
 
 use super::merge::sheltered;

@@ -1,6 +1,7 @@
 //! [`SetAside`]: the files of a directory that cannot be opened. They wait in `damaged/N/` until a healthy copy has replaced them.
 //!
-//! **Invariant:** after a crash, a half moved engine does not open. The MANIFEST goes first, and `CURRENT` last.
+//! **Invariant:** after a crash, a half moved engine does not open. The MANIFEST goes first, and `CURRENT` last. **No checker:** no test
+//! crashes at each of its renames. The runs of `disks_heal_beside_crashes_and_partitions` do so only by chance.
 //!
 //! An engine that opens after all [comes back](SetAside::bring_back). An empty file in its directory carries that over a crash: under
 //! `CHOSEN` the engine that stood in for it is deleted, and under `RETURNING` its own files move.

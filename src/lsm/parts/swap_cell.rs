@@ -11,6 +11,8 @@
 //! - A replaced value lives as long as its readers, or until [`SwapCell::catch_up`]. A replacement updates the free slots. A reader updates
 //!   its own slot before it releases it, in case the value was replaced meanwhile.
 //!
+//! **Checked by** `readers_of_all_shards_see_what_a_lock_would_show` and `a_replaced_value_is_kept_by_its_readers_alone`.
+//!
 //! Source: RocksDB `ColumnFamilyData::GetThreadLocalSuperVersion`, with shard hints instead of thread-local storage, which fibers share.
 
 use crate::env::{Env, Mutex, MutexGuard, RwLock};

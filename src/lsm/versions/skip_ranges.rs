@@ -12,6 +12,9 @@
 //!   stretch is watched. A scan first marks a stretch as watched, then reads the announced number. So one of them always sees the other.
 //! - Expired values are dead only for later points in time. So a stretch is known for readers from a certain sequence number and time on.
 //!
+//! **Checked by** `a_value_is_cut_out_and_a_tombstone_is_not`, `what_was_written_during_the_scan_is_waited_for`,
+//! `a_queue_that_is_filled_everywhere_meanwhile_is_emptied` and `what_has_expired_is_dead_for_later_times`.
+//!
 //! The stretches of a keyspace have no fixed limit, because each queue in it needs one. Their number follows the work of scans: a stretch
 //! takes [`NOTE_AFTER`] steps to record, and pays for [`SPLITS_PER_NOTE`] splits by writes. A stretch is removed if no reader used it while a
 //! whole memtable was written.

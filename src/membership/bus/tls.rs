@@ -11,6 +11,7 @@
 //! The line `none` stands for a connection without TLS. A cluster begins with a secret, or gives it up, by the same three steps.
 //!
 //! **Invariant:** every connection proves the secret anew. Sessions are never resumed, or a removed secret would still open connections.
+//! **Checked by** `a_secret_changes_while_the_nodes_run` and `another_secret_is_refused`.
 //!
 //! **Limit:** a peer without the secret sees the public key of the server's end, and can test guesses against it. A secret has to be
 //! random.

@@ -3,6 +3,8 @@
 //! **Invariants:** the file ends with the last append that succeeded. The operating system has each append when it returns, so it survives
 //! the end of the process. After a failed sync, or if half of a command could not be removed, nothing more is appended, since the content
 //! of the disk is unknown. Later syncs must fail too: the system reports a failure only once, and then treats the lost data as written.
+//! **Tripped by** `cmdlog_cut_before_sync`. **Checked by** `a_failed_sync_stops_the_log_until_it_was_written_anew` and
+//! `after_a_failed_write_appends_go_on_when_there_is_room`.
 //!
 //! **Truncation:** a file system may make a shorter length durable before the bytes in front of it. A power loss then turns those bytes
 //! into zeros. So the bytes are synced before the file is truncated, and the truncation before the next append.

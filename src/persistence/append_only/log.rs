@@ -22,7 +22,9 @@
 //! data is still in memory, a rewrite solves this: it removes the increment, and appends continue.
 //!
 //! **Invariants:** a file exists before the manifest names it. Appends go to the last file. If the end of an increment is unknown, nothing
-//! is written after it until a new base replaces it. No command follows data that was [replaced](CommandLog::outdate).
+//! is written after it until a new base replaces it. No command follows data that was [replaced](CommandLog::outdate). **Tripped by**
+//! `cmdlog_manifest_first`. **Checked by** `a_failed_sync_stops_the_log_until_it_was_written_anew` and
+//! `no_command_follows_replaced_data_before_the_base_has_it`.
 
 use super::append::AppendFile;
 use super::format::{put_command, put_date};

@@ -10,7 +10,8 @@
 //! begin with `#` are comments. Names with spaces or special bytes are quoted.
 //!
 //! **Invariants:** there is at most one base. The increments are in the order of their numbers. All files are in the same directory. The
-//! manifest is replaced atomically, so a crash leaves the old or the new one.
+//! manifest is replaced atomically, so a crash leaves the old or the new one. **Checked by** `what_is_wrong_is_named_with_its_line` and
+//! `writing_anew_keeps_the_data_at_every_step`.
 //!
 //! Source: `aofLoadManifestFromFile` in `aof.c` of Redis 7.0.
 

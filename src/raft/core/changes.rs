@@ -1,6 +1,7 @@
 //! Changes of the members, as the algorithm appends, checks and applies them.
 //!
 //! **Invariants:** one change is under way at a time (D14), and the next begins only once a majority knows that it is committed (D16).
+//! **Tripped by** `raft_change_before_known`.
 
 use super::RaftCore;
 use crate::base::{Error, Result};

@@ -8,6 +8,9 @@
 //! - No message leaves before the state that it depends on is durable (D1). A leader's entries depend only on its term and vote.
 //! - Committed entries are returned only when they are durable here.
 //! - A change of the members is returned only when the durable state shows that it is committed (D8).
+//!
+//! **Tripped by** `raft_vote_before_sync` and `raft_member_commit_not_synced`. **Checked by**
+//! `entries_are_handed_out_when_they_are_durable_here`.
 
 use super::RaftCore;
 use crate::base::coding::get_u64;

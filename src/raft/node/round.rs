@@ -4,6 +4,8 @@
 //! - All groups of the worker share one frame and one sync (D3).
 //! - A message that depends on the frame leaves only after that sync (D1).
 //! - While a frame waits for space, the worker does nothing else.
+//!
+//! **Tripped by** `raft_ack_before_sync`. **Checked by** `full_disks_cost_writes_and_nothing_else` and `sim/src/check/promise.rs`.
 
 use super::large_entries::{LARGE_BYTES, ticks_to_write};
 use super::worker::{PendingFrame, WorkerState};

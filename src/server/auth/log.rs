@@ -1,6 +1,7 @@
 //! `ACL LOG`: what was refused lately, newest first. Equal events of a minute share an entry.
 //!
-//! **Invariant:** an entry names a command, a key or a channel, never a password.
+//! **Invariant:** an entry names a command, a key or a channel, never a password. **No checker:** no test searches the entries for a
+//! password.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -20,6 +20,8 @@
 //!   (`acl_exec_free`, `acl_script_free`, `acl_sort_free`).
 //! - A3: a refused `ACL SETUSER` or `ACL LOAD` changes nothing, and no password is in a log (`acl_half_set`).
 //!
+//! **Checked by** `src/server/auth/tests.rs`.
+//!
 //! Source: `acl.c` of Redis 7.4.
 
 pub(super) mod file;

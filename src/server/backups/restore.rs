@@ -4,7 +4,8 @@
 //! start would prefer to a newer backup. The server continues the origin of the backup, and with that its retention.
 //!
 //! **Invariants:** a directory with files of data is never restored, even if they have no keys. The server starts empty only if the
-//! target has no backup; any other trouble ends the start.
+//! target has no backup; any other trouble ends the start. **Checked by**
+//! `a_server_without_files_starts_from_its_newest_backup_or_not_at_all`.
 
 use std::sync::Arc;
 

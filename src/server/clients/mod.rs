@@ -8,7 +8,7 @@
 //! about to take effect, and then looks for a kill. The killer marks the kill, and then waits for such a request. So one sees the other.
 //!
 //! **Invariants:** identifiers grow and are never reused. A client is registered exactly as long as its session runs:
-//! [`Registration`] removes it when dropped.
+//! [`Registration`] removes it when dropped. **Checked by** `the_registry_is_bounded_and_forgets_who_left`.
 
 pub(crate) mod filter;
 pub(crate) mod monitors;

@@ -4,6 +4,7 @@
 //! message is put into the outboxes, so that all subscribers see the messages of all publishers in one order.
 //!
 //! **Invariant:** the hub lists a client exactly where its session has subscribed. When the session ends, it leaves all channels.
+//! **Checked by** `messages_reach_who_listens_in_the_order_they_were_sent` and `sim/src/check/server/messages.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

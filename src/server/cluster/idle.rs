@@ -5,7 +5,7 @@
 //! tools keep their connections to the idle one, so that goes on answering `CLUSTER` for the node.
 //!
 //! **Invariant:** it reports the new cluster only once all groups have their copies. So `redis-cli --cluster create` returns no earlier,
-//! and no script writes to a cluster that has a single copy.
+//! and no script writes to a cluster that has a single copy. **No checker:** no checker compares the moment of that report with the copies.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

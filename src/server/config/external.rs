@@ -1,6 +1,7 @@
 //! Settings from outside the settings file and the flags: variables `AIKV_NAME` and `AIKV_DEFAULT_NAME`, and files with passwords.
 //!
 //! **Invariants:** `CONFIG REWRITE` copies no such value into the settings file. An empty variable or file never removes a password.
+//! **Checked by** `variables_stand_between_file_and_flags_and_stay_out_of_the_file`.
 
 use std::ffi::OsString;
 use std::path::Path;

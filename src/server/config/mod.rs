@@ -6,7 +6,7 @@
 //! kind and its purpose; `--help` prints it.
 //!
 //! **Invariants:** a refused change has no effect, because callers change a copy and then swap it. The password appears in no `Debug`
-//! output, log line or error.
+//! output, log line or error. **Checked by** `a_refused_change_changes_nothing` and `the_password_is_not_shown`.
 //!
 //! There are three kinds of settings:
 //! - Those with an effect are read at start or can change at run time. They have types, see `setting`.

@@ -2,7 +2,8 @@
 //!
 //! **Invariant:** its clients take a bounded share of the server, whatever they do. A connection carries one request of
 //! [`REQUEST_BYTES_MAX`], and lives for [`CONNECTION_TIME`]. Beyond [`CONNECTIONS_MAX`] the oldest one is closed, so that silent peers
-//! cannot lock a probe out. The figures are read on one blocking thread, at most once in [`FRESH_TIME`].
+//! cannot lock a probe out. The figures are read on one blocking thread, at most once in [`FRESH_TIME`]. **Checked by**
+//! `odd_requests_are_refused_and_silent_peers_lock_nobody_out`.
 
 mod health;
 mod metrics;

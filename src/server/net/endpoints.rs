@@ -5,7 +5,7 @@
 //!
 //! **Invariant:** after a refused change the server listens on all addresses that it had before. So new sockets are bound first, and old
 //! ones are closed then. Only where both overlap, as `*` and `127.0.0.1` do, the old ones are closed earlier, and opened again if the
-//! change fails.
+//! change fails. **Checked by** `it_listens_where_it_is_told_and_keeps_its_connections`.
 
 use std::io;
 use std::net::SocketAddr;

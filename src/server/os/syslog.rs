@@ -3,6 +3,7 @@
 //! Each line is a datagram to the daemon's socket, `<priority>ident[pid]: text`. The daemon adds the time.
 //!
 //! **Invariant:** logging never waits. While the daemon is stopped or overloaded, its lines are lost, and `logfile` has them.
+//! **No checker:** no test stops the daemon. The socket does not block.
 //!
 //! Source: RFC 3164, section 4.1.
 

@@ -3,7 +3,8 @@
 //! Batches add their messages under their locks, after their writes. So a confirmation of a group covers all entries that were here when it
 //! was requested, whichever session has requested it.
 //!
-//! **Invariant:** an entry leaves after all earlier ones of its group, and of its client.
+//! **Invariant:** an entry leaves after all earlier ones of its group, and of its client. **Tripped by** `cluster_messages_by_session`.
+//! **Checked by** `messages_wait_for_earlier_ones_of_their_client_until_those_are_lost`.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -7,7 +7,8 @@
 //! **In a cluster** with several groups all nodes have the same libraries. Clients of Redis Cluster send each change to every node, so a
 //! node accepts a change that another one has just made.
 //!
-//! **Invariants:** a function name belongs to one library. The stored libraries are those that [`Libraries`] holds.
+//! **Invariants:** a function name belongs to one library. The stored libraries are those that [`Libraries`] holds. **Checked by**
+//! `a_library_that_registers_wrongly_is_refused`, `functions_are_called_by_name` and `libraries_outlive_the_server`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

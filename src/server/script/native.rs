@@ -1,7 +1,8 @@
 //! [`Call`]: a function of `bit`, `cjson`, `cmsgpack` or `struct` while Lua runs it.
 //!
 //! These functions work on Lua's [`Stack`], and keep its invariant: their buffers belong to the Lua state, and an error is returned before
-//! it is raised. **Invariant:** a function leaves its arguments on the stack, so their strings outlive the call.
+//! it is raised. **Invariant:** a function leaves its arguments on the stack, so their strings outlive the call. **No checker:** a breach
+//! would be a read of freed memory, which only the address sanitizer of `fuzz/targets/lua_json.rs` may show.
 #![expect(unsafe_code, reason = "Lua's C interface")]
 
 use std::ffi::c_int;

@@ -3,7 +3,8 @@
 //! `redis.call`, replies and libraries use it instead of the values of `mlua`. Each of those takes a lock, a reference and a protected call.
 //!
 //! **Invariant:** Lua raises its errors by `longjmp`, and so reports a lack of memory. So no frame between the function and a method of
-//! [`Stack`] owns a value with a destructor. Only the methods that take `&self` never raise one.
+//! [`Stack`] owns a value with a destructor. Only the methods that take `&self` never raise one. **No checker:** a breach would skip a
+//! destructor, which no test sees.
 #![expect(unsafe_code, reason = "Lua's C interface")]
 
 use std::ffi::{CStr, c_int};

@@ -23,6 +23,9 @@
 //!   ones ([`SessionState::gather`]).
 //! - A batch of requests ends at [`BATCH_BYTES_MAX`] of input or output, so that one connection cannot occupy a thread for long.
 //! - Before a session waits for a device, another thread takes over the other sessions; see `storage::blocking`.
+//!
+//! **Checked by** `a_pipeline_is_answered_in_order_across_kinds_of_commands`, `messages_behind_a_reply_wait_for_it`,
+//! `a_batch_is_bounded_and_goes_on_afterwards` and `who_waits_or_goes_on_for_long_holds_up_nobody`.
 
 mod admission;
 mod all_slots;

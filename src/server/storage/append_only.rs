@@ -10,7 +10,7 @@
 //! rewrite each minute.
 //!
 //! **Invariant:** the log either holds all data of the databases or does not exist. A log that begins while there is data gets its name
-//! once that data is in it.
+//! once that data is in it. **Tripped by** `cmdlog_begins_unnamed`. **Checked by** `a_log_that_begins_late_is_named_with_its_base`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -4,6 +4,7 @@
 //! are complete by then, so clients need not retry.
 //!
 //! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
+//! **Checked by** `clients_are_answered_while_data_is_loaded_and_nothing_is_saved`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

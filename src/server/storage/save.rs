@@ -5,7 +5,8 @@
 //! on it. In a cluster any node saves all slots, as of one moment.
 //!
 //! **Invariants:** one snapshot runs at a time. The file in place is always complete: a snapshot that fails, is cancelled or is interrupted
-//! by the shutdown leaves the previous file.
+//! by the shutdown leaves the previous file. **Tripped by** `rdb_named_before_sync`. **Checked by**
+//! `a_cancelled_snapshot_leaves_no_file_and_refuses_no_write`.
 
 use std::path::Path;
 use std::sync::Arc;

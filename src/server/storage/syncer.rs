@@ -6,7 +6,8 @@
 //! under `always`.
 //!
 //! **Invariants:** the sync that answers a session *began* after its request, so it covers the session's commits. After a failed sync every
-//! waiting session gets the error, and no reply claims success. [`Syncer::stop`] answers all waiting sessions first.
+//! waiting session gets the error, and no reply claims success. [`Syncer::stop`] answers all waiting sessions first. **Tripped by**
+//! `server_sync_answers_late_write`. **Checked by** `one_sync_serves_a_group_and_failures_reach_everybody`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -3,7 +3,8 @@
 //! The files have the PEM format, as for Redis. A certificate file may continue with the chain up to its CA, and may have the key as well.
 //! The files of the CAs complete a chain that ends early.
 //!
-//! **Invariant:** an [`Identity`] has a key that belongs to its certificate, and a certificate that has not expired.
+//! **Invariant:** an [`Identity`] has a key that belongs to its certificate, and a certificate that has not expired. **Checked by**
+//! `files_that_cannot_work_are_refused_with_the_way_out`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -14,7 +14,7 @@
 //! [`Tls::renew`] every `tls-auto-reload-interval`. Connections keep the context of their handshake.
 //!
 //! **Invariant:** a context is complete, and its files fit each other. Files that do not fit leave the one in use unchanged, so that
-//! certificate and key can be replaced one after the other.
+//! certificate and key can be replaced one after the other. **Checked by** `renewed_files_come_into_use`.
 
 mod ciphers;
 mod clients;

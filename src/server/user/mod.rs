@@ -1,7 +1,7 @@
 //! [`User`]: a name, passwords, and selectors.
 //!
 //! **Invariant:** passwords are kept as SHA-256, and compared in constant time. No output of this file has a password, and `Debug` not even
-//! a hash.
+//! a hash. **No checker:** no test sees the time of a comparison. `the_password_is_not_shown` covers the output of the settings.
 
 mod absent;
 pub(crate) mod commands;

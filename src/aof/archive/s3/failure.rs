@@ -2,6 +2,7 @@
 //!
 //! Called for every error of the client. **Invariant:** of a response only the status, `<Code>` and `<Message>` are repeated, because the
 //! body of `SignatureDoesNotMatch` has the whole request, including a session token. Keys in use are also removed from the remaining text.
+//! **Checked by** `a_response_is_not_repeated_whole` and `no_key_is_shown_anywhere`.
 
 use super::config::S3Keys;
 use crate::aof::archive::retrying::CANNOT_CONNECT;

@@ -15,6 +15,9 @@
 //! - An error never means that the request had no effect. It says whether a later attempt may succeed.
 //! - Access keys never appear in errors, `Debug` output or log lines: see `failure`.
 //!
+//! **Checked by** `an_object_is_never_replaced`, `a_store_without_conditional_puts_gets_plain_ones`,
+//! `a_lost_reply_to_a_completion_is_looked_up`, `a_put_that_timed_out_may_land_late` and `no_key_is_shown_anywhere`.
+//!
 //! The client repeats requests with growing, random pauses, if they were refused with 5xx, 408 or 429 or not answered. It repeats a put
 //! only if the put cannot have arrived, or if repeating it is harmless.
 //!

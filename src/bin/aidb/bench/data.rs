@@ -5,7 +5,8 @@
 //! and its first byte is the generation. [`Ledger`] stores the generation of each key, in one byte of memory. So stale, lost, resurrected
 //! and mixed-up values are detected.
 //!
-//! **Invariant:** one workload writes one generation, so threads that write the same key agree on its value.
+//! **Invariant:** one workload writes one generation, so threads that write the same key agree on its value. **Checked by**
+//! `values_tell_key_and_generation`.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 

@@ -2,7 +2,8 @@
 //!
 //! The commit derives the counters and the expiry index from both states, once for each key.
 //!
-//! **Invariant:** `deltas` is the sum of (after - before) over all entries.
+//! **Invariant:** `deltas` is the sum of (after - before) over all entries. **Checked by** `stores_agree`, which compares the counters with
+//! a full scan.
 
 use crate::base::hash::Map;
 use crate::command::model::format::{Header, key_hash, position, put_record_key};

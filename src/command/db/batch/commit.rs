@@ -6,6 +6,7 @@
 //! 3. After the write, the state in memory is updated and watches are raised. Blocked clients get their replies last.
 //!
 //! **Invariant:** a failed commit changes nothing. Counts and layout in memory change only after the store has accepted the write.
+//! **Checked by** `a_refused_commit_changes_nothing_and_takes_its_replies_back`.
 
 use super::Batch;
 use super::changed_records::{Delta, KeyState};

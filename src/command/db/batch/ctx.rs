@@ -12,7 +12,7 @@
 //! elements in `element_access`.
 //!
 //! **Invariants:** a key is accessed only under its lock (asserted). If the record of elements is deleted or gets another id, the same
-//! batch deletes those elements.
+//! batch deletes those elements. **Tripped by** `cmd_expired_keeps_elements`.
 
 use super::changes::Class;
 use super::overlay::{BatchOverlay, Refusal};

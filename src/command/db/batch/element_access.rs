@@ -3,7 +3,7 @@
 //! A change goes into the [overlay](super::elements) of the batch, or for data in memory [into the store](super::in_place) at once.
 //!
 //! **Invariant:** the caller holds the lock of the key that the elements belong to. It sets an element only under the exclusive lock
-//! (asserted).
+//! (asserted). **Checked by** `readers_share_a_key_until_one_has_to_remove_it` and `sessions_on_many_threads_lose_no_update`.
 
 use super::ctx::Ctx;
 use super::elements::Merged;

@@ -5,7 +5,8 @@
 //! ([`Merged`]), so each sees the changes of earlier ones.
 //!
 //! **Invariants:** a deleted range hides only the data in the store. Later writes into the range are in the map, so the commit writes
-//! ranges first, then single keys. Ranges neither overlap nor touch. An undo restores the exact state of its mark.
+//! ranges first, then single keys. Ranges neither overlap nor touch. An undo restores the exact state of its mark. **Tripped by**
+//! `cmd_range_last`. **Checked by** `reads_walks_undo_and_commit_agree_with_a_map`.
 
 use super::collected::Collected;
 use super::inline_key::InlineKey;

@@ -12,6 +12,9 @@
 //! - Elements are read only under the lock of their key, so no other batch sees a change before its commit.
 //! - A batch that ends without a write reverts its changes before it releases its locks.
 //! - A snapshot of the store lacks the changes of running batches.
+//!
+//! **Tripped by** `cmd_elements_outlive_batch`. **Checked by** `undone_and_dropped_changes_leave_no_trace` and
+//! `a_snapshot_beside_an_endless_script_lacks_its_changes`.
 
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};

@@ -4,7 +4,8 @@
 //! commits, so no reader sees them. The first part also writes a [mark](crate::command::db::format::copy_key), and the batch deletes it.
 //!
 //! **Invariant:** elements without a record have a mark. A mark whose key is not locked belongs to a copy that has failed, was undone, or
-//! was ended by a crash. [Maintenance](crate::command::db::upkeep::leftovers) deletes it together with its elements.
+//! was ended by a crash. [Maintenance](crate::command::db::upkeep::leftovers) deletes it together with its elements. **Checked by**
+//! `parts_of_a_copy_without_a_commit_are_deleted`.
 //!
 //! **Limits:** in a cluster the copy is one write, since all pending writes wait in memory. It counts as [collected](super::collected).
 

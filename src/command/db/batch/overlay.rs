@@ -3,7 +3,8 @@
 //! It belongs to a session's `Plan` and is reused by each batch, so a small batch allocates memory only for its new values.
 //!
 //! **Invariant:** an undo costs what was changed, not how often. It passes only the changes since its mark. Whenever the saved states have doubled,
-//! those of repeated changes are dropped.
+//! those of repeated changes are dropped. **Checked by** `an_undo_keeps_each_changed_value_once` and
+//! `repeated_changes_of_an_element_take_little_memory_and_are_undone`.
 //!
 //! **Limits:** in memory, the elements of a deleted range or collection stay until the commit, also if the same batch has written them.
 

@@ -6,6 +6,8 @@
 //! **Invariants**
 //! - Each access begins with [`Ctx::key`], which asserts the lock of the key, or takes it. A write asserts that the lock is exclusive.
 //! - If the record of elements is deleted or gets another id, the same batch deletes those elements.
+//!
+//! **Tripped by** `cmd_expired_keeps_elements`. **Checked by** `readers_share_a_key_until_one_has_to_remove_it`.
 
 use super::changed_records::{Key, KeyState};
 use super::changes::Class;

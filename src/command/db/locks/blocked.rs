@@ -9,7 +9,8 @@
 //! locks, one at a time, while the command runs.
 //!
 //! **Invariants:** a waiter is served at most once, and never after it has left. A waiter's command may write to further keys. Every batch
-//! that may serve it holds their locks ([`Batch::begin`]).
+//! that may serve it holds their locks ([`Batch::begin`]). **Tripped by** `cmd_leaver_served`. **Checked by**
+//! `an_element_passes_through_a_chain_of_moves_at_once`.
 
 use super::waiters::{WaiterPlace, WaitingLine};
 use crate::command::db::EmptyReply;

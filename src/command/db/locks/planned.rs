@@ -5,6 +5,8 @@
 //! overlap them.
 //!
 //! **Invariant:** the plan has the lock of each of these keys. The list may lack keys, and commands then hash those themselves.
+//! **No checker:** a command cannot tell a planned key from a locked one. Only the harm shows, in
+//! `sessions_on_many_threads_lose_no_update`.
 
 use crate::command::db::batch::changed_records::Key;
 use crate::command::db::batch::element_access::ELEMENT_KEY_CAPACITY;

@@ -3,7 +3,8 @@
 //! A script has one time from its start to its end. It may reach a key that it did not name only if no other batch has used that key since,
 //! or time would go back on that key. So batches list their locks here while a script [listens](Listener), before they release them.
 //!
-//! **Invariant:** a listener that holds a lock knows whether another batch has released it since the listener began.
+//! **Invariant:** a listener that holds a lock knows whether another batch has released it since the listener began. **Checked by**
+//! `a_listener_knows_exactly_the_later_releases`.
 //!
 //! **Limits:** the list has a million locks for all groups together. A script that falls further behind takes every key for used.
 

@@ -5,7 +5,8 @@
 //! ([`blocked`](super::blocked)), so no other client sees the element in between.
 //!
 //! **Invariants:** a watch or a wait begins under the lock of its key. It ends without that lock, so no slow script delays a timeout. A
-//! raised watch stays raised. A blocked client is in the queue of each of its keys until it is served or leaves.
+//! raised watch stays raised. A blocked client is in the queue of each of its keys until it is served or leaves. **Tripped by**
+//! `cmd_watch_after_unlock` and `cmd_waiter_lost`. **Checked by** `a_watched_key_that_changes_ends_the_transaction`.
 
 use super::lock_table::{LockId, lock_of_key};
 use super::waiters::Waiters;

@@ -1,6 +1,6 @@
 //! [`CurrentLog`]: the command log that the databases append to, if there is one.
 //!
-//! **Invariant:** the log is replaced only while no batch runs, so that the store and the log match.
+//! **Invariant:** the log is replaced only while no batch runs, so that the store and the log match. **Asserted in** `change`.
 
 use super::logged::Logged;
 use crate::base::Result;

@@ -10,6 +10,9 @@
 //! - The data has exactly the commands before its position, also after a crash: one write has both.
 //! - The position never passes a command that has failed: such a batch is dropped whole.
 //! - A batch is written only during the [term](super::following) in which its commands came.
+//!
+//! **Tripped by** `repl_place_apart` and `repl_place_in_multi`. **Checked by** `position_stays_before_a_command_that_fails` and
+//! `later_order_stays_in_force`.
 
 use super::functions::put_functions;
 use crate::base::{Error, Result};

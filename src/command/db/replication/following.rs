@@ -7,6 +7,8 @@
 //! - Each change of the master begins a new *term*, and so does each change of the leader of a group in a cluster. Batches and snapshots of
 //!   an earlier term are dropped.
 //! - The lock of the term is taken after those of keys and layout, and held during the write.
+//!
+//! **Checked by** `load_writes_nothing_for_a_later_leader`, `later_order_stays_in_force` and `sim/src/check/quiescence.rs`.
 
 use super::propagator::Propagator;
 use super::stream_records::{put_records, stream_history, stream_state};

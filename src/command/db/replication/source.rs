@@ -4,7 +4,8 @@
 //! document. This server replicates the deletion of the key itself.
 //!
 //! **Invariant:** replay deletes an emptied document only if a snapshot of the same log or stream names Redis 8 or later as its writer.
-//! A stream with a new id may come from another program, so the mark of the former id does not count for it.
+//! A stream with a new id may come from another program, so the mark of the former id does not count for it. **Checked by**
+//! `an_emptied_document_stays_unless_redis_8_has_deleted_it` and `a_successor_of_redis_8_is_an_unknown_source`.
 
 use super::stream_records::stream_history;
 use crate::command::Failure;

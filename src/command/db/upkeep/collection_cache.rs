@@ -4,7 +4,8 @@
 //! collection, and returns it after a successful commit. A lost companion is rebuilt from the store.
 //!
 //! **Invariants:** a companion in the cache matches the store. Undoing a command drops the companions that it changed. A failed or dropped
-//! batch drops all that it took.
+//! batch drops all that it took. **Tripped by** `cmd_directory_outlives_undo`. **Checked by**
+//! `a_refused_commit_takes_the_directory_with_it`.
 //!
 //! **Limits:** the cache holds [`BYTES_MAX`], and the caches of all groups share a [`CompanionShare`]. Only the most recently used
 //! companion of each may be larger.

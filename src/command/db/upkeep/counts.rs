@@ -3,7 +3,8 @@
 //! A batch takes any free stripe, adds its changes, and stores the result with its data. The size of a database is the sum of all
 //! stripes. A single one may be negative.
 //!
-//! **Invariant:** a batch holds its stripe during its write, so the store gets the values of a stripe in order.
+//! **Invariant:** a batch holds its stripe during its write, so the store gets the values of a stripe in order. **Tripped by**
+//! `cmd_count_outside_stripe`.
 
 use crate::base::Result;
 use crate::command::db::batch::changed_records::Delta;

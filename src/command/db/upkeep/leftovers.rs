@@ -2,7 +2,8 @@
 //! maintenance deletes.
 //!
 //! **Invariant:** the data of a load is written or deleted only during the opening in which the load began. Databases that were reopened
-//! may issue its epochs again.
+//! may issue its epochs again. **No checker:** no test opens the databases again beside an unfinished load.
+//! `maintenance_deletes_an_unfinished_load_once_the_store_takes_writes` covers one opening.
 
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::batch::commit::delete_epoch;

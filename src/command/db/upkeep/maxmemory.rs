@@ -9,6 +9,9 @@
 //!   a request that exceeds the limit alone.
 //! - An eviction is a deletion: watchers are notified, the command log has an entry, and elements and counters are updated.
 //!
+//! **Tripped by** `cmd_eviction_unlogged` and `server_room_taken_by_others`. **Checked by** `the_limit_holds_or_the_command_is_refused` and
+//! `eviction_gives_up_neither_for_locked_keys_nor_the_cache_for_one_value`.
+//!
 //! **Eviction** chooses keys without locks, and checks them again under their locks. For LRU and LFU policies, it samples a few random keys
 //! and keeps the best in a pool, where they compete with later samples. This comes close to the exact order. For expiry times the order is
 //! exact.

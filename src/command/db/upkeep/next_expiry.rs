@@ -1,7 +1,9 @@
 //! [`NextExpiry`]: the earliest time at which maintenance has to search for expired keys. Until then it rests.
 //!
 //! **Invariant:** no key or field in the store expires before this time, except for those that a running search will find. A writer lowers
-//! the time after its write. A search raises it first, and afterwards lowers it to the earliest time that it has left.
+//! the time after its write. A search raises it first, and afterwards lowers it to the earliest time that it has left. **Tripped by**
+//! `cmd_due_fields_forgotten` and `cmd_due_swapped_away`. **Checked by**
+//! `expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

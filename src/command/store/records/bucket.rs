@@ -9,7 +9,8 @@
 //! A *touch* is a number that encodes an entry's last use, for eviction. Readers change it in place: it is not part of the content, and a
 //! clone may have an older or newer one.
 //!
-//! **Invariants:** no free slot lies between an entry and its home. A bucket with slots has a free one.
+//! **Invariants:** no free slot lies between an entry and its home. A bucket with slots has a free one. **Checked by**
+//! `src/command/store/records/tests.rs`.
 
 use super::super::allocated;
 use super::{ROOT_BYTES, name_of};

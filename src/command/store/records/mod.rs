@@ -12,7 +12,8 @@
 //! splits and is copied for a snapshot alone, so no step touches more than [`BUCKET_ENTRIES_MAX`] entries. A client can choose keys with
 //! one path. They share a bucket beyond that size, which is still a hash table with an unknown seed.
 //!
-//! **Invariants:** an entry lies in the bucket of its path; no root is empty; the sum of a branch is that of its children.
+//! **Invariants:** an entry lies in the bucket of its path; no root is empty; the sum of a branch is that of its children. **Checked by**
+//! `src/command/store/records/tests.rs`.
 
 mod bucket;
 mod cursor;

@@ -10,7 +10,7 @@
 //! copied exactly if a clone of the tree shares it.
 //!
 //! **Invariants** ([`Node::check`]): keys lie between their separators; no child is empty; `below` is the sum of the children; each
-//! child has the number of its entries.
+//! child has the number of its entries. **Checked by** `matches_btreemap_and_clones_never_change`.
 
 use super::page::{Page, copy_with_room, release, reserve};
 use crate::lsm::Value;

@@ -14,7 +14,7 @@
 //! most. Where heads are uneven, it ends as a binary search.
 //!
 //! **Invariants** ([`Page::check`]): keys ascend; `apart` is empty, or has a place for each entry. **Limit:** `bytes` stays below 64 KiB,
-//! which the limits of nodes ensure.
+//! which the limits of nodes ensure. **Checked by** `matches_btreemap_and_clones_never_change`.
 
 use super::super::allocated;
 use crate::base::prefetch::prefetch;

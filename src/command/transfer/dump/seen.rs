@@ -3,7 +3,7 @@
 //! Files have each key once, but a damaged one may not. A Bloom filter remembers the keys so far: 8 bits for each expected key, 4 of them
 //! set, all in one cache line. Of the new keys, about one in 40 looks known, and only these are looked up.
 //!
-//! **Invariant:** a key that was added before is never taken for a new one.
+//! **Invariant:** a key that was added before is never taken for a new one. **Checked by** `a_known_key_is_never_new`.
 
 use crate::base::hash::scatter;
 

@@ -10,7 +10,8 @@
 //! The server calls it from the thread of a link, and so does the simulator. A connection fills its [`Target`]s: the databases of a single
 //! server, or groups of slots that a node of a cluster leads. Each target has a position of its own, so another node can go on for it.
 //!
-//! **Invariant:** a target goes on only at a position that the master's stream has passed with the same commands.
+//! **Invariant:** a target goes on only at a position that the master's stream has passed with the same commands. **Checked by**
+//! `group_that_is_ahead_skips_its_commands` and `group_that_is_ahead_asks_for_itself_when_the_id_changes`.
 
 mod apply;
 mod copy;

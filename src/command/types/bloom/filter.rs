@@ -1,6 +1,7 @@
 //! [`BloomFilter`]: tests and adds items, and reads and writes ranges of bits.
 //!
-//! **Invariant:** a command with several items writes each piece once. Changed pieces wait in the filter until it is stored.
+//! **Invariant:** a command with several items writes each piece once. Changed pieces wait in the filter until it is stored. **Checked by**
+//! `a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory`.
 
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, PIECE_BYTES, piece_key, piece_start};
 use crate::base::Result;

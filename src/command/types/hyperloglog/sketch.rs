@@ -1,7 +1,7 @@
 //! [`Sketch`]: a HyperLogLog. It changes exactly as in Redis, so the same elements in the same order give the same bytes.
 //!
 //! **Invariant:** [`parse`](Sketch::parse) accepts only values with a valid header. The registers may still be cut short, which each access
-//! reports.
+//! reports. **Checked by** `fuzz/targets/hyperloglog.rs`.
 
 use super::format::{
     COUNT_AT, DENSE, DENSE_BYTES, FORM_AT, HEADER_BYTES, MAGIC, REGISTERS, RegisterRun, SPARSE, SPARSE_BYTES_MAX,

@@ -7,6 +7,8 @@
 //! - No leaf and no page is empty, and no token spans two leaves.
 //! - A [`splice`](Rope::splice) keeps every position up to its start valid. So a command changes its targets from the last to the first.
 //!
+//! **Checked by** `changes_have_their_effect_in_each_form` and `a_value_that_matches_twice_is_changed_twice_although_its_leaf_is_divided`.
+//!
 //! **Work.** The rope counts the steps of its command, and fails at the limit. A step is one visit of a value, or [`STEP_BYTES`] of text.
 
 use super::format::{LEAF_BYTES, Link, MemberName, PAGE_LEAVES, Summary, cut};

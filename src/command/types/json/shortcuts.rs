@@ -9,7 +9,8 @@
 //! | the ends of all long arrays and objects | eight passes over the document | the scans of values that a pass steps over |
 //!
 //! **Invariant:** a table changes no result, and each change of the document drops all of them. No table is built that would fill the
-//! memory of the command.
+//! memory of the command. **Checked by** `many_searches_in_one_value_scan_it_a_few_times` and
+//! `a_descent_finds_its_members_after_the_ends_of_values_are_listed`.
 
 use super::document::{Document, GO_ON, JsonNode};
 use super::format::MemberName;

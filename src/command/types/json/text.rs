@@ -3,7 +3,8 @@
 //! The parser builds no tree: it copies tokens to its output, so it needs about the memory of the text. `serde_json` only spells escapes and
 //! floats. Its own parser rounds floats correctly only with a feature, which would apply to the whole program of a user.
 //!
-//! **Invariant:** compact text has one spelling for each string and number, and no name twice in an object.
+//! **Invariant:** compact text has one spelling for each string and number, and no name twice in an object. **Checked by**
+//! `compact_text_has_one_spelling_and_no_name_twice`.
 
 use super::token;
 use crate::command::{Ctx, Failure, Outcome};

@@ -3,7 +3,7 @@
 //! A range that begins at an end of the list is kept when it is read, and later reads of it need no scan of the store. Pushes and pops
 //! change the kept elements along with the list. All other changes forget them.
 //!
-//! **Invariant:** these are the outermost elements of each end, without a gap (`check`).
+//! **Invariant:** these are the outermost elements of each end, without a gap (`check`). **Tripped by** `cmd_list_end_stale`.
 
 use super::span::End;
 use crate::command::db::{Companion, Ctx};

@@ -5,7 +5,8 @@
 //! stretch of positions has a stored count (see [`counts`](super::counts)), and [`Span::locate`] adds up these counts.
 //!
 //! **Invariants:** there is an element at both positions `first` and `last`, so that no read begins among the tombstones of popped
-//! elements. The fields match the store when each method returns.
+//! elements. The fields match the store when each method returns. **Tripped by** `cmd_stretch_miscounted`. **Checked by**
+//! `lists_agree_with_a_deque`.
 
 use super::format::{ElementPosition, ListLimits, POSITION_START, Payload};
 use crate::command::db::{Ctx, damaged};

@@ -9,6 +9,8 @@
 //! - A split table stays split until it is rewritten. That happens when far more members were removed than remain, so that scans pass few
 //!   tombstones.
 //!
+//! **Checked by** `hashes_and_sets_are_maps` and `a_set_worn_by_removals_is_written_anew`.
+//!
 //! | file | content |
 //! |---|---|
 //! | `walk` | iterates over members in order, also of several tables in parallel |

@@ -8,7 +8,7 @@
 //! average.
 //!
 //! **Invariant:** the members of a sample are in the set while `removed` equals that of the table (`check`). Every removal raises it, so a
-//! command that removes members need not know of samples. New members wait for the next stretch.
+//! command that removes members need not know of samples. New members wait for the next stretch. **Tripped by** `cmd_sample_stale`.
 
 use super::random::{Chances, DRAWS_MAX, WINDOW_MEMBERS, window};
 use super::{Found, Table, element};

@@ -36,7 +36,8 @@ impl Patch {
     }
 }
 
-/// The difference between earlier and later bytes. **Invariant:** the patches ascend, and no two of them touch.
+/// The difference between earlier and later bytes. **Invariant:** the patches ascend, and no two of them touch. **Checked by**
+/// `joined_patches_repeat_their_changes` and `changes_of_one_place_replace_each_other`.
 pub(super) struct Patches(Vec<Patch>);
 
 impl Patches {

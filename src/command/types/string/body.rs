@@ -3,7 +3,8 @@
 //! A short string is read whole from its record. For a long one, commands read and write only the pieces that they need.
 //! [`save`](Body::save) completes the changes, and a command validates before it changes anything.
 //!
-//! **Invariant:** a string is split into pieces before it grows beyond its record.
+//! **Invariant:** a string is split into pieces before it grows beyond its record. **Checked by**
+//! `commands_on_long_strings_cost_what_they_tell_or_change` and `strings_agree_with_a_vector`.
 
 use super::format::WHOLE_BYTES_MAX;
 use super::pieces::{OnPart, Pieces, Text};

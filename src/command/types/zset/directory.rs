@@ -4,6 +4,7 @@
 //! both levels. A lookup by rank adds up groups, and then the fences of one group.
 //!
 //! **Invariants:** the ends ascend; there is always a last page, whose end is [`LAST`]; the sums match the fences; no group is empty.
+//! **Tripped by** `cmd_directory_outlives_undo`. **Checked by** `sorted_sets_match_a_model`.
 
 use super::format::{FIRST, LAST, Page};
 use super::open::{OpenPage, PageEntry};

@@ -3,7 +3,8 @@
 //! An open set reads on demand, and applies changes at once. [`save`](Zset::save) writes the record, or removes the key if the set is
 //! empty. Dropping the set returns its directory to the cache for the next command.
 //!
-//! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes.
+//! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes. **Checked by**
+//! `sorted_sets_match_a_model` and `sim/src/check/server/laws.rs`.
 
 use super::format;
 use super::long::is_in_run;

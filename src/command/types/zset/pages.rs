@@ -4,7 +4,8 @@
 //! page, so it never passes tombstones that a split has left.
 //!
 //! **Invariants:** a fence has the number of entries in its page. Each member has one entry, in the page of its sort key, and one element
-//! with its score. Only the last page may be empty. `check` verifies all of this.
+//! with its score. Only the last page may be empty. `check` verifies all of this. **Tripped by** `cmd_fence_count_lost` and
+//! `cmd_page_copied_short`.
 //!
 //! - When a page with [`LIVE_MAX`] entries gets another one, it is split: the upper half moves to a new page. If the new entry is at an
 //!   edge, it starts a new page instead, so that growing scores leave full pages.

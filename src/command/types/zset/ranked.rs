@@ -1,6 +1,6 @@
 //! [`Ranked`]: a large sorted set in memory. The store counts its entries, so it has no pages, fences or directory.
 //!
-//! **Invariant:** each member has one entry, and one element with its score (`check`).
+//! **Invariant:** each member has one entry, and one element with its score (`check`). **Tripped by** `cmd_old_score_kept`.
 
 use super::format::{self, FIRST, Keys, LAST, RANKED_PAGE};
 use super::handle::{ScoredMember, Visit};

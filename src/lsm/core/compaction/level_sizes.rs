@@ -8,7 +8,8 @@
 //! the default multiplier, the duplicate data is therefore about a tenth plus level 0, however large the tree is.
 //!
 //! **Invariant:** all levels between a level and its output level are empty. If the base level moves down because data was deleted, or if
-//! tables written with other options lie above it, these tables are compacted first.
+//! tables written with other options lie above it, these tables are compacted first. **Tripped by** `compaction_skips_level`.
+//! **Checked by** `what_lies_above_the_base_level_goes_down_first`.
 //!
 //! Source: RocksDB `level_compaction_dynamic_level_bytes`.
 

@@ -25,6 +25,9 @@
 //!   ([`RunningCompactions`]).
 //! - Tables that overlap nothing are moved instead of rewritten, unless the output level lies in another directory.
 //!
+//! **Tripped by** `range_splits_level_0`, `compaction_skips_level` and `compactions_share_inputs`. **Checked by**
+//! `tables_of_level_0_that_share_no_keys_are_one_run_and_go_down_apart` and `a_table_that_goes_down_is_compressed_as_is_wanted_there`.
+//!
 //! Sources: LevelDB `db/version_set.cc`; RocksDB `kMinOverlappingRatio`; Pebble `l0_sublevels.go`.
 
 use super::RunningCompactions;

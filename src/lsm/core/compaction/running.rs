@@ -3,6 +3,8 @@
 //! - **Invariant:** a table is in one compaction at a time.
 //! - **Invariant:** no two compactions write overlapping key ranges to one level. Disjoint inputs do not ensure this: an output may span a
 //!   gap between the inputs, and another compaction may move a table into that gap.
+//!
+//! **Asserted in** `take`. **Tripped by** `compactions_share_inputs`.
 
 use super::plan::{Compaction, Work};
 use crate::env::Env;

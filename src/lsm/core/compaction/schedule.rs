@@ -1,6 +1,6 @@
 //! [`CompactionSchedule`]: the compactions that run, and the caller that keeps further ones from starting. Changed under the state lock.
 //!
-//! **Invariant:** one caller at a time holds compactions off.
+//! **Invariant:** one caller at a time holds compactions off. **Asserted in** `hold_off`.
 
 use super::RunningCompactions;
 use super::plan::Compaction;

@@ -3,7 +3,7 @@
 //! Tables that overlap nothing move down unchanged. With ascending keys and frequent flushes, no other compaction would ever join them.
 //!
 //! **Invariant:** no input has more than half of the bytes of a merge. So the table of a byte at least doubles with each rewrite, until it
-//! is no longer small. A merge writes one table, so merges end.
+//! is no longer small. A merge writes one table, so merges end. **Checked by** `tables_follow_the_data_and_not_the_flushes`.
 
 use super::RunningCompactions;
 use super::level_sizes::bytes;

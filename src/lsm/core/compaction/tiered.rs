@@ -12,6 +12,8 @@
 //!   directory written with one style can therefore be opened with the other.
 //! - Runs that share no keys become one without being rewritten.
 //!
+//! **Checked by** `runs_of_one_size_are_merged_and_larger_ones_stay` and `every_set_of_options_gives_the_same_answers`.
+//!
 //! With the defaults, 1,000 flushes of one size are written 4.7 times in total, and 10,000 of them 6.2 times.
 //!
 //! Source: RocksDB universal compaction (`compaction_picker_universal.cc`).

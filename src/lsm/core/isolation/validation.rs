@@ -15,6 +15,9 @@
 //! - A memtable that was full at `s`, and a table whose newest entry existed at `s`, cannot hold newer data.
 //! - Within a commit group, a transaction's reads are also compared with the writes of the batches before it. A failed transaction is
 //!   removed from the group, and has no effect on the others.
+//!
+//! **Tripped by** `txn_validation_skipped`, `txn_tables_unchecked`, `txn_range_deletes_unchecked` and `txn_group_unchecked`. **Checked by**
+//! `a_deletion_conflicts_even_if_its_tombstone_has_reached_the_bottom`.
 
 use super::shown;
 use crate::base::key::{SeqNum, Tag};

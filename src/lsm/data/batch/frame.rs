@@ -4,7 +4,7 @@
 //! [`LogOptions::joined_bytes`](crate::log::LogOptions::joined_bytes). Every reader of the log uses this function, on any thread.
 //!
 //! **Invariant:** a record has the position that its append returned. A position thus distinguishes the record that begins there from the
-//! one that ends there.
+//! one that ends there. **Tripped by** `wal_shared_frame_skipped`.
 
 use super::format::{LogRecords, Record};
 use crate::log::format::position_in;

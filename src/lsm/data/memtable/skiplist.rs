@@ -1,7 +1,8 @@
 //! [`SkipList`]: the reference memtable, a skip list in an arena with one writer and wait-free readers.
 //!
 //! **Invariants.** A node is complete before it is linked. Afterwards only its links change. Level 0 links every node in internal key
-//! order, and each higher level links a subsequence of the level below. Nodes are freed with the list.
+//! order, and each higher level links a subsequence of the level below. Nodes are freed with the list. **Checked by**
+//! `matches_a_sorted_vec` and `readers_see_whole_entries_in_order_while_one_writes`.
 //!
 //! **Why readers need no lock.** The writer fills a node, then stores its address into the links of its predecessors with `Release`, level
 //! 0 first. A reader loads each link with `Acquire`, so every node that it reaches is complete. A link only changes to a node in between. A

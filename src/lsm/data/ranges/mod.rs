@@ -14,6 +14,9 @@
 //!   is: memtables newest first, level 0 newest first, then the levels. A table's key range (`TableInfo::low` to `TableInfo::high`)
 //!   therefore includes its tombstones wherever overlap decides, and a tombstone hides all entries of its keys in lower sources.
 //! - An empty end means no upper bound. A range without keys is never written.
+//!
+//! **Tripped by** `range_tombstone_cut_short`. **Checked by** `a_range_is_gone_in_memory_in_tables_and_after_each_way_to_go_on`,
+//! `ranges_become_half_open_and_an_open_end_is_empty` and `ranges_without_keys_are_none`.
 
 mod cover;
 pub mod format;

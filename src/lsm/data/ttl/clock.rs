@@ -13,6 +13,9 @@
 //!   was set back meanwhile.
 //! - A value expires at the latest when the engine has been open for its time to live.
 //!
+//! **Tripped by** `ttl_clock_goes_back`. **Checked by** `steps_of_the_wall_clock_change_nothing_while_the_engine_is_open` and
+//! `a_wrong_wall_clock_neither_drops_nor_keeps_values`.
+//!
 //! **Limit:** a wall clock that is wrong by less than a year when the engine is opened counts as right.
 
 use crate::base::Result;

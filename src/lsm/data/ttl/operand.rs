@@ -10,7 +10,8 @@
 //! - An operand without a commit time, from an earlier version, outlives the value.
 //!
 //! **Invariant:** merging operands early changes no result. [`join_alike`] merges those that expire together for every possible base. Only
-//! a commit in progress at `e` may count as before or after it.
+//! a commit in progress at `e` may count as before or after it. **Checked by** `operands_of_a_flush_are_joined_though_values_expire` and
+//! `what_is_merged_lives_as_long_as_what_it_is_merged_onto`.
 
 use super::format::{EXPIRY_BYTES, decode, with_time};
 use crate::base::key::{SeqNum, Tag, ValueKind};

@@ -7,7 +7,7 @@
 //!
 //! **Invariant:** a view is a prefix of the commit order: whole batches, with all keyspaces at one sequence number. It contains every
 //! commit that had reached the operating system when the scan began, that is, commits acknowledged at
-//! [`Durability::Os`](crate::lsm::Durability::Os) or more.
+//! [`Durability::Os`](crate::lsm::Durability::Os) or more. **Tripped by** `read_only_looks_once` and `read_only_without_log`.
 //!
 //! The writer removes a table or a log segment only after a newer MANIFEST is in force. It removes a MANIFEST only after it has switched
 //! `CURRENT`. The log mentions a keyspace, merge operator or ingest only after the MANIFEST does. So a scan that misses one of them is

@@ -3,7 +3,8 @@
 //! Such an iterator sees other keys than the readers of the keyspace. It records stretches for later iterators of the transaction, whose
 //! writes cut them. It shares those of the keyspace only between two of its own keys.
 //!
-//! **Invariant:** a stretch that goes to the keyspace, or comes from it, holds no key that the transaction has written.
+//! **Invariant:** a stretch that goes to the keyspace, or comes from it, holds no key that the transaction has written. **Checked by**
+//! `merged_view_matches_a_map` and `transactions_with_living_iterators`.
 
 use super::write_view::WriteView;
 use crate::base::key::SeqNum;

@@ -4,7 +4,7 @@
 //! clone costs nothing, and a change copies only the shared nodes on its path. A transaction builds it for its first iterator.
 //!
 //! **Invariant:** the tree is ordered by key, and no node has a higher priority than its parent. Priorities are random, so its depth is
-//! logarithmic.
+//! logarithmic. **Checked by** `a_view_shows_the_writes_of_its_moment` and `merged_view_matches_a_map`.
 //!
 //! Source: Seidel and Aragon, "Randomized Search Trees" (1996).
 

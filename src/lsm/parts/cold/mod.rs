@@ -14,6 +14,9 @@
 //!   the original exists.
 //! - A directory with the [mark](crate::lsm::Mark) of a release and without a cold directory has a `COLD` too. It names no path, but the reason
 //!   for the mark, which earlier releases then print. This release reads it only to repair a lost MANIFEST.
+//!
+//! **Checked by** `two_engines_never_share_one`, `a_damaged_mark_does_not_make_orphans_foreign`, `both_directories_may_move` and
+//! `a_repair_restores_the_mark_of_a_lost_manifest`.
 
 pub mod format;
 

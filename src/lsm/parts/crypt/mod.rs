@@ -29,7 +29,7 @@
 //! another key. Afterwards the old key is needed only for backups and `lost/`.
 //!
 //! **Invariant:** with a current key no byte of a key or value reaches the disk in the clear, and no two files have the same salt. The
-//! simulator checks both in every file on its disk.
+//! simulator checks both in every file on its disk. **Tripped by** `encryption_table_plain` and `encryption_salt_reused`.
 //!
 //! Sources: RFC 5869; NIST SP 800-38D section 8.2.1; RocksDB `EncryptedEnv`, which has neither tags nor a key for each file.
 

@@ -8,6 +8,7 @@
 //! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the
 //! metadata, so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the metadata stores it,
 //! [encrypted](crate::log::sealed::format) if the data is. If it is damaged, no client logs in until the node has the metadata.
+//! **Checked by** `no_start_brings_back_a_password` and `a_key_hides_the_users_of_a_node`.
 //!
 //! A node without a [lease](super::lease) lets clients log in by its last users, so that operators see what it waits for. They can do
 //! nothing else, and lose their connections if their user turns out to have changed.

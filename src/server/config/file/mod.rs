@@ -6,7 +6,8 @@
 //!
 //! **Invariant:** a rewritten file gives the current settings when it is read again. Otherwise the old file stays unchanged. After a crash
 //! either the old or the new file is in place. Users of included files are the exception: they stay as they are written there, and a
-//! rewrite reports those that have changed.
+//! rewrite reports those that have changed. **Checked by** `a_rewrite_leaves_a_file_that_the_next_start_reads` and
+//! `a_rewrite_leaves_included_users_to_their_file`.
 
 pub(crate) mod plain;
 mod redis;

@@ -5,6 +5,7 @@
 //! may hold such a line end, as `CONFIG REWRITE` and `ACL SAVE` write it: in quotes or in the line of a user, but not in front of a `#`.
 //!
 //! **Invariant:** a comment never hides a setting that an editor shows below it, and what an editor shows as a comment has no effect.
+//! **Checked by** `what_may_hide_a_line_is_named` and `a_password_counts_however_its_file_was_saved`.
 
 use std::borrow::Cow;
 

@@ -4,7 +4,8 @@
 //! stream, and tries again later: the master may be damaged too.
 //!
 //! **Invariant:** a copy begins only for damage that was read again after a pause. Damaged data stays until a copy has replaced it.
-//! Without space for both, it goes once the master has begun to send one, and has told of no damage itself.
+//! Without space for both, it goes once the master has begun to send one, and has told of no damage itself. **Checked by**
+//! `a_replica_replaces_damaged_files_by_a_full_copy` and `sim/src/profile/node/troubles.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -16,6 +16,8 @@
 //!    node with its separator. Then the left node replaces the old one among the children. Last, the leaf before it gets the left node as
 //!    its `next`, and the old leaf is marked. All of this happens before `insert` returns.
 //!
+//! **Tripped by** `memtable_prefix_too_long` and `memtable_lookup_stops_at_leaf_end`. **Checked by** `src/lsm/data/memtable/wide/model.rs`.
+//!
 //! **A read misses no entry** whose insert returned before the read began. No node on its path was replaced before the read began, by
 //! induction from the root: otherwise ordering 2 would have updated all references to the node, and the read would have loaded its
 //! replacement. A node that was replaced later or never holds all entries of its range from before the read.
